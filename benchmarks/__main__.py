@@ -38,6 +38,7 @@ PARTS: dict[str, tuple[str, dict[str, str]]] = {
     "store": ("store", {"quick": "--rounds 1 --seconds 0.1 --places disk --peers lmdb",
                         "all": "--rounds 3 --seconds 0.2 --places disk",
                         "peers": "--rounds 5 --seconds 0.5"}),
+    "trees": ("trees", {"all": "--rounds 3 --seconds 0.5", "peers": "--rounds 5 --seconds 1.5"}),
     "way": ("way", {"all": "", "peers": ""}),
     "scaling": ("scaling", {"all": "--rounds 2 --seconds 0.5", "peers": "--rounds 5 --seconds 1"}),
     "open_loop": ("open_loop", {"quick": "--seconds 5", "all": "--seconds 30", "peers": ""}),

@@ -17,10 +17,20 @@ from pathlib import Path
 
 if not __package__:
     sys.path[0] = str(Path(__file__).resolve().parent.parent)
-from benchmarks import client
+from benchmarks import builds, client
 from benchmarks.children import Children
 from benchmarks.client import Load
-from benchmarks.common import Figure, arguments, comma, console, machine, report, scratch, table
+from benchmarks.common import (
+    ROOT,
+    Figure,
+    arguments,
+    comma,
+    console,
+    machine,
+    report,
+    scratch,
+    table,
+)
 from tests.cluster import Cluster
 
 OPS = ("put", "linearizable", "lease", "eventual")
@@ -106,11 +116,10 @@ class Embedded(Children):
 
     def __init__(self, directory: Path, nodes: int = 3, strategy: str = "MemFirst",
                  loop: str = "own", settings: Mapping[str, object] | None = None,
-                 machines: bool = False) -> None:
+                 machines: bool = False, tree: Path = ROOT) -> None:
         made = Cluster(directory, nodes, strategy, settings).nodes
-        script = str(Path(__file__).with_name("embedded.py"))
-        super().__init__({i: [sys.executable, script, str(node.config), loop,
-                              *["machines"] * machines]
+        more = ["machines"] * machines
+        super().__init__({i: builds.command(tree, "embedded", node.config, loop, *more)
                           for i, node in made.items()}, directory)
 
 

@@ -41,22 +41,27 @@ PRELOAD_BYTES = 8 << 20         # under way at once
 Call = Callable[[bytes], asyncio.Future[object]]
 
 
-class Table(dengine.Machine):
-    """What a put is, as a command of one's own."""
+def table() -> "dengine.Machine":
+    """The class is made only on demand, because older trees have no machines."""
 
-    def __init__(self) -> None:
-        self.rows: dict[str, str] = {}
+    class Table(dengine.Machine):
+        """What a put is, as a command of one's own."""
 
-    @dengine.command
-    def put(self, key: str, value: str) -> int:
-        self.rows[key] = value
-        return len(self.rows)
+        def __init__(self) -> None:
+            self.rows: dict[str, str] = {}
 
-    def save(self) -> bytes:
-        return json.dumps(self.rows).encode()
+        @dengine.command
+        def put(self, key: str, value: str) -> int:
+            self.rows[key] = value
+            return len(self.rows)
 
-    def load(self, data: bytes) -> None:
-        self.rows = json.loads(data)
+        def save(self) -> bytes:
+            return json.dumps(self.rows).encode()
+
+        def load(self, data: bytes) -> None:
+            self.rows = json.loads(data)
+
+    return Table()
 
 
 async def closed_loop(call: Call, keys: list[bytes], clients: int, seconds: float) -> Figure:
@@ -184,8 +189,9 @@ async def run(engine: "dengine.Engine", load: Load) -> Figure:
 
 async def main() -> None:
     where, loop, *machines = sys.argv[1:]
+    more = {"machines": {"table": table()}} if machines else {}
     async with dengine.Engine.open(where, loop="own" if loop == "own" else "current",
-                                   machines={"table": Table()} if machines else None) as engine:
+                                   **more) as engine:
         print(json.dumps({"leader": await engine.wait_leader()}), flush=True)
         while order := await asyncio.to_thread(sys.stdin.readline):
             before = engine.status()

@@ -210,6 +210,7 @@ TITLES = {
     "overload": "Five times as many clients",
     "snapshots": "A Store while it takes a snapshot",
     "sustained": "A Store that writes for long, then its recovery",
+    "trees": "This tree beside others",
 }
 
 

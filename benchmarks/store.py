@@ -124,9 +124,12 @@ def engine_calls(path: Path, strategy: Strategy, value: bytes) -> Iterator[Calls
 
 
 @contextmanager
-def lmdb_calls(path: Path, strategy: Strategy, value: bytes) -> Iterator[Calls]:
+def lmdb_calls(
+    path: Path, strategy: Strategy, value: bytes, writemap: bool = True
+) -> Iterator[Calls]:
     sync = strategy == "DiskFirst"
-    with lmdb.open(str(path), map_size=MAP_BYTES, sync=sync, metasync=sync) as environment:
+    with lmdb.open(str(path), map_size=MAP_BYTES, sync=sync, metasync=sync, writemap=writemap,
+                   map_async=not sync, meminit=False) as environment:
 
         def put(keys: Sequence[bytes]) -> None:
             for key in keys:
