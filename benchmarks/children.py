@@ -6,6 +6,9 @@ Such a program prints {"leader": id}, and then answers each line of its input, a
 
 import json
 import subprocess
+import sys
+from collections import Counter
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
@@ -17,6 +20,7 @@ from benchmarks.common import Figure
 
 START_S = 20.0
 STOP_S = 10.0
+ERRORS = 10             # so many different ones are told
 
 
 class Children:
@@ -72,11 +76,23 @@ class Children:
         return Figure(**self.ask(load)["figure"])
 
     def ask(self, load: Load) -> dict[str, Any]:
-        """What the leader's process answers."""
-        stdin = self.children[self.leader].stdin
-        assert stdin
-        print(json.dumps(asdict(load)), file=stdin, flush=True)
-        answer = self._read(self.leader, load.seconds + START_S)
-        if answer["leader"] != self.leader:
-            raise RuntimeError("the leader changed under load: no figure for this run")
+        """What the leader's process answers. An open loop has its figure whatever went wrong."""
+        answer = self._order(self.leader, json.dumps(asdict(load)), load.seconds + START_S)
+        answer["changed"] = answer["leader"] != self.leader or bool(answer.get("terms"))
+        if answer["changed"] or answer.get("errors"):
+            errors = Counter(answer.get("errors", {})).most_common(ERRORS)
+            answer["trouble"] = "\n".join([
+                "The leader changed under load." if answer["changed"] else "Calls were refused.",
+                *(f"{count:,} calls got {error}." for error, count in errors), *self.accounts()])
+            if not load.rate:
+                raise RuntimeError(answer["trouble"])
+            print(answer["trouble"], file=sys.stderr)
         return answer
+
+    def accounts(self) -> Iterator[str]:
+        """What the nodes say of themselves, if their program can be asked."""
+        return iter(())
+
+    def _order(self, i: int, line: str, seconds: float = START_S) -> dict[str, Any]:
+        print(line, file=self.children[i].stdin, flush=True)
+        return self._read(i, seconds)

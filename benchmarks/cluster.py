@@ -11,7 +11,7 @@ a run mean more than figures. Values are --value-bytes long, keys 8 bytes.
 import argparse
 import sys
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
@@ -36,6 +36,9 @@ from tests.cluster import Cluster
 OPS = ("put", "linearizable", "lease", "eventual")
 CLIENTS = {"http": [1, 64, 256], "embedded": [1, 100, 1000]}
 LOOPS = ("own", "current")
+# These counters say why a node refused calls or lost its leadership.
+TELLING = ("steps_down", "elections", "longest_sync_us", "longest_turn_us", "longest_turn_wall_us",
+           "log_stalls", "log_stall_us", "turns_blocked", "log_disk_full")
 # Operations a second of d-engine 0.2.5, acknowledged from the memory of its processes: published
 # for a machine of this class, embedded and behind axum. It is not in Debian or PyPI.
 PUBLISHED = {
@@ -121,6 +124,17 @@ class Embedded(Children):
         more = ["machines"] * machines
         super().__init__({i: builds.command(tree, "embedded", node.config, loop, *more)
                           for i, node in made.items()}, directory)
+
+    def accounts(self) -> Iterator[str]:
+        for i in self.children:
+            try:
+                said = self._order(i, "")
+            except (BrokenPipeError, RuntimeError) as error:
+                yield f"Node {i} does not answer: {error}."
+                continue
+            counted = ", ".join(f"{name} {said['counters'].get(name, '-')}" for name in TELLING)
+            yield f"Node {i} is {said['role']} in term {said['term']} and has counted {counted}."
+            yield from (f"    {line}" for line in said["log"])
 
 
 def embedded(options: argparse.Namespace, directory: Path) -> list[Row]:

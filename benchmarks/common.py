@@ -5,13 +5,13 @@ import json
 import math
 import os
 import platform
-import resource
 import sys
 import tempfile
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass
+from functools import cache
 from importlib import metadata
 from pathlib import Path
 from statistics import median
@@ -25,6 +25,7 @@ from rich.table import Table
 if not __package__:
     sys.path[0] = str(Path(__file__).resolve().parent.parent)
 from benchmarks.goals import judged
+from benchmarks.others import Others, Window, cpu_ns
 
 ROOT = Path(__file__).resolve().parent.parent
 TMPFS = Path("/dev/shm")
@@ -105,9 +106,8 @@ class Device:
 
 
 def cpu_s(pid: int) -> float:
-    """Processor time of a process, all threads that live."""
-    return sum(int(task.read_text().split()[0])
-               for task in Path(f"/proc/{pid}/task").glob("*/schedstat")) / 1e9
+    """Processor time of a process, with that of its threads that have ended."""
+    return cpu_ns(pid) / 1e9
 
 
 def anonymous_bytes() -> int:
@@ -116,34 +116,21 @@ def anonymous_bytes() -> int:
     return 1024 * int(status.partition("RssAnon:")[2].split()[0])
 
 
-class Others:
-    """How much of the machine's processors went to somebody else from here on. Children count as
-    own when they have ended."""
-
-    def __init__(self) -> None:
-        self.began, self.busy = time.monotonic(), self._busy()
-
-    @staticmethod
-    def _busy() -> float:
-        """Seconds in which a processor was neither idle nor ours; time stolen by a host is busy."""
-        fields = [int(n) for n in Path("/proc/stat").read_text().split("\n")[0].split()[1:9]]
-        own = sum(use.ru_utime + use.ru_stime for use in map(resource.getrusage, (
-            resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN)))
-        return (sum(fields) - fields[3] - fields[4]) / os.sysconf("SC_CLK_TCK") - own
-
-    @property
-    def part(self) -> float:
-        wall = (time.monotonic() - self.began) * (os.cpu_count() or 1)
-        return max(0.0, self._busy() - self.busy) / wall
+@cache
+def others() -> Others:
+    """Watches the other processes from the first call on."""
+    return Others()
 
 
-others = Others()
-
-
-def stolen() -> int:
-    """Ticks of 10 ms that the host of a virtual machine took from its processors so far."""
-    with open("/proc/stat", "rb") as file:
-        return int(file.readline().split()[8])
+def disturbance(windows: Sequence[Window]) -> tuple[float, str]:
+    """The part of the machine that others took in these windows, and a sentence about it."""
+    wall = windows[-1].ended - windows[0].began
+    strangers = sum(w.strangers for w in windows) / wall
+    host = sum(w.stolen for w in windows) / wall
+    disturbed = sum(w.ended - w.began for w in windows if w.disturbed()) / wall
+    return (strangers + host) / (os.cpu_count() or 1), (
+        f"Other processes took {strangers:z.1%} of a core and the host {host:.1%}; "
+        f"they disturbed {disturbed:.0%} of the time.")
 
 
 def machine() -> str:
@@ -170,7 +157,9 @@ def table(title: str, *columns: str) -> Table:
 
 
 def arguments(text: str, **listed: Any) -> argparse.ArgumentParser:
-    """A parser with the first paragraph of a module's text, and the options of all benchmarks."""
+    """A parser with the first paragraph of a module's text, and the options of all benchmarks.
+    A benchmark begins with this, so the other processes are watched from here on."""
+    others()
     parser = argparse.ArgumentParser(
         description=text.split("\n\n")[0],
         formatter_class=argparse.ArgumentDefaultsHelpFormatter,
@@ -197,9 +186,8 @@ def report(options: argparse.Namespace, figures: Sequence[Any],
     """Says which goals (goals.py) are met, given what each round measured, and writes --json.
     `peers`: the versions of what was measured beside dengine; `shown`: the table that the report
     has too, where sections.py makes none of the figures."""
-    part = others.part
-    console.print(f"other processes took {part:.0%} of the processors meanwhile"
-                  + (": run it again on a quiet machine" if part > NOISY else ""))
+    part, said = disturbance(others().windows())
+    console.print(said + (" Run it again on a quiet machine." if part > NOISY else ""))
     for name, measured in (goals or {}).items():
         console.print(judged(name, measured))
     if options.json:

@@ -3,7 +3,8 @@
     python benchmarks/embedded.py CONFIG own|current [machines]
 
 opens an Engine, prints {"leader": id} and then answers each line of its input, a Load, with one
-line: the leader, a Figure, and how many syncs and commits that took. It ends with its input.
+line: the leader, a Figure, and how many syncs and commits that took. It ends with its input. It
+answers an empty line with its status and the end of its log, which it keeps beside CONFIG.
 `clients` tasks await one call after the other on uvloop. What limits it: the tasks and the node's
 own thread share one interpreter, so this is what an application with nothing else to do gets. A
 lease read that need not wait does not yield either, so one task runs after the other. An eventual
@@ -14,18 +15,22 @@ import asyncio
 import ctypes
 import gc
 import json
+import logging
 import os
 import struct
 import sys
 import threading
 import time
 from array import array
+from collections import Counter
 from collections.abc import Callable
-from dataclasses import asdict
+from dataclasses import asdict, dataclass, field
 from functools import partial
 from itertools import cycle
 from pathlib import Path
+from typing import Any
 
+import numpy
 import uvloop
 
 if not __package__:
@@ -38,7 +43,17 @@ BATCH = 1000            # plain calls between two looks at the clock
 SAMPLE = 8              # of so many calls one is timed
 TICK_NS = 1_000_000     # of an open loop
 PRELOAD_BYTES = 8 << 20         # under way at once
+LOG_LINES = 20
 Call = Callable[[bytes], asyncio.Future[object]]
+
+
+@dataclass
+class Trace:
+    """The errors of a loop by their words; of an open loop also the times of each call, in ns."""
+
+    errors: Counter[str] = field(default_factory=Counter)
+    due: "array[int]" = field(default_factory=lambda: array("q"))
+    latencies: "array[int]" = field(default_factory=lambda: array("q"))
 
 
 def table() -> "dengine.Machine":
@@ -64,9 +79,10 @@ def table() -> "dengine.Machine":
     return Table()
 
 
-async def closed_loop(call: Call, keys: list[bytes], clients: int, seconds: float) -> Figure:
+async def closed_loop(call: Call, keys: list[bytes], clients: int, seconds: float,
+                      trace: Trace) -> Figure:
     """`clients` tasks, each with its own share of the keys. One call of SAMPLE is timed: the load
-    takes its time from the same interpreter as the node."""
+    takes its time from the same interpreter as the node. A task ends at its first error."""
     latencies = array("Q")                      # nanoseconds
     clock = time.perf_counter_ns
     stopped = False
@@ -93,8 +109,9 @@ async def closed_loop(call: Call, keys: list[bytes], clients: int, seconds: floa
     began = clock()
     timer = threading.Timer(seconds, stop)      # a lease read need not yield to the loop
     timer.start()
-    await asyncio.gather(*(client(i) for i in range(clients)))
-    return Figure.of(latencies, (clock() - began) / 1e9, requests=sum(made))
+    ended = await asyncio.gather(*(client(i) for i in range(clients)), return_exceptions=True)
+    trace.errors.update(repr(error) for error in ended if error)
+    return Figure.of(latencies, (clock() - began) / 1e9, trace.errors.total(), requests=sum(made))
 
 
 def plain_calls(call: Callable[[bytes], object], keys: list[bytes], seconds: float) -> Figure:
@@ -113,21 +130,23 @@ def plain_calls(call: Callable[[bytes], object], keys: list[bytes], seconds: flo
     return Figure(figure.requests * BATCH, 0, spent, figure.p50_us, figure.p99_us, figure.max_us)
 
 
-async def open_loop(call: Call, keys: list[bytes], rate: float, seconds: float) -> Figure:
+async def open_loop(call: Call, keys: list[bytes], rate: float, seconds: float,
+                    trace: Trace) -> Figure:
     """Calls that begin when they are due, `rate` a second and a millisecond's at once, whatever
     became of the earlier ones. A latency counts from when the call was due."""
-    latencies = array("Q")                      # nanoseconds
+    latencies, dues = trace.latencies, trace.due
     clock = time.monotonic_ns
     loop = asyncio.get_running_loop()
     finished = loop.create_future()
     total = round(rate * seconds)
-    errors = made = tick = 0
+    made = tick = 0
     began = clock()
 
     def ended(due: int, future: asyncio.Future[object]) -> None:
-        nonlocal errors
         latencies.append(clock() - due)
-        errors += future.exception() is not None
+        dues.append(due)
+        if error := future.exception():
+            trace.errors[repr(error)] += 1
         if len(latencies) == total:
             finished.set_result(None)
 
@@ -139,7 +158,12 @@ async def open_loop(call: Call, keys: list[bytes], rate: float, seconds: float) 
             tick += 1
             done = partial(ended, due)
             for i in range(made, min(total, round(rate * tick * TICK_NS / 1e9))):
-                call(keys[i % len(keys)]).add_done_callback(done)
+                try:
+                    future = call(keys[i % len(keys)])
+                except dengine.Error as error:
+                    future = loop.create_future()
+                    future.set_exception(error)
+                future.add_done_callback(done)
                 made += 1
 
     timer = ticking(TICK_NS)
@@ -149,7 +173,7 @@ async def open_loop(call: Call, keys: list[bytes], rate: float, seconds: float) 
     finally:
         loop.remove_reader(timer)
         os.close(timer)
-    return Figure.of(latencies, (clock() - began) / 1e9, errors)
+    return Figure.of(latencies, (clock() - began) / 1e9, trace.errors.total())
 
 
 def ticking(interval_ns: int) -> int:
@@ -163,7 +187,7 @@ def ticking(interval_ns: int) -> int:
     return timer
 
 
-async def run(engine: "dengine.Engine", load: Load) -> Figure:
+async def run(engine: "dengine.Engine", load: Load, trace: Trace) -> Figure:
     keys = [f"k{i:07d}".encode() for i in range(load.keys)]
     value = load.value.encode()
     if engine.get_eventual(keys[-1]) is None:       # each key exists before anything is measured
@@ -183,27 +207,46 @@ async def run(engine: "dengine.Engine", load: Load) -> Figure:
         command, names = engine.machine("table").put, {key: key.decode() for key in keys}
         calls["command"] = lambda key: command(names[key], load.value)
     if load.rate:
-        return await open_loop(calls[load.op], keys, load.rate, load.seconds)
-    return await closed_loop(calls[load.op], keys, load.clients, load.seconds)
+        return await open_loop(calls[load.op], keys, load.rate, load.seconds, trace)
+    return await closed_loop(calls[load.op], keys, load.clients, load.seconds, trace)
+
+
+async def answer(engine: "dengine.Engine", load: Load, directory: Path) -> dict[str, Any]:
+    """Runs a load. The times of an open loop go into a file, which the answer names."""
+    before, trace, file = engine.status(), Trace(), directory / "trace.npy"
+    try:
+        figure = await run(engine, load, trace)
+    except dengine.Error as error:              # the keys could not be put
+        trace.errors[repr(error)] += 1
+        figure = Figure.of([], load.seconds, 1)
+    after = engine.status()
+    if load.rate:
+        await asyncio.to_thread(numpy.save, file, [trace.due, trace.latencies])
+    old, new = before["counters"], after["counters"]
+    return {"leader": after["leader"], "figure": asdict(figure), "trace": str(file),
+            "errors": trace.errors, "terms": after["term"] - before["term"],
+            "syncs": new["syncs"] - old["syncs"], "commits": after["commit"] - before["commit"],
+            "snapshots": new["snapshots_taken"] - old["snapshots_taken"],
+            "longest_turn_us": new["longest_turn_us"]}
 
 
 async def main() -> None:
     where, loop, *machines = sys.argv[1:]
+    log = Path(where).with_name("log")
+    warnings = logging.StreamHandler()
+    warnings.setLevel(logging.WARNING)
+    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s",
+                        handlers=[logging.FileHandler(log), warnings])
     more = {"machines": {"table": table()}} if machines else {}
     async with dengine.Engine.open(where, loop="own" if loop == "own" else "current",
                                    **more) as engine:
         print(json.dumps({"leader": await engine.wait_leader()}), flush=True)
         while order := await asyncio.to_thread(sys.stdin.readline):
-            before = engine.status()
-            figure = await run(engine, Load(**json.loads(order)))
-            after = engine.status()
-            print(json.dumps({
-                "leader": engine.leader, "figure": asdict(figure),
-                "syncs": after["counters"]["syncs"] - before["counters"]["syncs"],
-                "snapshots": (after["counters"]["snapshots_taken"]
-                              - before["counters"]["snapshots_taken"]),
-                "longest_turn_us": after["counters"]["longest_turn_us"],
-                "commits": after["commit"] - before["commit"]}), flush=True)
+            if order.strip():
+                said = await answer(engine, Load(**json.loads(order)), log.parent)
+            else:
+                said = engine.status() | {"log": log.read_text().splitlines()[-LOG_LINES:]}
+            print(json.dumps(said), flush=True)
 
 
 if __name__ == "__main__":

@@ -2,23 +2,52 @@
 
 Puts are due at fixed times, those of a millisecond at once, and a latency counts from when its put
 was due: a stall is felt by all that it delays, not by one. The highest rate is that of 1,000 tasks
-in a closed loop.
+in a closed loop. The tail is told of all time, and of the time that no other process and no host
+disturbed (others.py). Only the moment at which a put was due decides where it counts: if its end
+did too, a long stall of the nodes would be left out more often than a short one.
 What limits it: three nodes and the load share this machine's cores, the load and the leader one
 interpreter, and a burst of a millisecond is answered as a whole.
 """
 
 import math
 import sys
+from collections.abc import Sequence
 from dataclasses import asdict
 from pathlib import Path
+
+import numpy
+from numpy.typing import NDArray
 
 if not __package__:
     sys.path[0] = str(Path(__file__).resolve().parent.parent)
 from benchmarks.client import Load
 from benchmarks.cluster import Embedded
-from benchmarks.common import Figure, arguments, console, machine, report, scratch
+from benchmarks.common import (
+    Figure,
+    arguments,
+    console,
+    disturbance,
+    machine,
+    others,
+    report,
+    scratch,
+    table,
+)
+from benchmarks.others import DISTURBED_MS, Window
+from benchmarks.sections import TAILS, tails
 
 TASKS = 1000
+BEFORE_NS = 10_000_000          # the kernel books time late, and earlier puts are still under way
+AFTER_NS = 100_000_000          # the nodes work off what has piled up
+LEAST_SHARE = 0.1               # less undisturbed time than this says nothing about the goal
+
+
+def undisturbed(due: NDArray[numpy.int64], windows: Sequence[Window],
+                limit_ms: float = DISTURBED_MS) -> NDArray[numpy.bool_]:
+    """Says of each moment whether it is outside of the disturbed windows and their margins."""
+    bad = [window for window in windows if window.disturbed(limit_ms)]
+    begun = numpy.searchsorted([window.began - BEFORE_NS for window in bad], due)
+    return begun == numpy.searchsorted([window.ended + AFTER_NS for window in bad], due)
 
 
 def main() -> None:
@@ -30,6 +59,8 @@ def main() -> None:
     parser.add_argument("--snapshots", type=int, default=300_000, help="entries between two")
     parser.add_argument("--strategy", default="MemFirst", choices=["MemFirst", "DiskFirst"])
     parser.add_argument("--loop", default="own", choices=["own", "current"])
+    parser.add_argument("--disturbed-ms", type=float, default=DISTURBED_MS,
+                        help="that others may take of 100 ms")
     options = parser.parse_args()
     with (
         scratch(options) as directory,
@@ -37,23 +68,37 @@ def main() -> None:
                  settings={"raft.snapshot.entries": options.snapshots}) as nodes,
     ):
         with console.status("the highest rate"):
-            most = nodes.measure(Load("put", TASKS, 5.0, options.keys, options.value_bytes))
+            most = nodes.measure(Load("put", TASKS, min(5.0, options.seconds), options.keys,
+                                      options.value_bytes))
         load = Load("put", 0, options.seconds, options.keys, options.value_bytes,
                     most.rate * options.part)
         with console.status(f"{load.rate:,.0f} puts a second"):
             said = nodes.ask(load)
+        due, latencies = numpy.load(said.pop("trace"))
+    first, last = due.min(), due.max()
+    windows = [w for w in others().windows()
+               if first - AFTER_NS <= w.ended and w.began <= last + BEFORE_NS]
+    kept = undisturbed(due, windows, options.disturbed_ms)
+    share = float(kept.mean())
+    quiet = Figure.of(latencies[kept], share * options.seconds)
+    run = {"most": asdict(most), "rate": load.rate, "quiet": asdict(quiet), "share": share, **said}
+    shown = table("Latency in an open loop", f"-{TAILS[0]}", *TAILS[1:])
+    for row in tails(run):
+        shown.add_row(*row)
     figure, turn_us = Figure(**said["figure"]), said["longest_turn_us"]
     console.print(
         f"{options.strategy}, {load.rate:,.0f} puts a second, {options.part:g} of "
         f"{most.rate:,.0f}, for {options.seconds:g} s; {said['snapshots']} snapshots meanwhile, "
         f"{figure.errors} errors",
-        f"p50 {figure.p50_us / 1000:.2f} ms, p99 {figure.p99_us / 1000:.2f}, p99.9 "
-        f"{figure.p999_us / 1000:.2f}, max {figure.max_us / 1000:.2f}; the leader's longest turn "
-        f"since its start {turn_us / 1000:.1f} ms", machine(), sep="\n")
-    good = said["snapshots"] > 0 and not figure.errors
-    report(options, [{"most": asdict(most), "rate": load.rate, **said}], {
-        "open loop": [figure.p999_us / figure.p50_us if good else math.nan],
-        "longest turn": [turn_us / 1000 if good else math.nan]})
+        shown, f"The leader's longest turn since its start took {turn_us / 1000:.1f} ms.",
+        f"During the open loop: {disturbance(windows)[1]}", machine(), sep="\n")
+    good = said["snapshots"] > 0 and not figure.errors and not said["changed"]
+    goals = {"longest turn": [turn_us / 1000 if good else math.nan]}
+    if share >= LEAST_SHARE:
+        goals["open loop"] = [quiet.p999_us / quiet.p50_us if good else math.nan]
+    else:
+        console.print("Too little of the time was undisturbed, so the tail is not judged.")
+    report(options, [run], goals)
 
 
 if __name__ == "__main__":

@@ -150,15 +150,27 @@ def scaling(content: Content) -> Section:
          for p in content["figures"]], plot.lines(panels, "operations a second"))
 
 
+QUANTILES = {"p50": "p50_us", "p99": "p99_us", "p99.9": "p999_us", "max": "max_us"}
+TAILS = ["puts due in", "share", *(f"{name} ms" for name in QUANTILES), "p99.9 / p50"]
+
+
+def tails(run: Content) -> Rows:
+    """The rows of an open loop, below TAILS."""
+    return [[name, f"{100 * share:.0f} %",
+             *(number(figure[field] / 1000) if share else "-" for field in QUANTILES.values()),
+             number(figure["p999_us"] / figure["p50_us"]) if share else "-"]
+            for name, share, figure in (("all time", 1.0, run["figure"]),
+                                        ("undisturbed time", run["share"], run["quiet"]))]
+
+
 def open_loop(content: Content) -> Section:
     run = content["figures"][0]
-    names = {"p50": "p50_us", "p99": "p99_us", "p99.9": "p999_us", "max": "max_us"}
-    values = {name: run["figure"][field] / 1000 for name, field in names.items()}
+    values = {name: run["figure"][field] / 1000 for name, field in QUANTILES.items()}
     return Section(
         "Latency in an open loop", f"Embedded puts that were due at {run['rate']:,.0f} a second, "
         f"half of what a closed loop reaches, while {run['snapshots']} snapshots were taken. A "
         "latency counts from when its put was due, so that a stall is not hidden.",
-        ["of the puts", "ms"], [[name, number(value)] for name, value in values.items()],
+        TAILS, tails(run),
         plot.bars([plot.Bar(name, [value]) for name, value in values.items()], "ms"))
 
 

@@ -26,8 +26,8 @@ from benchmarks.common import (
     machine,
     report,
     scratch,
-    stolen,
 )
+from benchmarks.others import stolen
 from dengine import config
 from dengine.storage import Directory
 from dengine.store import Store

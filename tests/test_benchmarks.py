@@ -14,7 +14,7 @@ import pytest
 from benchmarks import page, way
 from benchmarks.client import Load, drive
 from benchmarks.common import TMPFS, Device, Figure, finite, quantile
-from benchmarks.embedded import open_loop
+from benchmarks.embedded import Trace, open_loop
 from benchmarks.goals import GOALS, Goal, judged, rows
 from tests.cluster import ROOT
 
@@ -52,7 +52,9 @@ def test_an_open_loop_does_not_hide_a_stall() -> None:
     def call(_: bytes) -> asyncio.Future[None]:
         return asyncio.ensure_future(called())
 
-    figure = asyncio.run(open_loop(call, [b"k"], 1000.0, 0.2))
+    trace = Trace()
+    figure = asyncio.run(open_loop(call, [b"k"], 1000.0, 0.2, trace))
+    assert (trace.errors, len(trace.due)) == ({"ValueError()": 1}, 200)
     assert (figure.requests, figure.errors) == (200, 1)
     assert figure.p50_us >= 49_000
     assert figure.max_us >= 150_000
