@@ -118,6 +118,8 @@ GOALS = {
     "open loop": Goal("p99.9 of embedded put at half the highest rate, open loop, with snapshots",
                       MOST, 10, "x", "its p50, in undisturbed time"),
     "longest turn": Goal("the leader's longest turn since its start", MOST, 20, "ms"),
+    "turns blocked": Goal("turns of a Store that waited for a busy disk", MOST, 0, "",
+                          "in all runs"),
     "nodes": Goal("cost of a put, 5 nodes against 3", MOST, 1.5, "x"),
     "keys": Goal("cost of a put, 10,000,000 keys against 10,000", MOST, 2.5, "x"),
     "log behind": Goal("cost of a put, 1 GiB of log behind against none", MOST, 1.05, "x"),

@@ -106,7 +106,7 @@ def goals(found: Mapping[str, Sequence[float | None]]) -> Iterator[str]:
         if figures[0] and figures[0] != "errors":
             middle = goal.scaled(median(m for m in found[name] if m is not None), speed)
             drawn = plot.distance(middle / goal.limit if goal.end == "at least"
-                                  else goal.limit / max(middle, 1e-9))
+                                  else max(goal.limit, 1e-9) / max(middle, 1e-9))
         cells = (f'<td class="figure">{escape(figure).replace(" (", "<small>").replace(")", "")}'
                  for figure in figures)
         yield (f"<tr><td>{escape(work)}<td>{escape(said)}{''.join(cells)}<td>{drawn}"

@@ -210,6 +210,7 @@ def way(content: Content) -> Section:
 
 
 TITLES = {
+    "busy_disk": "A Store beside a busy disk",
     "crowds": "Thousands of watches and leases",
     "durability": "What durability costs",
     "events": "From a put to whoever watches it",
@@ -221,6 +222,7 @@ TITLES = {
     "install": "A follower that gets a snapshot",
     "overload": "Five times as many clients",
     "snapshots": "A Store while it takes a snapshot",
+    "steps": "The cost of each step of a read and of a lone put",
     "sustained": "A Store that writes for long, then its recovery",
     "trees": "This tree beside others",
 }

@@ -20,7 +20,7 @@ import sys
 import time
 from argparse import Namespace
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -191,12 +191,18 @@ def nodes(mode: str, directory: Path, options: Namespace) -> Iterator[Nodes]:
 def perf(directory: Path, fields: str, seconds: float, *record: str) -> str:
     """What perf saw in so many seconds, as text."""
     data = directory / "perf.data"
-    for command in (["perf", "record", "-q", "-o", data, *record, "sleep", str(seconds)],
+    for command in (["perf", "record", "-q", "-N", "-o", data, *record, "sleep", str(seconds)],
                     ["perf", "script", "-i", data, "--no-inline", "-F", fields]):
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         if done.returncode:
             raise RuntimeError(f"perf failed: {done.stderr[-500:]}")
     return done.stdout
+
+
+def sampled(directory: Path, seconds: float, pids: Iterable[int]) -> str:
+    """The stacks of these processes, as `samples` reads them."""
+    return perf(directory, "comm,pid,tid,ip,sym", seconds, "-F", str(HERTZ), "-e", "cpu-clock",
+                "--call-graph", f"dwarf,{STACK_BYTES}", "-p", ",".join(map(str, pids)))
 
 
 def measured(n: Nodes, load: Load, directory: Path, flames: Path | None, *, embedded: bool,
@@ -210,9 +216,7 @@ def measured(n: Nodes, load: Load, directory: Path, flames: Path | None, *, embe
         time.sleep(SETTLE_S)
         events = perf(directory, "comm,pid,tid,time,event,trace", EVENTS_S, "-a", "-e",
                       "sched:sched_waking,sched:sched_switch")
-        said = perf(directory, "comm,pid,tid,ip,sym", load.seconds - 2 * SETTLE_S - EVENTS_S,
-                    "-F", str(HERTZ), "-e", "cpu-clock", "--call-graph", f"dwarf,{STACK_BYTES}",
-                    "-p", ",".join(map(str, every)))
+        said = sampled(directory, load.seconds - 2 * SETTLE_S - EVENTS_S, every)
         figure = running.result()
         spent = {pid: cpu_s(pid) - before[pid] for pid in every}
     seen: Counter[tuple[str, str]] = Counter()
