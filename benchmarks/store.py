@@ -10,6 +10,10 @@ and of 100 tasks of an Engine, are compared with those of one thread of lmdb, wh
 writer. What limits it: a Python loop around each call (about 20 ns, in all of them); the
 processor's caches, for keys are read in random order (more --keys: slower); the interpreter's lock,
 which 100 threads hand to each other; and with DiskFirst the disk.
+
+The peers are set up for speed. Beside MemFirst lmdb has `writemap` and `map_async`, with which it
+survives kill -9 too. Beside DiskFirst it syncs fully and runs with and without `writemap`, and the
+faster counts in each row. sqlite keeps its lock, as a Store does, and has a cache for all its data.
 """
 
 import asyncio
@@ -24,6 +28,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import asdict, dataclass
 from importlib import metadata
+from itertools import repeat
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
@@ -133,18 +138,17 @@ def lmdb_calls(
 
         def put(keys: Sequence[bytes]) -> None:
             for key in keys:
-                with environment.begin(write=True) as transaction:
-                    transaction.put(key, value)
+                transaction = environment.begin(write=True)     # `with` is slower
+                transaction.put(key, value)
+                transaction.commit()
 
         def batch(keys: Sequence[bytes]) -> None:
             with environment.begin(write=True) as transaction:
-                for key in keys:
-                    transaction.put(key, value)
+                transaction.cursor().putmulti(zip(keys, repeat(value)))
 
         def get(keys: Sequence[bytes]) -> None:
             for key in keys:
-                with environment.begin() as transaction:
-                    transaction.get(key)
+                environment.begin().get(key)    # the transaction ends with its last reference
 
         def get_open(keys: Sequence[bytes]) -> None:
             with environment.begin() as transaction:
@@ -159,22 +163,26 @@ def sqlite_calls(
     path: Path, strategy: Strategy, value: bytes, journal: str = "WAL"
 ) -> Iterator[Calls]:
     with closing(sqlite3.connect(path, isolation_level=None)) as connection:
-        connection.execute(f"PRAGMA journal_mode = {journal}")
-        connection.execute(f"PRAGMA synchronous = {'FULL' if strategy == 'DiskFirst' else 'OFF'}")
-        connection.execute("CREATE TABLE kv (key BLOB PRIMARY KEY, value BLOB) WITHOUT ROWID")
+        cursor = connection.cursor()
+        cursor.execute("PRAGMA locking_mode = EXCLUSIVE")
+        cursor.execute(f"PRAGMA cache_size = -{MAP_BYTES >> 10}")
+        cursor.execute(f"PRAGMA journal_mode = {journal}")
+        cursor.execute(f"PRAGMA synchronous = {'FULL' if strategy == 'DiskFirst' else 'OFF'}")
+        cursor.execute("CREATE TABLE kv (key BLOB PRIMARY KEY, value BLOB) WITHOUT ROWID")
+        insert = "INSERT OR REPLACE INTO kv VALUES (?, ?)"
 
         def put(keys: Sequence[bytes]) -> None:
             for key in keys:
-                connection.execute("INSERT OR REPLACE INTO kv VALUES (?, ?)", (key, value))
+                cursor.execute(insert, (key, value))
 
         def batch(keys: Sequence[bytes]) -> None:
-            connection.execute("BEGIN")
-            put(keys)
-            connection.execute("COMMIT")
+            cursor.execute("BEGIN")
+            cursor.executemany(insert, zip(keys, repeat(value)))
+            cursor.execute("COMMIT")
 
         def get(keys: Sequence[bytes]) -> None:
             for key in keys:
-                connection.execute("SELECT value FROM kv WHERE key = ?", (key,)).fetchone()
+                cursor.execute("SELECT value FROM kv WHERE key = ?", (key,)).fetchone()
 
         yield {PUT: put, BATCH: batch, GET: get}
 
@@ -197,7 +205,8 @@ def rocksdb_calls(path: Path, strategy: Strategy, value: bytes) -> Iterator[Call
 
 OURS = "dengine"
 ROLLBACK = "sqlite, rollback"
-CONTENDERS = [OURS, "lmdb", "sqlite", ROLLBACK, "rocksdb"]
+NO_MAP = "lmdb, without writemap"
+CONTENDERS = [OURS, "lmdb", NO_MAP, "sqlite", ROLLBACK, "rocksdb"]
 
 
 @dataclass
@@ -212,6 +221,11 @@ class Row:
 
     def ratios(self, peer: str) -> list[float]:
         return [b / a for a, b in zip(self.ns[OURS], self.ns[peer], strict=True)]
+
+    def keep_faster_lmdb(self) -> None:
+        """The median decides, since the best of each round would favour lmdb by chance."""
+        if NO_MAP in self.ns:
+            self.ns["lmdb"] = min(self.ns["lmdb"], self.ns.pop(NO_MAP), key=median)
 
     def shown(self, peer: str) -> str:
         return spread(self.ratios(peer)) if peer in self.ns else ""
@@ -235,10 +249,12 @@ def compare(options: Namespace, place: str, directory: Path, strategy: Strategy)
     keys = [f"k{i:07d}".encode() for i in range(options.keys)]
     value = bytes(options.value_bytes)
     names = [n for n in CONTENDERS if n.split(",")[0] in options.peers.split(",") or n == OURS]
+    names = [n for n in names if n != NO_MAP or strategy == "DiskFirst"]
     rows: dict[str, Row] = {}
     with (
         dengine_calls(directory / OURS, strategy, value) as ours,
         lmdb_calls(directory / "lmdb", strategy, value) as theirs,
+        lmdb_calls(directory / "no map", strategy, value, writemap=False) as no_map,
         engine_calls(directory / "engine", strategy, value) as engine,
         sqlite_calls(directory / "sqlite", strategy, value) as others,
         sqlite_calls(directory / "rollback", strategy, value, "DELETE") as rollback,
@@ -246,9 +262,9 @@ def compare(options: Namespace, place: str, directory: Path, strategy: Strategy)
     ):
         ours |= engine
         calls = {OURS: ours, "lmdb": theirs, "sqlite": others, ROLLBACK: rollback,
-                 "rocksdb": rocksdb}
+                 "rocksdb": rocksdb, NO_MAP: no_map}
         for name in names:                      # each key exists before anything is measured
-            calls[name][PUT](keys[:1000] if strategy == "DiskFirst" else keys)
+            calls[name][BATCH](keys[:1000] if strategy == "DiskFirst" else keys)
         if strategy == "DiskFirst":
             keys = keys[:1000]
         random.Random(1).shuffle(keys)
@@ -262,6 +278,8 @@ def compare(options: Namespace, place: str, directory: Path, strategy: Strategy)
                             ns_per_call(calls[name][op], keys, options.seconds))
                         if name == OURS and op in (PUT, BATCH, THREADS, TASKS):
                             row.mb_s = device.mb_s
+    for row in rows.values():
+        row.keep_faster_lmdb()
     return list(rows.values())
 
 
