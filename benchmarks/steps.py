@@ -12,7 +12,6 @@ import sys
 from argparse import Namespace
 from collections import Counter
 from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
 from itertools import product
 from pathlib import Path
 
@@ -22,7 +21,6 @@ from benchmarks import builds, trees, way
 from benchmarks.common import arguments, console, machine, report, table
 from benchmarks.goals import number
 
-SPARE_S = 0.3                   # the load lasts so much longer than perf, which has to start
 CALLER, BESIDE = "the caller's thread", "other threads"
 
 
@@ -48,12 +46,10 @@ def outside(symbol: str) -> str:
 
 def measured(options: Namespace, work: str, tree: Path) -> dict[str, float]:
     """The ns of processor time that each step takes of a call."""
-    with trees.started(options, work, tree) as processes, ThreadPoolExecutor(1) as pool:
-        running = pool.submit(trees.measure, processes,
-                              trees.load_of(work, options.seconds + SPARE_S))
-        said = way.sampled(processes.directory, options.seconds,
-                           [processes.children[processes.leader].pid])
-        _, spent = running.result()
+    load = trees.load_of(work, options.seconds)
+    with trees.started(options, work, tree) as processes:
+        (_, spent), said = way.sampled(processes.directory, lambda: trees.measure(processes, load),
+                                       [processes.children[processes.leader].pid])
     seen = Counter(f"{CALLER if pid == tid else BESIDE}: {step(stack, functions=options.functions)}"
                    for pid, tid, stack in way.samples(said))
     if not seen:

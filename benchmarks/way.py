@@ -17,15 +17,14 @@ import re
 import shutil
 import subprocess
 import sys
-import time
 from argparse import Namespace
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from statistics import mean
+from typing import Any, TypeVar
 
 if not __package__:
     sys.path[0] = str(Path(__file__).resolve().parent.parent)
@@ -36,6 +35,7 @@ from benchmarks.common import Figure, arguments, console, cpu_s, machine, report
 from benchmarks.goals import number
 from tests.cluster import Cluster
 
+T = TypeVar("T")
 RUNS = {"embedded": [1, 100], "http": [1, 64]}
 HERTZ, STACK_BYTES = 997, 16_384
 SETTLE_S, EVENTS_S = 0.5, 0.5
@@ -188,21 +188,31 @@ def nodes(mode: str, directory: Path, options: Namespace) -> Iterator[Nodes]:
             yield Nodes(leader, set(pids.values()), lambda load: client.measure(port, load))
 
 
-def perf(directory: Path, fields: str, seconds: float, *record: str) -> str:
-    """What perf saw in so many seconds, as text."""
+def perf(directory: Path, work: Callable[[], T], record: Sequence[str],
+         script: Sequence[str]) -> tuple[T, str]:
+    """Does the work while perf records the machine, and returns its result and perf's text."""
     data = directory / "perf.data"
-    for command in (["perf", "record", "-q", "-N", "-o", data, *record, "sleep", str(seconds)],
-                    ["perf", "script", "-i", data, "--no-inline", "-F", fields]):
-        done = subprocess.run(command, capture_output=True, text=True, check=False)
-        if done.returncode:
-            raise RuntimeError(f"perf failed: {done.stderr[-500:]}")
-    return done.stdout
+    # perf starts `cat` when it is ready, and ends with it. So it sees just the time of the work.
+    with subprocess.Popen(["perf", "record", "-a", "-N", "-B", "-o", data, *record, "cat"],
+                          stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
+                          text=True) as recorder:
+        assert recorder.stdout
+        print(file=recorder.stdin, flush=True)
+        recorder.stdout.readline()
+        result = work()
+        _, words = recorder.communicate()
+    done = subprocess.run(["perf", "script", "-i", data, "--no-inline", *script],
+                          capture_output=True, text=True, check=False)
+    if recorder.returncode or done.returncode:
+        raise RuntimeError(f"perf failed: {words[-500:]}{done.stderr[-500:]}")
+    return result, done.stdout
 
 
-def sampled(directory: Path, seconds: float, pids: Iterable[int]) -> str:
-    """The stacks of these processes, as `samples` reads them."""
-    return perf(directory, "comm,pid,tid,ip,sym", seconds, "-F", str(HERTZ), "-e", "cpu-clock",
-                "--call-graph", f"dwarf,{STACK_BYTES}", "-p", ",".join(map(str, pids)))
+def sampled(directory: Path, work: Callable[[], T], pids: Iterable[int]) -> tuple[T, str]:
+    """The result of the work, and the stacks of these processes as `samples` reads them."""
+    return perf(directory, work,
+                ["-F", str(HERTZ), "-e", "cpu-clock:I", "--call-graph", f"dwarf,{STACK_BYTES}"],
+                ["-F", "comm,pid,tid,ip,sym", "--pid", ",".join(map(str, pids))])
 
 
 def measured(n: Nodes, load: Load, directory: Path, flames: Path | None, *, embedded: bool,
@@ -210,15 +220,15 @@ def measured(n: Nodes, load: Load, directory: Path, flames: Path | None, *, embe
     """ns of each put, by step."""
     every = {n.leader, *n.followers}
     n.measure(Load("put", load.clients, SETTLE_S))
-    with ThreadPoolExecutor(1) as pool:
+
+    def work() -> tuple[Figure, dict[int, float]]:
         before = {pid: cpu_s(pid) for pid in every}
-        running = pool.submit(n.measure, load)
-        time.sleep(SETTLE_S)
-        events = perf(directory, "comm,pid,tid,time,event,trace", EVENTS_S, "-a", "-e",
-                      "sched:sched_waking,sched:sched_switch")
-        said = sampled(directory, load.seconds - 2 * SETTLE_S - EVENTS_S, every)
-        figure = running.result()
-        spent = {pid: cpu_s(pid) - before[pid] for pid in every}
+        return n.measure(load), {pid: cpu_s(pid) - before[pid] for pid in every}
+
+    (figure, spent), said = sampled(directory, work, every)
+    _, events = perf(directory, lambda: n.measure(Load("put", load.clients, EVENTS_S)),
+                     ["-e", "sched:sched_waking,sched:sched_switch"],
+                     ["-F", "comm,pid,tid,time,event,trace"])
     seen: Counter[tuple[str, str]] = Counter()
     stacks: Counter[tuple[str, ...]] = Counter()
     for pid, tid, symbols in samples(said):
@@ -241,6 +251,13 @@ def measured(n: Nodes, load: Load, directory: Path, flames: Path | None, *, embe
             "ns": ns | waited, "flames": flames and flames.name}
 
 
+def merged(rounds: Sequence[dict[str, Any]]) -> dict[str, Any]:
+    """The mean of the rounds, so that the steps still add up. The flame graph is the last one's."""
+    names = dict.fromkeys(name for run in rounds for name in run["ns"])
+    ns = {name: mean(run["ns"].get(name, 0.0) for run in rounds) for name in names}
+    return rounds[-1] | {k: mean(run[k] for run in rounds) for k in ("rate", "p50_us")} | {"ns": ns}
+
+
 def unable() -> str:
     """Why perf cannot be used; "" if it can."""
     if not shutil.which("perf"):
@@ -253,7 +270,8 @@ def unable() -> str:
 
 def main() -> None:
     parser = arguments(__doc__)
-    parser.add_argument("--seconds", type=float, default=5.0, help="of each run")
+    parser.add_argument("--seconds", type=float, default=3.0, help="of each run")
+    parser.add_argument("--rounds", type=int, default=1)
     parser.add_argument("--strategy", choices=["MemFirst", "DiskFirst"], default="MemFirst")
     parser.add_argument("--loop", choices=["own", "current"], default="own")
     options = parser.parse_args()
@@ -267,9 +285,10 @@ def main() -> None:
                 for clients in counts:
                     flames = options.json and options.json.with_name(f"flames-{mode}-{clients}.svg")
                     with console.status(f"{mode}, {clients} clients"):
-                        runs.append({"mode": mode} | measured(
+                        runs.append({"mode": mode} | merged([measured(
                             running, Load("put", clients, options.seconds), directory, flames,
-                            embedded=mode == "embedded", synced=options.strategy == "DiskFirst"))
+                            embedded=mode == "embedded", synced=options.strategy == "DiskFirst")
+                            for _ in range(options.rounds)]))
     shown = table(f"The way of a put, {options.strategy}: ns of each", "-step",
                   *(f"{run['mode']}, {run['clients']}" for run in runs))
     for name in dict.fromkeys(name for run in runs for name in run["ns"]):
