@@ -25,11 +25,11 @@ from typing import Any
 
 if not __package__:
     sys.path[0] = str(Path(__file__).resolve().parent.parent)
-import dengine
 from benchmarks import builds
 from benchmarks.common import Figure, arguments, comma, console, machine, report, scratch, table
 from benchmarks.goals import spread
 from dengine import config
+from dengine.errors import Error
 from dengine.storage import Directory
 from dengine.store import Store
 
@@ -64,7 +64,7 @@ def puts(store: Store, writer: subprocess.Popen[bytes], rate: float) -> tuple[Fi
                 time.sleep(early / 1e9)
             try:
                 store[key] = VALUE
-            except dengine.Error as error:
+            except Error as error:
                 errors[repr(error)] += 1
             latencies.append(max(0, clock() - due))
         if writer.poll() is not None:

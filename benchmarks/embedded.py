@@ -38,6 +38,7 @@ if not __package__:
 import dengine
 from benchmarks.client import Load
 from benchmarks.common import Figure
+from dengine.errors import Error
 
 BATCH = 1000            # plain calls between two looks at the clock
 SAMPLE = 8              # of so many calls one is timed
@@ -160,7 +161,7 @@ async def open_loop(call: Call, keys: list[bytes], rate: float, seconds: float,
             for i in range(made, min(total, round(rate * tick * TICK_NS / 1e9))):
                 try:
                     future = call(keys[i % len(keys)])
-                except dengine.Error as error:
+                except Error as error:
                     future = loop.create_future()
                     future.set_exception(error)
                 future.add_done_callback(done)
@@ -216,7 +217,7 @@ async def answer(engine: "dengine.Engine", load: Load, directory: Path) -> dict[
     before, trace, file = engine.status(), Trace(), directory / "trace.npy"
     try:
         figure = await run(engine, load, trace)
-    except dengine.Error as error:              # the keys could not be put
+    except Error as error:              # the keys could not be put
         trace.errors[repr(error)] += 1
         figure = Figure.of([], load.seconds, 1)
     after = engine.status()
