@@ -2,7 +2,7 @@
 
     python -m benchmarks quick          a minute: the figures that move first
     python -m benchmarks all            ten minutes: all tables and plots
-    python -m benchmarks peers          half an hour: every goal, more rounds, also on tmpfs
+    python -m benchmarks peers          twenty minutes: every goal and table of docs/performance.md
     python -m benchmarks all --only floor,calls
 
 Each writes build/bench/NAME.json, and the report has what was written last; `quick` has a folder of
@@ -27,21 +27,25 @@ PARTS: dict[str, tuple[str, dict[str, str]]] = {
     "calls": ("calls", {"quick": "--rounds 3 --seconds 0.1 --no-count", "all": "", "peers": ""}),
     "core": ("core", {"quick": "--rounds 3 --batches 50", "all": "", "peers": ""}),
     "floor": ("floor", {"quick": "--rounds 1 --seconds 0.3 --only stores,messages",
-                        "all": "--rounds 3 --seconds 0.7", "peers": "--rounds 5 --seconds 2"}),
+                        "all": "--rounds 3 --seconds 0.7", "peers": "--rounds 3 --seconds 1"}),
     "embedded": ("cluster --mode embedded", {
         "quick": "--rounds 1 --seconds 1 --clients 1,100 --starts 1",
-        "all": "--seconds 1 --starts 3", "peers": "--rounds 5 --seconds 2 --starts 9"}),
+        "all": "--seconds 1 --starts 3",
+        "peers": "--seconds 1.5 --op put,linearizable --clients 100,1000"}),
     "http": ("cluster --mode http", {"quick": "--rounds 1 --seconds 1 --clients 1,64",
                                      "all": "--rounds 1 --seconds 1"}),
     "peers": ("peers", {"all": "--rounds 3 --seconds 0.8 --places disk",
-                        "peers": "--rounds 5 --seconds 2"}),
+                        "peers": "--rounds 3 --seconds 1"}),
     "store": ("store", {"quick": "--rounds 1 --seconds 0.1 --places disk --peers lmdb",
                         "all": "--rounds 3 --seconds 0.2 --places disk",
-                        "peers": "--rounds 5 --seconds 0.5"}),
+                        "peers": "--rounds 3 --seconds 0.3"}),
     "trees": ("trees", {"all": "--rounds 3 --seconds 0.5", "peers": "--rounds 5 --seconds 1.5"}),
-    "way": ("way", {"all": "", "peers": ""}),
-    "scaling": ("scaling", {"all": "--rounds 2 --seconds 0.5", "peers": "--rounds 5 --seconds 1"}),
-    "open_loop": ("open_loop", {"quick": "--seconds 5", "all": "--seconds 30", "peers": ""}),
+    "steps": ("steps", {"all": "--rounds 1", "peers": ""}),
+    "way": ("way", {"all": "", "peers": "--rounds 3 --seconds 1"}),
+    "scaling": ("scaling", {"all": "--rounds 2 --seconds 0.5", "peers": "--seconds 0.5"}),
+    "open_loop": ("open_loop", {"quick": "--rounds 1 --seconds 5", "all": "--rounds 1",
+                                "peers": ""}),
+    "busy_disk": ("busy_disk", {"all": "--rounds 1", "peers": ""}),
     "durability": ("durability", {"all": "--rounds 2 --seconds 1"}),
     "forwarded": ("forwarded", {"all": "--rounds 2 --seconds 1"}),
     "overload": ("overload", {"all": "--rounds 1 --seconds 1"}),
@@ -52,9 +56,9 @@ PARTS: dict[str, tuple[str, dict[str, str]]] = {
     "idle": ("idle", {"all": "--seconds 5"}),
     "memory": ("memory", {"all": ""}),
     "features": ("features", {"quick": "--rounds 3 --times 500", "all": "", "peers": ""}),
-    "crowds": ("crowds", {"all": "--seconds 5", "peers": ""}),
-    "machines": ("machines", {"all": "--rounds 3 --seconds 0.7", "peers": ""}),
-    "events": ("events", {"all": "--rounds 2 --seconds 3", "peers": ""}),
+    "crowds": ("crowds", {"all": "--seconds 5", "peers": "--rounds 3"}),
+    "machines": ("machines", {"all": "--rounds 3 --seconds 0.7", "peers": "--rounds 3"}),
+    "events": ("events", {"all": "--rounds 2 --seconds 3", "peers": "--rounds 3 --seconds 3"}),
 }
 PLANS = ("quick", "all", "peers")
 
@@ -77,6 +81,8 @@ def main() -> int:
     if unknown := set(options.only) - set(commands):
         parser.error(f"--only {','.join(unknown)}: choose from {','.join(commands)}")
     out.mkdir(parents=True, exist_ok=True)
+    if options.plan == "peers" and "trees" in commands:     # a goal needs it; it is built once
+        subprocess.run([sys.executable, "-m", "tests.released.versions"], cwd=ROOT, check=False)
     failed, began = [], time.monotonic()
     for i, (name, command) in enumerate(commands.items()):
         console.rule(f"{name}, {i + 1} of {len(commands)}, {time.monotonic() - began:.0f} s")

@@ -16,6 +16,7 @@ from pathlib import Path
 if not __package__:
     sys.path[0] = str(Path(__file__).resolve().parent.parent)
 from benchmarks.common import arguments, console, cpu_s, machine, report, scratch, table
+from benchmarks.goals import spread
 from benchmarks.idle import resident_mib
 from dengine import AsyncClient
 from tests.cluster import Cluster
@@ -87,9 +88,10 @@ def main() -> None:
     parser.add_argument("--watches", type=int, default=10_000)
     parser.add_argument("--leases", type=int, default=10_000)
     parser.add_argument("--seconds", type=int, default=10)
+    parser.add_argument("--rounds", type=int, default=1)
     options = parser.parse_args()
     figures = []
-    for kind, count in ((watches, options.watches), (leases, options.leases)):
+    for kind, count in ((watches, options.watches), (leases, options.leases)) * options.rounds:
         with scratch(options) as directory, Cluster(directory / "nodes", 1, settings={
                 "watch.max_connections": options.watches}) as cluster:
             cluster.wait_leader()
@@ -98,14 +100,15 @@ def main() -> None:
             with console.status(f"{count:,} {kind.__name__}"):
                 figures.append(asyncio.run(
                     kind(node.http, node.process.pid, count, options.seconds)))
-    crowd, held = figures
+    crowd, held = ({name: [figure[name] for figure in figures[i::2]] for name in figures[i]}
+                   for i in range(2))
     shown = table("What a crowd costs its node", "-crowd", "CPU %", "resident MB")
     for said, figure in ((f"{options.watches:,} watches, one change a second", crowd),
                          (f"{options.leases:,} leases of {TTL_S} s", held)):
-        shown.add_row(said, f"{figure['cpu_percent']:.1f}", f"{figure['resident_mb']:.0f}")
+        shown.add_row(said, spread(figure["cpu_percent"]), spread(figure["resident_mb"]))
     console.print(shown, machine(), sep="\n")
-    report(options, figures, {"crowd memory": [crowd["resident_mb"]],
-                              "crowd": [crowd["cpu_percent"]], "leases": [held["cpu_percent"]]},
+    report(options, figures, {"crowd memory": crowd["resident_mb"],
+                              "crowd": crowd["cpu_percent"], "leases": held["cpu_percent"]},
            shown=shown)
 
 

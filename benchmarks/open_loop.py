@@ -11,6 +11,7 @@ interpreter, and a burst of a millisecond is answered as a whole.
 
 import math
 import sys
+from argparse import Namespace
 from collections.abc import Sequence
 from dataclasses import asdict
 from pathlib import Path
@@ -34,7 +35,7 @@ from benchmarks.common import (
     table,
 )
 from benchmarks.others import DISTURBED_MS, Window
-from benchmarks.sections import TAILS, tails
+from benchmarks.sections import TAILS, Content, tails
 
 TASKS = 1000
 BEFORE_NS = 10_000_000          # the kernel books time late, and earlier puts are still under way
@@ -50,18 +51,7 @@ def undisturbed(due: NDArray[numpy.int64], windows: Sequence[Window],
     return begun == numpy.searchsorted([window.ended + AFTER_NS for window in bad], due)
 
 
-def main() -> None:
-    parser = arguments(__doc__)
-    parser.add_argument("--seconds", type=float, default=60.0)
-    parser.add_argument("--part", type=float, default=0.5, help="of the highest rate")
-    parser.add_argument("--keys", type=int, default=100_000)
-    parser.add_argument("--value-bytes", type=int, default=256)
-    parser.add_argument("--snapshots", type=int, default=300_000, help="entries between two")
-    parser.add_argument("--strategy", default="MemFirst", choices=["MemFirst", "DiskFirst"])
-    parser.add_argument("--loop", default="own", choices=["own", "current"])
-    parser.add_argument("--disturbed-ms", type=float, default=DISTURBED_MS,
-                        help="that others may take of 100 ms")
-    options = parser.parse_args()
+def one_run(options: Namespace) -> Content:
     with (
         scratch(options) as directory,
         Embedded(directory, strategy=options.strategy, loop=options.loop,
@@ -81,24 +71,44 @@ def main() -> None:
     kept = undisturbed(due, windows, options.disturbed_ms)
     share = float(kept.mean())
     quiet = Figure.of(latencies[kept], share * options.seconds)
-    run = {"most": asdict(most), "rate": load.rate, "quiet": asdict(quiet), "share": share, **said}
-    shown = table("Latency in an open loop", f"-{TAILS[0]}", *TAILS[1:])
-    for row in tails(run):
-        shown.add_row(*row)
-    figure, turn_us = Figure(**said["figure"]), said["longest_turn_us"]
     console.print(
         f"{options.strategy}, {load.rate:,.0f} puts a second, {options.part:g} of "
         f"{most.rate:,.0f}, for {options.seconds:g} s; {said['snapshots']} snapshots meanwhile, "
-        f"{figure.errors} errors",
-        shown, f"The leader's longest turn since its start took {turn_us / 1000:.1f} ms.",
-        f"During the open loop: {disturbance(windows)[1]}", machine(), sep="\n")
-    good = said["snapshots"] > 0 and not figure.errors and not said["changed"]
-    goals = {"longest turn": [turn_us / 1000 if good else math.nan]}
-    if share >= LEAST_SHARE:
-        goals["open loop"] = [quiet.p999_us / quiet.p50_us if good else math.nan]
-    else:
-        console.print("Too little of the time was undisturbed, so the tail is not judged.")
-    report(options, [run], goals)
+        f"{said['figure']['errors']} errors.", disturbance(windows)[1], sep="\n")
+    if share < LEAST_SHARE:
+        console.print("Too little of this round was undisturbed, so its tail is not judged.")
+    return {"most": asdict(most), "rate": load.rate, "quiet": asdict(quiet), "share": share, **said}
+
+
+def goals(runs: Sequence[Content]) -> dict[str, list[float]]:
+    """A round without a snapshot, with errors or with a new leader misses both goals."""
+    if any(not run["snapshots"] or run["errors"] or run["changed"] for run in runs):
+        return {"open loop": [math.nan], "longest turn": [math.nan]}
+    found = {"longest turn": [max(run["longest_turn_us"] for run in runs) / 1000]}
+    if quiet := [run["quiet"] for run in runs if run["share"] >= LEAST_SHARE]:
+        found["open loop"] = [figure["p999_us"] / figure["p50_us"] for figure in quiet]
+    return found
+
+
+def main() -> None:
+    parser = arguments(__doc__)
+    parser.add_argument("--rounds", type=int, default=3, help="each with new nodes")
+    parser.add_argument("--seconds", type=float, default=20.0, help="of each round")
+    parser.add_argument("--part", type=float, default=0.5, help="of the highest rate")
+    parser.add_argument("--keys", type=int, default=100_000)
+    parser.add_argument("--value-bytes", type=int, default=256)
+    parser.add_argument("--snapshots", type=int, default=300_000, help="entries between two")
+    parser.add_argument("--strategy", default="MemFirst", choices=["MemFirst", "DiskFirst"])
+    parser.add_argument("--loop", default="own", choices=["own", "current"])
+    parser.add_argument("--disturbed-ms", type=float, default=DISTURBED_MS,
+                        help="that others may take of 100 ms")
+    options = parser.parse_args()
+    runs = [one_run(options) for _ in range(options.rounds)]
+    shown = table("Latency in an open loop", f"-{TAILS[0]}", *TAILS[1:])
+    for row in tails(runs):
+        shown.add_row(*row)
+    console.print(shown, machine(), sep="\n")
+    report(options, runs, goals(runs))
 
 
 if __name__ == "__main__":

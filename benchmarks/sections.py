@@ -154,24 +154,28 @@ QUANTILES = {"p50": "p50_us", "p99": "p99_us", "p99.9": "p999_us", "max": "max_u
 TAILS = ["puts due in", "share", *(f"{name} ms" for name in QUANTILES), "p99.9 / p50"]
 
 
-def tails(run: Content) -> Rows:
-    """The rows of an open loop, below TAILS."""
-    return [[name, f"{100 * share:.0f} %",
-             *(number(figure[field] / 1000) if share else "-" for field in QUANTILES.values()),
-             number(figure["p999_us"] / figure["p50_us"]) if share else "-"]
-            for name, share, figure in (("all time", 1.0, run["figure"]),
-                                        ("undisturbed time", run["share"], run["quiet"]))]
+def tails(runs: Sequence[Content]) -> Rows:
+    """The rows of the rounds of an open loop, below TAILS."""
+    def cells(figures: list[Content]) -> list[str]:
+        columns = [[f[field] / 1000 for f in figures] for field in QUANTILES.values()]
+        columns.append([f["p999_us"] / f["p50_us"] for f in figures])
+        return [spread(column) if column else "-" for column in columns]
+
+    return [["all time", "100 %", *cells([run["figure"] for run in runs])],
+            ["undisturbed time", spread([100 * run["share"] for run in runs], "%"),
+             *cells([run["quiet"] for run in runs if run["share"]])]]
 
 
 def open_loop(content: Content) -> Section:
-    run = content["figures"][0]
-    values = {name: run["figure"][field] / 1000 for name, field in QUANTILES.items()}
+    runs = content["figures"]
+    due, snapshots = middle(runs, "rate"), sum(run["snapshots"] for run in runs)
     return Section(
-        "Latency in an open loop", f"Embedded puts that were due at {run['rate']:,.0f} a second, "
-        f"half of what a closed loop reaches, while {run['snapshots']} snapshots were taken. A "
+        "Latency in an open loop", f"Embedded puts that were due at {due:,.0f} a second, "
+        f"half of what a closed loop reaches, while {snapshots} snapshots were taken. A "
         "latency counts from when its put was due, so that a stall is not hidden.",
-        TAILS, tails(run),
-        plot.bars([plot.Bar(name, [value]) for name, value in values.items()], "ms"))
+        TAILS, tails(runs),
+        plot.bars([plot.Bar(name, [run["figure"][field] / 1000 for run in runs])
+                   for name, field in QUANTILES.items()], "ms"))
 
 
 # What the drawing of a put's way shows as one.

@@ -1,21 +1,29 @@
 """What the benchmarks conclude from what they measured, and what their report says of it."""
+import argparse
 import asyncio
 import json
 import math
+import os
 import re
+import subprocess
 import sys
 import time
 from itertools import cycle
 from pathlib import Path
 from typing import Any
 
+import numpy
 import pytest
 
-from benchmarks import page, way
+from benchmarks import builds, busy_disk, others, page, way
+from benchmarks.__main__ import chosen
 from benchmarks.client import Load, drive
+from benchmarks.cluster import Embedded
 from benchmarks.common import TMPFS, Device, Figure, finite, quantile
 from benchmarks.embedded import Trace, open_loop
 from benchmarks.goals import GOALS, Goal, judged, rows
+from benchmarks.open_loop import goals, undisturbed
+from benchmarks.steps import step
 from tests.cluster import ROOT
 
 FIGURE = {"requests": 200, "errors": 0, "seconds": 2.0, "p50_us": 10.0, "p99_us": None}
@@ -89,6 +97,90 @@ def test_memory_is_no_device() -> None:
     assert math.isnan(Device(TMPFS).mb_s)
 
 
+# ---------------------------------------------------------------- disturbances
+@pytest.mark.parametrize(("cpuacct", "expected"), [(True, 37), (False, 30)])
+def test_neither_descendants_nor_kernel_threads_are_strangers(
+        tmp_path: Path, monkeypatch: pytest.MonkeyPatch, cpuacct: bool, expected: int) -> None:
+    """10 is the benchmark, whose grandchild 12 ends. Only cpuacct sees a stranger of 7 ns."""
+    processes = {pid: others.Process(parent, pid == 3, 0)
+                 for pid, parent in {3: 2, 10: 1, 11: 10, 12: 11, 20: 1}.items()}
+    spent = dict.fromkeys(processes, 100)
+    with monkeypatch.context() as patch:
+        patch.setattr(others, "CPUACCT", tmp_path / ("usage" if cpuacct else "none"))
+        patch.setattr(others, "process", processes.get)
+        patch.setattr(others, "cpu_ns", spent.get)
+        patch.setattr(os, "listdir", lambda _: ["self", *map(str, processes)])
+        ledger = others.Ledger(10)
+        (tmp_path / "usage").write_text("500")
+        before = ledger.strangers_ns()
+        del processes[12]
+        processes[11] = others.Process(10, False, 150)
+        spent |= {3: 200, 10: 300, 20: 130}
+        (tmp_path / "usage").write_text(str(500 + 50 + 100 + 200 + 30 + 7))
+        assert ledger.strangers_ns() - before == expected
+
+
+def test_the_windows_reach_until_now() -> None:
+    watching = others.Others()
+    now = time.monotonic_ns()
+    windows = watching.windows()
+    watching.close()
+    assert windows[0].began <= now <= windows[-1].ended
+
+
+def test_a_disturbed_window_is_left_out_with_its_margins() -> None:
+    ms = 1_000_000
+    windows = [others.Window(*(n * ms for n in window))
+               for window in ((0, 100, 1, 0), (100, 200, 30, 0), (400, 500, -8, 10))]
+    due = numpy.array([50, 95, 150, 290, 310, 450, 610]) * ms
+    assert list(due[undisturbed(due, windows)] // ms) == [50, 310, 610]
+    assert undisturbed(due, []).all()
+
+
+def test_the_tail_is_judged_only_with_enough_undisturbed_time_and_no_errors() -> None:
+    run = {"snapshots": 1, "errors": {}, "changed": False, "longest_turn_us": 1, "share": 0.5,
+           "quiet": {"p50_us": 2, "p999_us": 12}}
+    assert goals([run, run | {"share": 0.01}])["open loop"] == [6]
+    assert "open loop" not in goals([run | {"share": 0.01}])
+    assert not GOALS["open loop"].met(goals([run, run | {"changed": True}])["open loop"])
+
+
+def test_refused_puts_are_explained(tmp_path: Path) -> None:
+    with Embedded(tmp_path, 1) as nodes, pytest.raises(
+            RuntimeError, match=r"(?s)calls got \w+Error.*steps_down 0.*longest_sync_us.*INFO"):
+        nodes.measure(Load("put", 1, 0.01, keys=1, value_bytes=32 << 20))
+
+
+# ---------------------------------------------------------------- other trees
+def test_a_program_runs_with_the_package_of_the_other_tree(tmp_path: Path) -> None:
+    (tmp_path / "dengine").mkdir()
+    (tmp_path / "dengine" / "__init__.py").write_text("print('the other')")
+    assert subprocess.check_output(builds.command(tmp_path, "goals"), cwd=ROOT) == b"the other\n"
+    with pytest.raises(argparse.ArgumentTypeError, match="build it first"):
+        builds.built(str(tmp_path))
+
+
+def test_each_round_begins_with_another_side() -> None:
+    assert "".join(builds.in_turns("abc", 3)) == "abcbcacab"
+
+
+@pytest.mark.parametrize("rate", [0.0, 10_000.0])
+def test_a_run_beside_a_writer_has_its_counters(tmp_path: Path, rate: float) -> None:
+    run = busy_disk.one_run(str(tmp_path), busy_disk.HOUR_MS, 0.001, rate)
+    assert run["figure"]["requests"] >= busy_disk.CALLS
+    run["counters"].pop("turns_blocked", None)
+    assert [name for name, cell in busy_disk.cells([run]) if cell == "-"] == ["turns_blocked"]
+
+
+def test_a_step_is_the_module_of_the_innermost_function() -> None:
+    turn = "__pyx_f_7dengine_5_core_4node_4turn_4Turn_ready"
+    write = "__pyx_f_7dengine_5_core_5flush_write_all"
+    assert step(["memcpy", turn, "_PyEval_EvalFrameDefault"]) == "node.turn"
+    assert step([turn], functions=True) == "node.turn.Turn.ready"
+    assert step(["do_syscall_64", "pwritev", write, turn]) == "flush, system calls"
+    assert step(["malloc", "task_step", "uv_run"]) == "tasks of asyncio"
+
+
 # ---------------------------------------------------------------- goals
 @pytest.mark.parametrize(("end", "measured", "met"), [
     ("at least", [1.0, 2.0, 9.0], True), ("at least", [1.0, 1.9, 9.0], False),
@@ -156,6 +248,11 @@ def test_files_that_cannot_be_read_are_named_and_the_others_shown(
     assert "etcd: put, 1" in said
     assert "a &lt;machine&gt;" in said
     assert "&lt;a&gt;" in said
+
+
+def test_one_plan_has_every_table_of_the_document() -> None:
+    marks = page.TABLE.findall((ROOT / "docs" / "performance.md").read_text())
+    assert {name for _, name, _ in marks} <= {"machine", "goals", *chosen("peers", [], ROOT)}
 
 
 def test_a_page_needs_nothing_but_itself(tmp_path: Path) -> None:
