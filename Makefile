@@ -12,8 +12,10 @@ RUN := .venv/bin/python
 CORE := $(wildcard dengine/_core/*/*.pyx dengine/_core/*/*.pxd dengine/_core/*/*.h)
 SIM := $(wildcard tests/*/*.pyx tests/*/*.pxd)
 
-# Stamps. One for the tools, one for the package, one for each flavour of the compiled modules.
+# Stamps: the tools that build; the package with what it needs to run; the package with the tools
+# for tests, lint and wheels too; and each flavour of the compiled modules.
 TOOLS := .venv/tools
+RUNNABLE := .venv/runnable
 INSTALLED := .venv/installed
 BUILT := .venv/built-$(DENGINE_BUILD)
 BUILT_TESTS := $(BUILT)-tests
@@ -29,13 +31,13 @@ help: ## this list
 	@echo "make ..."
 	@awk -F ':.*## ' '/^[a-z0-9 -]+:.*## / { printf "  %-36s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-install: $(BUILT) $(INSTALLED) ## build dengine into .venv (bin/dengine, bin/python)
+install: $(BUILT) $(INSTALLED) ## build dengine into .venv, with the tools of tests and lint
 
-start-cluster: install ## three nodes; Ctrl-C stops all
+start-cluster: $(BUILT) $(RUNNABLE) ## three nodes; Ctrl-C stops all
 	@exec $(RUN) -m dengine cluster --config config/n1.toml --config config/n2.toml \
 		--config config/n3.toml
 
-start-node1 start-node2 start-node3: start-node%: install ## one of them alone
+start-node1 start-node2 start-node3: start-node%: $(BUILT) $(RUNNABLE) ## one of them alone
 	@exec $(RUN) -m dengine serve --config-path config/n$*.toml
 
 start-nginx: ## Nginx before the three, in the foreground: config/nginx.conf
@@ -167,10 +169,14 @@ $(BUILT_TESTS): $(CORE) $(SIM) setup.py $(TOOLS)
 	@touch $@ $(BUILT)
 
 # After the modules are built, with their line of progress each: pip would be silent.
+$(RUNNABLE): pyproject.toml setup.py $(TOOLS) | $(BUILT)
+	$(RUN) -m pip install --quiet --disable-pip-version-check --no-build-isolation --editable .
+	@touch $@
+
 $(INSTALLED): pyproject.toml setup.py $(TOOLS) | $(if $(filter test,$(MAKECMDGOALS)),$(BUILT_TESTS),$(BUILT))
 	$(RUN) -m pip install --quiet --disable-pip-version-check --no-build-isolation \
 		--editable '.[test,lint,wheel]'
-	@touch $@
+	@touch $@ $(RUNNABLE)
 
 .venv/bench .venv/site .venv/spec: .venv/%: $(INSTALLED)
 	$(RUN) -m pip install --quiet --disable-pip-version-check --no-build-isolation \

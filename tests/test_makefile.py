@@ -64,3 +64,12 @@ def test_flavours_have_stamps_of_their_own(tmp_path):
             plan = make("--dry-run", target, f"DENGINE_BUILD={flavour}", directory=tmp_path)
             assert f".venv/built-{flavour}" in plan
             assert ("DENGINE_TESTS=1" in plan) == (target == "test")
+
+
+@pytest.mark.parametrize("target", ["start-cluster", "start-node1", "install"])
+def test_nodes_start_without_the_tools_of_tests(tmp_path: Path, target: str) -> None:
+    for name in ("pyproject.toml", "setup.py"):
+        (tmp_path / name).touch()
+    plan = make("--dry-run", target, directory=tmp_path)
+    assert plan.count("--editable") == 1
+    assert ("[test,lint,wheel]" in plan) == (target == "install")
