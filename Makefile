@@ -25,7 +25,7 @@ export DENGINE_BUILD
 .DELETE_ON_ERROR:
 .PHONY: help install start-cluster start-node1 start-node2 start-node3 start-nginx test sim mutants \
         chaos torture life spec sanitize guard histories released lint bench bench-quick \
-        bench-peers wheel wheels image docs site clean
+        bench-peers wheel wheels image docs site release clean
 
 help: ## this list
 	@echo "make ..."
@@ -44,7 +44,7 @@ start-nginx: ## Nginx before the three, in the foreground: config/nginx.conf
 	@mkdir -p logs
 	@PATH="$$PATH:/usr/sbin" exec nginx -p . -c config/nginx.conf -e stderr
 
-test: $(BUILT_TESTS) $(INSTALLED) ## all tests; TESTS="-k name", DENGINE_BUILD=debug
+test: $(BUILT_TESTS) $(INSTALLED) ## all tests; TESTS=tests/http, TESTS="-k name", DENGINE_BUILD=debug
 	$(RUN) -m pytest --numprocesses 3 --dist worksteal $(TESTS)
 
 # Campaigns add to the evidence; FROM= goes on where one ended. SEED= repeats one run of it.
@@ -139,6 +139,17 @@ site: .venv/site ## the documentation as a site, build/site/index.html
 	NO_MKDOCS_2_WARNING=1 $(RUN) -m mkdocs build --config-file site/mkdocs.yml
 	@echo build/site/index.html
 
+# The quick steps come first. The checksums are written last, when all has passed.
+release: ## build and check all that is published, into dist/; publishes nothing: PYTHONS= IMAGE=0
+	$(PYTHON) -m tests.release sources
+	$(MAKE) .venv/release
+	$(MAKE) site
+	$(MAKE) wheels PYTHONS="$(PYTHONS)"
+	$(RUN) -m tests.release packages
+	$(RUN) -m twine check --strict dist/dengine-*
+	$(RUN) -m tests.release image
+	$(RUN) -m tests.release seal
+
 clean: ## delete ./db, all data of its nodes, and ./logs; refuses while one runs
 	@for lock in $$(find db -name lock 2>/dev/null); do flock -n "$$lock" true || { \
 		echo "a node runs on $${lock%/lock}, process $$(cat "$$lock"): nothing was deleted;" \
@@ -178,7 +189,7 @@ $(INSTALLED): pyproject.toml setup.py $(TOOLS) | $(if $(filter test,$(MAKECMDGOA
 		--editable '.[test,lint,wheel]'
 	@touch $@ $(RUNNABLE)
 
-.venv/bench .venv/site .venv/spec: .venv/%: $(INSTALLED)
+.venv/bench .venv/release .venv/site .venv/spec: .venv/%: $(INSTALLED)
 	$(RUN) -m pip install --quiet --disable-pip-version-check --no-build-isolation \
 		--editable '.[$*]'
 	@touch $@

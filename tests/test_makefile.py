@@ -13,7 +13,7 @@ ROOT = Path(__file__).parent.parent
 TARGETS = [
     "help", "install", "start-cluster", "start-node1", "start-node2", "start-node3", "start-nginx",
     "test", "sanitize", "guard", "chaos", "torture", "histories", "lint", "bench", "bench-quick",
-    "bench-peers", "wheel", "wheels", "image", "site",
+    "bench-peers", "wheel", "wheels", "image", "site", "release",
     "clean",
 ]  # fmt: skip
 
@@ -73,3 +73,7 @@ def test_nodes_start_without_the_tools_of_tests(tmp_path: Path, target: str) -> 
     plan = make("--dry-run", target, directory=tmp_path)
     assert plan.count("--editable") == 1
     assert ("[test,lint,wheel]" in plan) == (target == "install")
+
+
+def test_a_release_passes_the_interpreters_on() -> None:
+    assert "tests.wheels one two\n" in make("--dry-run", "release", "PYTHONS=one two")

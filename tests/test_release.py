@@ -1,0 +1,93 @@
+"""What `make release` refuses, shown on a small repository. Nothing is compiled here."""
+
+import subprocess
+import tarfile
+import zipfile
+from pathlib import Path
+
+import pytest
+
+from tests import release
+
+PACKED = {"CHANGELOG.md": "## 1.2.3\n\n## 1.2.2\n", "dengine/version.py": "VERSION = '1.2.3'",
+          "dengine/core.pyx": ""}
+OTHERS = {".gitignore": "dist\nbuild\n*.key", "build/site/index.html": "", "dengine/n1.key": ""}
+WHEEL = "dist/dengine-1.2.3-cp311-cp311-manylinux_2_34_x86_64.whl"
+INSTALLED = ["dengine/core.cpython-311-x86_64-linux-gnu.so", "dengine/version.py",
+             "dengine-1.2.3.dist-info/licenses/LICENSE"]
+
+
+def commit(root: Path) -> None:
+    release.git(root, "add", ".")
+    release.git(root, "-c", "user.name=test", "-c", "user.email=", "commit", "--allow-empty",
+                "--no-gpg-sign", "--message=test")
+
+
+def pack(root: Path, sources: list[str], installed: list[str]) -> None:
+    (root / "dist").mkdir()
+    with tarfile.open(root / "dist/dengine-1.2.3.tar.gz", "w:gz") as sdist:
+        for name in sources:
+            sdist.add(root / name, f"dengine-1.2.3/{name}")
+    with zipfile.ZipFile(root / WHEEL, "w") as wheel:
+        for name in installed:
+            wheel.writestr(name, "")
+
+
+@pytest.fixture
+def root(tmp_path: Path) -> Path:
+    for name, text in (PACKED | OTHERS).items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    release.git(tmp_path, "init")
+    commit(tmp_path)
+    return tmp_path
+
+
+def test_a_good_release_gets_checksums(root: Path) -> None:
+    pack(root, [*PACKED], INSTALLED)
+    for _ in range(2):
+        assert not [*release.faults_of_sources(root), *release.faults_of_packages(root)]
+        release.seal(root)
+        said = subprocess.check_output(["sha256sum", "--check", release.SUMS], cwd=root / "dist")
+        assert said.count(b": OK") == 3
+
+
+@pytest.mark.parametrize("text", ["", "## 1.2.2", "## 1.2.3, not released", "## 1.3.0\n## 1.2.3"])
+def test_the_changelog_begins_with_the_version(root: Path, text: str) -> None:
+    (root / "CHANGELOG.md").write_text(text)
+    commit(root)
+    [fault] = release.faults_of_sources(root)
+    assert "'## 1.2.3'" in fault
+
+
+@pytest.mark.parametrize("name", ["dengine/core.pyx", "new.py"])
+def test_everything_is_committed(root: Path, name: str) -> None:
+    (root / name).write_text("pass")
+    [fault] = release.faults_of_sources(root)
+    assert fault.startswith(f"{name} is not committed")
+
+
+def test_a_version_belongs_to_one_commit(root: Path) -> None:
+    release.git(root, "tag", "--no-sign", "v1.2.3")
+    assert not [*release.faults_of_sources(root)]
+    commit(root)
+    [fault] = release.faults_of_sources(root)
+    assert "names another commit" in fault
+
+
+def test_packages_hold_the_commit_and_nothing_else(root: Path) -> None:
+    assert "run make wheels" in next(release.faults_of_packages(root))
+    pack(root, [*PACKED, "dengine/n1.key"], INSTALLED[1:])
+    (root / "dist/dengine-1.2.2.tar.gz").touch()
+    old, stray, missing = release.faults_of_packages(root)
+    assert "1.2.2.tar.gz is no package of this release" in old
+    assert ".tar.gz holds dengine/n1.key" in stray
+    assert ".whl lacks dengine/core.so" in missing
+
+
+@pytest.mark.parametrize("unfit", [WHEEL.replace("311", "313"), WHEEL.replace("2_34", "2_39")])
+def test_the_image_takes_a_wheel_that_fits(root: Path, unfit: str) -> None:
+    pack(root, [], [])
+    assert release.package_for_image(root) == WHEEL
+    (root / WHEEL).rename(root / unfit)
+    assert release.package_for_image(root) == "."
