@@ -1,5 +1,5 @@
 # The documentation as a site: `make site` builds it into build/site. The pages are docs/*.md as they
-# are, README.md, CHANGELOG.md, and the files that they link to; pages.py makes them fit.
+# are, those of the top folder, and the files that they link to; pages.py makes them fit.
 
 site_name: dengine
 site_description: A strongly consistent key-value store for Python, embedded or as three nodes
@@ -40,6 +40,7 @@ nav:
       - formats.md
       - glossary.md
       - Changes: changelog.md
+      - Security policy: policy.md
   - Explanation:
       - comparison.md
       - architecture.md

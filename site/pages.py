@@ -16,7 +16,8 @@ from mkdocs.structure.pages import Page
 
 ROOT = Path(__file__).parent.parent
 ASSETS = ("iframe-worker.js", "wide.css", "favicon.svg")
-PAGES = {"README.md": "index.md", "CHANGELOG.md": "changelog.md"}     # others: those of docs/
+# The other pages are those of docs/.
+PAGES = {"README.md": "index.md", "CHANGELOG.md": "changelog.md", "SECURITY.md": "policy.md"}
 FENCED = re.compile(r"(^```.*?^```$)", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"\]\((?![a-z]+:)([^)#\s]+)(#[^)\s]*)?\)")
 CODE_IN_TABLE = re.compile(r"`[^`\n]*`")
@@ -28,7 +29,7 @@ OUTSIDE = re.compile(r"""<(?:link|script|img|iframe|source)\b[^>]*?\b(?:href|src
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:
-    """Adds README.md, CHANGELOG.md, and a page for each source that a page links to."""
+    """Adds the pages outside of docs/, and a page for each source that a page links to."""
     for source, name in PAGES.items():
         files.append(File.generated(config, name, content=(ROOT / source).read_text()))
     linked = {target for page in files.documentation_pages()

@@ -16,7 +16,8 @@ from tests.cluster import ROOT
 from tests.image.dockerfile import context, steps
 
 MADE = shutil.ignore_patterns("*.c", "*.so", "*.html", "__pycache__", "db", "logs")
-FOR_PEOPLE = ("CHANGELOG.md", "Dockerfile", "LICENSE", "README.md", "tests/wheel_check.py")
+FOR_PEOPLE = ("CHANGELOG.md", "Dockerfile", "LICENSE", "README.md", "SECURITY.md",
+              "tests/wheel_check.py")
 
 
 def build(tmp_path: Path, **environment: str) -> "subprocess.CompletedProcess[str]":

@@ -6,7 +6,7 @@ from collections import Counter
 from tests.cluster import ROOT
 
 PARTS = ["Tutorial", "How-to", "Reference", "Explanation"]
-MADE = {"index.md", "changelog.md", "examples/index.md"}       # site/pages.py makes them
+MADE = {"index.md", "changelog.md", "policy.md", "examples/index.md"}   # site/pages.py makes them
 
 
 def test_every_page_is_in_the_navigation_once() -> None:
