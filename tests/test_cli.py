@@ -355,7 +355,12 @@ def start_cluster(tmp_path: Path, failing: int) -> subprocess.Popen[str]:
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_cluster_stops_all_on_a_signal(tmp_path, number):
-    with start_cluster(tmp_path, failing=0) as process:
+    before = signal.signal(signal.SIGINT, signal.SIG_IGN)  # as after the & of a script
+    try:
+        process = start_cluster(tmp_path, failing=0)
+    finally:
+        signal.signal(signal.SIGINT, before)
+    with process:
         lines: list[str] = []
         while sum("ready" in line for line in lines) < 3:
             line = process.stdout.readline()

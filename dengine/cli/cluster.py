@@ -207,9 +207,8 @@ def listen_to_signals(loop: asyncio.AbstractEventLoop, asked: asyncio.Event) -> 
         if stops:
             asked.set()
 
-    for number in (signal.SIGINT, signal.SIGTERM):
-        if signal.getsignal(number) != signal.SIG_IGN:  # as a shell leaves it to what it runs aside
-            loop.add_signal_handler(number, on_signal, number)
+    for number in (signal.SIGINT, signal.SIGTERM):  # also after a script's &, which ignores SIGINT
+        loop.add_signal_handler(number, on_signal, number)
     if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # as nohup leaves it
         stops = has_terminal()
         loop.add_signal_handler(signal.SIGHUP, lambda: on_signal(signal.SIGHUP, stops=stops))
