@@ -99,8 +99,8 @@ class AsyncRunner:
         """Once the node serves: tells the others which commands this program has."""
         self._gate, self.node = weakref.ref(gate), node     # a forgotten engine ends its node
         self.telling = asyncio.ensure_future(self.announce())
-        if len(members(self.turn)) > 1:
-            self.comparison = Comparison(self.runner, node, self.report, self.apart)
+        self.comparison = Comparison(self.runner, node, self.report, self.apart,
+                                     alone=lambda: len(members(self.turn)) < 2)
 
     async def announce(self) -> None:
         versions = self.runner.versions()

@@ -39,11 +39,13 @@ class Trail:
 
 class Comparison:
     """Of one node. `send` puts an order of the nodes into the log; `apart` runs what it is given in
-    a child, and hands its result on."""
+    a child, and hands its result on. `alone` says whether the node is the only member now."""
 
     def __init__(self, runner: Runner, node: int, send: Callable[[bytes, Any], object],
-                 apart: Callable[[Callable[[], bytes], Callable[[bytes], object]], object]) -> None:
+                 apart: Callable[[Callable[[], bytes], Callable[[bytes], object]], object],
+                 alone: Callable[[], bool] = lambda: False) -> None:
         self.runner, self.node, self.send, self.apart = runner, node, send, apart
+        self.alone = alone
         self.trails: deque[Trail] = deque(maxlen=TRAILS)
         self.states: dict[int, dict[int, bytes]] = {}       # by order, then by node
         self.ways: dict[tuple[int, int, int], dict[int, bytes]] = {}
@@ -54,6 +56,10 @@ class Comparison:
         runner.on_point = self.point
 
     def point(self) -> None:
+        if self.alone():                        # it keeps no orders, and saves no state for this
+            self.trails.clear()
+            self.runner.on_order = None
+            return
         trail = Trail(self.runner.number)
         self.trails.append(trail)
         self.runner.on_order = trail.orders.append          # empty: one that was undone

@@ -15,7 +15,7 @@ from dengine import Engine, config
 from dengine.comparing import Comparison, Trail
 from dengine.errors import OutcomeUnknownError, RequestError
 from dengine.runner import Runner
-from tests.cluster import free_ports, shipped_with
+from tests.cluster import Cluster, free_ports, shipped_with
 from tests.engines import run, until
 from tests.machines.ledger import Ledger
 
@@ -84,6 +84,36 @@ def test_a_command_that_looks_at_a_clock_is_named(tmp_path: Path,
         run(ask())
     said = [each.message for each in caplog.records if "differ since" in each.message]
     assert all("ledger.stamp/1 ['wall']" in each for each in said), said
+
+
+def test_a_node_that_began_alone_compares_once_it_has_company(
+        tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    def opened(file: Path) -> Engine:
+        return Engine.open(file, machines={"ledger": Sloppy()})
+
+    def compare_at_each_command(engine: Engine) -> Comparison:
+        assert engine._runner is not None
+        assert engine._runner.comparison is not None
+        engine._runner.runner.moment.every_bytes = 1000
+        return engine._runner.comparison
+
+    async def ask() -> None:
+        cluster = Cluster(tmp_path, 1)
+        new, long = cluster.join(2), "a" * 1000
+        async with opened(cluster.nodes[1].config) as first:
+            await first.wait_leader(timeout=WAIT_S)
+            comparison, machine = compare_at_each_command(first), first.machine("ledger")
+            await machine.pay_in("a", 1)
+            assert not comparison.trails
+            await first.change_members("add", 2, f"127.0.0.1:{new.raft}")
+            async with opened(new.config) as second:
+                compare_at_each_command(second)
+                await until("both have told their commands", lambda: 2 in comparison.runner.known)
+                await machine.pay_in(long, 1)
+                await machine.stamp(long)
+                await until("the command is named", lambda: "ledger.stamp" in caplog.text)
+
+    run(ask())
 
 
 def test_states_that_differed_before_accuse_no_later_command() -> None:
