@@ -136,6 +136,9 @@ def parts_of(text: str, what: str = "endpoint") -> tuple[str, str, int]:
     which says how."""
     url = text.strip()
     wrong, example = f"{what} {url!r}", "write http://HOST:PORT, and a comma between several"
+    if url.startswith((".", "~", "/")) and not url.startswith("//"):
+        raise errors.ConfigError(f"{wrong}: is a path, and clients ask nodes that run; {example}; "
+                                 "dengine.open opens a directory")
     bare = url.lower().removeprefix("http://").removeprefix("https://").rstrip("/")
     if is_ipv6(bare) or is_ipv6(bare.rpartition(":")[0]) or ("[" in url) != ("]" in url):
         raise errors.ConfigError(f"{wrong}: an IPv6 address stands in brackets; write "

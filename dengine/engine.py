@@ -106,10 +106,12 @@ def _settings(where: str | bytes | os.PathLike[str] | os.PathLike[bytes] | confi
 class Engine(Gate):
     """An open node; use `Engine.open`. Its methods may be called from any event loop."""
 
-    def __init__(self, settings: configuration.Config, loop: Literal["own", "current"],
+    def __init__(self, settings: configuration.Config, loop: Literal["own", "current"] = "own",
                  from_directory: bool = False, lock_timeout: float | None = None,
                  machines: Mapping[str, Machine] | None = None,
                  health_port: ports.Port | None = None) -> None:
+        if not isinstance(settings, configuration.Config):
+            raise TypeError("an Engine is made by Engine.open(directory or configuration)")
         if loop not in ("own", "current"):
             raise ValueError(f"loop is 'own' or 'current', not {loop!r}")
         self.config = settings
@@ -187,6 +189,13 @@ class Engine(Gate):
         if self._runner is not None:
             self._runner.close()
         await self._home.close()
+
+    def __repr__(self) -> str:
+        if not hasattr(self, "config"):  # a traceback shows one whose arguments were refused
+            return super().__repr__()
+        cluster = self.config.cluster
+        state = "open" if self.is_open else "closed" if self._started else "not started"
+        return f"<dengine.Engine {cluster.db_root_dir!r}: node {cluster.node_id}, {state}>"
 
     def __del__(self) -> None:
         if (home := getattr(self, "_home", None)) is not None:  # else it was never made

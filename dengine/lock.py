@@ -87,7 +87,9 @@ class Lock:
                 f"the pid {written}): nothing was changed; close it there first, or give each a "
                 "directory of its own")
         return LockedError(f"{name} is open in another process (pid {pid or written}): nothing was "
-                           "changed; close it there first, or use another directory")
+                           "changed; close it there first, or use another directory; processes that"
+                           " share data, such as the workers of a web server, need a node each, or "
+                           "a Client of `dengine serve`")
 
 
 def locker(file: tuple[int, int], written: str) -> int | None:

@@ -18,6 +18,9 @@ def typed(path: str | bytes | os.PathLike[str] | os.PathLike[bytes], what: str) 
     if "\0" in text:
         raise ConfigError(f"the path of the {what}, {text!r}, has a zero byte in it: nothing was "
                           "opened; correct it")
+    if text.lower().startswith(("http://", "https://")) and not os.path.lexists(text):
+        raise ConfigError(f"the path of the {what} is a URL: nothing was opened; name a path on "
+                          "this machine, or use dengine.Client for a node that runs elsewhere")
     if text.startswith("~") and not os.path.lexists(text):
         home = os.path.expanduser(text)
         if home == text:

@@ -137,7 +137,7 @@ def _write(method: str, key: Bytes, body: bytes | None, if_revision: int | None,
     headers += f"Idempotency-Key: {os.urandom(16).hex()}\r\n"
     wanted = None
     if if_revision is not None:
-        wanted = Wanted(as_bytes(key), int(if_revision))
+        wanted = Wanted(as_bytes(key), revision_of(if_revision))
         headers += f'If-Match: "{wanted.revision}"\r\n' if wanted.revision else (
             "If-None-Match: *\r\n")
     query = "&".join(f"{name}={quote(said if isinstance(said, bytes) else str(said), safe='')}"
@@ -145,6 +145,16 @@ def _write(method: str, key: Bytes, body: bytes | None, if_revision: int | None,
     path = _path(key) + (query and f"?{query}")
     fence = (more["lock"], more["token"]) if "lock" in more and "lease" not in more else None
     return Request(method, path, headers, body or b"", result, wanted, fence)
+
+
+def revision_of(if_revision: int) -> int:
+    """Raises RequestError in the words of the caller: a node would speak of headers."""
+    revision = int(if_revision)
+    if not 0 <= revision < 1 << 63:
+        raise errors.RequestError(f"the condition names the revision {revision}, which no key can "
+                                  "have: nothing was changed; give the mod_revision of the key, or "
+                                  "0 if it must not exist")
+    return revision
 
 
 def _said(answer: Answer) -> Any:

@@ -82,9 +82,11 @@ class Store(LocalStore, MutableMapping[Bytes, bytes]):
     _renewer: Renewer
     _runner: ThreadRunner | None  # of its state machines
 
-    def __new__(cls, directory: Directory, settings: configuration.Config,
+    def __new__(cls, directory: Directory, settings: configuration.Config | None = None,
                 machines: Mapping[str, Machine] | None = None) -> Self:
         """Opened here: no code meets a store without a core, which would crash the interpreter."""
+        if settings is None:
+            raise TypeError("a Store is made by dengine.open(directory)")
         turn = directory.open_turn(setup_of(settings, from_directory=True))
         runner = None
         try:
@@ -120,6 +122,13 @@ class Store(LocalStore, MutableMapping[Bytes, bytes]):
     def __init__(self, directory: Directory, settings: configuration.Config,
                  machines: Mapping[str, Machine] | None = None) -> None:
         """`__new__` has done it all."""
+
+    def __repr__(self) -> str:
+        try:
+            state = f"{len(self)} keys at revision {self.revision}"
+        except Error:
+            state = "closed"
+        return f"<dengine.Store {self._directory.path!r}: {state}>"
 
     # ------------------------------------------------------------------------------- like a dict
     def items(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
