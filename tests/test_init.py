@@ -364,3 +364,22 @@ def test_all_files_or_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
     assert [path.name for path in tmp_path.iterdir()] == ["old"]
     with pytest.raises(ConfigError, match="name a folder where this user may write"):
         writing.write(str(tmp_path / "old" / "new"), {"first": "1"}, force=False)
+
+
+def test_nodes_on_loopback_addresses_listen_on_their_own(tmp_path: Path) -> None:
+    hosts = ["127.0.0.11", "127.0.0.12", "127.0.0.13"]
+    said = written(tmp_path, "--hosts", ",".join(hosts), "--for", "local", "--force")
+    assert [load(tmp_path / f"n{i}.toml").http.host for i in (1, 2, 3)] == hosts
+    assert "get greeting --endpoint http://127.0.0.11:8081," in said
+    assert "export DENGINE_HEALTH=http://127.0.0.11:10001,http://127.0.0.12:10001," in said
+
+
+def test_ports_for_clients_of_etcd(tmp_path: Path) -> None:
+    written(tmp_path, "--etcd-port", 2371, "--force")
+    etcd = load(tmp_path / "n2.toml").etcd
+    assert (etcd.port, etcd.client_urls[2]) == (2372, "http://127.0.0.1:2373")
+    written(tmp_path, "--etcd-port", 2379, "--hosts", "a,b,c", "--force")
+    etcd = load(tmp_path / "n2.toml").etcd
+    assert (etcd.port, etcd.client_urls) == (2379, ())
+    assert "it is also" in init(tmp_path, "--etcd-port", 8082).stderr
+    assert "containers" in init(tmp_path, "--etcd-port", 2379, "--for", "compose").stderr

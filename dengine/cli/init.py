@@ -30,7 +30,7 @@ from dengine.deploy.plan import (
 )
 from dengine.deploy.ways import STATE, Way, ways
 from dengine.deploy.writing import write
-from dengine.login import OWN_FILE
+from dengine.login import CA, OWN_FILE
 from dengine.schema import Strategy
 
 CERTIFICATE_DAYS = 825
@@ -62,6 +62,8 @@ HOW = {
 @click.option("--port", default=HTTP, show_default=True, help="For reads and writes.")
 @click.option("--health-port", default=HEALTH, show_default=True, help="For health checks.")
 @click.option("--raft-port", default=RAFT, show_default=True, help="For the other nodes.")
+@click.option("--etcd-port", "etcd", default=0,
+              help="For clients of etcd's JSON gateway, which expect 2379.  [default: none]")
 @click.option("--image", default=DEFAULT.image, show_default=True, help="Of containers.")
 @click.option("--program", "binary", default="", metavar="PATH",
               help="The command that systemd starts.  [default: this one, or one in "
@@ -134,6 +136,18 @@ def sign(plan: Plan, folder: str) -> None:
                         if not files(Path(folder), f"n{node.id}")[0].exists()], CERTIFICATE_DAYS)
 
 
+def looking(plan: Plan) -> dict[str, list[str]]:
+    """Commands ask 127.0.0.1 unless they are told where the nodes are."""
+    nodes = plan.nodes()
+    told = {"DENGINE_ENDPOINT": ",".join(node.url for node in nodes),
+            "DENGINE_HEALTH": ",".join(node.url_of(node.health) for node in nodes)}
+    if plan.secure:
+        told[CA] = os.path.abspath(os.path.join(plan.folder, "ca.crt"))
+    return {"Tell the commands where the nodes are; the cluster begins when all of them run": [
+        *(f"export {name}={shlex.quote(value)}" for name, value in told.items()),
+        f"{program.typed()} status"]}
+
+
 def say(folder: str, plan: Plan, made: list[Way], names: list[str]) -> None:
     steps = {what: commands for way in made for what, commands in way.steps.items()}
     inside = os.path.normpath(folder)
@@ -144,7 +158,7 @@ def say(folder: str, plan: Plan, made: list[Way], names: list[str]) -> None:
         steps = {"Go there": [f"cd {shlex.quote(inside)}"], **steps}
     if plan.here and {*plan.ways} - {KUBERNETES}:
         urls = ",".join(node.url for node in plan.nodes())
-        where = f" --endpoint {urls}" if plan.http != HTTP or plan.secure else ""
+        where = f" --endpoint {urls}" if plan.nodes()[0].url != DEFAULT.nodes()[0].url else ""
         if plan.secure:  # the token of a node's operator counts on that node
             there = os.path.abspath(folder)
             data = plan.data or (f"{there}/db" if LOCAL in plan.ways else STATE)
@@ -153,6 +167,8 @@ def say(folder: str, plan: Plan, made: list[Way], names: list[str]) -> None:
         steps["Try it, in another terminal"] = [
             f"{program.typed()} {command}{where}" for command in ("put greeting hello",
                                                                   "get greeting")]
+    if plan.hosts:
+        steps |= looking(plan)
     for what, commands in steps.items():
         click.echo(f"\n{what}:\n")
         for command in commands:

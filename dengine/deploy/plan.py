@@ -36,6 +36,7 @@ class Node:
     http: int = HTTP
     health: int = HEALTH
     secure: bool = False
+    etcd: int = 0  # 0: it has no gateway
 
     @property
     def address(self) -> str:
@@ -43,7 +44,15 @@ class Node:
 
     @property
     def url(self) -> str:
-        return f"http{'s' * self.secure}://{self.host}:{self.http}"
+        return self.url_of(self.http)
+
+    def url_of(self, port: int) -> str:
+        return f"http{'s' * self.secure}://{self.host}:{port}"
+
+    def ports(self) -> dict[str, int]:
+        """All that it listens on, by the flags that choose them."""
+        return {"--port": self.http, "--health-port": self.health, "--raft-port": self.raft,
+                **({"--etcd-port": self.etcd} if self.etcd else {})}
 
 
 @dataclass(frozen=True)
@@ -64,6 +73,7 @@ class Plan:
     image: str = f"dengine:{VERSION}"
     program: str = ""
     secure: bool = False  # TLS on all ports, and access only with a token
+    etcd: int = 0  # the port for clients of etcd; 0: none
 
     @property
     def here(self) -> bool:
@@ -77,7 +87,7 @@ class Plan:
             before = sum(node.host == name for node in found)
             raft = port or self.raft + (0 if self.hosts else before)
             found.append(Node(i + 1, name, raft, self.http + before, self.health + before,
-                              self.secure))
+                              self.secure, self.etcd and self.etcd + before))
         return found
 
     def _split(self, host: str) -> tuple[str, int]:
@@ -113,6 +123,9 @@ class Plan:
         if self.secure and (other := [*({*self.ways} & {*CONTAINERS}), *self.proxies]):
             raise refusal("--secure", "true", f"the files for {other[0]} do not mount certificates;"
                           " leave it out, and see docs/security.md")
+        if self.etcd and {*self.ways} & {*CONTAINERS}:
+            raise refusal("--etcd-port", self.etcd, "the files for containers do not publish that "
+                          "port; leave it out, and see docs/etcd.md")
         if self.proxies and self.ways == (KUBERNETES,):
             raise refusal("--proxy", ", ".join(self.proxies), "in Kubernetes a Service does that; "
                           "leave it out")
@@ -157,8 +170,7 @@ class Plan:
     def _check_ports(self) -> None:
         owners: dict[tuple[str, int], str] = {}
         for node in self.nodes():
-            for flag, port in (("--port", node.http), ("--health-port", node.health),
-                               ("--raft-port", node.raft)):
+            for flag, port in node.ports().items():
                 if not 0 < port < 65536:
                     raise refusal(flag, port, "use a port from 1 to 65535 for each node")
                 other = owners.setdefault((node.host, port), f"{flag} of node {node.id}")
@@ -171,16 +183,17 @@ class Plan:
         if not used:
             return
         shift = next((n for n in range(STEP, STEP * TRIES, STEP) if not self._used(n)), STEP)
+        etcd = f" --etcd-port {self.etcd + shift}" if self.etcd else ""
         raise ConfigError(
             f"port {used} of this machine is in use, perhaps by another dengine: nothing was "
             "written; end that program (`ss -ltnp` lists them), or choose others: --port "
             f"{self.http + shift} --health-port {self.health + shift} --raft-port "
-            f"{self.raft + shift}; --force takes ports that are in use")
+            f"{self.raft + shift}{etcd}; --force takes ports that are in use")
 
     def _used(self, shift: int) -> int:
         """The first port that cannot be had, if all numbers are higher by so much; 0: none."""
         for node in self.nodes():
-            for number in (node.http, node.health, node.raft):
+            for number in node.ports().values():
                 host = split_address(node.address)[0]
                 port = ports.Port(node.id, host, number + shift, "", "", "", "")
                 try:

@@ -29,6 +29,7 @@ def settings(plan: Plan, nodes: Sequence[Node], data: str, me: Node | None = Non
     the doors are to be closed."""
     return "\n".join([title(nodes, me), cluster(plan, nodes, data, me, outside=outside),
                       http(me or nodes[0], outside=outside, closed=plan.secure), persistence(plan),
+                      *([etcd(nodes, me)] if me and me.etcd else []),
                       *([closed(f"{certs}/n{me.id}", certs)] if plan.secure and me else [])])
 
 
@@ -56,11 +57,18 @@ def cluster(plan: Plan, nodes: Sequence[Node], data: str, me: Node | None, *,
 
 
 def http(me: Node, *, outside: bool, closed: bool) -> str:
-    host = '"127.0.0.1"'
+    host = quoted("127.0.0.1" if me.host == "localhost" else me.host.strip("[]"))
     if outside:
         private = "" if closed else ": keep the ports on a private network"
         host = f'"::"  # all addresses, IPv4 too{private}'
     return f"[http]\nhost = {host}\nport = {me.http}\nhealth_port = {me.health}\n"
+
+
+def etcd(nodes: Sequence[Node], me: Node) -> str:
+    text = f"# The JSON gateway of etcd v3, without gRPC.\n[etcd]\nport = {me.etcd}\n"
+    if any(node.etcd != me.etcd for node in nodes):  # else the list follows the members
+        text += f"client_urls = [{', '.join(quoted(n.url_of(n.etcd)) for n in nodes)}]\n"
+    return text
 
 
 def persistence(plan: Plan) -> str:
