@@ -1,5 +1,6 @@
 """The examples do what their first paragraphs say, as processes of their own."""
 
+import json
 import os
 import re
 import signal
@@ -145,3 +146,12 @@ def test_a_ledger_outlives_the_process_that_leads(tmp_path: Path, running: list[
         running[victim] = Example(node.directory, "ledger.py", node.config, ports[victim])
         running[victim].says("serves on")
     assert {request(port, "GET", "/bob").body for port in ports} == {b"3\n"}
+
+
+def test_the_keys_of_an_etcd_are_copied(tmp_path: Path) -> None:
+    keys = [{"key": "YQ==", "value": "MQ=="}, {"key": "Yg=="}, {"key": "Yw==", "lease": 7}]
+    with Cluster(tmp_path, 1) as cluster:
+        url = f"127.0.0.1:{cluster.nodes[1].http}"
+        subprocess.run([sys.executable, "-m", "examples.from_etcd", url], cwd=ROOT, check=True,
+                       input=json.dumps({"kvs": keys}).encode(), timeout=START_S)
+        assert [cluster.get(1, key).json.get("value") for key in "abc"] == ["1", "", None]

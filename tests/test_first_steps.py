@@ -1,13 +1,25 @@
 """What a newcomer tries first, and what a tired operator gets wrong: each is told the way."""
 from __future__ import annotations
 
+import gzip
+import shutil
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
 import dengine
+from dengine.cli import root
+from dengine.cli.status import advice
 from dengine.errors import ConfigError, RequestError
-from tests.cluster import free_ports
+from tests.cluster import Cluster, free_ports
+
+
+def said(*arguments: object, status: int = 0) -> str:
+    """What a command prints, in one line."""
+    result = CliRunner().invoke(root, [*map(str, arguments)])
+    assert result.exit_code == status, result.output
+    return " ".join(result.output.split())
 
 
 def test_the_wrong_class_names_the_right_one(tmp_path: Path,
@@ -39,3 +51,58 @@ def test_a_client_refuses_a_revision_that_cannot_be(revision: int) -> None:
             client.put("k", "v", if_revision=revision)
         with pytest.raises(RequestError, match="no key can have"):
             client.delete("k", if_revision=revision)
+
+
+def test_serve_takes_its_file_as_cluster_does(tmp_path: Path) -> None:
+    assert "`dengine init`" in said("serve", status=2)
+    assert "one FILE" in said("serve", "a", "--config-path", "b", status=2)
+    assert "n7.toml" in said("serve", tmp_path / "n7.toml", status=2)
+
+
+def test_habits_of_etcdctl_and_wrong_ports(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 1) as cluster:
+        url = f"127.0.0.1:{cluster.nodes[1].http}"
+        there = ("--endpoint", url)
+        for key in ("a/1", "a/2", "b"):
+            said("put", key, "v", *there)
+        assert "`dengine list" in said("get", "a/", "--prefix", *there, status=2)
+        assert said("list", "--prefix", "a/", "--keys", *there) == "a/1 a/2"
+        assert said("watch", "--prefix", "b", "--since", 1, "--limit", 1, *there) == "3 put b v"
+        assert "not empty" in said("delete", "", "--prefix", *there, status=2)
+        assert said("delete", "a/", "--prefix", *there) == "2"
+        assert said("list", "--keys", *there) == "b"
+        assert "is no health port" in said("status", "--health", url, status=3)
+
+
+def test_status_tells_clusters_apart() -> None:
+    nodes = [{"url": url, "node": 1, "term": 1, "formed": True, "cluster_id": url} for url in "ab"]
+    assert [*advice(nodes)] == ["these nodes are not of one cluster: a is of a, b is of b"]
+    assert not [*advice(nodes[:1])]
+
+
+def test_a_backup_becomes_a_cluster_as_the_page_says(tmp_path: Path) -> None:
+    with dengine.open(tmp_path / "old") as store:
+        store["k"] = "v"
+        backup = Path(shutil.copy(store.snapshot(), tmp_path / "b"))
+    (tmp_path / "b.gz").write_bytes(gzip.compress(backup.read_bytes()))
+    cluster = Cluster(tmp_path)
+    first, *others = nodes = [cluster.join(i) for i in (1, 2, 3)]
+    health = ("--health", ",".join(f"127.0.0.1:{node.health}" for node in nodes))
+    assert "gunzip" in said("restore", tmp_path / "b.gz", first.data, status=1)
+    assert "the backup first" in said("restore", first.data, backup, status=1)
+    said("restore", backup, first.data)
+    try:
+        for node in nodes:
+            node.process = cluster.spawn(node.id)
+        for node in others:
+            said("member", "add", node.id, f"127.0.0.1:{node.raft}", "--promote", *health)
+        assert f"127.0.0.1:{first.raft}" in said("member", "list", *health)
+        assert cluster.get(3, "k").json == {"value": "v"}
+        assert "not asked: node 2, 3" in said("status", "--health", f"127.0.0.1:{first.health}")
+        assert "Raft port" in said("status", "--health", f"127.0.0.1:{first.raft}", status=3)
+        cluster.kill(3)
+        shutil.rmtree(cluster.nodes[3].data)
+        cluster.start(3)
+        assert "`dengine member replace 3`" in said("status", *health)
+    finally:
+        cluster.stop()

@@ -32,7 +32,12 @@ def bytes_of(argument: str) -> bytes:
 MEANT = {"set": "put", "write": "put", "add": "put", "read": "get", "del": "delete", "rm": "remove",
          "start": "serve", "run": "serve", "server": "serve", "nodes": "status", "health": "status",
          "dump": "log", "verify": "check", "ls": "list", "scan": "list", "keys": "list",
-         "save": "backup", "follow": "watch", "subscribe": "watch"}
+         "save": "backup", "follow": "watch", "subscribe": "watch", "endpoint": "status",
+         "lock": "run", "elect": "run", "user": "token", "role": "token", "auth": "token",
+         "move-leader": "transfer", "revoke": "end", "keep-alive": "renew", "timetolive": "list"}
+# The habit of etcdctl, for commands whose argument is a prefix anyway.
+needless_prefix = click.option("--prefix", "needless", is_flag=True, hidden=True,
+                               expose_value=False)
 
 
 class Group(click.Group):
@@ -73,6 +78,9 @@ class TextCommand(click.Command):
         try:
             return super().parse_args(ctx, [*options, "--", *texts])
         except click.NoSuchOption as error:
+            if (self.name, error.option_name) == ("get", "--prefix"):
+                raise click.UsageError("`dengine list PREFIX` prints the keys that begin alike.",
+                                       ctx) from None
             if error.possibilities:
                 raise
             raise click.UsageError(f"No such option: {error.option_name}. If it is a key or a value"

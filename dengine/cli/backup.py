@@ -33,6 +33,7 @@ from dengine.storage import Directory, setup_of
 HEALTH = "http://127.0.0.1:10001"
 PIECE = 1 << 20  # bytes
 OTHER = "the header is not that of a snapshot"  # so the core says it
+PACKED = {b"\x1f\x8b": "gunzip", b"BZh": "bunzip2", b"\xfd7zX": "unxz", b"(\xb5/\xfd": "unzstd"}
 URL = re.compile(r"\w+://.*|(\[[^/]+\]|[^/:]*):[0-9]+(/.*)?")
 
 
@@ -41,7 +42,10 @@ URL = re.compile(r"\w+://.*|(\[[^/]+\]|[^/:]*):[0-9]+(/.*)?")
               show_envvar=True, metavar="URL", help="The node's health port.")
 @click.option("--timeout", default=300.0, show_default=True, metavar="SECONDS", type=SECONDS)
 def snapshot(health: str, timeout: float) -> None:
-    """Let a node write its state to disk now, while it serves."""
+    """Let a node write its state to disk now, while it serves.
+
+    The snapshot stays in the directory of the node; `dengine backup` saves one to a file.
+    """
     said = ask(health, timeout)
     click.echo(f"node {said['node_id']} has a snapshot of entry {said['snapshot']}, revision "
                f"{said['revision']} or later")
@@ -239,7 +243,14 @@ def restore(file: str, directory: str, promise_ms: int | None) -> None:
 
     It is of a new cluster: it does not know the nodes of the old one, nor they it. Its revision
     goes on 1,000,000,000 further. DIR must not exist, or be empty.
+
+    For a cluster, restore only the directory of node 1, and leave the others empty. Start each node
+    with `role = 4` in its own line of cluster.initial_cluster, and take the others in with `dengine
+    member add ID HOST:PORT --promote`.
     """
+    if os.path.isfile(directory):
+        raise errors.StorageError(f"{directory} is a file: nothing was changed; name the backup "
+                                  "first, then the new directory")
     require_empty(directory)
     if file == "-":
         with signals_raise(), standard_input(directory) as copy:
@@ -279,6 +290,9 @@ def make_new(file: str, directory: str, promise_ms: int | None) -> None:
             said = make_from(os.fsencode(os.path.realpath(file)),
                              os.fsencode(opened_directory.path), setup, bar)
     except errors.CorruptionError as error:
+        if unpack := unpacker_of(file):
+            raise errors.StorageError("the backup is compressed: nothing was changed; run "
+                                      f"`{unpack} < FILE | dengine restore - DIR`") from None
         if OTHER not in str(error):
             raise
         raise errors.StorageError(f"{file} is no backup of dengine: nothing was changed; name a "
@@ -287,6 +301,13 @@ def make_new(file: str, directory: str, promise_ms: int | None) -> None:
         opened_directory.close()
     click.echo(f"{directory}: {said['keys']} keys, revision {said['revision']}, node 1 of cluster "
                f"{said['cluster']:016x}")
+
+
+def unpacker_of(file: str) -> str:
+    """The program that a compressed file needs; "" for any other file."""
+    with open(file, "rb") as packed:
+        head = packed.read(4)
+    return next((program for magic, program in PACKED.items() if head.startswith(magic)), "")
 
 
 def require_empty(directory: str) -> None:

@@ -72,9 +72,17 @@ def get(key: str, consistency: Consistency | None, endpoint: str, timeout: float
 @click.command(cls=TextCommand)
 @click.argument("key")
 @if_match
+@click.option("--prefix", is_flag=True, help="All keys that begin with KEY; prints how many.")
 @connection
-def delete(key: str, if_match: int | None, endpoint: str, timeout: float) -> None:
+def delete(key: str, if_match: int | None, prefix: bool, endpoint: str, timeout: float) -> None:
     """Remove KEY."""
+    if prefix:
+        if not key or if_match is not None:  # empty: a variable that is not set would delete all
+            raise click.UsageError("--prefix needs a KEY that is not empty, and no --if-match.")
+        with asking(endpoint, timeout, write=True) as client:
+            deleted = client.delete_range(bytes_of(key))
+        click.echo(deleted)
+        return
     with asking(endpoint, timeout, write=True) as client:
         if not client.delete(bytes_of(key), if_match=if_match):
             _missing(client, key)

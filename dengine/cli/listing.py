@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 from dengine import errors
-from dengine.cli.arguments import TextCommand, bytes_of
+from dengine.cli.arguments import TextCommand, bytes_of, needless_prefix
 from dengine.cli.kv import asking, connecting, consistency_option
 from dengine.cli.output import standard_output
 from dengine.client import Consistency, Items
@@ -22,6 +22,7 @@ LITERALS = ("b'", 'b"')  # how bytes begin that are written as Python has them
 
 @click.command(cls=TextCommand)
 @click.argument("prefix", default="")
+@needless_prefix
 @click.option("--start", default="", metavar="KEY", help="Only keys that are not below it.")
 @click.option("--end", default="", metavar="KEY", help="Only keys that are below it.")
 @click.option("--limit", type=click.IntRange(0, MOST), metavar="N", help="At most so many keys.")

@@ -81,8 +81,8 @@ def list_members(health: str, timeout: float, *, as_json: bool) -> None:
 def add(node: int, address: str, health: str, timeout: float, *, promote: bool) -> None:
     """Take in node ID, which listens for its peers at HOST:PORT, as a learner.
 
-    It is started with an empty directory and a configuration that names it with role 4; before or
-    after this command.
+    It is started with an empty directory and `role = 4` in its own line of cluster.initial_cluster,
+    before or after this command.
     """
     change("add", health, timeout, id=node, address=address, promote=int(promote))
     if promote:
@@ -113,7 +113,8 @@ def remove(node: int, health: str, timeout: float) -> None:
 def replace(node: int, health: str, timeout: float) -> None:
     """Let node ID, which lost its directory, come back with an empty one.
 
-    Start it first, with a configuration that gives it role 4. Its old directory counts no more.
+    Start it first, with `role = 4` in its own line of cluster.initial_cluster. Its old directory
+    counts no more.
     """
     change("replace", health, timeout, id=node)
     wait_for_voter(node, health, timeout)

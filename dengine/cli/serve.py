@@ -30,7 +30,8 @@ def number_of(ctx: click.Context, param: click.Parameter, value: str | None) -> 
 
 
 @click.command()
-@click.option("--config-path", required=True, metavar="FILE", help=".toml may be left out.")
+@click.argument("file", required=False)
+@click.option("--config-path", metavar="FILE", help="The same as FILE.")
 @click.option("--node-id", callback=number_of, metavar="NUMBER|hostname",
               help="This node; `hostname`: the number at the end of this machine's name.")
 @click.option("--host", help="Where the HTTP and health ports bind.")
@@ -40,15 +41,19 @@ def number_of(ctx: click.Context, param: click.Parameter, value: str | None) -> 
 @click.option("--db-root-dir", metavar="DIRECTORY", help="Where the data lies.")
 @click.option("--log-level", envvar=logs.VARIABLE, metavar="|".join(logs.LEVELS),
               show_envvar=True)
-def serve(config_path: str, node_id: int | None, host: str | None, port: int | None,
-          health_port: int | None, listen_address: str | None, db_root_dir: str | None,
-          log_level: str | None) -> None:
-    """Run one node.
+def serve(file: str | None, config_path: str | None, node_id: int | None, host: str | None,
+          port: int | None, health_port: int | None, listen_address: str | None,
+          db_root_dir: str | None, log_level: str | None) -> None:
+    """Run one node, by its configuration FILE (.toml may be left out).
 
     Flags win over the environment (DENGINE__SECTION__KEY), which wins over FILE.
     """
+    files = [each for each in (file, config_path) if each is not None]
+    if len(files) != 1:
+        raise click.UsageError("Name one FILE, with or without --config-path; `dengine init` "
+                               "writes it.")
     level = logs.setup(log_level)
-    settings = config.load(config_path, {
+    settings = config.load(files[0], {
         "http.host": host, "http.port": port, "http.health_port": health_port,
         "cluster.node_id": node_id, "cluster.listen_address": listen_address,
         "cluster.db_root_dir": db_root_dir,

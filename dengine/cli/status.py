@@ -24,6 +24,7 @@ from rich.text import Text
 from dengine.cli import admin
 from dengine.cli.admin import why
 from dengine.cli.arguments import SECONDS, Seconds
+from dengine.exchange import RAFT
 
 HEALTH = "http://127.0.0.1:10001,http://127.0.0.1:10002,http://127.0.0.1:10003"
 PORT = "health port"
@@ -126,6 +127,7 @@ def table(nodes: list[dict[str, Any]], columns: tuple[str, ...]) -> Group:
                "role": node.get("role", "-").removeprefix("pre")}  # which only tests the water
         drawn.add_row(*(str(row.get(LONG.get(c, c), "-")) for c in columns))
     lines = list(dict.fromkeys(line for node in nodes for line in troubles(node)))
+    lines += advice(nodes)
     return Group(drawn, Text("\n".join(["", *lines]))) if lines else Group(drawn)
 
 
@@ -139,6 +141,34 @@ def troubles(node: dict[str, Any]) -> Iterator[str]:
     for other in node.get("level_kept_by", ()):
         if "version" in other["why"]:       # one that is down stands in the table
             yield f"the cluster stays at level {node['level']}: node {other['id']} {other['why']}"
+
+
+def advice(nodes: list[dict[str, Any]]) -> Iterator[str]:
+    """What only all answers together show, and what to do about it."""
+    up = [node for node in nodes if "term" in node]
+    if not up:
+        yield ("no node answers: --health or $DENGINE_HEALTH names their health ports; an Engine "
+               "has one only with health_port=")
+    if len({node.get("cluster_id") for node in up} - {None}) > 1:
+        yield "these nodes are not of one cluster: " + ", ".join(
+            f"{node['url']} is of {node.get('cluster_id')}" for node in up)
+    formed = [node for node in up if node.get("formed")]
+    members = {each["id"]: each for node in formed for each in node.get("members", ())}
+    for node in up:
+        if node.get("formed") is not False:
+            continue
+        if not formed:
+            yield (f"{name(node)} is in no cluster yet: a new one begins when all nodes of "
+                   "initial_cluster run, and `dengine member` takes a node into one that exists")
+        elif members and node["node"] not in members:
+            yield f"{name(node)} waits for `dengine member add {node['node']} HOST:PORT --promote`"
+        else:
+            yield (f"{name(node)} has no data yet: if it lost its directory, start it with `role = "
+                   "4` in its own line of initial_cluster, and run `dengine member replace "
+                   f"{node['node']}`")
+    if len(up) == len(nodes) and (others := sorted(members.keys() - {n["node"] for n in up})):
+        yield (f"not asked: node {', '.join(map(str, others))}; --health or $DENGINE_HEALTH takes "
+               "the health ports of all, with commas between them")
 
 
 def look(urls: list[str], timeout: float) -> list[dict[str, Any]]:
@@ -155,18 +185,27 @@ def look(urls: list[str], timeout: float) -> list[dict[str, Any]]:
 def ask(url: str, timeout: float) -> dict[str, Any]:
     """The node's own words, and `health`: ready, recovering, disk full, not ready, or why it is
     down."""
-    where = url if "//" in url else "http://" + url
+    where = admin.url_of(url)
     try:
         try:
             node = read(f"{where}/admin/status", timeout)
         except urllib.error.HTTPError:          # one that says less
             node = read(f"{where}/health", timeout)
     except (OSError, ValueError, HTTPException) as e:
-        return {"url": url, "health": f"down: {why(e)}"}
+        return {"url": url, "health": f"down: {why_down(e)}"}
     words = ("recovering", "disk_full", "ready")
     state = next((word for word in words if node.get(word)), "not ready")
     return {"url": url, "node": node.get("node_id"), "health": state.replace("_", " "), "level": 1,
             **node}
+
+
+def why_down(error: Exception) -> str:
+    """Another port of a node that runs is easily named instead."""
+    if RAFT.decode() in str(error):
+        return "this is the Raft port of a node; name its http.health_port"
+    if isinstance(error, urllib.error.HTTPError) and error.code == 404:
+        return "it answers, but is no health port; name the http.health_port of a node"
+    return why(error)
 
 
 def read(url: str, timeout: float) -> dict[str, Any]:

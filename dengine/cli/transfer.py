@@ -40,10 +40,11 @@ def leader(health: str, timeout: float) -> str:
     for url in [url_of(text) for text in health.split(",") if text.strip()]:
         try:
             with opened(f"{url}/health", min(timeout, LOOK_S)) as answer:
-                role = json.load(answer)["role"]
+                state = json.load(answer)
+                role, led = state["role"], state.get("leader")
             if role == "leader":
                 return url
-            said.append(f"{url}: {role}")
+            said.append(f"{url}: {role}" + (f" of node {led}" if led else ""))
         except errors.Error as error:
             said.append(str(error).partition(";")[0].removesuffix(": nothing was changed"))
     raise errors.UnavailableError(

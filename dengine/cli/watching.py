@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from dengine import errors
-from dengine.cli.arguments import TextCommand, bytes_of
+from dengine.cli.arguments import TextCommand, bytes_of, needless_prefix
 from dengine.cli.kv import connecting
 from dengine.cli.listing import shown
 from dengine.cli.output import standard_output
@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
 @click.command(cls=TextCommand)
 @click.argument("prefix", default="")
+@needless_prefix
 @click.option("--key", default="", metavar="KEY", help="Only this key, instead of a range.")
 @click.option("--start", default="", metavar="KEY", help="Only keys that are not below it.")
 @click.option("--end", default="", metavar="KEY", help="Only keys that are below it.")

@@ -179,7 +179,7 @@ def taken(kind: str, value: Any, name: str) -> Any:
         try:
             return a2b_base64(value, strict_mode=True)
         except (NoBase64, ValueError):
-            pass
+            kind = "base64, in which keys and values are sent"
     elif type(value) is (bool if kind == BOOL else str) and kind != BYTES:
         return value
     raise Refused(INVALID, f"json: {name} is {shown(value)}, and no {kind}")
