@@ -155,3 +155,19 @@ def test_the_keys_of_an_etcd_are_copied(tmp_path: Path) -> None:
         subprocess.run([sys.executable, "-m", "examples.from_etcd", url], cwd=ROOT, check=True,
                        input=json.dumps({"kvs": keys}).encode(), timeout=START_S)
         assert [cluster.get(1, key).json.get("value") for key in "abc"] == ["1", "", None]
+
+
+def test_each_worker_of_fastapi_takes_a_node(tmp_path: Path) -> None:
+    pytest.importorskip("fastapi")
+    pytest.importorskip("uvicorn")
+    (port,) = free_ports(1)
+    nodes = ",".join(str(node.config) for node in Cluster(tmp_path).nodes.values())
+    command = ["uvicorn", "examples.fastapi_app:app", "--workers", "3", "--port", str(port)]
+    with subprocess.Popen([sys.executable, "-m", *command], cwd=ROOT,
+                          env={**os.environ, "NODES": nodes}) as server:
+        try:
+            eventually("a leader", lambda: request(port, "GET", "/visits/a").status == 200,
+                       2 * START_S)
+            assert [request(port, "POST", "/visits/a").json for _ in range(9)] == [*range(1, 10)]
+        finally:
+            server.terminate()
