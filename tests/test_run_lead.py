@@ -15,6 +15,8 @@ from typing import Any
 import pytest
 
 from dengine import Client
+from dengine.cli import keeper
+from dengine.cli.run import Kept
 from tests.cluster import ROOT, Cluster, eventually
 from tests.processes import finish
 
@@ -144,3 +146,13 @@ def test_ctrl_c_is_for_the_command(url: str) -> None:
     finally:
         run.kill()
         os.close(ours)
+
+
+def test_a_keeper_may_end_while_it_is_told_of_a_renewal() -> None:
+    kept = Kept(None, 1.0, ("true",))
+    ended = keeper.ENDED.pack(keeper.BY_ITSELF, 7)
+    with kept.channel:
+        with kept.theirs:
+            kept.tell(keeper.UNTIL.pack(0, 1.0))
+            kept.theirs.send(ended)
+        assert kept.last_word() == ended

@@ -87,7 +87,7 @@ class Kept:
             try:
                 while not self.has_ended():
                     self.tell_time()
-                said = self.channel.recv(keeper.ENDED.size)
+                said = self.last_word()
             finally:
                 self.channel.close()  # then the keeper ends it all
                 process.wait()
@@ -127,6 +127,12 @@ class Kept:
         poll = select.poll()
         poll.register(self.channel, select.POLLIN)
         return bool(poll.poll(1000 * min(self.ttl / LOOKS, 1.0)))
+
+    def last_word(self) -> bytes:
+        try:
+            return self.channel.recv(keeper.ENDED.size)
+        except ConnectionResetError:  # told once, if it ended without reading all that it was told
+            return self.channel.recv(keeper.ENDED.size)
 
     def tell_time(self) -> None:
         """The keeper counts for itself, should this process stand still."""
