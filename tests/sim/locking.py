@@ -24,6 +24,7 @@ from tests.sim.seer import Seer
 MS = 1000
 MARGIN = 0.8                    # of its TTL after which a lease counts as lost: as in dengine
 PATIENCE_US = 500 * MS          # for an answer
+SELDOM_US = 10 * MS             # between two looks of one that has waited for long
 CONTENDERS = 3                  # for each lock
 STANDS_STILL, LEFT = 0.03, 0.02 # how often a holder does, and leaves its lease behind
 LINEARIZABLE = 0
@@ -111,8 +112,10 @@ class Contender:
             yield 2 * MS
         self.life_there = nodes[self.node].life
         client = ask(self.node)
+        pause = 300 + self.random.randrange(1000)
         while client.status < 0:
-            yield 300 + self.random.randrange(1000)
+            yield pause
+            pause = min(pause + pause // 2, SELDOM_US)
         if client.status > CONFLICT:
             self.node = self.random.randrange(len(nodes))
             yield self.random.randrange(20 * MS)
@@ -175,8 +178,10 @@ class Contender:
         seer = Seer(here.turn, key=ahead.key, since=self.seen)
         try:
             if seer.look() is None and seer.stand_by():
+                pause = 500 + self.random.randrange(1000)
                 while not seer.woken and here.life == self.life_there and not self._is_due():
-                    yield 500 + self.random.randrange(1000)
+                    yield pause
+                    pause = min(pause + pause // 2, SELDOM_US)
         except CompactedError:
             yield 5 * MS
         finally:

@@ -6,7 +6,6 @@ was acknowledged was done once, and one of unknown outcome at most once.
 """
 from __future__ import annotations
 
-import logging
 import math
 import random
 from collections import Counter
@@ -16,7 +15,7 @@ import msgspec
 
 import dengine
 from dengine._core.calls.orders import made, orders, serve
-from dengine.runner import Runner, key_of
+from dengine.runner import Runner, key_of, log
 from tests.sim.checks import Violation
 from tests.sim.history import OK, UNKNOWN, Replay
 
@@ -69,12 +68,11 @@ class Machines:
             self.cluster.count("machines: start from a saved state")
 
     def run(self, node: int, turn: Any) -> None:
-        quiet = logging.root.manager.disable
-        logging.disable(logging.CRITICAL)       # some commands are meant to fail
+        quiet, log.disabled = log.disabled, True        # some commands are meant to fail
         try:
             self.run_all(node, turn)
         finally:
-            logging.disable(quiet)
+            log.disabled = quiet
 
     def run_all(self, node: int, turn: Any) -> None:
         for _ in range(ROUNDS):
