@@ -37,7 +37,7 @@ multiprocessing.set_start_method("fork", force=True)
 FLAVOUR = os.environ.get("DENGINE_BUILD", "release")
 DEBUG = FLAVOUR == "debug"
 COMPILE = {
-    "release": ["-O2", "-g0"],
+    "release": ["-O2", "-g0", "-fno-plt"],
     "debug": ["-Og", "-g1"],
     "faults": ["-Og", "-g0"],
     "asan": ["-O0", "-g1", "-fno-omit-frame-pointer", "-fsanitize=address,undefined",
@@ -48,6 +48,11 @@ COMPILE = {
 # The tests' own parts, most of which no sanitizer is to watch: they are as many as those they test.
 COMPILE_TESTS = {**COMPILE, "release": ["-O1", "-g0"], "asan": ["-O0", "-g1"]}
 WATCHED = ("sanitize", "work.pyx")      # but for these: the guard for speed counts in the latter
+# Each turn passes through many small methods of these. To the compiler they look too long to be
+# inlined, with all that Cython adds for errors.
+HOT = {"node/turn", "node/requests", "disk/log", "raft/raft", "store/machine", "store/results",
+       "store/writes", "calls/store", "calls/engine", "calls/future"}
+INLINE = ["--param=max-inline-insns-auto=120", "--param=max-inline-insns-single=200"]
 if FLAVOUR not in COMPILE:
     sys.exit(f"DENGINE_BUILD = {FLAVOUR!r}: unknown; use one of {', '.join(COMPILE)}")
 TESTS = {"0": "", "1": "*/*"}.get(chosen := os.environ.get("DENGINE_TESTS", "0"), chosen).split()
@@ -66,7 +71,8 @@ DIRECTIVES = {
     "auto_pickle": False,  # a copy would share buffers and pointers
     "freethreading_compatible": False,  # one lock: the GIL
 }
-WARNINGS = ["-std=gnu11", "-Wall", "-Wno-unused-function"]
+WARNINGS = ["-std=gnu11", "-Wall", "-Wno-unused-function",
+            "-Werror=incompatible-pointer-types"]       # as GCC has it from version 14 on
 SANITIZE = [option for option in COMPILE[FLAVOUR] if option.startswith("-fsanitize=")]
 MACROS = [("DENGINE_DEBUG", "1")] if DEBUG else [("CYTHON_WITHOUT_ASSERTIONS", "1")]
 if FLAVOUR in ("faults", "debug"):
@@ -80,7 +86,8 @@ Or install a wheel, which `make wheel` makes on another machine: it needs none o
 
 def options(source: Path) -> list[str]:
     own = source.parts[0] == "tests" and not {*WATCHED} & {*source.parts}
-    return (COMPILE_TESTS if own else COMPILE)[FLAVOUR]
+    hot = FLAVOUR == "release" and f"{source.parent.name}/{source.stem}" in HOT
+    return (COMPILE_TESTS if own else COMPILE)[FLAVOUR] + (INLINE if hot else [])
 
 
 def extensions() -> list[Extension]:
@@ -160,13 +167,20 @@ class BuildInParallel(build_ext):
         changed = Path(__file__).stat().st_mtime
         return any(c.stat().st_mtime < changed for c in TRANSLATED.rglob("*.c"))
 
+    def compiles(self, extension: Extension) -> bool:
+        """False: it was up to date."""
+        built = Path(self.get_ext_fullpath(extension.name))
+        before = built.exists() and built.stat().st_mtime_ns
+        self.build_extension(extension)
+        return built.stat().st_mtime_ns != before
+
     def build_extensions(self) -> None:
         with ThreadPoolExecutor(JOBS) as pool:
-            work = {pool.submit(self.build_extension, e): e for e in self.extensions}
+            work = {pool.submit(self.compiles, e): e for e in self.extensions}
             for done, future in enumerate(as_completed(work), 1):
-                future.result()
-                line = f"[{done}/{len(work)}] {work[future].name} ({FLAVOUR})"
-                print(line, file=sys.stderr, flush=True)
+                if future.result():
+                    line = f"[{done}/{len(work)}] {work[future].name} ({FLAVOUR})"
+                    print(line, file=sys.stderr, flush=True)
 
 
 setup(

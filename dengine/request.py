@@ -178,7 +178,8 @@ def as_bytes(text: Bytes) -> bytes:
         return text.encode()
     if isinstance(text, (bytes, bytearray, memoryview)):
         return bytes(text)
-    raise TypeError(f"keys and values are bytes or str, not {type(text).__name__}")
+    raise TypeError(f"keys and values are bytes or str, not {type(text).__name__}: nothing was "
+                    "changed; make text of it with str() or json.dumps()")
 
 
 def _path(key: Bytes) -> str:

@@ -124,6 +124,7 @@ class Troubles:
             self.say(logging.WARNING, f"this node stood still for {still:.1f} s, and heard and "
                      "answered nobody meanwhile: its process or machine was stopped or overloaded, "
                      "its disk blocked, or other code held its thread or the GIL", "still")
+            disk_s -= still  # the disk may have been done long ago
         self._looked = now
         before, self._slow = self._slow, disk_s > SLOW_S
         if self._slow and not before:

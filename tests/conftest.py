@@ -1,7 +1,7 @@
 """For every test: a store, and what must be gone after it.
 
 In a debug build that is what the core allocated, for tests of the core and of Store, which run in
-this process alone. What is counted is in dengine/_core/live.h.
+this process alone. What is counted is in dengine/_core/base/live.h.
 """
 import gc
 import importlib.util

@@ -63,6 +63,7 @@ def kept(directory: Path) -> int:
     ("MemFirst", "flush.sync:3", 1), ("DiskFirst", "turn.apply:9", 1),
     ("MemFirst", "turn.apply:9", 1), ("DiskFirst", "turn.tell:99", 1),
     ("DiskFirst", "meta.slot:1", 0), ("DiskFirst", "meta.slot:2", 0),
+    ("DiskFirst", "flush.name:1", 0), ("MemFirst", "flush.name:2", 100),
     ("DiskFirst", "prepare.renamed:1", 0), ("MemFirst", "prepare.renamed:3", 100),
     ("MemFirst", "recovery.tidy:1", 0),
     ("DiskFirst", "prepare.write:2", 0), ("MemFirst", "prepare.write:90", 0),

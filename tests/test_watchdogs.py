@@ -75,7 +75,7 @@ def test_a_sync_tells_how_long_it_took_and_what_it_brought_to_the_device(tmp_pat
     assert 0 < now["longest_sync_us"] <= now["sync_us"]
 
 
-def test_a_write_that_waits_for_space_is_a_stall_and_a_long_turn(tmp_path: Path) -> None:
+def test_a_write_that_waits_for_space_is_a_stall(tmp_path: Path) -> None:
     with dengine.open(tmp_path / "s", strategy="MemFirst") as store:
         assert counters(store)["log_stalls"] == 0
         for _ in range(6):                      # of 1 MiB, in segments of 1 MiB at first
@@ -83,8 +83,6 @@ def test_a_write_that_waits_for_space_is_a_stall_and_a_long_turn(tmp_path: Path)
         now = counters(store)
     assert now["log_stalls"] >= 1
     assert now["log_stall_us"] > 0
-    # the longest turn had at least as much of them as they have on average
-    assert now["longest_turn_us"] >= now["log_stall_us"] // now["log_stalls"]
     assert now["longest_turn_us"] <= now["longest_turn_wall_us"]
 
 

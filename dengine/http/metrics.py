@@ -39,12 +39,13 @@ GAUGES = {
     "disk_full": "1 while the disk has no room for the next segment of the log",
     "diverged": "1 if the log of this node differs from the leader's where it must not",
     "lease_ms": "remaining lease of a leader, in milliseconds",
-    "level": "1 while the released version can read all that the cluster writes, 2 from then on",
+    "level": "1 while version 0.1 can read all that the cluster writes, 2 from then on",
 }
 
 # Of what the core counts, in its order: since the start of the process; and as it is now.
 COUNTERS = {
     "turns": "turns of the loop",
+    "turns_blocked": "turns that waited for a disk for more than 10 ms",
     "elections": "elections that this node began",
     "steps_down": "times this node stopped leading",
     "forwarded": "writes passed on to the leader",

@@ -18,8 +18,8 @@ def of_format(segment: bytes, number: int) -> bytes:
 
 
 def opened(strategy: int = DISK_FIRST, *, segment: int = 16 * KB, capacity: int = 0,
-           **options: int) -> tuple[Disk, LogBench]:
-    disk = Disk(3, capacity or 2 * max(segment, 64 * KB))
+           seed: int = 3, **options: int) -> tuple[Disk, LogBench]:
+    disk = Disk(seed, capacity or 2 * max(segment, 64 * KB))
     return disk, LogBench(disk, strategy=strategy, segment_bytes=segment, **options)
 
 

@@ -19,9 +19,15 @@ class Judged(History):
     judged = 0
     repairs = 0
 
+    def examined(self):
+        return Examination(reader_of(self.disk), b"").judge(False, self.disk.names("log"), [])
+
     def recover(self) -> None:
-        writes = self.disk.calls("write")
-        found = Examination(reader_of(self.disk), b"").judge(False, self.disk.names("log"), [])
+        writes, cached = self.disk.calls("write"), self.disk.files()
+        found = self.examined()
+        if not self.disk.holds(cached):         # it dropped what a failed sync left in the cache
+            first, found = found, self.examined()
+            assert first.last == found.last or Severity.UNREADABLE in (first.verdict, found.verdict)
         assert self.disk.calls("write") == writes
         findings = [f for f in found.findings   # there is no `meta` here, and no command
                     if f.file != "meta" and "payload" not in f.means]

@@ -1,6 +1,5 @@
 """Where records lie, how segments follow each other and what a cut leaves: against a list."""
 import errno
-import itertools
 import random
 from typing import Any
 
@@ -236,7 +235,7 @@ def test_the_next_segment_is_begun_when_a_sixteenth_of_the_active_one_is_full() 
     add(log, 2 * KB)
     write_all(log)
     assert log.run_preparer() == 1
-    assert disk.names("log") == [f"{1:016x}.seg", f"{2:016x}.seg.new"]
+    assert disk.names("log") == [f"{1:016x}.seg", f"{2:016x}.seg"]
     log.reap()
     add(log, 150 * KB)
     write_all(log)
@@ -251,17 +250,18 @@ def test_the_next_segment_is_begun_when_a_sixteenth_of_the_active_one_is_full() 
 def test_the_next_segment_is_filled_as_the_log_grows() -> None:
     """In one go it would keep disk and processor from all else."""
     disk, log = opened(segment=MB)
-    filled = [0]
-    while f"{2:016x}.seg" not in disk.names("log"):
+    filled = []
+    while sum(filled) < MB:
         add(log, 20 * KB)
         write_all(log)
+        writes = disk.calls("write")
         while log.run_preparer():
             log.reap()
             log.write()
-        if f"{2:016x}.seg.new" in disk.names("log"):
-            filled.append(len(disk.durable(f"log/{2:016x}.seg.new")))
+        filled.append((disk.calls("write") - writes) * 16 * KB)         # at most
+    assert len(log.segments) == 1
     assert len(filled) > 10
-    assert max(b - a for a, b in itertools.pairwise(filled)) < 100 * KB
+    assert max(filled) < 100 * KB
     while len(log.segments) == 1:
         add(log, 20 * KB)
         write_all(log)
@@ -275,12 +275,12 @@ def test_a_log_that_outruns_the_preparer_writes_no_zeros() -> None:
     add(log, 100 * KB)
     write_all(log)
     log.run_preparer()
-    log.reap()                                  # of 2 MiB the first 512 KiB have zeros
+    log.reap()                                  # the next file is allocated
     writes = disk.calls("write")
     add(log, *[900 * KB] * 12)
     assert [s[1] for s in log.segments] == [MB, 2 * MB, 4 * MB, 8 * MB]
-    assert disk.calls("write") == writes + 3    # what allocates is counted there
-    assert log.stalls == 3
+    assert disk.calls("write") == writes + 2    # what allocates is counted there
+    assert log.stalls == 2
     log.settle()
     records = log.records()
     disk.power_cut()
@@ -288,7 +288,7 @@ def test_a_log_that_outruns_the_preparer_writes_no_zeros() -> None:
 
 
 def test_a_roll_does_not_wait_for_a_job_that_has_not_begun() -> None:
-    """It may stand behind long ones. It does nothing when its turn comes."""
+    """Its thread may get no processor, and it takes no sync: the turn does it."""
     disk, log = opened()
     add(log, 3000)
     write_all(log)                              # planned, not run
@@ -309,6 +309,8 @@ def test_a_file_that_is_not_to_be_had_now_is_asked_for_again(error: int) -> None
     add(log, 3000)
     disk.fail("open", 1, error)
     write_all(log)
+    log.run_preparer()
+    log.reap()
     assert log.full
     disk.advance(1_000_000)
     for _ in range(4):
@@ -339,7 +341,7 @@ def test_a_full_disk_is_an_error_that_says_so() -> None:
         disk, log = opened()
         disk.fail(call, 1, errno.ENOSPC)
         with pytest.raises(StorageError, match="No space left on device"):
-            add(log, 10)
+            add(log, 10), log.settle()
 
 
 def test_records_of_one_segment_never_reach_into_the_next() -> None:

@@ -123,7 +123,7 @@ def test_a_sync_of_one_segment_is_none_of_the_next() -> None:
     log.write()                                 # a late sync is queued, of the first segment
     add(log, 15 * KB)
     log.write()
-    log.run(1)
+    log.run(2)                                  # it gives way to the sync before the roll
     log.reap()
     assert log.synced == 1, "the second record lies in another segment"
     log.run()
@@ -236,7 +236,7 @@ def test_a_late_sync_that_covers_less_makes_nothing_younger() -> None:
     add(log, 15 * KB)
     log.write()
     disk.advance(150_000)
-    log.run(1)
+    log.run(2)
     log.reap()
     assert (log.synced, log.durable()) == (1, 2)
     disk.advance(60_000)

@@ -1,30 +1,47 @@
 """The file of a segment that nothing needs becomes the next one."""
 from __future__ import annotations
 
-import random
-
-import pytest
-
-from tests.core.clusters import SECOND, write
-from tests.sim.nodes import PATH
+from tests.core.small_logs import KB, add, opened, write_all
+from tests.sim.bench_log import LogBench
 
 
-@pytest.mark.parametrize("seed", [55, 56, 58, 59])
-def test_nothing_of_the_old_one_is_left(make, seed):
-    """Killed before the first record goes into it: a start finds an empty segment."""
-    c = make(1, seed=seed, segment_bytes=16 << 10, snapshot_entries=40, snapshot_keep_bytes=0)
+def with_a_dead_segment():
+    """Of three the second was cut off, and the third was synced once."""
+    disk, log = opened(segment=256 * KB)
+    add(log, 100, 200 * KB, 100 * KB)
+    write_all(log)
+    log.cut(1)
+    add(log, 100, term=2)
+    write_all(log)
+    return disk, log
 
-    def restart():
-        c.kill(0)
-        c.boot(0)
-        assert c.run_until(c.settled, 5 * SECOND)
 
-    rng = random.Random(seed)
-    while not c.cover()["segment recycled"]:
-        write(c, rng.randrange(1, 80))
-        c.run_for(rng.choice((1000, 5000, 20_000, 100_000)))
-        restart()
-    while any(name.endswith(".new") for name in c.nodes[0].disk.names(f"{PATH}/log")):
-        write(c, 1)
-        c.run_for(20_000)
-    restart()
+def prepare_all(log):
+    while log.run_preparer():
+        log.reap()
+
+
+def test_nothing_of_the_old_one_is_left():
+    disk, log = with_a_dead_segment()
+    add(log, 100, term=2)
+    write_all(log)
+    opens = disk.calls("open")
+    log.bury()
+    prepare_all(log)
+    assert disk.calls("open") == opens
+    records = log.records()
+    disk.power_cut()
+    assert disk.names("log") == [f"{epoch:016x}.seg" for epoch in (1, 3, 4)]
+    assert disk.read(f"log/{4:016x}.seg") == bytes(256 * KB)
+    assert LogBench(disk, segment_bytes=256 * KB).records() == records
+
+
+def test_a_dead_one_leaves_a_full_disk_without_another_write():
+    disk, log = with_a_dead_segment()
+    disk.fill(0)
+    log.keep_reserve()
+    assert log.full
+    write_all(log)
+    log.bury()
+    prepare_all(log)
+    assert f"{2:016x}.seg" not in disk.names("log")

@@ -174,7 +174,7 @@ cdef class Turning:
         self.io.pwritev = memory_write
         self.io.fdatasync = memory_sync
         self.io.now_us = memory_now_us
-        self.marks.written.epoch = 1
+        self.marks.written.epoch = self.marks.done.epoch = 1
         self.random = seed * 2 + 1
         self.plant = plant
         self.kv = KV()

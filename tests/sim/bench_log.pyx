@@ -8,12 +8,13 @@ from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.string cimport memset
 from libc.stdlib cimport free
 
-from dengine._core.base.borders cimport JOB_META, JOB_SYNC, JOB_WRITE, PAGE, Io, Job
+from dengine._core.base.borders cimport (CLAIM_WRITING, JOB_META, JOB_SYNC, JOB_WRITE, JOB_ZEROS,
+                                         PAGE, Io, Job)
 from dengine._core.base.fields cimport padded
 from dengine._core.base.kernel cimport kernel
 from dengine._core.disk.hard_state cimport Meta
 from dengine._core.disk.jobs cimport Marks, lied, load_acquire, refresh
-from dengine._core.disk.log cimport Log
+from dengine._core.disk.log cimport Log, has_file_for
 from dengine._core.disk.record cimport Record
 from dengine._core.disk.recovery cimport Base, Found, recover
 from dengine._core.disk.segments cimport Segments
@@ -42,6 +43,11 @@ def found(Disk disk not None, str directory="log") -> Found:
     cdef Found result = find(segments, disk.names(directory))
     segments.close()
     return result
+
+
+def discard(bytes path not None, int fd=-1) -> int:
+    """As a worker removes a file, on the real kernel."""
+    return kernel().discard(NULL, path, fd)
 
 
 cdef class LogBench:
@@ -103,7 +109,21 @@ cdef class LogBench:
         return n
 
     def run_preparer(self) -> int:
-        return self.preparer.run_one()
+        """One job of the maker, or else of the preparer."""
+        return self.log.supply.maker.run_one() or self.preparer.run_one()
+
+    def write_zeros(self, bint inside):
+        """The preparer enters a write of zeros, or leaves it."""
+        self.log.supply.zeroing.claim += CLAIM_WRITING if inside else -<int>CLAIM_WRITING
+
+    def has_file_for(self, size_t payload) -> bool:
+        return has_file_for(self.log, payload)
+
+    def keep_reserve(self):
+        self.log.supply.keep_reserve()
+
+    def is_stuck(self) -> bool:
+        return self.log.is_stuck(self.flusher, self.io.now_us(self.io.ctx))
 
     def reap(self) -> int:
         """Takes back what the workers finished."""
@@ -117,9 +137,11 @@ cdef class LogBench:
             job = self.flusher.take()
         if load_acquire(&self.flusher.ring.failed):
             self.log.supply.check(<int>self.flusher.ring.failed, "synced")
+        self.log.supply.reap()
         job = self.preparer.take()
         while job != NULL:
-            self.log.supply.prepared_done(job)
+            if job.kind & JOB_ZEROS:
+                self.log.supply.was_zeroed(job)
             self.preparer.give_back()
             n += 1
             job = self.preparer.take()
@@ -151,10 +173,12 @@ cdef class LogBench:
     def start(self, int event_fd=-1):
         self.flusher.start("flusher", event_fd)
         self.preparer.start("preparer", -1)
+        self.log.supply.maker.start("maker", -1)
 
     def stop(self):
         self.flusher.stop()
         self.preparer.stop()
+        self.log.supply.maker.stop()
 
     def bury(self):
         self.log.segments.bury(self.log.marked_epoch)

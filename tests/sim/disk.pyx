@@ -214,6 +214,11 @@ cdef int do_unlink(void *ctx, const char *path) noexcept nogil:
     return error if error else change(d, path, -1)
 
 
+cdef int do_discard(void *ctx, const char *path, int fd) noexcept nogil:
+    cdef int error = do_unlink(ctx, path) if path != NULL else 0
+    return (do_close(ctx, fd) if fd >= 0 else 0) or error
+
+
 cdef int do_sync_dir(void *ctx, const char *path) noexcept nogil:
     cdef State *d = <State *>ctx
     cdef int error = struck(d, CALL_SYNC_DIR), i, kept = 0
@@ -310,10 +315,10 @@ cdef class Disk:
         self.io = Io(
             ctx=self.state, open=do_open, close=do_close, pwritev=do_pwritev, pread=do_pread,
             allocate=do_allocate, fdatasync=do_fdatasync, rename=do_rename, unlink=do_unlink,
-            sync_dir=do_sync_dir, size=do_size, drop=do_drop,
+            discard=do_discard, sync_dir=do_sync_dir, size=do_size, drop=do_drop,
             room=do_room, own=do_own, remember=do_remember, recall=do_recall, mount=do_mount,
             now_us=do_now_us,
-            cpu_us=NULL, coarse_us=NULL)
+            sleeps=NULL, cpu_us=NULL, coarse_us=NULL)
 
     def __dealloc__(self):
         cdef int i

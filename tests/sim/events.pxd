@@ -15,7 +15,8 @@ cdef enum Kind:
     EV_CLIENT = 11              # a client does what is next
     EV_CALL = 12                # a function of the test
     EV_WORK = 13                # a thread beside the node does its next step
-    KINDS = 14
+    EV_MAKE = 14                # the maker gets to its next job
+    KINDS = 15
 
 cdef enum:
     TRACE = 200                 # newest events that are kept

@@ -7,7 +7,7 @@ from libc.string cimport memset
 from dengine._core.base.memory cimport grown
 
 NAMES = ("", "tick", "turn", "data", "down", "dial", "sync", "prepare", "late", "resume", "silent",
-         "client", "call")
+         "client", "call", "work", "make")
 
 cdef uint64_t GOLDEN = 0x9E3779B97F4A7C15       # splitmix64
 cdef uint64_t MIX_1 = 0xBF58476D1CE4E5B9

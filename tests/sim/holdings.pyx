@@ -182,7 +182,7 @@ cdef class Holdings:
         if r.index != index or r.crc != <uint32_t>self.logs[h].at[index - 1] or (
                 r.crc != crc32c(f.cache + at + 8, r.length - 8, crc_of(turn.core.log, index - 1))):
             return False
-        return not platter or (at + r.length <= f.synced_size
+        return not platter or (at + r.length <= f.synced_size and is_named(self.disks[node], f)
                                and memcmp(f.cache, f.platter, PAGE) == 0        # its header
                                and memcmp(f.cache + at, f.platter + at, r.length) == 0)
 
@@ -251,3 +251,12 @@ cdef class Holdings:
         if f != NULL and not broken and memcmp(f.platter, f.platter + PAGE, sizeof(MetaSlot)):
             raise Violation(f"node {node + 1}: the two copies of its hard state differ at rest")
         return 0
+
+
+cdef bint is_named(const State *d, const File *f) noexcept:
+    """Is the newest name of this file on the platter?"""
+    cdef int i
+    for i in range(d.change_count):
+        if d.changes[i].file == f - d.files:
+            return False
+    return True

@@ -105,7 +105,9 @@ cdef class Network(Nodes):
             return 0
         self.note(e)
         if kind == EV_DATA:
+            syncs = node.syncs()
             self.arrive(link)
+            node.made_no_sync(syncs)
         elif kind == EV_DOWN:
             self.down(link)
         else:

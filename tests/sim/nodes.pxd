@@ -39,6 +39,10 @@ cdef class SimNode:
     cdef readonly bint ahead                # a learner: it holds what all voters forgot
     cdef bint full, packed                  # likewise: what its disk has no room for
     cdef uint64_t recycled                  # likewise
+    cdef bint making                        # an EV_MAKE is to come
+
+    cdef uint64_t syncs(self) noexcept      # of files and directories, so far
+    cdef int made_no_sync(self, uint64_t before) except -1
 
 
 cdef class Nodes(Events):

@@ -9,11 +9,11 @@ from dengine._core.disk.worker cimport JOBS, Ring
 from dengine._core.node.open cimport open_with
 from dengine._core.raft.messages cimport LEADER
 from tests.sim.disk cimport Disk
-from tests.sim.events cimport (EV_LATE, EV_PREPARE, EV_RESUME, EV_SYNC, EV_TICK, EV_TURN,
+from tests.sim.events cimport (EV_LATE, EV_MAKE, EV_PREPARE, EV_RESUME, EV_SYNC, EV_TICK, EV_TURN,
                                EV_WORK)
 from tests.sim.holdings cimport entry_of
-from tests.sim.platter cimport (CALL_SYNC, CALL_WRITE, arm, clock_us, cut_power, forget_life,
-                                land, mount_again)
+from tests.sim.platter cimport (CALL_SYNC, CALL_SYNC_DIR, CALL_WRITE, arm, clock_us, cut_power,
+                                forget_life, land, mount_again)
 
 from dengine._core.node import control
 from dengine.errors import CorruptionError, Error, RemovedError, StorageError
@@ -57,6 +57,14 @@ cdef class Loop:
 cdef class SimNode:
     def __repr__(self):
         return f"node {self.index + 1}"
+
+    cdef uint64_t syncs(self) noexcept:
+        return self.disk.state.calls[<int>CALL_SYNC] + self.disk.state.calls[<int>CALL_SYNC_DIR]
+
+    cdef int made_no_sync(self, uint64_t before) except -1:
+        if self.syncs() != before:
+            raise Violation(f"a turn of node {self.index + 1} waits for its disk")
+        return 0
 
 
 cdef class Nodes(Events):
@@ -134,7 +142,9 @@ cdef class Nodes(Events):
                       node.life, None)
             self.run_node(node)
         elif kind == EV_TURN:
+            syncs = node.syncs()
             node.turn.wake()
+            node.made_no_sync(syncs)
         elif kind == EV_SYNC:
             self.sync_done(node)
         elif kind == EV_PREPARE:
@@ -143,6 +153,13 @@ cdef class Nodes(Events):
             node.turn.core.preparer.run_one()
             node.disk.state.freed = freed
             self.run_node(node)
+        elif kind == EV_MAKE:
+            node.making = node.turn.core.supply.maker.ring.busy = False
+            if self.now_us >= node.stalled_us:
+                freed = node.disk.state.freed
+                node.turn.core.supply.maker.run_one()
+                node.disk.state.freed = freed
+                self.run_node(node)
         elif kind == EV_LATE:
             node.late_us = 0
         elif kind == EV_WORK:
@@ -194,7 +211,7 @@ cdef class Nodes(Events):
             node.old = False
         node.switched = 0
         node.alive = True
-        node.paused = node.syncing = node.preparing = False
+        node.paused = node.syncing = node.preparing = node.making = False
         node.late_us = node.role = node.turns = 0
         node.full = node.packed = False
         node.recycled = 0
@@ -229,6 +246,9 @@ cdef class Nodes(Events):
         if node.preparing and self.draw(2):     # it dies at some call of the preparer
             arm(node.disk.state, self.draw(2) * CALL_WRITE or CALL_SYNC, 1 + self.draw(2), EIO, 0)
             node.turn.core.preparer.run_one()
+        elif node.making and self.draw(2):      # or of the maker
+            node.disk.end(("write", "sync", "rename", "sync_dir")[self.draw(4)], 1)
+            node.turn.core.supply.maker.run_one()
         self.checks.dies(i, node.turn, power or i in self.lying)
         if power:
             self.lose_cache(node)
@@ -367,8 +387,9 @@ cdef class Nodes(Events):
         (<SimNode>self.nodes[i]).disk.mend()
 
     cdef int run_node(self, SimNode node) except -1:
+        cdef uint64_t syncs = node.syncs()
         node.turn.run()
-        return 0
+        return node.made_no_sync(syncs)
 
     cdef int look(self, SimNode node) except -1:
         """After each step: the workers' next jobs, and every check."""
@@ -458,6 +479,12 @@ cdef class Nodes(Events):
         if not node.preparing and p.head > p.done:
             node.preparing = True
             self.push(self.now_us + self.about(5000), EV_PREPARE, node.index, node.life, None)
+        if not node.making and not node.turn.core.supply.maker.idle():
+            node.making = True
+            node.turn.core.supply.maker.ring.busy = self.vary(2)    # no turn takes its job over
+            takes_us = self.about(5000 if self.steady else 1000)
+            self.push(self.now_us + (STALL_US if self.now_us < node.stalled_us else takes_us),
+                      EV_MAKE, node.index, node.life, None)
         if node.syncing or r.head == r.done:
             return 0
         job = &r.jobs[r.done % JOBS]

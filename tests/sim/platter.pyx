@@ -138,12 +138,16 @@ cdef int file_new(State *d) noexcept nogil:
 
 
 cdef uint64_t used_space(const State *d) noexcept nogil:
+    """A file without a name that nobody has open takes none, though a power cut may revive it."""
     cdef uint64_t total = 0
     cdef int i
     for i in range(FILES):
-        if d.files[i].used:
+        if d.files[i].used and d.files[i].handles:
             total += d.files[i].size
-    return total
+    for i in range(d.name_count):
+        if d.names[i].file >= 0 and d.files[d.names[i].file].handles == 0:
+            total += d.files[d.names[i].file].size
+    return min(total, d.space)
 
 
 # ------------------------------------------------------------------------------------- files

@@ -4,6 +4,7 @@ from libc.stdint cimport uint64_t
 
 from dengine._core.base.borders cimport EVENTUAL, Outcome
 from dengine._core.calls.engine cimport Gate, Task
+from dengine._core.calls.future cimport expected
 from dengine._core.calls.store cimport Call, LocalStore
 from dengine._core.store.command cimport GET, RISE, encode_rise
 
@@ -15,7 +16,7 @@ def engine(Gate gate not None, int op, int status):
     task.key = b"k"
     task.want = 1
     task.mailbox = gate.mailbox()
-    task.future = task.mailbox.loop.create_future()
+    task.future = expected(task.mailbox.common)
     cdef Outcome outcome
     outcome.status = status
     outcome.revision = 7
@@ -33,7 +34,7 @@ def torn(Gate gate not None):
     task.policy = EVENTUAL
     task.key = b"k"
     task.mailbox = gate.mailbox()
-    task.future = task.mailbox.loop.create_future()
+    task.future = expected(task.mailbox.common)
     task.deadline_us = <uint64_t>-1
     gate.turn.submit(task)
     gate.core.kv.torn = True

@@ -88,3 +88,14 @@ ssize_t pwritev64(int fd, const struct iovec *parts, int n, off_t offset)
 {
     return pwritev(fd, parts, n, offset);
 }
+
+ssize_t pwrite(int fd, const void *bytes, size_t n, off_t offset)
+{
+    struct iovec part = {(void *)bytes, n};
+    return pwritev(fd, &part, 1, offset);
+}
+
+ssize_t pwrite64(int fd, const void *bytes, size_t n, off_t offset)
+{
+    return pwrite(fd, bytes, n, offset);
+}

@@ -86,6 +86,7 @@ cdef int lead(Turn turn, Disk disk) except -1:
         if turn.core.failed is not None:
             raise turn.core.failed
         turn.core.flusher.run_inline()
+        turn.core.supply.maker.run_inline()
         turn.core.preparer.run_inline()
         if turn.core.may_read(0) and turn.core.machine.applied == turn.core.raft.commit:
             return 0

@@ -113,6 +113,7 @@ cdef class Waiter:
     cdef bint doubtful                  # likewise, one before the leader of now
     cdef uint8_t op                     # store/command.Op; GET for a read
     cdef uint8_t policy                 # Policy, of a read
+    cdef uint32_t others                # of a read: how many more it stands for
     cdef bytes key                      # of a read; of a RENEWAL the ids, u64 each
     cdef bytes command                  # of a write, as store/command has it, session fields zero
     cdef list results                   # of a transaction: what its steps gave; None: not known
@@ -136,16 +137,23 @@ cdef enum JobKind:
     JOB_WRITE = 1               # bits: pwritev of iov at offset
     JOB_SYNC = 2                # mark, fdatasync; covers `position`
     JOB_META = 4                # one meta slot: pwritev and fdatasync, no mark
-    # zeros from offset 0 to `size`, fdatasync, rename path to `to`, sync_dir; where that fails,
-    # path is removed and fd closed
-    JOB_PREPARE = 8
+    # A file of `size` bytes that read as zeros, made as `path` and renamed to `to`; out: fd. Where
+    # that fails, nothing is left of it.
+    JOB_MAKE = 8
     JOB_READ = 16               # pread of iov[0] at offset
     JOB_REMOVE = 32             # unlink path, close fd (or -1): of a large file that takes long
     JOB_FREE = 64               # release owner: a whole store takes long
+    JOB_ZEROS = 128             # written into `path` from offset to `size`, and synced; see `claim`
+    JOB_NAME = 256              # rename path to `to`, sync_dir
+
+
+cdef enum Claim:                # bits of Job.claim
+    CLAIM_WRITING = 1           # the job is inside a write
+    CLAIM_TAKEN = 2             # the log has taken the file: the job begins no other write
 
 
 ctypedef struct Job:
-    uint8_t kind
+    uint16_t kind
     # SYNC: may wait until `not_before_us`, then covers what is written by then
     bint late
     int fd
@@ -153,17 +161,20 @@ ctypedef struct Job:
     int parts
     iovec iov[3]                # owned by the turn, immutable until the job is taken back
     int64_t offset
-    uint64_t size               # PREPARE: where the zeros end that begin at `offset`
-    bint allocate               # PREPARE: not written, for a turn waits; out: did that work?
+    uint64_t size               # MAKE: in and out
+    # MAKE: its size where the file system allocates nothing, so that zeros are written and synced;
+    # 0: they are in any case
+    uint64_t least
+    int32_t claim               # ZEROS: the turn and the worker add to it, with acquire and release
     uint64_t version            # META: the hard state's version
     void *owner                 # the turn's own: the Tail that the job is for
     void *owned                 # freed with the job, when it is given back or never taken
     void (*release)(void *) noexcept nogil      # FREE: of owner, also where the job is never run
     uint64_t tag                # the turn's own
-    const char *path            # PREPARE: owned by the turn like iov
-    const char *old             # likewise: a file that becomes `path` first; or NULL
-    const char *to              # its name, once all of it has zeros; NULL: it has not
-    const char *directory
+    const char *path            # owned by the turn like iov
+    const char *old             # MAKE: the file of `fd`, which becomes `path` first; or NULL
+    const char *to
+    const char *directory       # ZEROS: synced first, or NULL; out: NULL if it was not
     uint64_t not_before_us
     # SYNC: what it does not cover was written after this time; out when late
     uint64_t from_us
@@ -197,6 +208,9 @@ ctypedef struct Io:
     int (*fdatasync)(void *ctx, int fd) noexcept nogil
     int (*rename)(void *ctx, const char *old, const char *new) noexcept nogil
     int (*unlink)(void *ctx, const char *path) noexcept nogil
+    # Unlinks `path` (or NULL) and closes `fd` (or -1), its file. It frees a large one in steps, and
+    # sleeps between them: no turn calls it.
+    int (*discard)(void *ctx, const char *path, int fd) noexcept nogil
     int (*sync_dir)(void *ctx, const char *path) noexcept nogil
     int64_t (*size)(void *ctx, int fd) noexcept nogil
     int (*drop)(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogil    # cached pages
@@ -212,6 +226,8 @@ ctypedef struct Io:
     # of the mount that a file is on: no other one of this boot has it; 0: not known
     uint64_t (*mount)(void *ctx, int fd) noexcept nogil
     uint64_t (*now_us)(void *ctx) noexcept nogil                                # CLOCK_BOOTTIME
-    # for watchdogs, both or neither (NULL): CPU time of the thread; a clock to a few ms, for 5 ns
+    # For watchdogs, all or none (NULL): how often the thread has slept, its CPU time, and a clock
+    # to a few ms, for 5 ns.
+    uint64_t (*sleeps)(void *ctx) noexcept nogil
     uint64_t (*cpu_us)(void *ctx) noexcept nogil
     uint64_t (*coarse_us)(void *ctx) noexcept nogil

@@ -72,6 +72,7 @@ static uint32_t crc32c_portable(const void *data, size_t n, uint32_t seed) {
 CRC32C_HARDWARE static inline uint32_t
 crc32c_three(uint32_t crc, const uint8_t *p, size_t stream, crc32c_shift shift) {
     uint32_t second = 0, third = 0;
+#pragma GCC unroll 8
     for (size_t i = 0; i < stream; i += 8) {
         crc = CRC32C_STEP8(crc, crc32c_word(p + i));
         second = CRC32C_STEP8(second, crc32c_word(p + stream + i));
@@ -89,6 +90,7 @@ CRC32C_HARDWARE static uint32_t crc32c_hardware(const void *data, size_t n, uint
         crc = crc32c_three(crc, p, CRC32C_LONG, crc32c_long);
     for (; n >= 3 * CRC32C_SHORT; p += 3 * CRC32C_SHORT, n -= 3 * CRC32C_SHORT)
         crc = crc32c_three(crc, p, CRC32C_SHORT, crc32c_short);
+#pragma GCC unroll 4
     for (; n >= 8; p += 8, n -= 8)
         crc = CRC32C_STEP8(crc, crc32c_word(p));
     for (; n; p++, n--)

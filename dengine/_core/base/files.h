@@ -6,14 +6,16 @@
  * there: the limit is raised for the one call that makes it.
  */
 #pragma once
-#define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
 #include <pthread.h>
+#include <signal.h>
 #include <sys/resource.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 enum { FILES_MOST = 1 << 16 };      /* above the limit */
+enum { FILES_BRIEF = 3 };           /* that workers have open for a moment: they keep low numbers */
 static pthread_mutex_t files_lock = PTHREAD_MUTEX_INITIALIZER;
 
 static int files_limit(struct rlimit *limit) {
@@ -21,11 +23,13 @@ static int files_limit(struct rlimit *limit) {
         && limit->rlim_cur < limit->rlim_max;
 }
 
-/* open(), or the same file under a number above the limit. -1 and errno, as open() has them. */
+/* open(), or the same file under a number above the limit. -1 and errno, as open() has them.
+ * Only what is opened for both reading and writing stays open for long. */
 static int open_aside(const char *path, int flags, int mode) {
     struct rlimit limit, wider;
     int fd = open(path, flags, mode), other = -1, error = errno;
-    if ((fd < 0 && error != EMFILE) || !files_limit(&limit) || (fd >= 0 && fd < (int)(limit.rlim_cur / 2)))
+    if ((fd < 0 ? error != EMFILE : (flags & O_ACCMODE) != O_RDWR) || !files_limit(&limit)
+            || (fd >= 0 && fd + FILES_BRIEF < (int)(limit.rlim_cur / 2)))
         return errno = error, fd;
     pthread_mutex_lock(&files_lock);        /* else the other thread would restore what this one set */
     if (files_limit(&limit)) {
@@ -46,4 +50,16 @@ static int open_aside(const char *path, int flags, int mode) {
     }
     pthread_mutex_unlock(&files_lock);
     return errno = error, fd;
+}
+
+/* The bytes that closing this file would free; 0 where another name or reader may still need them.
+ * The kernel gives a write lease only to the one who alone has a file open. */
+static long bytes_to_free(int fd) {
+    struct stat st;
+    if (fstat(fd, &st) || st.st_nlink != 0)
+        return 0;
+    if (fcntl(fd, F_SETSIG, SIGURG) || fcntl(fd, F_SETLEASE, F_WRLCK))  /* SIGIO would end the process */
+        return 0;
+    fcntl(fd, F_SETLEASE, F_UNLCK);
+    return st.st_size;
 }

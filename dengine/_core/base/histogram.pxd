@@ -23,6 +23,10 @@ cdef inline void count(Histogram *h, uint64_t us) noexcept nogil:
     h.counts[place_of(us)] += 1
     h.sum_us += us
 
+cdef inline void count_many(Histogram *h, uint64_t us, uint64_t n) noexcept nogil:
+    h.counts[place_of(us)] += n
+    h.sum_us += n * us
+
 # What was done at once, without a look at a clock: in less than the lowest bound. It adds nothing
 # to the sum.
 cdef inline void count_at_once(Histogram *h) noexcept nogil:

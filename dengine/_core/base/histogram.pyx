@@ -34,7 +34,7 @@ cdef size_t place_of(uint64_t us) noexcept nogil:
 
 
 cdef dict told(const Histogram *h):
-    cdef size_t i
+    cdef int i
     return {"bounds_s": [BOUNDS_US[i] / 1e6 for i in range(BOUNDS)],
             "counts": [h.counts[i] for i in range(BOUNDS + 1)],
             "sum_s": h.sum_us / 1e6}

@@ -10,14 +10,15 @@ from dengine._core.base.borders cimport iovec
 
 cdef extern from "files.h" nogil:
     int open_aside(const char *path, int flags, int mode)
+    long bytes_to_free(int fd)
 
 cdef extern from "<fcntl.h>" nogil:
     int c_open "open"(const char *path, int flags, ...)
     int c_fallocate "fallocate"(int fd, int mode, long offset, long n)
     int posix_fadvise(int fd, long offset, long n, int advice)
     int c_fcntl "fcntl"(int fd, int command, ...)
-    int POSIX_FADV_DONTNEED, O_DIRECTORY, O_RDONLY, O_RDWR, O_CLOEXEC
-    int F_GETFD, F_DUPFD_CLOEXEC
+    int POSIX_FADV_DONTNEED, O_DIRECTORY, O_RDONLY, O_WRONLY, O_RDWR, O_CLOEXEC, O_NOFOLLOW
+    int O_NONBLOCK, F_GETFD, F_DUPFD_CLOEXEC
 
 cdef extern from "<unistd.h>" nogil:
     int c_close "close"(int fd)
@@ -25,6 +26,9 @@ cdef extern from "<unistd.h>" nogil:
     int c_fsync "fsync"(int fd)
     int c_unlink "unlink"(const char *path)
     int64_t c_pread "pread"(int fd, void *to, size_t n, long offset)
+    int64_t c_pwrite "pwrite"(int fd, const void *bytes, size_t n, long offset)
+    int ftruncate(int fd, long size)
+    int usleep(unsigned int us)
 
 cdef extern from * nogil:
     """
@@ -91,6 +95,12 @@ cdef extern from * nogil:
     int64_t free_bytes(const char *path)
     uint64_t unique_mount(int fd)
 
+cdef extern from "<sys/resource.h>" nogil:
+    struct rusage:
+        long ru_nvcsw
+    int getrusage(int who, rusage *to)
+    int RUSAGE_THREAD
+
 cdef extern from "<time.h>" nogil:
     struct timespec:
         long tv_sec
@@ -101,6 +111,9 @@ cdef extern from "<time.h>" nogil:
 
 cdef enum:
     STREAMS = 3                 # descriptors that programs print to and read from
+    FREE_BYTES = 4 << 20        # of a file in one step: half a millisecond of a processor
+    FREE_PAUSE_US = 500         # between two steps, for the turns and the syncs of the log
+    FREE_BUSY_US = 50000        # a step took so long: the disk is busy, and each would wait again
 
 
 cdef int fill_streams() noexcept nogil:
@@ -139,7 +152,10 @@ cdef int64_t do_pwritev(void *ctx, int fd, const iovec *parts, int n,
                         int64_t offset) noexcept nogil:
     cdef int64_t wrote
     while True:
-        wrote = c_pwritev(fd, parts, n, offset)
+        if n == 1:                                  # the kernel has no list to copy
+            wrote = c_pwrite(fd, parts.iov_base, parts.iov_len, offset)
+        else:
+            wrote = c_pwritev(fd, parts, n, offset)
         if wrote >= 0 or errno != EINTR:
             return wrote if wrote >= 0 else -errno
 
@@ -190,6 +206,26 @@ cdef int do_unlink(void *ctx, const char *path) noexcept nogil:
             return -errno
         again = True
     return 0
+
+
+cdef int do_discard(void *ctx, const char *path, int fd) noexcept nogil:
+    cdef int64_t size
+    cdef uint64_t start
+    cdef int result = 0
+    if path != NULL:
+        if fd < 0:
+            fd = do_open(ctx, path, O_WRONLY | O_NONBLOCK | O_CLOEXEC | O_NOFOLLOW, 0)
+        result = do_unlink(ctx, path)
+    if fd < 0:
+        return result
+    size = bytes_to_free(fd)
+    while size > FREE_BYTES:
+        size -= FREE_BYTES
+        start = do_now_us(ctx)
+        if ftruncate(fd, size) or do_now_us(ctx) - start > FREE_BUSY_US:
+            break
+        usleep(FREE_PAUSE_US)
+    return do_close(ctx, fd) or result
 
 
 cdef int do_sync_dir(void *ctx, const char *path) noexcept nogil:
@@ -265,6 +301,11 @@ cdef uint64_t do_now_us(void *ctx) noexcept nogil:
     return read_us(CLOCK_BOOTTIME)
 
 
+cdef uint64_t do_sleeps(void *ctx) noexcept nogil:
+    cdef rusage used
+    return used.ru_nvcsw if getrusage(RUSAGE_THREAD, &used) == 0 else 0
+
+
 cdef uint64_t do_cpu_us(void *ctx) noexcept nogil:
     return read_us(CLOCK_THREAD_CPUTIME_ID)
 
@@ -284,6 +325,7 @@ KERNEL.allocate = do_allocate
 KERNEL.fdatasync = do_fdatasync
 KERNEL.rename = do_rename
 KERNEL.unlink = do_unlink
+KERNEL.discard = do_discard
 KERNEL.sync_dir = do_sync_dir
 KERNEL.size = do_size
 KERNEL.drop = do_drop
@@ -293,6 +335,7 @@ KERNEL.remember = do_remember
 KERNEL.recall = do_recall
 KERNEL.mount = do_mount
 KERNEL.now_us = do_now_us
+KERNEL.sleeps = do_sleeps
 KERNEL.cpu_us = do_cpu_us
 KERNEL.coarse_us = do_coarse_us
 

@@ -6,6 +6,7 @@
 /* A release has no assertions, and no use for the variables in which Cython keeps their parts. */
 #ifdef CYTHON_WITHOUT_ASSERTIONS
 #pragma GCC diagnostic ignored "-Wunused-variable"
+#pragma GCC diagnostic ignored "-Wunused-but-set-variable"
 #endif
 
 #ifndef likely
@@ -17,6 +18,14 @@
 static inline void prefetch(const void *at) {
     __builtin_prefetch(at);
     __asm__ volatile("");
+}
+
+/* The lines of n bytes (at may be NULL). Beyond the first ones the processor goes on by itself. */
+static inline void prefetch_all(const void *at, uint64_t n) {
+    enum { LINE = 64, MOST = 12 * LINE };
+    uintptr_t end = (uintptr_t)at + (n < MOST ? n : MOST);
+    for (uintptr_t line = (uintptr_t)at & -(uintptr_t)LINE; at && line < end; line += LINE)
+        prefetch((const void *)line);
 }
 
 static inline uint64_t load_acquire(const uint64_t *at) { return __atomic_load_n(at, __ATOMIC_ACQUIRE); }

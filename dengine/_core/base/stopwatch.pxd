@@ -15,11 +15,14 @@ cdef extern from "<pthread.h>" nogil:
 
 cdef enum:
     STALE_US = 500              # 2,000 readings a second cost a thousandth of a core
+    BLOCKED_US = 10000          # in calls to files, by a thread that slept: it waited for a disk
 
 ctypedef struct Stopwatch:
     uint64_t longest_us
     uint64_t longest_wall_us
+    uint64_t blocked            # turns that waited for a disk
     uint64_t cpu_us             # of `thread`, at read_us
+    uint64_t sleeps             # likewise
     uint64_t read_us
     uint64_t blocked_us         # what had been spent inside system calls when the turn began
     unsigned long thread
@@ -40,5 +43,5 @@ cdef inline void start_stopwatch(Stopwatch *w, const Io *io, uint64_t now_us,
 
 cdef inline void stop_stopwatch(Stopwatch *w, const Io *io, uint64_t wall_us,
                                 uint64_t blocked_us) noexcept:
-    if unlikely(wall_us > w.longest_us):
+    if unlikely(wall_us > w.longest_us or wall_us > BLOCKED_US):
         judge(w, io, wall_us, blocked_us)

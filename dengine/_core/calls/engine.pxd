@@ -1,8 +1,9 @@
-# Requests of asyncio tasks: a future of the caller's loop, resolved with all others of the turn in
-# one call.
+# Requests of asyncio tasks: a future of the caller's loop, resolved together with the others of
+# the turn.
 from libc.stdint cimport uint8_t, uint64_t
 
 from dengine._core.base.borders cimport Outcome, Waiter
+from dengine._core.calls.future cimport Common, Expected
 from dengine._core.node.core cimport Core
 from dengine._core.node.turn cimport Turn
 from dengine._core.store.batch cimport Changes
@@ -16,10 +17,16 @@ cdef class Mailbox:
     # Results on their way to one loop.
     cdef readonly object loop
     cdef object note            # of `running` when the loop was last seen to run
+    cdef Common common          # of its futures
     cdef Turn turn
-    cdef bint direct            # the turn runs in this loop: resolve at once
+    cdef bint direct            # the turn runs in this loop, which needs no wake-up
+    cdef bint called            # the loop is going to call `deliver`
     cdef list futures
-    cdef list values            # a result, or a Failure
+    cdef list values            # a result, or a Failure; Readers, where the future is None
+
+    cdef int add(self, Expected future, object value) except -1
+    cdef int call(self, bint inside) except -1      # `inside`: this is the thread of its loop
+    cdef list finish(self, Py_ssize_t n)
 
 
 cdef class Failure:
@@ -37,7 +44,7 @@ cdef class Post:
 
 cdef class Task(Waiter):
     cdef Mailbox mailbox
-    cdef object future
+    cdef Expected future
     # Of a read: what is given for a missing key. Of a conditional write: the revision asked for. Of
     # a transaction: what its outcome is to the caller.
     cdef object want
@@ -45,6 +52,16 @@ cdef class Task(Waiter):
 
     cdef object read(self, KV kv)
     cdef object told(self, const Outcome *outcome)
+
+
+cdef class Readers(Waiter):
+    # Calls of `get` that came one after the other from one loop, and wait as one. Their own loop
+    # reads the values: the thread of the node touches nothing of a single call.
+    cdef Mailbox mailbox
+    cdef list futures           # each with its key
+    cdef uint64_t coarse_us     # when the first came: a later one has a later deadline
+
+    cdef int read(self, list finished) except -1
 
 
 cdef class Sight(Task):
@@ -66,6 +83,8 @@ cdef class Gate:
 
     cdef Mailbox mailbox(self)
     cdef int check(self) except -1
+    cdef int submit(self, Waiter waiter, uint64_t timeout_us) except -1
+    cdef object join(self, bytes k, object default, uint8_t policy)
     cdef object begin(self, Task task, object timeout)
     cdef object write(self, uint8_t op, bytes command, object timeout)
     cdef object write_if(self, uint8_t op, bytes command, bytes key, object revision,

@@ -3,18 +3,21 @@
 What a status means to a task stands in the table of dengine/outcome.py.
 """
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
+from cpython.list cimport PyList_GetSlice
 from cpython.object cimport PyObject
 from libc.stdint cimport uint8_t, uint32_t
 
-from dengine._core.base.borders cimport (CONFLICT, EVENTUAL, LEASE, LINEARIZABLE, MISSING, OK, Item,
-                                         Outcome, unlikely)
+from dengine._core.base.borders cimport (CONFLICT, EVENTUAL, LEASE, LINEARIZABLE, MISSING, OK,
+                                         STOPPED, Item, Outcome, unlikely)
 from dengine._core.base.histogram cimport count_at_once
-from dengine._core.calls.future cimport answered
+from dengine._core.base.stopwatch cimport coarse_us
+from dengine._core.calls.future cimport answered, expected
+from dengine._core.node.queue cimport Queue, newest
 from dengine._core.store.batch cimport MADE
 from dengine._core.store.command cimport (BATCH, DELETE, DELETE_IF, GET, IS_REVISION, PUT, PUT_IF,
                                           RISE, TXN, encode_delete, encode_delete_if, encode_put,
-                                          encode_put_if, encode_rise, text)
-from dengine._core.store.kv cimport KV, Pin, value_of
+                                          encode_put_if, encode_rise, revision_of, text)
+from dengine._core.store.kv cimport KV, Pin, Place, value_of
 
 from dengine._core.base.borders import Entry, Status
 from dengine._core.calls import writes
@@ -22,7 +25,8 @@ from dengine._core.calls.writes import told_of
 from dengine.errors import ClosedError, Error
 from dengine.outcome import conflict, failure, told_by
 
-from asyncio import InvalidStateError, get_running_loop
+from asyncio import get_running_loop
+from sys import intern
 from threading import Lock
 
 
@@ -30,9 +34,12 @@ cdef extern from "Python.h":
     PyObject *PyThreadState_GetDict() noexcept          # borrowed, like what is in it
     PyObject *PyDict_GetItemWithError(PyObject *, object) except? NULL
 
+cdef str ROUND = intern("linearizable")
 cdef dict NAMES = told_by(Status.__members__)           # of the outcomes, by Status
 cdef enum:
     LONGEST_S = 1000000         # longest timeout of a call, seconds
+    AT_ONCE = 256               # tasks that go on in one iteration of a loop, which has other work
+    AHEAD = 8                   # reads between asking the memory for an item and copying it
 
 
 cdef object running():
@@ -48,6 +55,8 @@ cdef object running():
 
 
 cdef int policy_of(object name) except -1:
+    if name is ROUND:                           # as a program writes it
+        return LINEARIZABLE
     if name == "lease":
         return LEASE
     if name == "linearizable":
@@ -57,28 +66,69 @@ cdef int policy_of(object name) except -1:
     raise ValueError(f"consistency is one of linearizable, lease, eventual, not {name!r}")
 
 
-def resolve(list futures, list values):
-    """Runs in the futures' own loop."""
-    cdef Py_ssize_t i
-    for i in range(len(futures)):
-        future = futures[i]
-        value = values[i]
-        try:
-            if type(value) is Failure:
-                future.set_exception((<Failure>value).error)
-            else:
-                future.set_result(value)
-        except InvalidStateError:               # cancelled meanwhile
-            pass
+def call_back(list futures):
+    """Runs in the futures' own loop: whoever waits for them goes on, one after the other."""
+    cdef Py_ssize_t i = 0
+    try:
+        for i in range(len(futures)):
+            (<Expected?>futures[i]).call_back()
+    except BaseException:                       # it ends the loop, which may be run again
+        futures[i].get_loop().call_soon(call_back, futures[i + 1:])
+        raise
 
 
 cdef class Mailbox:
     def __init__(self, Turn turn, loop, bint direct):
         self.turn = turn
         self.loop = loop
+        self.common = Common(loop)
         self.direct = direct
         self.futures = []
         self.values = []
+
+    cdef int add(self, Expected future, object value) except -1:
+        self.values.append(value)
+        self.futures.append(future)
+        return 0
+
+    cdef int call(self, bint inside) except -1:
+        self.called = True
+        try:
+            (self.loop.call_soon if inside else self.loop.call_soon_threadsafe)(self.deliver)
+        except BaseException:                   # the next results try again
+            self.called = False
+            raise
+        return 0
+
+    def deliver(self):
+        """Runs in its loop. The calls of a node that has stopped end together."""
+        cdef Py_ssize_t n = 0, calls = 0
+        while n < len(self.futures) and (calls < AT_ONCE or self.turn.core.failed is not None):
+            calls += 1 + ((<Readers>self.values[n]).others if self.futures[n] is None else 0)
+            n += 1
+        self.called = False
+        if len(self.futures) > n:
+            self.call(True)
+        call_back(self.finish(n))
+
+    cdef list finish(self, Py_ssize_t n):
+        """The oldest futures get their results; which of them have somebody to call."""
+        # Cython's own slices keep a pointer while they allocate, and another thread may add then.
+        cdef list futures = PyList_GetSlice(self.futures, 0, n)
+        cdef list values = PyList_GetSlice(self.values, 0, len(futures)), finished = []
+        cdef Expected future
+        cdef Py_ssize_t i
+        del self.futures[:len(futures)], self.values[:len(futures)]
+        for i in range(len(futures)):
+            future, value = <Expected>futures[i], values[i]
+            if future is None:
+                (<Readers>value).read(finished)
+            elif type(value) is not Failure:
+                if future.finish(value):
+                    finished.append(future)
+            elif not future.done():
+                future.set_exception((<Failure>value).error)
+        return finished
 
 
 cdef class Failure:
@@ -89,23 +139,19 @@ cdef class Failure:
 cdef class Task(Waiter):
     cdef int done(self, const Outcome *outcome) except -1:
         cdef object value
-        cdef Core core
         if self.op == TXN and outcome.status <= CONFLICT:
             value = self.told(outcome)
         elif outcome.status == CONFLICT:
             value = Failure(conflict(self.key, self.want, outcome.revision))
         elif outcome.status > MISSING:
-            core = self.mailbox.turn.core
-            value = Failure(failure(NAMES[outcome.status], core.failed, core.words(outcome.status)))
+            value = Failure(error_of(self.mailbox.turn.core, outcome.status))
         elif self.op == GET:
             value = self.read(self.mailbox.turn.core.kv)
         elif self.op == DELETE or self.op == DELETE_IF:
             value = outcome.status == OK
         else:
             value = outcome.revision
-        self.mailbox.futures.append(self.future)
-        self.mailbox.values.append(value)
-        return 0
+        return self.mailbox.add(self.future, value)
 
     cdef object told(self, const Outcome *outcome):
         """What a transaction is to its caller."""
@@ -125,6 +171,54 @@ cdef class Task(Waiter):
             item)
 
 
+cdef object error_of(Core core, int status):
+    return failure(NAMES[status], core.failed, core.words(status))
+
+
+cdef class Readers(Waiter):
+    cdef int done(self, const Outcome *outcome) except -1:
+        if outcome.status == OK:
+            return self.mailbox.add(None, self)
+        for future in self.futures:
+            self.mailbox.add(future, Failure(error_of(self.mailbox.turn.core, outcome.status)))
+        return 0
+
+    cdef int read(self, list finished) except -1:
+        """What the store holds by now is no older than what their policy asked for."""
+        cdef Core core = self.mailbox.turn.core
+        cdef Place places[AT_ONCE]
+        cdef Py_ssize_t i, n = len(self.futures), size = 0
+        cdef const Item *item
+        cdef Expected future
+        cdef list values = []
+        cdef object error = None
+        cdef KV kv = core.kv
+        try:
+            if unlikely(kv.torn):
+                raise error_of(core, STOPPED)
+            for i in range(n):                  # no other thread runs until all are copied
+                future = <Expected>self.futures[i]
+                kv.seek(PyBytes_AS_STRING(future.key), PyBytes_GET_SIZE(future.key), &places[i])
+            for i in range(n):
+                if i + AHEAD < n:
+                    kv.approach(&places[i + AHEAD], size)
+                future = <Expected>self.futures[i]
+                item = kv.find(&places[i], PyBytes_AS_STRING(future.key),
+                               PyBytes_GET_SIZE(future.key))
+                values.append(future.value if item == NULL else value_of(item))
+                size = item.key_size + item.value_size if item != NULL else size
+        except (Error, MemoryError) as raised:
+            error = raised
+        for i in range(n):
+            future = <Expected>self.futures[i]
+            if unlikely(error is not None):
+                if not future.done():
+                    future.set_exception(error)
+            elif future.finish(values[i]):
+                finished.append(future)
+        return 0
+
+
 cdef class Sight(Task):
     cdef object read(self, KV kv):
         return kv.pin()
@@ -141,16 +235,13 @@ cdef class Post:
         for box in self.boxes.values():
             if not box.futures:
                 continue
-            futures, values = box.futures, box.values
-            box.futures = []
-            box.values = []
             try:
-                if box.direct:
-                    resolve(futures, values)
-                else:
-                    box.loop.call_soon_threadsafe(resolve, futures, values)
+                if box.direct and unlikely(box.turn.core.failed is not None):
+                    box.loop.call_soon(call_back, box.finish(len(box.futures)))     # it may end
+                elif not box.called:
+                    box.call(box.direct)
             except RuntimeError:                # that loop was closed: nobody waits any more
-                pass
+                box.futures, box.values = [], []
 
     cdef Mailbox box_of(self, Turn turn, object loop):
         cdef Mailbox box = self.boxes.get(loop)
@@ -200,7 +291,12 @@ cdef class Gate:
         cdef object note = running()
         if note is not None and box is not None and box.note is note:
             return box
-        box = self.post.box_of(self.turn, get_running_loop())
+        try:
+            loop = get_running_loop()
+        except RuntimeError:
+            raise RuntimeError("no running event loop: nothing was changed; call an Engine in an "
+                               "`async def`, or use a Store or a Client, which block") from None
+        box = self.post.box_of(self.turn, loop)
         box.note = note
         self.last = box
         return box
@@ -214,14 +310,44 @@ cdef class Gate:
             timeout_us = <uint64_t>(timeout * 1e6)
         self.check()
         task.mailbox = self.mailbox()
-        task.future = task.mailbox.loop.create_future()
-        self.check()                            # again: making a future may have run other threads
-        task.begun_us = self.core.io.now_us(self.core.io.ctx)
-        task.deadline_us = task.begun_us + timeout_us
+        task.future = expected(task.mailbox.common)
+        self.submit(task, timeout_us)
+        return task.future
+
+    cdef int submit(self, Waiter waiter, uint64_t timeout_us) except -1:
         if unlikely(self.turn.on_results is None):      # a node that only serves HTTP has none
             self.turn.on_results = self.post.flush
-        self.turn.submit(task)
-        return task.future
+        self.check()                            # again: making a future may have run other threads
+        waiter.begun_us = self.core.io.now_us(self.core.io.ctx)
+        waiter.deadline_us = waiter.begun_us + timeout_us
+        return self.turn.submit(waiter)
+
+    cdef object join(self, bytes k, object default, uint8_t policy):
+        """A read waits with those before it, while no turn has taken them: so their round begins
+        after it, too. Near the limit of waiting reads each is taken or refused by itself."""
+        cdef Mailbox box = self.mailbox()
+        cdef Expected future = expected(box.common)
+        cdef const Queue *inbox = &self.turn.requests.inbox
+        cdef uint64_t now = coarse_us(self.core.io)
+        cdef Waiter last = newest(inbox) if inbox.count else None
+        cdef Readers readers = <Readers>last if type(last) is Readers else None
+        future.key = k
+        future.value = default
+        if (readers is not None and readers.mailbox is box and readers.policy == policy
+                and readers.coarse_us == now and readers.others + 1 < AT_ONCE
+                and self.core.reads.waiting + inbox.count * AT_ONCE
+                <= self.turn.requests.waiting_reads):
+            readers.futures.append(future)
+            readers.others += 1
+            return future
+        readers = Readers.__new__(Readers)
+        readers.op = GET
+        readers.policy = policy
+        readers.mailbox = box
+        readers.futures = [future]
+        readers.coarse_us = now
+        self.submit(readers, self.timeout_us)
+        return future
 
     cdef object write(self, uint8_t op, bytes command, object timeout):
         cdef Task task = Task.__new__(Task)
@@ -251,8 +377,8 @@ cdef class Gate:
                                timeout=timeout)
         if if_revision is None:
             return self.write(PUT, encode_put(k, text(value)), timeout)
-        return self.write_if(PUT_IF, encode_put_if(k, text(value), IS_REVISION, if_revision), k,
-                             if_revision, timeout)
+        command = encode_put_if(k, text(value), IS_REVISION, revision_of(if_revision))
+        return self.write_if(PUT_IF, command, k, if_revision, timeout)
 
     def delete(self, key, *, if_revision=None, fence=None, timeout=None):
         """Deletes `key`; the future gives True if it existed. Raises like `put`."""
@@ -261,8 +387,8 @@ cdef class Gate:
             return self.commit(writes.delete(key, if_revision, fence), timeout=timeout)
         if if_revision is None:
             return self.write(DELETE, encode_delete(k), timeout)
-        return self.write_if(DELETE_IF, encode_delete_if(k, IS_REVISION, if_revision), k,
-                             if_revision, timeout)
+        command = encode_delete_if(k, IS_REVISION, revision_of(if_revision))
+        return self.write_if(DELETE_IF, command, k, if_revision, timeout)
 
     def commit(self, write, *, timeout=None):
         """Writes what calls/writes has made; a future of what that is to the caller."""
@@ -309,16 +435,19 @@ cdef class Gate:
         if consistency is not None:
             policy = policy_of(consistency)
         self.check()
-        item = self.core.kv.get(PyBytes_AS_STRING(k), <uint32_t>PyBytes_GET_SIZE(k))
-        if item != NULL:
-            value = value_of(item)
-            changed = item.mod_revision
-        revision = self.core.kv.revision
-        if self.core.may_read(policy):          # no other thread ran since the value was copied
-            count_at_once(&self.core.results.reads)
-            if whole and item != NULL:
-                value = Entry(value, changed, revision)
-            return answered(self.mailbox().loop, value)
+        if policy != LINEARIZABLE or self.core.alone:
+            item = self.core.kv.get(PyBytes_AS_STRING(k), <uint32_t>PyBytes_GET_SIZE(k))
+            if item != NULL:
+                value = value_of(item)
+                changed = item.mod_revision
+            revision = self.core.kv.revision
+            if self.core.may_read(policy):      # no other thread ran since the value was copied
+                count_at_once(&self.core.results.reads)
+                if whole and item != NULL:
+                    value = Entry(value, changed, revision)
+                return answered(self.mailbox().loop, value)
+        if timeout is None and not whole:
+            return self.join(k, default, policy)
         task = Task.__new__(Task)
         task.op = GET
         task.policy = policy

@@ -104,9 +104,7 @@ cdef class Grant(Task):
     cdef int done(self, const Outcome *outcome) except -1:
         cdef Outcome told = outcome[0]
         if told.status == CONFLICT:
-            self.mailbox.futures.append(self.future)
-            self.mailbox.values.append(Failure(exists(self.lease)))
-            return 0
+            return self.mailbox.add(self.future, Failure(exists(self.lease)))
         if told.status == OK:
             told.revision = told.number         # a Task gives the revision of a write
         return Task.done(self, &told)

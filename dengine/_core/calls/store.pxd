@@ -4,6 +4,7 @@
 from libc.stdint cimport uint8_t, uint64_t
 
 from dengine._core.base.borders cimport Item, Outcome, Waiter
+from dengine._core.disk.worker cimport Worker
 from dengine._core.node.core cimport Core
 from dengine._core.node.turn cimport Turn
 from dengine._core.store.batch cimport Changes
@@ -16,6 +17,7 @@ cdef extern from "<semaphore.h>" nogil:
 cdef class Call(Waiter):
     # One blocking write. `told` is posted when it is done, and to pass on the driving.
     cdef bint finished
+    cdef bint sleeps            # its thread may wait for `told`
     cdef Outcome outcome
     cdef sem_t told
 
@@ -29,6 +31,7 @@ cdef class LocalStore:
     cdef public bint ticking           # something has a deadline, and a thread lets time go on
     cdef object driver          # the Call whose thread waits for the flusher
     cdef unsigned long driving  # that thread
+    cdef Call last              # used again, once nobody else refers to it
     cdef list waiting           # Calls that wait and do not drive
 
     cdef int find(self, object key, const Item **item) except -1
@@ -38,7 +41,7 @@ cdef class LocalStore:
     cdef int drive(self, Call call) except -1
     cdef int rest(self, Call call) except -1        # until time has gone on for this one
     cdef bint flush_alone(self) except -1
-    cdef int sleep_for(self, uint64_t number) except -1
+    cdef int sleep_for(self, Worker worker) except -1
     cdef int look_for_room(self) except -1
     cdef int failed(self, Call call) except -1
     cdef int refuse(self) except -1

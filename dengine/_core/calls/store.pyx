@@ -6,12 +6,11 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdint cimport SIZE_MAX, uint32_t
 
 from dengine._core.base.borders cimport CONFLICT, DISK_FIRST, OK, STOPPED, Outcome, unlikely
-from dengine._core.disk.worker cimport Worker
 from dengine._core.store.batch cimport MADE
 from dengine._core.store.command cimport (BATCH, DELETE, DELETE_IF, IS_REVISION, PUT, PUT_IF, TXN,
                                           encode_delete, encode_delete_if, encode_put,
-                                          encode_put_if, text)
-from dengine._core.store.kv cimport value_of
+                                          encode_put_if, revision_of, text)
+from dengine._core.store.kv cimport KV, value_of
 
 from dengine._core.base.borders import Entry, Status
 from dengine._core.calls import writes
@@ -36,6 +35,7 @@ cdef extern from "<time.h>" nogil:
     int CLOCK_REALTIME
 
 cdef extern from "Python.h":
+    Py_ssize_t Py_REFCNT(object)
     int PyErr_CheckSignals() except -1
     unsigned long PyThread_get_thread_ident()
 
@@ -60,7 +60,9 @@ cdef class Call(Waiter):
     cdef int done(self, const Outcome *outcome) except -1:
         self.outcome = outcome[0]
         self.finished = True
-        sem_post(&self.told)
+        self.command = None
+        if self.sleeps:
+            sem_post(&self.told)
         return 0
 
 
@@ -69,6 +71,7 @@ cdef class LocalStore:
 
     def __init__(self, Turn turn not None):
         """Takes over a started turn; returns when all that the log holds is applied."""
+        cdef Worker worker
         self.turn = turn
         self.core = turn.core
         # as many as there are threads
@@ -80,14 +83,15 @@ cdef class LocalStore:
             turn.run()
             if turn.core.failed is not None:
                 self.refuse()
-            if not turn.core.flusher.idle():
-                number = turn.core.flusher.ring.taken + 1
-                self.sleep_for(number)
+            worker = turn.core.supply.awaited() or turn.core.flusher
+            if not worker.idle():
+                self.sleep_for(worker)
 
-    cdef int sleep_for(self, uint64_t number) except -1:
-        """Until the flusher has done job `number`, or a while went by."""
+    cdef int sleep_for(self, Worker worker) except -1:
+        """Until it has a finished job, or a while went by."""
+        cdef uint64_t number = worker.ring.taken + 1
         with nogil:
-            self.core.flusher.wait(number, WAIT_US)
+            worker.wait(number, WAIT_US)
         return PyErr_CheckSignals()
 
     # ------------------------------------------------------------------------------------ reads
@@ -146,9 +150,9 @@ cdef class LocalStore:
         if ttl is not None or lease is not None or fence is not None:
             return self.commit(writes.put(key, value, if_revision, ttl, lease, fence))
         if if_revision is None:
-            return self.write(PUT, encode_put(k, text(value))).outcome.revision
-        return self.write_if(PUT_IF, encode_put_if(k, text(value), IS_REVISION, if_revision), k,
-                             if_revision).outcome.revision
+            return set_key(self, k, text(value)).outcome.revision
+        command = encode_put_if(k, text(value), IS_REVISION, revision_of(if_revision))
+        return self.write_if(PUT_IF, command, k, if_revision).outcome.revision
 
     def delete(self, key, *, if_revision=None, fence=None):
         """Deletes `key`; True if it existed."""
@@ -157,11 +161,11 @@ cdef class LocalStore:
             return self.commit(writes.delete(key, if_revision, fence))
         if if_revision is None:
             return self.write(DELETE, encode_delete(k)).outcome.status == OK
-        return self.write_if(DELETE_IF, encode_delete_if(k, IS_REVISION, if_revision), k,
-                             if_revision).outcome.status == OK
+        command = encode_delete_if(k, IS_REVISION, revision_of(if_revision))
+        return self.write_if(DELETE_IF, command, k, if_revision).outcome.status == OK
 
     def __setitem__(self, key, value):
-        self.write(PUT, encode_put(text(key), text(value)))
+        set_key(self, text(key), text(value))
 
     def __delitem__(self, key):
         if not self.delete(key):
@@ -193,7 +197,7 @@ cdef class LocalStore:
                                     call.outcome.number, call.results))
 
     cdef Call write(self, uint8_t op, bytes command):
-        cdef Call call = Call.__new__(Call)
+        cdef Call call = next_call(self)
         call.op = op
         call.command = command
         see_that_it_answers(self)
@@ -206,6 +210,8 @@ cdef class LocalStore:
             self.wait(call)
         elif self.syncs:
             self.core.flusher.kick()
+        elif op != TXN:                         # whose results may be large
+            self.last = call
         if unlikely(call.outcome.status > CONFLICT):
             self.failed(call)
         if unlikely(op >= TXN and not self.ticking and self.core.machine.leases.count):
@@ -214,6 +220,7 @@ cdef class LocalStore:
 
     cdef int rest(self, Call call) except -1:
         cdef timespec until
+        call.sleeps = True
         self.turn.submit(call)
         while not call.finished:
             self.tick()
@@ -253,14 +260,15 @@ cdef class LocalStore:
 
     cdef int look_for_room(self) except -1:
         """Else only the turns of writes would, which are refused. Segment, then reserve."""
-        cdef Worker preparer = self.core.preparer
+        cdef Worker worker
         cdef int _
-        for _ in range(3):
+        for _ in range(4):
             self.turn.run()
-            if not self.core.log.supply.full or preparer.idle():
+            worker = self.core.supply.maker if self.core.preparer.idle() else self.core.preparer
+            if not self.core.supply.full or worker.settled():
                 return 0
             with nogil:
-                preparer.wait(preparer.ring.head, WAIT_US)
+                worker.wait(worker.ring.head, WAIT_US)
         return 0
 
     cdef int failed(self, Call call) except -1:
@@ -275,6 +283,7 @@ cdef class LocalStore:
     cdef int wait(self, Call call) except -1:
         """Until `call` is done: this thread drives the turn, or waits for the one that does."""
         cdef timespec until
+        call.sleeps = True
         try:
             while not call.finished:
                 if self.driver is None:
@@ -302,14 +311,16 @@ cdef class LocalStore:
         return 0
 
     cdef int drive(self, Call call) except -1:
-        cdef uint64_t number
+        cdef Worker worker
         while not call.finished:
             if unlikely(self.forked):           # by a signal handler: nobody flushes here
                 self.refuse()
-            number = self.core.flusher.ring.taken + 1
-            if self.core.flusher.ring.head >= number and not self.flush_alone():
+            worker = self.core.supply.awaited()
+            if worker is None and not self.core.flusher.settled() and not self.flush_alone():
+                worker = self.core.flusher
+            if worker is not None:
                 self.core.flusher.kick()
-                self.sleep_for(number)
+                self.sleep_for(worker)
             self.core.flusher.quiet = self.syncs and not self.waiting
             if unlikely(self.turn.in_turn):     # of another thread, which needs the GIL to end it
                 with nogil:
@@ -349,6 +360,26 @@ cdef class LocalStore:
         """In a child of the process that opened the store: every call raises ForkedError."""
         self.usable = False
         self.forked = True
+
+
+cdef inline Call set_key(LocalStore store, bytes key, bytes value):
+    cdef KV kv
+    see_that_it_answers(store)
+    kv = store.core.kv
+    kv.seek(PyBytes_AS_STRING(key), <uint32_t>PyBytes_GET_SIZE(key), &kv.coming)
+    kv.coming_size = PyBytes_GET_SIZE(key) + PyBytes_GET_SIZE(value)
+    return store.write(PUT, encode_put(key, value))
+
+
+cdef inline Call next_call(LocalStore store):
+    """To make and free one is a tenth of a put."""
+    cdef Call call = store.last
+    store.last = None
+    if call is None or Py_REFCNT(call) > 1:
+        return Call.__new__(Call)
+    call.finished = call.sent = call.doubtful = False
+    call.begun_us = call.sequence = 0
+    return call
 
 
 cdef inline int see_that_it_answers(LocalStore store) except -1:

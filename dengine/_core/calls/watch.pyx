@@ -3,9 +3,9 @@ from libc.stdint cimport uint8_t
 from posix.time cimport CLOCK_REALTIME, clock_gettime, timespec
 
 from dengine._core.calls.engine cimport Mailbox
+from dengine._core.calls.future cimport expected
 from dengine._core.store.command cimport text
 
-from dengine._core.calls.engine import resolve
 from dengine.errors import RequestError
 
 cdef extern from "<semaphore.h>" nogil:
@@ -148,7 +148,8 @@ cdef class TaskWatcher(Watcher):
         self.end()
         self.waiters = []
         for box, future in waiters:
-            box.loop.call_soon_threadsafe(resolve, [future], [None])
+            box.add(future, None)
+            box.loop.call_soon_threadsafe(box.deliver)
 
     def to_come(self):
         self.gate.check()
@@ -168,7 +169,7 @@ cdef class TaskWatcher(Watcher):
         if event is not None or self.searching:
             return event
         box = self.gate.mailbox()
-        waiter = (box, box.loop.create_future())
+        waiter = (box, expected(box.common))
         if self.gate.turn.on_results is None:
             self.gate.turn.on_results = self.gate.post.flush
         self.waiters.append(waiter)                 # first: another thread may run the turn
@@ -187,6 +188,5 @@ cdef class TaskWatcher(Watcher):
         cdef Mailbox box
         self.waiters = []
         for box, future in waiters:
-            box.futures.append(future)
-            box.values.append(None)
+            box.add(future, None)
         return 0

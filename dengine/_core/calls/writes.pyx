@@ -13,8 +13,8 @@ from dengine.errors import RequestError
 from dengine.outcome import Outcome, conflict, unfenced
 
 cdef extern from "Python.h":
-    struct PyObject
-    struct PyTypeObject:
+    ctypedef struct PyObject
+    ctypedef struct PyTypeObject:
         object (*tp_new)(PyTypeObject *kind, object args, PyObject *named)
     PyTypeObject PyTuple_Type
 

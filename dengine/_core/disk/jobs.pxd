@@ -1,6 +1,6 @@
 # What the worker threads run: one job at a time, without the GIL. It knows nothing of threads, see
 # worker.pxd.
-from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.stdint cimport int32_t, int64_t, uint32_t, uint64_t
 
 from dengine._core.base.borders cimport Io, Job, PAGE, Position, iovec
 from dengine._core.base.histogram cimport Histogram
@@ -11,6 +11,7 @@ cdef enum:
 cdef extern from "native.h" nogil:
     uint64_t load_acquire(const uint64_t *at)
     void store_release(uint64_t *at, uint64_t x)
+    int32_t add_acq_rel(int32_t *at, int32_t x)
     void fence_full()
     void copy_release(void *to, const void *from_, uint64_t n)
     void copy_acquire(void *to, const void *from_, uint64_t n)
@@ -28,6 +29,10 @@ ctypedef struct Marks:
     # Owned by whoever runs the jobs, except `written`.
     Position done               # last completed sync
     int fd                      # of the segment that `done` lies in
+    # The directory of the segments is synced with the first sync of each whose epoch is above
+    # `named`, which the turn writes with release.
+    const char *directory
+    uint64_t named
     bint fresh                  # `done` stands in no mark yet
     # errno of a write or sync that failed, set with release by whoever sees it, the turn too:
     # nothing is tried after it

@@ -2,24 +2,27 @@
 
 It decides what a mark says. It knows files and offsets; it knows no threads and no entries.
 """
-from libc.errno cimport EDQUOT, EFBIG, EIO, ENOMEM, ENOSPC
-from libc.stdlib cimport calloc, free
+from libc.errno cimport EDQUOT, EFBIG, EIO, EMFILE, ENFILE, ENOSPC
 from libc.string cimport memcmp, memcpy, memset
 
-from dengine._core.base.borders cimport (JOB_FREE, JOB_META, JOB_PREPARE, JOB_READ, JOB_REMOVE,
-                                         JOB_SYNC, JOB_WRITE, MEMO_LOST, PAGE)
+from dengine._core.base.borders cimport (CLAIM_TAKEN, CLAIM_WRITING, JOB_FREE, JOB_MAKE, JOB_META,
+                                         JOB_NAME, JOB_READ, JOB_REMOVE, JOB_SYNC, JOB_WRITE,
+                                         JOB_ZEROS, MEMO_LOST, PAGE)
 from dengine._core.base.crc cimport crc32c
 from dengine._core.base.fault cimport FAILPOINT
 from dengine._core.base.histogram cimport count_shared
 
 cdef extern from "<fcntl.h>" nogil:
-    int O_RDWR, O_CREAT, O_CLOEXEC, O_NOFOLLOW
+    int O_WRONLY, O_RDWR, O_CREAT, O_TRUNC, O_CLOEXEC, O_NOFOLLOW
 
 cdef enum:
     MARK_MAGIC = 0x6B72616D     # "mark"
     MODE = 0o600
-    ZEROS = 64 << 10            # bytes of zeros per write: larger ones make large folios
+    # bytes of zeros per write: larger ones make large folios, which each small write walks through
+    ZEROS = 16 << 10
     PACE = 1 << 20              # bytes of zeros per sync: syncs of the log wait for no more of them
+
+cdef char BLANK[ZEROS]
 
 
 cdef void mark_encode(char *page, const Position *p, uint64_t sequence) noexcept nogil:
@@ -75,8 +78,10 @@ cdef void read_written(Marks *m, Position *to) noexcept nogil:
 cdef int write_all(const Io *io, int fd, const iovec *parts, int n, int64_t offset) noexcept nogil:
     cdef iovec rest[4]
     cdef int64_t wrote
-    cdef int first = 0
-    memcpy(rest, parts, n * sizeof(iovec))
+    cdef int i, first = 0
+    rest[0] = parts[0]
+    for i in range(1, n):
+        rest[i] = parts[i]
     while first < n:
         wrote = io.pwritev(io.ctx, fd, rest + first, n - first, offset)
         if wrote < 0:
@@ -132,10 +137,17 @@ cdef int sync(Job *job, const Io *io) noexcept nogil:
         if written.epoch == job.position.epoch:
             job.position = written
             job.from_us = start
+        else:                                       # the log rolled, and queued a sync of all of it
+            job.kind = 0
+            return 0
     assert job.position.epoch >= epoch, "syncs go on from segment to segment"
     assert memcmp(&m.done, &done, sizeof(Position)) == 0, "a mark proves what was synced before it"
+    if job.position.epoch > max(epoch, load_acquire(&m.named)):     # its name is not durable yet
+        error = FAILPOINT(b"flush.name") or -io.sync_dir(io.ctx, m.directory)
+        if error == EMFILE or error == ENFILE:      # it was not begun
+            store_release(&m.stuck, error)
     marked = m.fresh
-    if marked:
+    if marked and error == 0:
         error = write_mark(m, io, job.fd)
         if says_full(error):
             store_release(&m.stuck, error)
@@ -194,43 +206,71 @@ cdef void lied(HardState *h, const Io *io) noexcept nogil:
             io.close(io.ctx, fd)
 
 
-cdef int prepare(Job *job, const Io *io) noexcept nogil:
-    """Zeros from offset to size: later writes and syncs then change no metadata of the file."""
-    cdef iovec part
-    cdef uint64_t at = job.offset
+cdef int make(Job *job, const Io *io) noexcept nogil:
+    """A new file whose blocks are allocated needs no sync: the log's first one completes it."""
+    cdef bint allocated = False
     cdef int error = 0
-    part.iov_base = calloc(1, ZEROS)
-    if part.iov_base == NULL:
-        error = ENOMEM
-    elif job.old != NULL:
+    if job.old != NULL:
         error = -io.rename(io.ctx, job.old, job.path)
-    if job.allocate and error == 0:
-        error = FAILPOINT(b"prepare.write") or -io.allocate(io.ctx, job.fd, at, job.size - at)
-        job.allocate = error in (0, ENOSPC, EDQUOT, EFBIG, EIO)
-        if job.allocate:
-            at = job.size
-        else:                                       # not every file system can: they are written
-            error = 0
-    while at < job.size and error == 0:
-        part.iov_len = ZEROS if job.size - at > ZEROS else job.size - at
-        error = FAILPOINT(b"prepare.write") or write_all(io, job.fd, &part, 1, at)
-        at += part.iov_len
-        if error == 0 and at % PACE == 0 and at < job.size:
-            error = -io.fdatasync(io.ctx, job.fd)
-    free(part.iov_base)
-    if error == 0:
-        error = -io.fdatasync(io.ctx, job.fd)
-    if error == 0 and job.to != NULL:
-        error = -io.rename(io.ctx, job.path, job.to)
-    if error == 0 and job.to != NULL:
-        error = FAILPOINT(b"prepare.renamed") or -io.sync_dir(io.ctx, job.directory)
-    if error:                                   # at once: the disk may be full of it
+    else:
+        job.fd = io.open(io.ctx, job.path, O_RDWR | O_CREAT | O_TRUNC | O_CLOEXEC | O_NOFOLLOW,
+                         MODE)
+        if job.fd < 0:
+            return -job.fd
+        io.own(io.ctx, job.fd, 0, 0)
+    if job.least:
+        error = FAILPOINT(b"prepare.write") or -io.allocate(io.ctx, job.fd, 0, job.size)
+        allocated = error in (0, ENOSPC, EDQUOT, EFBIG, EIO)
+        if not allocated:                           # not every file system can
+            error, job.size, job.least = 0, job.least, 0
+    if error == 0 and not allocated:
+        error = write_zeros(job, io, job.fd)
+    error = error or give_name(job, io, not allocated)
+    if error:                                       # at once: the disk may be full of it
         io.unlink(io.ctx, job.path)
         if job.old != NULL:
             io.unlink(io.ctx, job.old)
-        if job.to != NULL:
-            io.unlink(io.ctx, job.to)
+        io.unlink(io.ctx, job.to)
         io.close(io.ctx, job.fd)
+    return error
+
+
+cdef int give_name(const Job *job, const Io *io, bint durable) noexcept nogil:
+    """`durable`: else an earlier name could come back, with records that do not belong to it."""
+    cdef int error = -io.rename(io.ctx, job.path, job.to) or FAILPOINT(b"prepare.renamed")
+    return -io.sync_dir(io.ctx, job.directory) if durable and error == 0 else error
+
+
+cdef int fill(Job *job, const Io *io) noexcept nogil:
+    """It opens the file for itself. The kernel tells a failed sync once to each who has a file
+    open, and the flusher has to hear of it too if the log takes the file meanwhile."""
+    cdef int fd, error = -io.sync_dir(io.ctx, job.directory) if job.directory != NULL else 0
+    if error:
+        job.directory = NULL
+        return 0 if error == EMFILE or error == ENFILE else error
+    fd = io.open(io.ctx, job.path, O_WRONLY | O_CLOEXEC | O_NOFOLLOW, 0)
+    if fd < 0:
+        return 0                                    # it reads as zeros all the same
+    error = write_zeros(job, io, fd)
+    io.close(io.ctx, fd)
+    return error
+
+
+cdef int write_zeros(Job *job, const Io *io, int fd) noexcept nogil:
+    """From offset to size: later writes and syncs then change no metadata of the file."""
+    cdef iovec part
+    cdef uint64_t at = job.offset
+    cdef int error = 0
+    part.iov_base = BLANK
+    while at < job.size and error == 0:
+        part.iov_len = ZEROS if job.size - at > ZEROS else job.size - at
+        if not add_acq_rel(&job.claim, CLAIM_WRITING) & CLAIM_TAKEN:
+            error = FAILPOINT(b"prepare.write") or write_all(io, fd, &part, 1, at)
+        if add_acq_rel(&job.claim, -<int>CLAIM_WRITING) & CLAIM_TAKEN:
+            break
+        at += part.iov_len
+        if error == 0 and (at % PACE == 0 or at == job.size):
+            error = -io.fdatasync(io.ctx, fd)
     return error
 
 
@@ -279,16 +319,17 @@ cdef void run(Job *job, const Io *io) noexcept nogil:
         lied(m.hard, io)
         assert m.hard == NULL or m.hard.told, "the next start hears of what failed"
     assert m == NULL or job.error == 0 or m.failed or m.stuck, "nothing goes on behind what failed"
-    if job.kind & JOB_PREPARE:
-        job.error = prepare(job, io)
+    if job.kind & JOB_MAKE:
+        job.error = make(job, io)
+    if job.kind & JOB_ZEROS:
+        job.error = fill(job, io)
+    if job.kind & JOB_NAME:
+        job.error = give_name(job, io, True)
     if job.kind & JOB_READ:
         job.error = read_all(job, io)
     if job.kind & JOB_REMOVE:                   # one that stays does no harm
         FAILPOINT(b"log.remove")
-        if job.path != NULL:
-            io.unlink(io.ctx, job.path)
-        if job.fd >= 0:
-            io.close(io.ctx, job.fd)
+        io.discard(io.ctx, job.path, job.fd)
     if job.kind & JOB_FREE:
         job.release(job.owner)
         job.release = NULL

@@ -6,7 +6,8 @@
 # the turn; jobs for the flusher carry all they need.
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
-from dengine._core.base.borders cimport DiskRoom, Io, Job, Position
+from dengine._core.base.borders cimport RECORD_HEADER, DiskRoom, Io, Job, Position, likely
+from dengine._core.base.fields cimport padded
 from dengine._core.disk.jobs cimport Marks
 from dengine._core.disk.recovery cimport Found
 from dengine._core.disk.segments cimport Segments
@@ -58,6 +59,7 @@ cdef class Log:
     cdef Tail *filling
     cdef Tail *spare
     cdef bint must_roll                     # the last segment is not to be appended to
+    cdef bint skipped                       # a sync was not made, for want of room
     cdef uint64_t late                      # number of the newest late SYNC job; 0: none
     cdef uint64_t late_epoch                # of its segment
     cdef uint64_t synced_epoch              # of the segment that the newest sync covered
@@ -125,5 +127,18 @@ cdef class Log:
     cdef int ask_sync(self, Worker flusher, uint64_t commit, uint64_t now_us) except -1
     cdef int sync_before_roll(self, Worker flusher, Tail *t, uint64_t commit,
                               uint64_t now_us) except -1
+    cdef int sync_skipped(self, Worker flusher, uint64_t commit, uint64_t now_us) except -1
     cdef void position(self, const Tail *t, uint64_t commit, Position *to) noexcept
     cdef void retire(self) noexcept
+
+
+cdef inline bint goes_on(Log log, size_t size) noexcept:
+    """Does a record of `size` bytes go into the segment that the log ends in?"""
+    cdef const Tail *t = log.filling
+    return likely(t != NULL and not log.must_roll and t.segment.end + size <= t.segment.size)
+
+
+cdef inline bint has_file_for(Log log, size_t payload) except -1:
+    """False: the file for this entry is being made, and whoever can wait for that does."""
+    cdef size_t size = padded(RECORD_HEADER + payload)
+    return goes_on(log, size) or log.supply.is_ready(size, log.segments.active())

@@ -61,6 +61,7 @@ cdef class Log:
         self.last_term = found.last_term
         self.last_crc = found.last_crc
         self.marks.sequence = found.sequence
+        self.marks.directory = self.supply.directory
         return 0
 
     cdef int make_ready(self, Found found) except -1:
@@ -125,7 +126,7 @@ cdef class Log:
     cdef char *place_for(self, size_t size) except NULL:
         """Room for one record at the end of the tail; rolls where its segment has none."""
         cdef Tail *t = self.filling
-        if t == NULL or self.must_roll or t.segment.end + size > t.segment.size:
+        if not goes_on(self, size):
             self.roll(size)
             t = self.filling
         elif t.flying:
@@ -158,6 +159,7 @@ cdef class Log:
         """The next segment; its header goes with its first batch."""
         cdef Segment *s = self.segments.roll_to(size, self.last, self.last_term, self.last_crc)
         cdef char *page
+        store_release(&self.marks.named, self.supply.named)
         self.must_roll = False
         self.open_tail(s)
         page = <char *>calloc(1, PAGE)
@@ -287,18 +289,27 @@ cdef class Log:
                 return 0                        # one order: what is behind it waits for it
             size += t.size - t.written
             t = t.next
+        if unlikely(self.skipped) and self.sync_skipped(flusher, commit, now_us):
+            return 0
         if size == 0:
             if self.strategy == MEM_FIRST and self.written > self.synced:
+                return self.ask_sync(flusher, commit, now_us)
+            # Dead files go with the next mark, and a disk that they fill lets no write bring one.
+            if unlikely(self.supply.full) and self.segments.dead_count and flusher.settled() and (
+                    self.marked_epoch < self.synced_epoch == self.marks.written.epoch):
                 return self.ask_sync(flusher, commit, now_us)
             return 0
         if self.unsynced_us == 0:
             self.unsynced_us = now_us
+        if unlikely(self.supply.overwriting or self.supply.naming):
+            return 0
         if self.strategy == DISK_FIRST or size > WRITE_INLINE:
             return self.submit(flusher, commit, now_us)
         t = self.oldest
         while t != NULL and flusher.has_slots(2):            # the segment before, ask_sync's own
             if t.size > t.written:
-                self.sync_before_roll(flusher, t, commit, now_us)
+                if unlikely(t.page != NULL):
+                    self.sync_before_roll(flusher, t, commit, now_us)
                 if unlikely(not self.write_inline(t, commit)):
                     return 0
             t = t.next
@@ -331,7 +342,8 @@ cdef class Log:
         return self.supply.ran_out(error, "written", True)
 
     cdef bint write_inline(self, Tail *t, uint64_t commit) except -1:
-        cdef iovec part, parts[2]
+        cdef iovec part
+        cdef iovec parts[2]
         cdef int error
         cdef Position p
         cdef uint64_t start = coarse_us(self.io)
@@ -341,12 +353,13 @@ cdef class Log:
             error = write_all(self.io, t.segment.fd, &part, 1, 0)
             if unlikely(error):
                 return self.failed(error)
-            free(t.page)
-            t.page = NULL
         error = FAILPOINT(b"log.write") or write_all(
             self.io, t.segment.fd, parts, unwritten(t, parts), t.offset + t.written)
         if unlikely(error):
             return self.failed(error)
+        if unlikely(t.page != NULL):            # not before: a second try is a first batch again
+            free(t.page)
+            t.page = NULL
         self.supply.blocked_us += coarse_us(self.io) - start
         self.bytes_written += t.size - t.written
         t.written = t.size
@@ -409,6 +422,29 @@ cdef class Log:
         flusher.submit()
         return 0
 
+    cdef int sync_skipped(self, Worker flusher, uint64_t commit, uint64_t now_us) except -1:
+        """MemFirst: the sync before a roll found no room for its mark. It is made up for, one
+        segment at a time, before that of a later one can count. 1: nothing else is written yet."""
+        cdef Segment *s = self.segments.holder(self.synced + 1)
+        cdef Job *job
+        if s == NULL or s.epoch >= self.marks.written.epoch:
+            self.skipped = False
+            return 0
+        if flusher.settled():
+            job = flusher.slot()
+            job.kind = JOB_SYNC
+            job.fd = s.fd
+            job.from_us = self.unsynced_us or now_us
+            job.position.epoch = s.epoch
+            job.position.offset = s.end
+            job.position.index = s.first + s.count - 1
+            job.position.term = self.term_of(job.position.index)
+            job.position.crc = self.crc_at(job.position.index)
+            job.position.commit = min(commit, job.position.index)
+            job.position.shared = self.shared
+            flusher.submit()
+        return 1
+
     cdef int ask_sync(self, Worker flusher, uint64_t commit, uint64_t now_us) except -1:
         """MemFirst: while something is not synced, a sync that has not started is queued."""
         cdef bint urgent = (self.noop > self.synced or self.interval_us == 0
@@ -440,6 +476,7 @@ cdef class Log:
         if unlikely(job.error and load_acquire(&self.marks.stuck)):
             if t != NULL:
                 t.flying = False
+            self.skipped |= job.kind == JOB_SYNC
             return self.supply.ran_out(job.error, "written", True)
         self.supply.check(job.error, "synced" if job.kind & JOB_SYNC else "written")
         assert job.error == 0, "what failed counts for nothing"
@@ -607,7 +644,7 @@ cdef inline bint is_next(Log log, const Job *job) noexcept:
     return s == NULL or (s.fd == job.fd and s.first <= log.synced + 1)
 
 
-cdef int unwritten(const Tail *t, iovec *parts) noexcept:
+cdef inline int unwritten(const Tail *t, iovec *parts) noexcept:
     """How many parts: its records that are not in the file, and zeros to the end of a page that
     they are the first in. Written whole, it is never read, though it may have left the cache."""
     cdef uint64_t begin = t.offset + t.written, end = t.offset + t.size

@@ -14,7 +14,7 @@ cdef enum EntryKind:
     ENTRY_COMMAND = 2
     ENTRY_CONFIG = 3
     ENTRY_TICK = 4
-    ENTRY_SWITCH = 5            # the released version refuses a log that has one
+    ENTRY_SWITCH = 5            # version 0.1 refuses a log that has one
     ENTRY_RENEWAL = 6           # a tick that also renews leases
 
 cdef packed struct Record:

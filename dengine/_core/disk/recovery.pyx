@@ -105,6 +105,8 @@ cdef class Recovery:
                             if re.fullmatch(r"([0-9a-f]{16}\.seg|reserve)\.new", n)]
         for epoch in epochs:
             opened.append((epoch, self.open(epoch)))
+        if opened:                              # a name may be in memory only, like the records
+            self.synced(-self.io.sync_dir(self.io.ctx, self.supply.directory))
         for epoch, fd in opened:
             self.read_marks(epoch, fd)
         dead = self.dead(opened)
@@ -226,13 +228,15 @@ cdef class Recovery:
         cdef int fd = self.io.open(self.io.ctx, path, O_RDWR | O_CLOEXEC | O_NOFOLLOW, 0)
         self.supply.check(-fd if fd < 0 else 0, "opened")
         self.loose.add(fd)
-        cdef int error = -self.io.fdatasync(self.io.ctx, fd)
-        if error:
-            lied(self.hard, self.io)
-        self.supply.check(error, "synced")
+        self.synced(-self.io.fdatasync(self.io.ctx, fd))
         if epoch >= self.supply.next_epoch:
             self.supply.next_epoch = epoch + 1
         return fd
+
+    cdef int synced(self, int error) except -1:
+        if error:
+            lied(self.hard, self.io)
+        return self.supply.check(error, "synced")
 
     cdef int read_marks(self, uint64_t epoch, int fd) except -1:
         cdef Position p
@@ -287,6 +291,7 @@ cdef class Recovery:
         if (fault == 1 and newest and size >= SEGMENT_DATA and size % PAGE == 0 and not proven
                 and is_blank(self.segments, fd, 0, size)):      # else it may hold records
             self.supply.prepared = segment_new(epoch, size, fd)    # zeros, ready to be used
+            self.supply.zeroed = size
             self.loose.discard(fd)
             return 0
         if fault == 0 and not self.ours(&h, epoch):

@@ -250,7 +250,7 @@ cdef class Segments:
         cdef int fault
         if not self.scratch_first <= index <= self.scratch_last or self.scratch_first == 0:
             if self.scratch == NULL:
-                self.scratch = <char *>malloc(max(SCRATCH, <size_t>MAX_RECORD + UNIT))
+                self.scratch = <char *>malloc(max(<size_t>SCRATCH, <size_t>MAX_RECORD + UNIT))
                 if self.scratch == NULL:
                     raise MemoryError
             self.scratch_first = 0

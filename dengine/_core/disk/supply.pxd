@@ -1,11 +1,17 @@
 # Supply: the files that the log goes on in.
 #
-# It decides how large the next segment is, when it is begun, and who fills it with zeros: the
-# preparer, a part at a time as the log grows; the turn itself where the log outruns that. It knows
-# no records.
+# It decides how large the next segment is, and when it is made. It knows no records. No call of a
+# turn syncs here, or waits for a worker:
 #
-# log/<epoch, 16 hex digits>.seg.new: a segment that has not all its zeros. log/reserve: zeros, the
-# next segment where the disk has no room for one.
+#   - The maker allocates the next file early, which takes no sync. The log may take it from then
+#     on, and the flusher's first sync of it makes its name and its length durable at the latest.
+#   - The preparer writes zeros over it, a part at a time as the log grows, which makes later syncs
+#     cheaper. It stops where it is when the log takes the file.
+#   - A write that can wait does so while the file is being made (`is_ready`). For a record that
+#     cannot, the turn allocates one itself.
+#
+# log/<epoch, 16 hex digits>.seg.new: a file that is being made. log/reserve: zeros, the next
+# segment where the disk has no room for one.
 from libc.stdint cimport uint32_t, uint64_t
 
 from dengine._core.base.borders cimport Io, Job
@@ -33,18 +39,19 @@ cdef class Supply:
     cdef const Io *io
     cdef bytes directory
     cdef Budget budget
+    cdef Worker maker                       # of its own: nothing that takes long is before its job
     cdef Worker preparer
     cdef uint64_t segment_bytes             # largest size
     cdef uint64_t part                      # bytes of zeros that are written in one go
     cdef Segment *prepared                  # the next one; NULL
-    cdef Segment *preparing
-    cdef uint64_t preparing_at              # bytes of it that have zeros
-    cdef uint64_t preparing_from            # end of the active segment when it was begun
-    cdef Job *preparing_job                 # that fills the next part; NULL: none is under way
-    cdef uint64_t preparing_until           # its number
-    cdef bytes preparing_path
-    cdef bytes preparing_old
-    cdef bytes prepared_path
+    cdef uint64_t zeroed                    # bytes of it that have zeros, or are getting them
+    cdef uint64_t zeroed_from               # end of the active segment when it was ordered
+    cdef uint64_t named                     # files up to this epoch have durable names
+    cdef Job *zeroing                       # under way, its tag is the epoch; NULL
+    cdef Job *making                        # likewise
+    # While one of these is true, nothing may be written to the log:
+    cdef bint overwriting                   # a write of zeros to its newest segment is under way
+    cdef bint naming                        # that segment still has the name of the reserve
     cdef uint64_t next_epoch
     cdef uint64_t next_size
     cdef Segment *reserve                   # its epoch is 0 until it is taken
@@ -57,20 +64,25 @@ cdef class Supply:
     cdef uint64_t fulls                     # times that it was
     cdef uint64_t stalls                    # times that the log had to wait for a segment
     cdef uint64_t stall_us                  # how long, together
+    cdef uint64_t stalled_us                # since when a write waits for the maker; 0: none does
     cdef uint64_t recycled                  # segments made of old ones
-    cdef uint64_t blocked_us                # in system calls that may block, stalls among them
+    cdef uint64_t blocked_us                # of turns, in system calls that may block
 
     cdef int stock(self, const Io *io, bytes directory, uint64_t segment_bytes,
                    Worker preparer) except -1
-    cdef int shut(self) except -1           # when the preparer has stopped
+    cdef int shut(self) except -1           # when its workers have stopped
     cdef int check(self, int error, str what) except -1         # raises StorageError
     # At the start: the reserve is there from now on, or the log is full.
     cdef int keep_reserve(self) except -1
     # `active` is the segment that the log ends in; NULL: none.
+    # False: the file for a record of `size` bytes is being made; ask again after `reap`.
+    cdef bint is_ready(self, size_t size, const Segment *active) except -1
     # The next segment, the caller's from now on; it has room for a record of `size` bytes.
     cdef Segment *take(self, size_t size, const Segment *active) except NULL
     cdef int plan(self, const Segment *active) except -1        # each turn: what is due for it
-    cdef int prepared_done(self, const Job *job) except -1      # a job of the preparer's
+    cdef int reap(self) except -1                               # what the maker has finished
+    cdef int was_zeroed(self, const Job *job) except -1         # a job of the preparer's
+    cdef Worker awaited(self)               # whose job the log or a write waits for; or None
     cdef void grow(self, uint64_t size) noexcept
     cdef uint64_t due_size(self) noexcept   # of the next segment, on the disk as it is now
     # May the file of `s`, which nothing needs, become the next one? Else it is the caller's.
@@ -82,15 +94,17 @@ cdef class Supply:
     cdef int ran_out(self, int error, str what, bint needed) except -1
 
     # private
-    cdef int begin(self, Segment *s, bytes old, const Segment *active) except -1
-    cdef int prepare_more(self, const Segment *active) except -1
-    cdef int end_preparing(self) except -1
-    cdef int fill(self, Job *job, const Segment *s, uint64_t start) except -1
-    cdef int zeros(self, Job *job, const Segment *s, uint64_t start, uint64_t end) except -1
-    cdef Segment *new_segment(self, uint64_t size, int *error) except? NULL
-    cdef Segment *create(self, uint64_t epoch, uint64_t size, int *error) except? NULL
+    cdef int order(self, uint64_t least, const Segment *active) except -1
+    cdef int describe(self, Job *job, uint64_t epoch, uint64_t size, bytes old) except -1
+    cdef int was_made(self, const Job *job) except -1
+    cdef int zero_more(self, const Segment *active) except -1
+    cdef bint stop_zeros(self) noexcept
+    cdef bint fits(self, size_t size) except -1
+    cdef int discard(self, uint64_t epoch, int fd) except -1
+    cdef int pass_over(self) except -1
+    cdef Segment *make_here(self, uint64_t epoch, uint64_t size, uint64_t least,
+                            int *error) except? NULL
     cdef Segment *at_once(self, uint64_t least) except NULL
-    cdef bint filled(self, Segment *s, int *error) except -1
     cdef Segment *take_reserve(self, uint64_t least) except NULL
 
 

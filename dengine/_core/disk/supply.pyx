@@ -1,12 +1,13 @@
 """The files that the log goes on in: how large, filled by whom, from what. See supply.pxd."""
 cimport cython
 from libc.errno cimport EDQUOT, EFBIG, EMFILE, ENFILE, ENOMEM, ENOSPC
-from libc.stdlib cimport calloc, free
-from libc.string cimport memset, strerror
+from libc.stdlib cimport calloc, free, malloc
+from libc.string cimport memcpy, memset, strerror, strlen
 
-from dengine._core.base.borders cimport JOB_PREPARE, PAGE, unlikely
+from dengine._core.base.borders cimport (CLAIM_TAKEN, CLAIM_WRITING, JOB_MAKE, JOB_NAME, JOB_ZEROS,
+                                         PAGE, unlikely)
 from dengine._core.disk.budget cimport SEGMENT_FIRST
-from dengine._core.disk.jobs cimport SEGMENT_DATA, run
+from dengine._core.disk.jobs cimport SEGMENT_DATA, add_acq_rel, run
 
 from os import fsdecode
 
@@ -18,11 +19,9 @@ cdef enum:
     RESERVE = 4 << 20
 
 cdef extern from "<fcntl.h>" nogil:
-    int O_RDWR, O_CREAT, O_TRUNC, O_CLOEXEC, O_NOFOLLOW
+    int O_RDWR, O_CLOEXEC, O_NOFOLLOW
 
 cdef enum:
-    MODE = 0o600
-    WAIT_US = 1000000
     EARLY = 16                  # the next segment is begun when this part of the active one is full
     PARTS = 64                  # in the largest segment: what the preparer fills in one job
     FIRST_PARTS = 4             # in its first job: segments that grow are not held up
@@ -37,13 +36,14 @@ def segment_name(uint64_t epoch) -> str:
 cdef class Supply:
     def __dealloc__(self):
         segment_free(self.prepared)
-        segment_free(self.preparing)
         segment_free(self.reserve)
 
     cdef int stock(self, const Io *io, bytes directory, uint64_t segment_bytes,
                    Worker preparer) except -1:
         self.io = io
         self.preparer = preparer
+        self.maker = Worker()
+        self.maker.open(io, NULL, 0)
         self.directory = directory
         self.segment_bytes = segment_bytes
         self.next_epoch = 1
@@ -62,8 +62,8 @@ cdef class Supply:
     cdef int shut(self) except -1:
         if self.prepared != NULL:
             self.io.close(self.io.ctx, self.prepared.fd)
-        if self.preparing != NULL and (self.preparing_job == NULL or self.preparing_job.error == 0):
-            self.io.close(self.io.ctx, self.preparing.fd)
+        if self.making != NULL and self.making.fd >= 0 and self.making.error == 0:
+            self.io.close(self.io.ctx, self.making.fd)
         if self.reserve != NULL:
             self.io.close(self.io.ctx, self.reserve.fd)
         return 0
@@ -77,22 +77,33 @@ cdef class Supply:
                 "disks that acknowledged it; mend the disk and start again")
         return 0
 
+    cdef bytes path(self, uint64_t epoch):
+        return self.directory + b"/" + segment_name(epoch).encode()
+
+    # ------------------------------------------------------------------------------------- take
+    cdef bint is_ready(self, size_t size, const Segment *active) except -1:
+        if self.fits(size):
+            return True
+        self.order(whole_pages(SEGMENT_DATA + size), active)
+        if self.making == NULL:                 # none is to be had: `take` has the reserve
+            return True
+        if self.stalled_us == 0:
+            self.stalls += 1
+            self.stalled_us = self.io.now_us(self.io.ctx)
+        return False
+
     cdef Segment *take(self, size_t size, const Segment *active) except NULL:
         cdef Segment *s
         cdef uint64_t start = self.io.now_us(self.io.ctx), took
-        cdef bint stalled = self.preparing != NULL and (
-            self.prepared == NULL or SEGMENT_DATA + size > self.prepared.size)
-        if stalled:
-            self.end_preparing()
-        s = self.prepared
-        self.prepared = NULL
-        if s != NULL and SEGMENT_DATA + size > s.size:      # too small for this record
-            self.io.unlink(self.io.ctx, self.path(s.epoch))
-            self.io.close(self.io.ctx, s.fd)
-            segment_free(s)
-            s = NULL
-        if s == NULL:
-            stalled |= active != NULL
+        cdef bint stalled = (self.making != NULL and self.making.tag + 1 == self.next_epoch
+                             and self.making.tag != 0 and self.making.old == NULL
+                             and not self.costly and self.maker.run_here())     # it takes no sync
+        self.reap()
+        if self.fits(size):
+            self.overwriting |= self.stop_zeros()
+            s, self.prepared = self.prepared, NULL
+        else:
+            stalled = active != NULL
             s = self.at_once(whole_pages(SEGMENT_DATA + size))
         assert s.size >= SEGMENT_DATA + size, "the record fits"
         took = self.io.now_us(self.io.ctx) - start
@@ -102,206 +113,207 @@ cdef class Supply:
             self.stall_us += took
         return s
 
-    # ---------------------------------------------------------------------------------- prepare
-    cdef int plan(self, const Segment *active) except -1:
-        """The next segment is begun when the active one has begun to fill; after a full disk it is
-        begun at once, and the reserve too."""
-        cdef uint64_t start
-        cdef Segment *s
-        cdef int error = 0
-        if self.preparing != NULL:
-            return self.prepare_more(active)
-        if self.prepared != NULL and (not self.full or self.reserve != NULL):
-            return 0
-        if not self.full and (active == NULL or active.end * EARLY < active.size):
-            return 0
-        if unlikely(self.again_us != 0) and self.io.now_us(self.io.ctx) < self.again_us:
-            return 0
-        start = self.io.now_us(self.io.ctx)
-        if self.prepared == NULL:
-            self.budget.ask()
-            if self.budget.allows(self.due_size()):
-                s = self.new_segment(self.due_size(), &error)
-            else:
-                s, error = NULL, ENOSPC
-        else:
-            s = self.create(0, RESERVE, &error)
-        self.blocked_us += self.io.now_us(self.io.ctx) - start
-        if s == NULL:
-            return self.ran_out(error, "given the next segment", False)
-        return self.begin(s, None, active)
+    cdef bint fits(self, size_t size) except -1:
+        """Is a file prepared for this record? One that is too small goes."""
+        if self.prepared != NULL and SEGMENT_DATA + size > self.prepared.size:
+            self.pass_over()
+        return self.prepared != NULL
 
-    cdef int begin(self, Segment *s, bytes old, const Segment *active) except -1:
-        """It is filled with zeros from now on. `old`: the path of its file, which it takes over."""
-        self.preparing = s
-        self.preparing_at = 0
-        self.preparing_from = active.end if active != NULL else 0
-        self.preparing_old = old
-        return self.prepare_more(active)
-
-    cdef int prepare_more(self, const Segment *active) except -1:
-        """A part at a time, as the log grows: a disk that prepares a segment in one go serves
-        nobody else meanwhile, and all nodes of a cluster would do so at once."""
-        cdef Segment *s = self.preparing
-        cdef uint64_t due = s.size, left
-        cdef Job *job
-        if self.preparing_job != NULL or not self.preparer.has_slots(1):
-            return 0
-        if active != NULL and self.preparing_from <= active.end < active.size and not self.full:
-            left = active.size - self.preparing_from    # half of it later all has to be there
-            due = whole_pages(FIRST_PARTS * self.part
-                              + 2 * s.size * (active.end - self.preparing_from) // left)
-        if not self.full:                       # who waits for the preparer waits for no more
-            due = min(due, self.preparing_at + FIRST_PARTS * self.part)
-        if due >= s.size:
-            due = s.size
-        elif due < self.preparing_at + self.part:
-            return 0
-        job = self.preparer.slot()
-        self.zeros(job, s, self.preparing_at, due)
-        self.preparing_job = job
-        self.preparing_until = self.preparer.submit()
+    cdef int pass_over(self) except -1:
+        self.stop_zeros()
+        self.discard(self.prepared.epoch, self.prepared.fd)
+        segment_free(self.prepared)
+        self.prepared = NULL
         return 0
 
-    cdef int zeros(self, Job *job, const Segment *s, uint64_t start, uint64_t end) except -1:
-        """The job that fills this part; the last one gives the file its name."""
-        self.prepared_path = self.path(s.epoch)
-        self.preparing_path = self.prepared_path + b".new"
-        memset(job, 0, sizeof(Job))
-        job.kind = JOB_PREPARE
-        job.fd = s.fd
-        job.offset = start
-        job.size = end
-        job.path = self.preparing_path
-        if start == 0 and self.preparing_old is not None:
-            job.old = self.preparing_old
-        if end == s.size:
-            job.to = self.prepared_path
-            job.directory = self.directory
+    cdef int discard(self, uint64_t epoch, int fd) except -1:
+        if self.preparer.has_slots(1):
+            return self.preparer.remove(self.path(epoch), fd)
+        self.io.close(self.io.ctx, fd)          # the next start removes it
+        return 0
+
+    cdef Worker awaited(self):
+        if self.overwriting:
+            return self.preparer
+        return self.maker if self.naming or self.stalled_us else None
+
+    # ------------------------------------------------------------------------------------- make
+    cdef int plan(self, const Segment *active) except -1:
+        """The next segment is made when the active one has begun to fill; after a full disk it is
+        made at once, and the reserve too."""
+        if unlikely(self.full):
+            return self.order(0, active) if self.prepared == NULL or self.reserve == NULL else 0
+        if active == NULL:
+            return 0
+        if self.prepared == NULL:
+            return self.order(0, active) if active.end * EARLY >= active.size else 0
+        if self.zeroing == NULL and self.zeroed < self.prepared.size:
+            return self.zero_more(active)
+        return 0
+
+    cdef int order(self, uint64_t least, const Segment *active) except -1:
+        """The maker begins with what is missing: the next segment, else the reserve."""
+        cdef uint64_t epoch = 0, size = RESERVE
+        if self.making != NULL or self.naming or self.io.now_us(self.io.ctx) < self.again_us:
+            return 0
+        if self.prepared == NULL:
+            self.budget.ask()
+            size = max(self.due_size(), least)
+            if not self.budget.allows(size):
+                return self.ran_out(ENOSPC, "given the next segment", False)
+            epoch = self.next_epoch
+            self.next_epoch += 1
+            self.zeroed_from = active.end if active != NULL else 0
+        self.making = self.maker.slot()
+        self.describe(self.making, epoch, size, None)
+        if epoch:                               # the reserve is written: it must be there
+            self.making.least = written_size(size, least)
+        self.maker.submit()
         return 0
 
     cdef bint recycle(self, const Segment *s, const Segment *active) except -1:
-        """The file of one that nothing needs becomes the next, where that is due: no block of the
-        disk changes hands."""
-        if (self.prepared != NULL or self.preparing != NULL or s.size != self.due_size()
-                or not self.preparer.has_slots(1)):
+        """The file of one that nothing needs becomes the next, where that is due: no block of a
+        small disk changes hands. It needs all its zeros first, which is too long for a large one.
+        """
+        if (self.prepared != NULL or self.making != NULL or s.size != self.due_size()
+                or s.size > RESERVE):
             return False
         assert active == NULL or s.epoch != active.epoch, "the log does not end in it"
+        self.making = self.maker.slot()
+        self.describe(self.making, self.next_epoch, s.size, self.path(s.epoch))
+        self.making.fd = s.fd
+        self.maker.submit()
         self.next_epoch += 1
-        self.begin(segment_new(self.next_epoch - 1, s.size, s.fd), self.path(s.epoch), active)
         self.recycled += 1
         return True
 
-    cdef int prepared_done(self, const Job *job) except -1:
-        cdef Segment *s = self.preparing
-        if job != self.preparing_job:
-            return 0                            # a roll that could not wait has seen it already
-        self.preparing_job = NULL
-        self.preparing_at = job.size
-        if job.error == 0 and job.to == NULL:
-            return 0
-        self.preparing = NULL
+    cdef int describe(self, Job *job, uint64_t epoch, uint64_t size, bytes old) except -1:
+        """The job that makes this file. `old`: the path of a file that it takes over."""
+        job.kind = JOB_MAKE
+        job.fd = -1
+        job.tag = epoch
+        job.size = size
+        job.directory = self.directory
+        return give_paths(job, self.path(epoch) + b".new", self.path(epoch), old)
+
+    cdef int reap(self) except -1:
+        cdef Job *job = self.maker.take()
+        while job != NULL:
+            if job.kind & JOB_NAME:
+                self.check(job.error, "given its reserve")
+                self.naming = False
+            else:
+                self.was_made(job)
+            self.maker.give_back()
+            job = self.maker.take()
+        return 0
+
+    cdef int was_made(self, const Job *job) except -1:
+        self.making = NULL
+        if self.stalled_us:
+            self.stall_us += self.io.now_us(self.io.ctx) - self.stalled_us
+            self.stalled_us = 0
         if job.error:
-            segment_free(s)
             return self.ran_out(job.error, "given the next segment", False)
         self.again_us = 0
-        if s.epoch:
-            self.prepared = s
-        else:
-            self.reserve = s
+        self.costly |= job.tag != 0 and job.least == 0 and job.old == NULL
+        if job.tag == 0:
+            self.reserve = segment_new(0, job.size, job.fd)
+        elif job.tag + 1 == self.next_epoch:
+            self.prepared = segment_new(job.tag, job.size, job.fd)
+            self.zeroed = 0 if job.least else job.size
+        else:                                   # the log could not wait, and has a later one
+            self.discard(job.tag, job.fd)
         if unlikely(self.full):
             self.full = self.prepared == NULL or self.reserve == NULL
         return 0
 
-    cdef int end_preparing(self) except -1:
-        """A stall: the log outran the preparer. What is left of the file is not written. Where that
-        must be, for it held old records or the file system wants it, and is much, the file goes."""
-        cdef Segment *s = self.preparing
+    cdef Segment *make_here(self, uint64_t epoch, uint64_t size, uint64_t least,
+                            int *error) except? NULL:
+        """NULL: there is none, `error` says why."""
         cdef Job job
-        if self.preparing_job != NULL and self.preparer.withdraw(self.preparing_until):
-            self.preparing_job = NULL           # it may stand behind jobs that take long
-        if self.preparing_job != NULL:          # its thread needs no GIL: waiting here is safe
-            while not self.preparer.has_finished(self.preparing_until):
-                self.preparer.wait(self.preparing_until, WAIT_US)
-            self.prepared_done(self.preparing_job)
-        if self.preparing == NULL:
-            return 0
-        if ((self.preparing_old is not None or self.costly) and self.preparer.has_slots(1)
-                and s.size - self.preparing_at > FIRST_PARTS * self.part):
-            self.preparing = NULL
-            self.preparer.remove(self.preparing_old if self.preparing_at == 0 and self.preparing_old
-                                 is not None else self.path(s.epoch) + b".new", s.fd)
-            segment_free(s)
-            return 0
-        self.preparing_job = &job
-        self.fill(&job, s, self.preparing_at)
-        return self.prepared_done(&job)
+        memset(&job, 0, sizeof(job))
+        self.describe(&job, epoch, size, None)
+        job.least = least
+        run(&job, self.io)
+        free(job.owned)
+        self.costly |= job.least != least
+        error[0] = job.error
+        return NULL if job.error else segment_new(epoch, job.size, job.fd)
 
-    cdef int fill(self, Job *job, const Segment *s, uint64_t start) except -1:
-        """The rest of its zeros, while the caller waits."""
-        cdef bint allocate = (self.preparing_old is None and s.size - start > self.part
-                              and s.epoch != 0)         # the reserve is sure to be there
-        self.zeros(job, s, start, s.size)
-        job.allocate = allocate
-        run(job, self.io)
-        self.costly |= allocate and not job.allocate
+    # ------------------------------------------------------------------------------------ zeros
+    cdef int zero_more(self, const Segment *active) except -1:
+        """A part at a time, as the log grows: a disk that prepares a segment in one go serves
+        nobody else meanwhile, and all nodes of a cluster would do so at once."""
+        cdef Segment *s = self.prepared
+        cdef uint64_t due = self.zeroed + FIRST_PARTS * self.part, left
+        if self.zeroed_from <= active.end < active.size:
+            left = active.size - self.zeroed_from       # half of it later all has to be there
+            due = min(due, whole_pages(FIRST_PARTS * self.part
+                                       + 2 * s.size * (active.end - self.zeroed_from) // left))
+        if due < min(s.size, self.zeroed + self.part) or not self.preparer.has_slots(1):
+            return 0
+        self.zeroing = self.preparer.slot()
+        self.zeroing.kind = JOB_ZEROS
+        self.zeroing.tag = s.epoch
+        if self.named < s.epoch:                # else the flusher has to, while writes wait for it
+            self.zeroing.directory = self.directory
+        self.zeroing.offset = self.zeroed
+        self.zeroing.size = self.zeroed = min(due, s.size)
+        give_paths(self.zeroing, self.path(s.epoch), b"", None)
+        self.preparer.submit()
         return 0
 
-    cdef bytes path(self, uint64_t epoch):
-        return self.directory + b"/" + segment_name(epoch).encode()
+    cdef bint stop_zeros(self) noexcept:
+        """The prepared file gets no more. True: a write of them has begun already."""
+        if self.zeroing == NULL or self.zeroing.tag != self.prepared.epoch:
+            return False
+        return add_acq_rel(&self.zeroing.claim, CLAIM_TAKEN) & CLAIM_WRITING
 
-    cdef Segment *new_segment(self, uint64_t size, int *error) except? NULL:
-        self.next_epoch += 1
-        return self.create(self.next_epoch - 1, size, error)
-
-    cdef Segment *create(self, uint64_t epoch, uint64_t size, int *error) except? NULL:
-        """An empty file. NULL: there is none, `error` says why."""
-        cdef int fd = self.io.open(self.io.ctx, self.path(epoch) + b".new", O_RDWR | O_CREAT
-                                   | O_TRUNC | O_CLOEXEC | O_NOFOLLOW, MODE)
-        if fd < 0:
-            error[0] = -fd
-            return NULL
-        self.io.own(self.io.ctx, fd, 0, 0)
-        return segment_new(epoch, size, fd)
+    cdef int was_zeroed(self, const Job *job) except -1:
+        self.zeroing = NULL
+        self.overwriting = False
+        if job.directory != NULL:
+            self.named = job.tag
+        if job.error == 0:
+            return 0
+        if not job.claim & CLAIM_TAKEN:         # the blocks that it was promised are not there
+            self.pass_over()
+        return self.ran_out(job.error, "given the next segment", False)
 
     # -------------------------------------------------------------------------------- full disk
     cdef Segment *at_once(self, uint64_t least) except NULL:
-        """A new segment while the turn waits; where the disk has no room, the reserve."""
-        cdef Segment *s = NULL
+        """A new segment for a record that cannot wait; where the disk has no room, the reserve."""
+        cdef Segment *s
+        cdef uint64_t size
         cdef int error = 0
         self.budget.ask()
-        if not self.full and not self.budget.allows(max(self.due_size(), least)) and (
-                self.reserve != NULL):
+        size = max(self.due_size(), least)
+        if not self.full and not self.budget.allows(size) and self.reserve != NULL:
             self.ran_out(ENOSPC, "given a new segment", True)
         if not self.full:
-            s = self.new_segment(max(min(self.due_size(), FIRST_PARTS * self.part) if self.costly
-                                     else self.due_size(), least), &error)
-            if s != NULL and self.filled(s, &error):
+            self.next_epoch += 1
+            s = self.make_here(self.next_epoch - 1, size, written_size(size, least), &error)
+            if s != NULL:
                 return s
             if self.reserve == NULL:
                 self.check(error, "given a new segment")
             self.ran_out(error, "given a new segment", True)
         return self.take_reserve(least)
 
-    cdef bint filled(self, Segment *s, int *error) except -1:
-        """All of it. False: there is no room, and it is gone."""
-        cdef Job job
-        self.preparing_old = None
-        self.fill(&job, s, 0)
-        error[0] = job.error
-        if job.error:
-            segment_free(s)
-        return job.error == 0
-
     cdef Segment *take_reserve(self, uint64_t least) except NULL:
         cdef Segment *s = self.reserve
+        cdef Job *job
         if s == NULL or s.size < least:
             self.check(ENOSPC, "given a new segment")
         s.epoch = self.next_epoch
         self.next_epoch += 1
-        self.check(-self.io.rename(self.io.ctx, self.path(0), self.path(s.epoch)),
-                   "given its reserve")
-        self.check(-self.io.sync_dir(self.io.ctx, self.directory), "given its reserve")
+        job = self.maker.slot()
+        job.kind = JOB_NAME
+        job.directory = self.directory
+        give_paths(job, self.path(0), self.path(s.epoch), None)
+        self.maker.submit()
+        self.naming = True
         self.reserve = NULL
         return s
 
@@ -320,7 +332,6 @@ cdef class Supply:
         return 0
 
     cdef int keep_reserve(self) except -1:
-        cdef Segment *s
         cdef int error = 0
         cdef int fd = self.io.open(self.io.ctx, self.path(0), O_RDWR | O_CLOEXEC | O_NOFOLLOW, 0)
         if fd >= 0 and self.io.size(self.io.ctx, fd) == RESERVE:
@@ -329,17 +340,33 @@ cdef class Supply:
             return 0
         if fd >= 0:
             self.io.close(self.io.ctx, fd)
-        s = self.create(0, RESERVE, &error)
-        if s != NULL and self.filled(s, &error):
-            self.reserve = s
-            return 0
-        self.ran_out(error, "given its reserve", True)
-        self.again_us = 0
+        self.reserve = self.make_here(0, RESERVE, 0, &error)
+        if self.reserve == NULL:
+            self.ran_out(error, "given its reserve", True)
+            self.again_us = 0
         return 0
+
+
+cdef int give_paths(Job *job, bytes path, bytes to, bytes old) except -1:
+    """The job owns copies of them."""
+    cdef bytes all = b"\0".join([path, to, old or b""])
+    job.owned = malloc(len(all) + 1)
+    if job.owned == NULL:
+        raise MemoryError
+    job.path = <const char *>memcpy(job.owned, <const char *>all, len(all) + 1)
+    job.to = job.path + strlen(job.path) + 1
+    if old is not None:
+        job.old = job.to + strlen(job.to) + 1
+    return 0
 
 
 cdef bint is_shortage(int error) noexcept:
     return error in (ENOSPC, EDQUOT, EFBIG, EMFILE, ENFILE, ENOMEM)
+
+
+cdef inline uint64_t written_size(uint64_t size, uint64_t least) noexcept:
+    """Of a segment that cannot be allocated: it needs all its zeros before the log may take it."""
+    return max(min(size, <uint64_t>RESERVE), least)
 
 
 cdef inline uint64_t whole_pages(uint64_t size) noexcept:

@@ -1,11 +1,12 @@
 # A thread that runs jobs in the order they were submitted, and the ring it shares with the turn.
 #
-# Two exist per node: the flusher (writes, syncs, hard state) and the preparer (zeros for the next
-# segment, reads of old ones, files and stores that go). The simulator runs the jobs itself.
+# Three exist per node: the flusher (writes, syncs, hard state), the maker (the next file of the
+# log) and the preparer (zeros for that file, reads of old ones, files and stores that go). The
+# simulator runs the jobs itself.
 from libc.stdint cimport uint64_t
 
 from dengine._core.base.borders cimport Io, Job
-from dengine._core.disk.jobs cimport Marks
+from dengine._core.disk.jobs cimport Marks, load_acquire
 
 cdef enum:
     JOBS = 64                   # slots of a ring between turn and worker
@@ -60,10 +61,7 @@ cdef class Worker:
     cdef int release(self, void *owner, void (*release)(void *) noexcept nogil) except -1
     # False: the job has not begun, so it will see what was published before this call.
     cdef bint has_started(self, uint64_t number) noexcept
-    cdef bint has_finished(self, uint64_t number) noexcept
     cdef bint has_slots(self, int n) noexcept
-    # Job `number` does nothing when its turn comes. False: it has begun.
-    cdef bint withdraw(self, uint64_t number) noexcept
     cdef bint idle(self) noexcept                       # nothing submitted is unfinished
     cdef bint settled(self) noexcept                    # and all of it was taken back
     cdef void hurry(self) noexcept
@@ -79,3 +77,8 @@ cdef class Worker:
     # The simulator, and a Worker that has no thread.
     cdef int run_one(self) except -1                    # 1: a job was run; 0: there is none
     cdef int run_inline(self) except -1
+
+
+cdef inline bint has_news(const Ring *r) noexcept:
+    """Is there a finished job to take back? Most turns find none."""
+    return r.taken != load_acquire(&r.done)

@@ -257,19 +257,6 @@ cdef class Worker:
         fence_full()
         return load_acquire(&self.ring.started) >= number
 
-    cdef bint has_finished(self, uint64_t number) noexcept:
-        return load_acquire(&self.ring.done) >= number
-
-    cdef bint withdraw(self, uint64_t number) noexcept:
-        cdef Ring *r = self.ring
-        cdef bint early
-        pthread_mutex_lock(&r.lock)
-        early = number > r.done + r.busy
-        if early:
-            r.jobs[(number - 1) % JOBS].kind = 0
-        pthread_mutex_unlock(&r.lock)
-        return early
-
     cdef void hurry(self) noexcept:
         if load_acquire(&self.ring.hurry):
             return
@@ -279,7 +266,7 @@ cdef class Worker:
         pthread_mutex_unlock(&self.ring.lock)
 
     cdef Job *take(self) noexcept:
-        if self.ring.taken == load_acquire(&self.ring.done):
+        if not has_news(self.ring):
             return NULL
         return &self.ring.jobs[self.ring.taken % JOBS]
 

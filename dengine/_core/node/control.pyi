@@ -4,7 +4,7 @@ import asyncio
 from dengine._core.node.turn import Turn
 
 def start(turn: Turn, event_fd: int) -> None:
-    """Starts the flusher and the preparer; both tell `event_fd` (or -1: nobody)."""
+    """Starts the workers; all tell `event_fd` (or -1: nobody)."""
 
 def attach(turn: Turn, loop: asyncio.AbstractEventLoop) -> None:
     """`loop`, which runs in the calling thread, runs the turn from now on."""

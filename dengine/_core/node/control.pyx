@@ -2,6 +2,7 @@
 from libc.stdint cimport uint64_t
 
 from dengine._core.disk.jobs cimport load_acquire
+from dengine._core.disk.worker cimport Worker
 from dengine._core.node.core cimport Core
 from dengine._core.node.turn cimport Turn
 from dengine._core.raft.messages cimport LEADER
@@ -18,9 +19,10 @@ cdef enum:
 
 
 def start(Turn turn not None, int event_fd):
-    """Starts the flusher and the preparer; both tell `event_fd` (or -1: nobody)."""
+    """Starts the workers; all tell `event_fd` (or -1: nobody)."""
     turn.core.flusher.start("flusher", event_fd)
     turn.core.preparer.start("preparer", event_fd)
+    turn.core.supply.maker.start("maker", event_fd)
 
 
 def attach(Turn turn not None, loop):
@@ -82,6 +84,7 @@ def close(Turn turn not None):
     finally:
         core.flusher.stop()
         core.preparer.stop()
+        core.supply.maker.stop()
         core.log.close()
         core.transfer.close()
         core.meta.close()
@@ -93,15 +96,17 @@ def close(Turn turn not None):
 cdef int write_rest(Turn turn) except -1:
     """Everything that was appended reaches the disk."""
     cdef Core core = turn.core
+    cdef Worker worker
     cdef uint64_t number, now = core.io.now_us(core.io.ctx)
     while (core.raft.version == core.raft.saved and core.log.synced < core.log.last
            and load_acquire(&core.log.marks.stuck) == 0):        # no room: nobody was told of it
         core.log.write(core.flusher, core.raft.commit, now)
         core.flusher.hurry()
-        if not core.flusher.started:
-            core.flusher.run_inline()
-        number = core.flusher.ring.head
+        worker = core.supply.awaited() or core.flusher
+        if not worker.started:
+            worker.run_inline()
+        number = worker.ring.head
         with nogil:
-            core.flusher.wait(number, WAIT_US)
+            worker.wait(number, WAIT_US)
         turn.reap(now)
     return 0

@@ -144,7 +144,8 @@ cdef int link_up(Turn turn, int slot, Link link, const Hello *h) except -1:
                 core.contacts[slot].number == 1):
             core.notes.append(f"this directory is empty, node {core.members.id[slot]} has a log: "
                               "this node waits until the leader takes it in; if it had data, put "
-                              "its directory back")
+                              "its directory back, or run `dengine member replace "
+                              f"{core.meta.state.node}`")
     return turn.schedule()
 
 

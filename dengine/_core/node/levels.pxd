@@ -1,6 +1,6 @@
 # May the cluster use what only newer versions know? What that is, see LEVEL in store/command.pxd.
 #
-# A log that has an operation of level 2 cannot be read by the released version. So the leader puts
+# A log that has an operation of level 2 cannot be read by version 0.1. So the leader puts
 # an ENTRY_SWITCH before the first one, once every member has said on its connection that it knows
 # that level; and no node proposes such an operation before it has applied the switch.
 #

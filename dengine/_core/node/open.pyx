@@ -173,7 +173,7 @@ cdef int identify(Turn turn, Found found, bytes directory, object setup) except 
         raise FormatError(
             f"{fsdecode(directory)} belongs to another cluster{', of this node alone' * core.alone}"
             ": nothing was changed; check cluster.name and the ids in cluster.initial_cluster, "
-            "which names a node alone by itself")
+            "which names a node alone by itself; after a restore the others join with role = 4")
     if found.fault is not None:
         go_on_without(turn, found, setup)
     if not turn.membership.configs and setup.repair:

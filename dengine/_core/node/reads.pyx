@@ -37,7 +37,7 @@ cdef class Reads:
         Py_INCREF(waiter)
         g.waiters[g.count] = <PyObject *>waiter
         g.count += 1
-        self.waiting += 1
+        self.waiting += 1 + waiter.others
         return 0
 
     cdef Group *new_group(self) except NULL:
@@ -89,8 +89,8 @@ cdef class Reads:
                 kept += 1
                 continue
             for j in range(g.count):
+                self.waiting -= 1 + (<Waiter>g.waiters[j]).others
                 to.add(g.waiters[j], OK, 0)
-            self.waiting -= g.count
             self.bytes -= g.bytes
             group_free(g)
         self.count = kept
@@ -109,7 +109,7 @@ cdef class Reads:
                         g.bytes -= len((<Waiter>g.waiters[j]).key)
                         self.bytes -= len((<Waiter>g.waiters[j]).key)
                     to.add(g.waiters[j], status, 0)
-                    self.waiting -= 1
+                    self.waiting -= 1 + (<Waiter>g.waiters[j]).others
                 else:
                     g.waiters[left] = g.waiters[j]
                     left += 1

@@ -36,7 +36,7 @@ cdef class Renewals:
         cdef bytes payload
         cdef int entries = 0
         while done < self.count:
-            n = min(self.count - done, MAX_RENEWED)
+            n = min(self.count - done, <size_t>MAX_RENEWED)
             payload = tick + (<const char *>(self.ids + done))[:n * sizeof(uint64_t)]
             log.append(self.term, ENTRY_RENEWAL, PyBytes_AS_STRING(payload),
                        PyBytes_GET_SIZE(payload))

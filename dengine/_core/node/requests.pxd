@@ -8,6 +8,7 @@ from libc.stdint cimport uint32_t, uint64_t
 from dengine._core.base.borders cimport Waiter
 from dengine._core.node.core cimport Core
 from dengine._core.node.levels cimport Levels
+from dengine._core.node.queue cimport Queue
 from dengine._core.node.reads cimport Group
 from dengine._core.node.renewals cimport Renewals
 from dengine._core.raft.raft cimport Grant
@@ -24,9 +25,8 @@ cdef enum:
 
 cdef class Requests:
     cdef Core core
-    cdef list inbox                         # of Waiters, appended to by any thread
-    cdef list backlog                       # writes that wait for a leader, a session or room
-    cdef size_t backlog_at
+    cdef Queue inbox                        # any thread adds to it
+    cdef Queue backlog                      # writes that wait for a leader, a session or room
     # Writes that only a cluster of a higher level takes. They have no number: no leader has one.
     cdef list held
     cdef readonly Levels levels
@@ -67,6 +67,7 @@ cdef class Requests:
     cdef int give_grant(self, const Grant *g) except -1
 
     # private
+    cdef int take_write(self, Waiter waiter, uint64_t now_us) except -1
     cdef bint has_expired(self, Waiter waiter, uint64_t now_us) except -1
     cdef int propose_backlog(self, uint64_t now_us) except -1
     cdef int leader_slot(self, uint64_t now_us) noexcept        # of a leader that is connected; -1
@@ -75,9 +76,9 @@ cdef class Requests:
     cdef int look_at_memory(self) noexcept
     cdef int refuse_growth(self) except -1
     cdef int send_again(self, uint64_t link) except -1
-    cdef int number(self, Waiter waiter) except -1
+    cdef Waiter number(self)
     cdef int propose(self, Waiter waiter) except -1
-    cdef int forward_some(self, int slot, size_t n) except -1
+    cdef int forward_some(self, int slot) except -1
     cdef int register(self, uint64_t now_us) except -1
     cdef int append_tick(self, uint64_t now_us) except -1
     cdef int ask_reads(self, uint64_t now_us) except -1

@@ -1,7 +1,6 @@
 """What is asked of a node, until a leader has it. See requests.pxd."""
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
-from cpython.ref cimport PyObject
 from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memcpy
 
@@ -9,9 +8,10 @@ from dengine._core.base.borders cimport (LEASE, NOT_PROPOSED, NO_MEMORY, NO_SPAC
                                          RENEWAL, UNAVAILABLE, UNKNOWN, likely, unlikely)
 from dengine._core.base.fields cimport Reader
 from dengine._core.base.memory cimport BESIDE, has_more, has_reserve
-from dengine._core.disk.log cimport SMALL
+from dengine._core.disk.log cimport SMALL, has_file_for
 from dengine._core.disk.record cimport ENTRY_COMMAND, ENTRY_TICK
 from dengine._core.node.levels cimport WAITING
+from dengine._core.node.queue cimport oldest, pop, push, queue_free
 from dengine._core.node.reads cimport TICKET_BITS
 from dengine._core.node.renewals cimport MOST_WAITING, Asked
 from dengine._core.raft.messages cimport LEADER
@@ -24,9 +24,6 @@ from dengine._core.store.command cimport (BATCH, DELETE, DELETE_IF, GET, KEYED, 
                                           encode_tick, needs_level, stamp_time, take_change)
 from dengine._core.store.steps cimport parts_only_delete
 from dengine._core.store.tree cimport bytes_unused
-
-cdef extern from "Python.h":
-    int PyList_SetSlice(list at, Py_ssize_t low, Py_ssize_t high, PyObject *items) except -1
 
 cdef enum:
     EXPIRE_US = 50000           # deadlines are looked at this often
@@ -43,62 +40,62 @@ cdef uint64_t OWN = (<uint64_t>1 << TICKET_BITS) - 1
 cdef class Requests:
     def __cinit__(self, Core core not None):
         self.core = core
-        self.inbox = []
-        self.backlog = []
         self.renewals = Renewals()
         self.held = []
         self.levels = Levels(core)
         self.short_of_memory = True
 
+    def __dealloc__(self):
+        queue_free(&self.inbox)
+        queue_free(&self.backlog)
+
     cdef int take_inbox(self, uint64_t now_us) except -1:
         cdef Core core = self.core
-        cdef list inbox = self.inbox
         cdef Waiter waiter
         if unlikely(core.log.bytes_written - self.looked_bytes >= LOOK_BYTES
                     or self.short_of_memory):
             self.look_at_memory()
-        if inbox:
-            self.inbox = []
-            for waiter in inbox:
-                if waiter.begun_us == 0:
-                    waiter.begun_us = now_us
-                if waiter.op != GET:
-                    if unlikely(now_us < self.stale_us) and (
-                            PyBytes_AS_STRING(waiter.command)[0] & KEYED):
-                        core.results.tell(waiter, NOT_PROPOSED)
-                    elif (<size_t>(len(self.backlog) + len(self.held)) - self.backlog_at
-                            < self.waiting_writes
-                            and self.backlog_bytes < self.waiting_bytes):
-                        if unlikely(core.machine.level < LEVEL and needs_level(
-                                PyBytes_AS_STRING(waiter.command)[0])):
-                            self.held.append(waiter)
-                        else:
-                            self.backlog.append(waiter)
-                        self.backlog_bytes += PyBytes_GET_SIZE(waiter.command)
-                    else:
-                        core.results.tell(waiter, OVERLOADED)
-                elif core.may_read(waiter.policy):
-                    core.results.tell(waiter, OK)
-                elif (core.reads.waiting < self.waiting_reads
-                        and core.reads.bytes < self.waiting_bytes):
-                    core.reads.add(waiter)
-                else:
-                    core.results.tell(waiter, OVERLOADED)
+        while self.inbox.count:
+            waiter = pop(&self.inbox)
+            if waiter.begun_us == 0:
+                waiter.begun_us = now_us
+            if waiter.op != GET:
+                self.take_write(waiter, now_us)
+            elif core.may_read(waiter.policy):
+                core.results.tell(waiter, OK)
+            elif core.reads.waiting < self.waiting_reads and core.reads.bytes < self.waiting_bytes:
+                core.reads.add(waiter)
+            else:
+                core.results.tell(waiter, OVERLOADED)
         if unlikely(len(self.held) != 0):
             self.look_at_held(now_us)
         if not core.writes.ready:
             self.register(now_us)
-        if self.backlog_at < <size_t>len(self.backlog) or (
-                core.writes.id and core.writes.next > core.writes.floor):
+        if self.backlog.count or (core.writes.id and core.writes.next > core.writes.floor):
             self.propose_backlog(now_us)
         if core.reads.count:
             self.ask_reads(now_us)
         return 0
 
+    cdef int take_write(self, Waiter waiter, uint64_t now_us) except -1:
+        cdef char op = PyBytes_AS_STRING(waiter.command)[0]
+        if unlikely(now_us < self.stale_us) and op & KEYED:
+            return self.core.results.tell(waiter, NOT_PROPOSED)
+        if unlikely(self.backlog.count + len(self.held) >= self.waiting_writes
+                    or self.backlog_bytes >= self.waiting_bytes):
+            return self.core.results.tell(waiter, OVERLOADED)
+        if unlikely(self.core.machine.level < LEVEL and needs_level(op)):
+            self.held.append(waiter)
+        else:
+            push(&self.backlog, waiter)
+        self.backlog_bytes += PyBytes_GET_SIZE(waiter.command)
+        return 0
+
     cdef int look_at_held(self, uint64_t now_us) except -1:
         cdef int status = self.levels.look(self.leader_slot(now_us), now_us)
         if status == OK:
-            self.backlog += self.held
+            for waiter in self.held:
+                push(&self.backlog, waiter)
             self.held = []
         elif status != WAITING:
             self.refuse_held(status)
@@ -113,22 +110,23 @@ cdef class Requests:
         return 0
 
     cdef bint has_work(self, uint64_t now_us) noexcept:
-        return self.core.writes.has_room() and self.may_propose(now_us)
+        return (self.core.writes.has_room() and self.may_propose(now_us)
+                and self.core.supply.stalled_us == 0)
 
     cdef int expire(self, uint64_t now_us) except -1:
         cdef Core core = self.core
-        cdef size_t i, kept = 0
+        cdef Waiter waiter
+        cdef size_t _
         if now_us < self.expire_due_us:
             return 0
         self.expire_due_us = now_us + EXPIRE_US
         core.writes.expire(now_us, UNKNOWN, core.results)
         if core.reads.count:
             core.reads.expire(now_us, UNAVAILABLE, core.results)
-        for i in range(self.backlog_at, <size_t>len(self.backlog)):
-            if not self.has_expired(<Waiter>self.backlog[i], now_us):
-                self.backlog[self.backlog_at + kept] = self.backlog[i]
-                kept += 1
-        del self.backlog[self.backlog_at + kept:]
+        for _ in range(self.backlog.count):
+            waiter = pop(&self.backlog)
+            if not self.has_expired(waiter, now_us):
+                push(&self.backlog, waiter)
         self.held = [waiter for waiter in self.held if not self.has_expired(waiter, now_us)]
         return 0
 
@@ -151,11 +149,9 @@ cdef class Requests:
     cdef int drain(self, int status) except -1:
         """The node has stopped: whoever waits is told."""
         cdef Core core = self.core
-        cdef Waiter waiter
         self.refuse_backlog(status)
-        for waiter in self.inbox:
-            core.results.tell(waiter, status)
-        self.inbox = []
+        while self.inbox.count:
+            core.results.tell(pop(&self.inbox), status)
         core.writes.expire(FOREVER, UNKNOWN, core.results)
         return core.reads.expire(FOREVER, status, core.results)
 
@@ -221,14 +217,12 @@ cdef class Requests:
     cdef int propose_backlog(self, uint64_t now_us) except -1:
         """What the leader of now has not been sent goes to it: first what one before it was."""
         cdef Core core = self.core
-        cdef size_t n
         cdef uint64_t proposed = 0
         cdef int slot
         if not self.may_propose(now_us):
             return 0
         if unlikely(self.short_of_memory):
             self.refuse_growth()
-        n = len(self.backlog)
         if core.raft.role == LEADER:
             if core.writes.id:                  # else this node's own log keeps all
                 self.send_again(0)
@@ -238,31 +232,23 @@ cdef class Requests:
                    and core.writes.has_unsent() and not core.supply.full):
                 self.propose(core.writes.next_unsent())
                 proposed += 1
-            while self.backlog_at < n and core.writes.has_room() and not core.supply.full:
-                self.backlog_at += 1            # first: a failure must not tell its waiter twice
-                self.number(<Waiter>self.backlog[self.backlog_at - 1])
-                self.propose(<Waiter>self.backlog[self.backlog_at - 1])
+            while (self.backlog.count and core.writes.has_room() and not core.supply.full
+                   and has_file_for(core.log, PyBytes_GET_SIZE(oldest(&self.backlog).command))):
+                self.propose(self.number())
                 proposed += 1
             if proposed:
                 core.raft.propose(proposed)
         else:
             slot = self.leader_slot(now_us)
             self.send_again(core.contacts[slot].number)
-            while core.writes.has_unsent() or (
-                    self.backlog_at < n and core.writes.has_room()):
-                self.forward_some(slot, n)
-        if 2 * self.backlog_at >= n:            # else what was sent stays in memory
-            PyList_SetSlice(self.backlog, 0, self.backlog_at, NULL)
-            self.backlog_at = 0
+            while core.writes.has_unsent() or (self.backlog.count and core.writes.has_room()):
+                self.forward_some(slot)
         return 0
 
     cdef int refuse_backlog(self, int status) except -1:
-        cdef Waiter waiter
-        for waiter in self.backlog[self.backlog_at:] + self.held:
-            self.core.results.tell(waiter, status)
-        self.backlog.clear()
-        self.held = []
-        self.backlog_at = 0
+        while self.backlog.count:
+            self.core.results.tell(pop(&self.backlog), status)
+        self.refuse_held(status)
         self.backlog_bytes = 0
         return 0
 
@@ -275,15 +261,14 @@ cdef class Requests:
         """Out of memory in the middle of a turn would end the node. So what would need more of it
         is refused before it is proposed; what deletes gives some back."""
         cdef Waiter waiter
-        cdef list kept = []
-        for waiter in self.backlog[self.backlog_at:]:
+        cdef size_t _
+        for _ in range(self.backlog.count):
+            waiter = pop(&self.backlog)
             if only_deletes(waiter.command):
-                kept.append(waiter)
+                push(&self.backlog, waiter)
             else:
                 self.backlog_bytes -= PyBytes_GET_SIZE(waiter.command)
                 self.core.results.tell(waiter, NO_MEMORY)
-        self.backlog = kept
-        self.backlog_at = 0
         return 0
 
     cdef int send_again(self, uint64_t link) except -1:
@@ -297,15 +282,17 @@ cdef class Requests:
             core.writes.send_again()
         return 0
 
-    cdef int number(self, Waiter waiter) except -1:
-        """It leaves the backlog."""
+    cdef Waiter number(self):
+        """The oldest write leaves the backlog."""
+        cdef Waiter waiter = pop(&self.backlog)
         self.backlog_bytes -= PyBytes_GET_SIZE(waiter.command)
-        return self.core.writes.assign(waiter)
+        self.core.writes.assign(waiter)
+        return waiter
 
     cdef int propose(self, Waiter waiter) except -1:
         return self.append(PyBytes_AS_STRING(waiter.command), PyBytes_GET_SIZE(waiter.command))
 
-    cdef int forward_some(self, int slot, size_t n) except -1:
+    cdef int forward_some(self, int slot) except -1:
         """One FORWARD frame of what the leader has not been sent."""
         cdef Core core = self.core
         cdef Outbox box = <Outbox>core.boxes[slot]
@@ -318,10 +305,8 @@ cdef class Requests:
         while size < FRAME_ENTRIES:
             if core.writes.has_unsent():
                 waiter = core.writes.next_unsent()
-            elif self.backlog_at < n and core.writes.has_room():
-                waiter = <Waiter>self.backlog[self.backlog_at]
-                self.backlog_at += 1
-                self.number(waiter)
+            elif self.backlog.count and core.writes.has_room():
+                waiter = self.number()
             else:
                 break
             box.put_u32(<uint32_t>PyBytes_GET_SIZE(waiter.command))

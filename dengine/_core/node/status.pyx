@@ -62,6 +62,7 @@ cdef dict counters(Turn turn):
     cdef Core core = turn.core
     return {
         "turns": turn.turns,
+        "turns_blocked": turn.stopwatch.blocked,
         "longest_turn_us": turn.stopwatch.longest_us,
         "longest_turn_wall_us": turn.stopwatch.longest_wall_us,
         "elections": core.raft.elections,
@@ -80,7 +81,7 @@ cdef dict counters(Turn turn):
         "snapshots_installed": core.transfer.installed,
         "snapshot_bytes_received": core.transfer.received,
         "writes_in_flight": core.writes.next - core.writes.floor,
-        "writes_waiting": len(turn.requests.backlog) - turn.requests.backlog_at,
+        "writes_waiting": turn.requests.backlog.count,
         "reads_waiting": core.reads.waiting,
         "leases": core.machine.leases.count,
         "leases_expired": core.machine.leases.expired,
@@ -131,7 +132,7 @@ def disk_busy_us(Turn turn not None) -> int:
     """How long the disk has owed a sync, of the log or of a vote, beyond the pause between two."""
     cdef Core core = turn.core
     cdef uint64_t now = core.io.now_us(core.io.ctx)
-    cdef uint64_t since = turn.saved_us or now
+    cdef uint64_t since = min(turn.saved_us or now, core.supply.stalled_us or now)
     if core.log.unsynced_us:
         since = min(since, core.log.unsynced_us + core.log.interval_us)
     return now - since if core.failed is None and since < now else 0

@@ -36,6 +36,7 @@ cdef class Turn:
     cdef readonly Snapshots snapshots
     cdef uint64_t last_us                   # when the previous turn ended, and when it began
     cdef uint64_t began_us
+    cdef uint64_t tick_due_us               # of a node alone; any other ticks in each turn
     cdef uint64_t saved                     # version of the hard state that is on disk
     cdef uint64_t saved_us                  # when it was last seen to be the newest, or to go on
     cdef uint64_t full_us                   # when the disk was last noticed to be full
@@ -75,6 +76,9 @@ cdef class Turn:
     cdef void notice_pause(self, uint64_t now_us) noexcept
     cdef int tell(self) except -1
     cdef int reap(self, uint64_t now_us) except -1
+    cdef int take_flushed(self, uint64_t now_us) except -1
+    cdef int take_prepared(self, uint64_t now_us) except -1
+    cdef int end_snapshot(self, uint64_t now_us) except -1
     cdef int count_durable(self, uint64_t now_us) except -1
     cdef int tick(self, uint64_t now_us) except -1
     cdef int look_at_room(self, uint64_t now_us) except -1

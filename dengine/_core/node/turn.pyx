@@ -1,29 +1,33 @@
 """The Ready loop of one node: see turn.pxd. What a frame changes is in inbound.pyx."""
+cimport cython
 from libc.errno cimport EIO
-from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport malloc
 from libc.string cimport strerror
 
 from os import fsdecode
 
-from dengine._core.base.borders cimport (JOB_META, JOB_PREPARE, JOB_READ, JOB_WRITE, PAGE,
+from dengine._core.base.borders cimport (JOB_META, JOB_READ, JOB_WRITE, JOB_ZEROS, PAGE,
                                          ROOM_AMPLE, ROOM_RESERVE, STOPPED, DiskRoom, Link, likely,
                                          unlikely)
 from dengine._core.base.fault cimport FAILPOINT
-from dengine._core.base.histogram cimport count as count_time
+from dengine._core.base.histogram cimport count as count_time, count_at_once
 from dengine._core.base.stopwatch cimport start_stopwatch, stop_stopwatch
 from dengine._core.disk.budget cimport is_due
 from dengine._core.disk.jobs cimport fail, load_acquire
-from dengine._core.disk.record cimport ENTRY_CONFIG, ENTRY_NOOP, records_check
+from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_NOOP, Record,
+                                        records_check)
 from dengine._core.disk.supply cimport FULL_AGAIN_US, is_shortage
+from dengine._core.disk.worker cimport has_news
 from dengine._core.node.core cimport JUMP
+from dengine._core.node.queue cimport push
 from dengine._core.node.snapshots cimport USEFUL
 from dengine._core.raft.members cimport encode_members
 from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.raft cimport Raft
 from dengine._core.raft.wire cimport FRAME_ENTRIES, Outbox
 from dengine._core.snapshot.transfer cimport TRANSFER
-from dengine._core.store.command cimport encode_jump
+from dengine._core.store.command cimport BATCH, encode_jump
 from dengine._core.store.machine cimport Machine
 from dengine._core.store.orders cimport ORDERS_MOST
 
@@ -40,6 +44,7 @@ cdef enum:
     NOTES = 100                 # that nobody read yet
     # turns: what one schedules may run before the loop reads its sockets
     SKIP_TICKS = 2
+    TICK_US = 1000              # a node alone owes nobody a heartbeat: it ticks so often at most
 
 
 cdef object STOPPING = InvariantError("the node stops on an error: ask again, or look at its log")
@@ -53,8 +58,8 @@ cdef class Turn:
         self.snapshots = Snapshots(self.core, self.membership)
 
     cdef int submit(self, Waiter waiter) except -1:
-        self.requests.inbox.append(waiter)
-        return self.schedule()
+        push(&self.requests.inbox, waiter)
+        return 0 if self.scheduled or self.loop is None else self.schedule()
 
     cdef int schedule(self) except -1:
         if self.scheduled or self.loop is None:
@@ -101,9 +106,12 @@ cdef class Turn:
                 self.began_us = now
                 self.notice_pause(now)
                 self.reap(now)
-                if self.skip_ticks == 0:
+                if self.skip_ticks == 0 and (now >= self.tick_due_us or core.supply.full
+                                             or core.raft.room != ROOM_AMPLE):
                     self.tick(now)
                 requests.take_inbox(now)
+                if core.kv.coming_size:
+                    core.machine.look_ahead()
                 if unlikely(core.transfer.asking):
                     self.snapshots.serve_pieces(now)
                 if unlikely(core.transfer.useless.index):
@@ -126,10 +134,10 @@ cdef class Turn:
                 if core.reads.count:
                     more |= core.reads.admit(core.machine.applied, core.machine.leases.count != 0,
                                              core.results)
-                self.flush_links()
+                if core.members.count > 1:
+                    self.flush_links()
                 more |= self.skip_ticks != 0
-                more |= (requests.backlog_at < <size_t>len(requests.backlog)
-                         and requests.has_work(now))
+                more |= requests.backlog.count != 0 and requests.has_work(now)
             else:
                 requests.drain(STOPPED)
         except Exception as error:
@@ -142,18 +150,20 @@ cdef class Turn:
         stop_stopwatch(&self.stopwatch, core.io, self.last_us - now, core.supply.blocked_us)
         self.notice_role()
         self.tell()
-        if more or requests.inbox:
+        if more or requests.inbox.count:
             self.schedule()
-        if unlikely(self.snapshots.begun):
+        if unlikely(len(self.snapshots.begun) != 0):
             self.snapshots.start_works()
         return 0
 
-    cdef inline void notice_pause(self, uint64_t now_us) noexcept:
+    @cython.final
+    cdef void notice_pause(self, uint64_t now_us) noexcept:
         if self.skip_ticks:
             self.skip_ticks -= 1
         elif self.last_us and now_us - self.last_us > self.core.raft.opt.timeout_us // 2:
             self.skip_ticks = 0 if self.core.alone else SKIP_TICKS
 
+    @cython.final
     cdef int tell(self) except -1:
         """All who wait for a result or for a change."""
         cdef Core core = self.core
@@ -174,8 +184,24 @@ cdef class Turn:
             self.on_results()
         return 0
 
+    @cython.final
     cdef int reap(self, uint64_t now_us) except -1:
         """Takes back what the workers finished."""
+        if has_news(self.core.flusher.ring):
+            self.take_flushed(now_us)
+        if unlikely(load_acquire(&self.core.flusher.ring.failed)):
+            self.core.supply.check(<int>self.core.flusher.ring.failed, "synced")
+        if unlikely(has_news(self.core.supply.maker.ring)):
+            self.core.supply.reap()
+        if unlikely(has_news(self.core.preparer.ring)):
+            self.take_prepared(now_us)
+        if unlikely(self.core.checkpoint.writer is not None and self.core.checkpoint.writer.ended):
+            self.end_snapshot(now_us)
+        if unlikely(self.core.transfer.loader is not None and self.core.transfer.loader.ended):
+            self.snapshots.install(now_us)
+        return self.count_durable(now_us) if self.core.raft.durable < self.core.log.written else 0
+
+    cdef int take_flushed(self, uint64_t now_us) except -1:
         cdef Core core = self.core
         cdef Job *job = core.flusher.take()
         while job != NULL:
@@ -193,12 +219,14 @@ cdef class Turn:
                 core.log.finished(job, now_us)
             core.flusher.give_back()
             job = core.flusher.take()
-        if unlikely(load_acquire(&core.flusher.ring.failed)):
-            core.supply.check(<int>core.flusher.ring.failed, "synced")
-        job = core.preparer.take()
+        return 0
+
+    cdef int take_prepared(self, uint64_t now_us) except -1:
+        cdef Core core = self.core
+        cdef Job *job = core.preparer.take()
         while job != NULL:
-            if job.kind & JOB_PREPARE:
-                core.supply.prepared_done(job)
+            if job.kind & JOB_ZEROS:
+                core.supply.was_zeroed(job)
             elif job.kind & JOB_READ and job.tag == TRANSFER:
                 self.snapshots.send_piece(job)
             elif job.kind & JOB_READ:
@@ -210,20 +238,20 @@ cdef class Turn:
                     self.snapshots.begin_load()
             core.preparer.give_back()
             job = core.preparer.take()
-        if unlikely(core.checkpoint.writer is not None and core.checkpoint.writer.ended):
-            core.checkpoint.end(now_us)
-            core.supply.budget.ask()
-            if core.supply.full or not core.supply.budget.has_two(self.snapshots.next_snapshot(),
-                                                                  self.snapshots.segment_size()):
-                core.checkpoint.thin()
-                core.checkpoint.again_us = min(core.checkpoint.again_us,
-                                               now_us + FULL_AGAIN_US // 4)
-            self.snapshots.needs_room(now_us)   # what the next one needs is kept from now on
-            self.snapshots.pass_over(0)
-        if unlikely(core.transfer.loader is not None and core.transfer.loader.ended):
-            self.snapshots.install(now_us)
-        return self.count_durable(now_us)
+        return 0
 
+    cdef int end_snapshot(self, uint64_t now_us) except -1:
+        cdef Core core = self.core
+        core.checkpoint.end(now_us)
+        core.supply.budget.ask()
+        if core.supply.full or not core.supply.budget.has_two(self.snapshots.next_snapshot(),
+                                                              self.snapshots.segment_size()):
+            core.checkpoint.thin()
+            core.checkpoint.again_us = min(core.checkpoint.again_us, now_us + FULL_AGAIN_US // 4)
+        self.snapshots.needs_room(now_us)       # what the next one needs is kept from now on
+        return self.snapshots.pass_over(0)
+
+    @cython.final
     cdef int count_durable(self, uint64_t now_us) except -1:
         cdef uint64_t index = self.core.log.durable(now_us)
         if index > self.core.raft.durable:
@@ -238,7 +266,9 @@ cdef class Turn:
             self.saved_us = now_us
         if not core.alone:
             core.raft.stalled = now_us > core.raft.opt.timeout_us + min(
-                core.log.unsynced_us or now_us, self.saved_us)
+                core.log.unsynced_us or now_us, core.supply.stalled_us or now_us, self.saved_us)
+        elif core.raft.role == LEADER:
+            self.tick_due_us = now_us + TICK_US
         if unlikely(core.supply.full or core.raft.room != ROOM_AMPLE):
             self.look_at_room(now_us)
         core.raft.tick(now_us)
@@ -316,6 +346,7 @@ cdef class Turn:
         self.membership.leave_behind()
         return len(self.requests.held) != 0
 
+    @cython.final
     cdef int notice_role(self) except -1:
         cdef Raft raft = self.core.raft
         cdef uint64_t leader = raft.known_leader()
@@ -333,6 +364,7 @@ cdef class Turn:
         return 0
 
     # ------------------------------------------------------------------------------------ Ready
+    @cython.final
     cdef bint ready(self, uint64_t now_us) except -1:
         """Takes Ready once: saves, sends, writes. True: there is more to take."""
         cdef Core core = self.core
@@ -351,7 +383,8 @@ cdef class Turn:
             self.save()
         for i in range(raft.grant_count):
             self.requests.give_grant(&raft.grants[i])
-        raft.start_round(now_us)
+        if raft.round_due or not core.alone:
+            raft.start_round(now_us)
         for i in range(raft.out_count):
             m = &raft.out[i]
             slot = core.slot_by_id(m.peer)
@@ -558,6 +591,7 @@ cdef class Turn:
         return 0
 
     # ------------------------------------------------------------------------------------ apply
+    @cython.final
     cdef bint apply(self) except -1:
         """One slice of what is committed. True: there is more."""
         cdef Core core = self.core
@@ -569,8 +603,15 @@ cdef class Turn:
         cdef int n = 0
         if unlikely(machine.orders.waiting > ORDERS_MOST):      # who takes them calls `go_on`
             return False
+        assert end <= core.raft.commit, "only committed entries are applied"
         if machine.applied == end:
             return False
+        if machine.applied + 1 == end:
+            records = core.log.record(end)
+            if is_slight(<const Record *>records):
+                machine.apply(records, core.results)
+                count_at_once(&self.applies)
+                return False
         began = now = core.io.now_us(core.io.ctx)
         while machine.applied < end and n < APPLY_ENTRIES:
             next = machine.applied + 1
@@ -584,5 +625,10 @@ cdef class Turn:
             elif now > until:
                 break
         count_time(&self.applies, now - began)
-        assert machine.applied <= core.raft.commit, "only committed entries are applied"
         return machine.applied < end
+
+
+cdef inline bint is_slight(const Record *r) noexcept:
+    """Is it one small change of one key? To time that takes as long as to apply it."""
+    return r.kind == ENTRY_COMMAND and sizeof(Record) < r.length <= PAGE and (
+        (<const uint8_t *>(r + 1))[0] < BATCH)

@@ -53,6 +53,8 @@ cdef uint64_t half_value(uint32_t half, int count, const uint64_t *value) noexce
     """The largest value that a majority of `half` reaches: the median from above."""
     cdef uint64_t sorted[MAX_MEMBERS]
     cdef int n = 0, i, j
+    if half == 1:                               # a node alone
+        return value[0]
     for i in range(count):
         if half >> i & 1:
             j = n

@@ -86,6 +86,8 @@ cdef class Terms:
         return low
 
     cdef uint64_t at(self, uint64_t index) noexcept:
+        if self.count and self.start[self.count - 1] <= index <= self.last:     # as most are
+            return self.term[self.count - 1]
         if index == self.base:
             return self.base_term
         if index < self.base or index > self.last:

@@ -3,7 +3,7 @@
 #
 # Frame (little-endian): u32 length of what follows · u32 crc (CRC-32C of what follows it) ·
 # u8 kind · u8 flags · u16 0 · u64 term · then by kind:
-#    HELLO     (its `term` is the level of the program, which the released version sends as 0)
+#    HELLO     (its `term` is the level of the program, which version 0.1 sends as 0)
 #              u16 protocol, u64 cluster, u64 node, u64 incarnation, u64 to,
 #              u64 last index (0: an empty log), u64 start, u64 nonce,
 #              u64 index of the newest configuration that names its directory, 0: none

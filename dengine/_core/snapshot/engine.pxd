@@ -16,7 +16,7 @@ from dengine._core.store.machine cimport Machine
 cdef enum:
     RESERVED = 1                # replicated counters to come
 
-# Of a snapshot of this machine: the released version reads one of level 1.
+# Of a snapshot of this machine: version 0.1 reads one of level 1.
 cdef uint32_t format_of(Machine machine) noexcept
 
 # `config`: the (index, payload) of a configuration.

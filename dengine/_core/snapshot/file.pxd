@@ -18,7 +18,7 @@
 # The checksum of a frame is seeded with the one of the frame before it, the first with the
 # header's: the footer's covers all of the file. A file without its footer is no snapshot.
 #
-# A cluster of level 1 has snapshots of format 1, which the released version reads. Format 2 has the
+# A cluster of level 1 has snapshots of format 1, which version 0.1 reads. Format 2 has the
 # level, and all that only a cluster of a higher level knows (engine.pxd).
 #
 # Writer and reader work in steps of about one frame and hold the GIL only between what takes time;

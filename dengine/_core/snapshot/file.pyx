@@ -69,7 +69,7 @@ cdef int remove(const Io *io, bytes directory, list names) except -1:
         name = directory + b"/" + each.encode()
         path = name
         with nogil:
-            io.unlink(io.ctx, path)
+            io.discard(io.ctx, path, -1)
     return 0
 
 
@@ -156,7 +156,7 @@ cdef class SnapshotWriter(Work):
             if fd >= 0:
                 self.io.close(self.io.ctx, fd)
                 if self.stage != COMPLETE:
-                    self.io.unlink(self.io.ctx, temporary)
+                    self.io.discard(self.io.ctx, temporary, -1)
             tree_drop(root)
             tree_drop(leases)
         if self.stage != COMPLETE:

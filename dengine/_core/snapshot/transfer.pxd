@@ -84,6 +84,7 @@ cdef class Transfer:
     cdef bint writing                       # the preparer has a piece
     cdef uint64_t unsynced                  # bytes of `have`
     cdef uint64_t again_us                  # after an error of the disk
+    cdef uint64_t pause_us                  # until then: it doubles with each error in a row
     cdef Loader loader                      # None: it has not all arrived
     cdef list parts                         # names of parts in the directory
     cdef list notes                         # the node's: what failed; the owner's to set

@@ -363,6 +363,10 @@ cdef class Transfer:
                 f"could not be written: {strerror(error).decode()}; this node lags until it can "
                 "be, and tries again; make room or mend the disk")
             self.ended(False, now_us)
+            if error not in (ENOSPC, EDQUOT):   # it may pass at once, and the part stays
+                self.pause_us = min(2 * self.pause_us or SNAPSHOT_RETRY_US // 16,
+                                    <uint64_t>SNAPSHOT_RETRY_US)
+                self.again_us = now_us + self.pause_us
         return error != 0
 
     cdef int needless(self) except -1:
@@ -392,6 +396,8 @@ cdef class Transfer:
     cdef int ended(self, bint complete, uint64_t now_us) except -1:
         if not complete:
             self.again_us = now_us + SNAPSHOT_RETRY_US
+        else:
+            self.pause_us = 0
         return self.forget()
 
     cdef int forget(self) except -1:

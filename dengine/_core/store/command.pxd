@@ -53,7 +53,7 @@ cdef enum:
     KEYED = 64                  # bit of op
 
 cdef enum:
-    # What a node may use of the log and of snapshots: 1 is what the released version knows. This is
+    # What a node may use of the log and of snapshots: 1 is what version 0.1 knows. This is
     # the highest that this program knows; which one its cluster has is Machine.level.
     LEVEL = 2
 
@@ -144,6 +144,7 @@ cdef inline int check_size(size_t key_size, size_t value_size) except -1:
 # The payload of a write, session fields zero (`stamp` fills them in). Raises TooLargeError.
 cdef bytes encode_put(bytes key, bytes value)
 cdef bytes encode_delete(bytes key)
+cdef uint64_t revision_of(object given) except? 0       # `if_revision` of a call; RequestError
 cdef bytes encode_put_if(bytes key, bytes value, int compare, uint64_t revision)
 cdef bytes encode_delete_if(bytes key, int compare, uint64_t revision)
 # A copy of such a command under an Idempotency-Key: `digest` are the 24 bytes of its hashes.

@@ -58,6 +58,10 @@ cdef int take_txn(Reader *r, Command *out) noexcept nogil:
     return check_parts(r)
 
 
+class RevisionError(RequestError, OverflowError):
+    """Programs for version 0.1 catch it as an OverflowError."""
+
+
 cdef int command_decode(const char *p, size_t n, Command *out) noexcept nogil:
     cdef const CommandHeader *h = <const CommandHeader *>p
     cdef Reader r
@@ -143,7 +147,8 @@ cdef bytes bytes_of(object x):
         return (<str>x).encode("utf-8")
     if isinstance(x, (bytes, bytearray, memoryview)):
         return bytes(x)
-    raise TypeError(f"keys and values are bytes or str, not {type(x).__name__}")
+    raise TypeError(f"keys and values are bytes or str, not {type(x).__name__}: nothing was "
+                    "changed; make text of it with str() or json.dumps()")
 
 
 cdef int refuse_size(size_t key_size, size_t value_size) except -1:
@@ -158,7 +163,7 @@ cdef int refuse_size(size_t key_size, size_t value_size) except -1:
         "split it over several keys")
 
 
-cdef bytes encode(uint8_t op, uint8_t compare, uint64_t revision, bytes key, bytes value):
+cdef inline bytes encode(uint8_t op, uint8_t compare, uint64_t revision, bytes key, bytes value):
     cdef bint puts = op == PUT or op == PUT_IF
     if unlikely(key is None or (puts and value is None)):
         raise TypeError("keys and values are bytes")
@@ -190,6 +195,14 @@ cdef bytes encode_put(bytes key, bytes value):
 
 cdef bytes encode_delete(bytes key):
     return encode(DELETE, 0, 0, key, None)
+
+
+cdef uint64_t revision_of(object given) except? 0:
+    try:
+        return given
+    except OverflowError:
+        raise RevisionError(f"if_revision={given} is no revision: nothing was changed; give that "
+                            "of the key, or 0 for a key that must not exist") from None
 
 
 cdef bytes encode_put_if(bytes key, bytes value, int compare, uint64_t revision):

@@ -66,6 +66,9 @@ cdef class KV:
     cdef Bucket **directory             # 2^depth of them
     cdef uint32_t depth
     cdef uint64_t seed[2]
+    # Of a key that its caller is about to change, as `seek` left it: a hint, which `find` checks.
+    cdef Place coming
+    cdef size_t coming_size             # of key and value; 0: it has been drawn near
 
     # Borrowed: valid until the next change, while the GIL is held. NULL: no such key.
     cdef const Item *get(self, const char *key, uint32_t key_size) noexcept
@@ -77,6 +80,7 @@ cdef class KV:
     # that has arrived, for the item, of about `size` bytes. Nothing is changed, no key is read.
     cdef void seek(self, const char *key, uint32_t key_size, Place *at) noexcept
     cdef void approach(self, Place *at, size_t size) noexcept
+    cdef void draw_near(self) noexcept  # `approach` for what is coming, with all lines of its item
     # The item of the key, as `get` gives it. `at` is as `seek` and `approach` left it, or has no
     # bucket.
     cdef const Item *find(self, const Place *at, const char *key, uint32_t key_size) noexcept

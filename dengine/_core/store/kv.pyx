@@ -20,6 +20,7 @@ from dengine.errors import TooLargeError, out_of_memory
 
 cdef extern from "native.h" nogil:
     void prefetch(const void *at)
+    void prefetch_all(const void *at, size_t n)
 
 
 @final
@@ -49,6 +50,7 @@ cdef class KV:
         r.root, r.directory, r.depth = self.root, self.directory, self.depth
         self.root = NULL
         self.directory = NULL
+        self.coming.bucket = NULL
         return r
 
     # ---------------------------------------------------------------- for the core
@@ -115,14 +117,21 @@ cdef class KV:
             prefetch(item + size // 2)
             prefetch(item + size - 1)
 
+    cdef void draw_near(self) noexcept:
+        self.approach(&self.coming, 0)
+        prefetch_all(self.coming.bucket.slot[self.coming.slot].item,
+                     sizeof(Item) + self.coming_size)
+        self.coming_size = 0
+
     cdef const Item *find(self, const Place *at, const char *key, uint32_t key_size) noexcept:
         cdef const Item *item
         cdef Bucket *bucket
-        if at.bucket == NULL:
-            return self.get(key, key_size)
-        item = at.bucket.slot[at.slot].item
+        cdef const Place *hint = at if at.bucket != NULL else &self.coming
+        item = hint.bucket.slot[hint.slot].item if hint.bucket != NULL else NULL
         if item != NULL and item.key_size == key_size and memcmp(item.data, key, key_size) == 0:
             return item
+        if at.bucket == NULL:
+            return self.get(key, key_size)
         bucket = bucket_of(self.directory, self.depth, at.hash)
         return bucket.slot[probe(bucket, at.hash, key, key_size)].item
 

@@ -56,6 +56,8 @@ cdef class Machine:
     # The same for those in one piece, `count` of them, until `most` changes are made: while one is
     # applied, what the next ones will read is on its way from memory.
     cdef int apply_all(self, const char *records, uint64_t count, int most, Results to) except -1
+    # Asks the memory for what the change of `kv.coming` needs, which arrives while it is written.
+    cdef void look_ahead(self) noexcept
     cdef int apply_entry(self, const Entry *e, Results to) except -1
     # `out.number` is 0 before
     cdef int execute(self, const Command *c, const Place *at, Outcome *out) except -1

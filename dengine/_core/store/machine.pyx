@@ -17,12 +17,15 @@ from dengine._core.store.command cimport (BATCH, COMPACT, DELETE, DELETE_IF, EXI
                                           MAX_CHANGES, ORDER, PUT, PUT_IF, REGISTER, REVOKE, RISE,
                                           TOKEN, TXN, command_decode, jump_decode, needs_level,
                                           renewal_decode, switch_decode, take_change, tick_decode)
-from dengine._core.store.history cimport NONE, History
+from dengine._core.store.history cimport NONE, Edit, History
 from dengine._core.store.idempotency cimport Kept
 from dengine._core.store.leases cimport id_of, keys_of
 from dengine._core.store.sessions cimport Applied, Registered
 
 from dengine.errors import FormatError, InvariantError
+
+cdef extern from "native.h" nogil:
+    void prefetch_all(const void *at, size_t n)
 
 cdef enum:
     AHEAD = 16                  # entries between asking the memory for something and using it
@@ -51,6 +54,11 @@ cdef class Machine:
         cdef Entry e
         decode(record, &e)
         return self.apply_entry(&e, to)
+
+    cdef void look_ahead(self) noexcept:
+        cdef size_t size = self.kv.coming_size
+        self.kv.draw_near()
+        prefetch_all(self.history.at, sizeof(Edit) + 2 * size)
 
     cdef int apply_all(self, const char *records, uint64_t count, int most, Results to) except -1:
         cdef Entry entries[2 * AHEAD]

@@ -119,6 +119,6 @@ cdef class Foresight:
             return 0
         self.left -= walked
         found.sort()
-        for key in found if len(found) <= most else found[:most]:
+        for key in found if <uint64_t>len(found) <= most else found[:most]:
             self.values[key] = None
         return 1

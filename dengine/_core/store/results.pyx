@@ -4,7 +4,7 @@ from cpython.ref cimport Py_DECREF, Py_INCREF
 from libc.stdlib cimport free
 
 from dengine._core.base.borders cimport OK, RENEWAL, UNAVAILABLE, unlikely
-from dengine._core.base.histogram cimport count
+from dengine._core.base.histogram cimport count, count_many
 from dengine._core.base.memory cimport grown
 from dengine._core.store.command cimport GET
 
@@ -59,7 +59,7 @@ cdef class Results:
         if (<Waiter>r.waiter).op != GET:
             count(&self.writes, took_us)
         elif (<Waiter>r.waiter).policy != RENEWAL:
-            count(&self.reads, took_us)
+            count_many(&self.reads, took_us, 1 + (<Waiter>r.waiter).others)
 
     cdef size_t deliver(self, uint64_t now_us) except? 0:
         """Tells every waiter. What they start meanwhile finds an empty batch."""

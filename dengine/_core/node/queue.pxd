@@ -1,0 +1,52 @@
+# Waiters in the order of their arrival. Unlike a list, a queue keeps its memory while it is empty,
+# and none of its calls runs Python: so under the GIL any thread may add to it at any time.
+from cpython.ref cimport Py_DECREF, Py_INCREF, PyObject
+from libc.stdlib cimport free
+from libc.string cimport memmove
+
+from dengine._core.base.borders cimport Waiter, unlikely
+from dengine._core.base.memory cimport grown
+
+ctypedef struct Queue:          # all zeros: empty
+    PyObject **waiters          # one reference each, `count` of them from `first`
+    size_t first
+    size_t count
+    size_t capacity
+
+
+cdef inline int push(Queue *q, Waiter waiter) except -1:
+    if unlikely(q.first + q.count == q.capacity):
+        if q.first > q.count:
+            memmove(q.waiters, q.waiters + q.first, q.count * sizeof(PyObject *))
+            q.first = 0
+        else:
+            q.waiters = <PyObject **>grown(q.waiters, q.capacity + 1, &q.capacity,
+                                           sizeof(PyObject *), 16)
+    Py_INCREF(waiter)
+    q.waiters[q.first + q.count] = <PyObject *>waiter
+    q.count += 1
+    return 0
+
+
+cdef inline Waiter oldest(const Queue *q):
+    return <Waiter>q.waiters[q.first]
+
+
+cdef inline Waiter newest(const Queue *q):
+    return <Waiter>q.waiters[q.first + q.count - 1]
+
+
+cdef inline Waiter pop(Queue *q):
+    """The oldest, of a queue that is not empty."""
+    cdef Waiter waiter = oldest(q)
+    Py_DECREF(waiter)
+    q.count -= 1
+    q.first = q.first + 1 if q.count else 0
+    return waiter
+
+
+cdef inline int queue_free(Queue *q) except -1:
+    while q.count:
+        pop(q)
+    free(q.waiters)
+    return 0
