@@ -141,7 +141,8 @@ class AsyncRenewer:
                 await self._renew()
             else:
                 with contextlib.suppress(TimeoutError):
-                    await asyncio.wait_for(self._changed.wait(), min(wait or LOOK_S, LOOK_S))
+                    async with asyncio.timeout(min(wait or LOOK_S, LOOK_S)):
+                        await self._changed.wait()
 
     async def _renew(self) -> None:
         asked: dict[int, Any] = self._renewals.due()

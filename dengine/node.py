@@ -406,7 +406,8 @@ class Node:
                         break
                     changed.clear()
                     with contextlib.suppress(TimeoutError):  # not every end changes a role
-                        await asyncio.wait_for(changed.wait(), TICK_S)
+                        async with asyncio.timeout(TICK_S):
+                            await changed.wait()
         except TimeoutError:
             leads = 0
         finally:

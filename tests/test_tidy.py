@@ -228,6 +228,11 @@ def test_nothing_is_left_for_later() -> None:
     assert not found
 
 
+def test_no_cancellation_is_swallowed() -> None:
+    """`wait_for` of Python 3.11 drops one that comes with the result. Use `asyncio.timeout`."""
+    assert not [name_of(path) for path in SOURCES if "asyncio.wait_for(" in path.read_text()]
+
+
 def test_no_error_is_swallowed() -> None:
     found = []
     for path in PYTHON:
