@@ -145,12 +145,13 @@ class BuildInParallel(build_ext):
         require_compiler()
         if self.inplace:
             self.build_lib, self.build_temp = str(BUILD / "lib"), str(BUILD / "temp")
+        self.drop_stale()
         translated = cythonize(
             extensions(),
             build_dir=str(TRANSLATED),
             compiler_directives=DIRECTIVES,
             nthreads=JOBS,
-            force=self.force or self.directives_changed(),
+            force=self.force,
             annotate=os.environ.get("DENGINE_ANNOTATE") == "1",
             cache="CYTHON_CACHE_DIR" in os.environ,
         )
@@ -163,9 +164,12 @@ class BuildInParallel(build_ext):
         self.force = True  # those of the other flavour may be newer
         super().copy_extensions_to_source()
 
-    def directives_changed(self) -> bool:
+    def drop_stale(self) -> None:
+        """C files that are older than this one may have been made with other directives."""
         changed = Path(__file__).stat().st_mtime
-        return any(c.stat().st_mtime < changed for c in TRANSLATED.rglob("*.c"))
+        for c in TRANSLATED.rglob("*.c"):
+            if c.stat().st_mtime < changed:
+                c.unlink()
 
     def compiles(self, extension: Extension) -> bool:
         """False: it was up to date."""
