@@ -81,7 +81,7 @@ def test_a_node_that_was_away_takes_no_revoked_token(closed: Closed) -> None:
     token = closed.make("gone", "read", "write", "watch")
     port = closed.cluster.nodes[3].http
     assert status_of(port, "PUT", token, b"1") == 200
-    closed.cluster.kill(3)
+    closed.cluster.terminate(3)             # after a kill it might not know that the token counts
     assert closed.change("DELETE", "gone").status == 200
     closed.cluster.kill(1, 2)
     closed.cluster.start(3)

@@ -277,6 +277,7 @@ def test_which_comparison_failed_is_told(many: Store) -> None:
 def test_a_copy_is_told_the_same_and_changes_nothing(tmp_path: Path, saved: bool) -> None:
     """Also after a restart, by the log or by a snapshot."""
     add = under(txn_script([], [{"add": {"key": "n", "n": -7}}], []), b"one")
+    assert add == under(txn_script([], [{"add": {"key": "n", "n": -7}}], []), b"one")
     fails = under(txn_script([{"key": "a", "version": 0}, {"key": "a", "exists": True}], [], [
         {"add": {"key": "n"}}]), b"two")
     with dengine.open(tmp_path / "s") as store:
