@@ -54,7 +54,8 @@ def tested(mutant: int, tests: Sequence[str]) -> str:
     """The first of them that fails."""
     done = python(mutant, "-m", "pytest", "-q", "-x", "-p", "no:cacheprovider", *tests)
     # A bug may be noticed while the tests are collected: some try the core then.
-    failed = [line for line in done.stdout.splitlines() if line.startswith(("FAILED ", "ERROR "))]
+    failed = [line for line in done.stdout.splitlines()
+              if line.startswith(("FAILED tests", "ERROR tests"))]
     if done.returncode > 1 and (mutant == 0 or not failed):     # no such test, say
         raise SystemExit(f"the tests for {mutant} ended: {done.returncode}\n{done.stdout}")
     if failed:
