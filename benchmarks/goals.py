@@ -82,7 +82,7 @@ GOALS = {
     "store get": Goal("Store get, one thread", MOST, 150, "ns"),
     "store put lmdb": Goal("Store put, MemFirst, one thread", LEAST, 1.5, "x",
                            f"{LMDB} with writemap, without sync"),
-    "lone put lmdb": Goal("the same in a new process for each round", LEAST, 1.5, "x",
+    "lone put lmdb": Goal("Store put, MemFirst, new processes", LEAST, 1.5, "x",
                           f"{LMDB} with writemap, without sync"),
     "store put": Goal("Store put, MemFirst, beside the system call", MOST, 800, "ns"),
     "store batch": Goal("Store.batch, MemFirst", MOST, 500, "ns", "a put"),

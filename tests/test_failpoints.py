@@ -63,8 +63,8 @@ def kept(directory: Path) -> int:
     ("MemFirst", "flush.sync:3", 1), ("DiskFirst", "turn.apply:9", 1),
     ("MemFirst", "turn.apply:9", 1), ("DiskFirst", "turn.tell:99", 1),
     ("DiskFirst", "meta.slot:1", 0), ("DiskFirst", "meta.slot:2", 0),
-    ("DiskFirst", "flush.name:1", 0), ("MemFirst", "flush.name:2", 100),
-    ("DiskFirst", "prepare.renamed:1", 0), ("MemFirst", "prepare.renamed:3", 100),
+    ("DiskFirst", "flush.name:1", 0), ("MemFirst", "flush.name:1", 0),
+    ("DiskFirst", "prepare.renamed:1", 0), ("MemFirst", "prepare.renamed:4", 100),
     ("MemFirst", "recovery.tidy:1", 0),
     ("DiskFirst", "prepare.write:2", 0), ("MemFirst", "prepare.write:90", 0),
     *((strategy, f"{point}:{nth}", least) for strategy in ("DiskFirst", "MemFirst")

@@ -122,6 +122,17 @@ def test_a_slow_disk_and_a_pause_are_named(caplog: pytest.LogCaptureFixture,
     assert all(record.levelno == logging.WARNING for record in caplog.records)
 
 
+def test_a_pause_is_not_blamed_on_the_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+    now = [100.0]
+    monkeypatch.setattr(troubles.time, "monotonic", lambda: now[0])
+    said = Troubles()
+    said.look(0.25, 0.0, "/data/n1")
+    now[0] += 3.25
+    said.look(0.25, 3.1, "/data/n1")
+    [(_, what)] = said.events
+    assert "stood still" in what
+
+
 def test_a_start_that_takes_long_says_so_meanwhile(
         caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(troubles, "PATIENCE_S", 0.01)

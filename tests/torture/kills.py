@@ -40,7 +40,7 @@ POINTS = {
     "flush.sync": Point(100),
     "flush.synced": Point(100),
     "meta.slot": Point(2, needs="an election"),
-    "flush.name": Point(2),
+    "flush.name": Point(1),
     "prepare.write": Point(40),
     "prepare.renamed": Point(2),
     "log.remove": Point(2),
