@@ -20,6 +20,7 @@ from benchmarks.common import Figure
 
 START_S = 20.0
 STOP_S = 10.0
+TRIES = 5
 ERRORS = 10             # so many different ones are told
 
 
@@ -74,6 +75,16 @@ class Children:
 
     def measure(self, load: Load) -> Figure:
         return Figure(**self.ask(load)["figure"])
+
+    def measure_again(self, load: Load) -> Figure:
+        """For a peer that may lose its leader under load: only a round without a change counts."""
+        for _ in range(TRIES):
+            answer = self._order(self.leader, json.dumps(asdict(load)), load.seconds + START_S)
+            if answer["leader"] == self.leader:
+                return Figure(**answer["figure"])
+            print("The peer's leader changed under load: the round is repeated.", file=sys.stderr)
+            self.leader = answer["leader"]
+        raise RuntimeError(f"The peer's leader changed in each of {TRIES} rounds.")
 
     def ask(self, load: Load) -> dict[str, Any]:
         """What the leader's process answers. An open loop has its figure whatever went wrong."""

@@ -134,7 +134,7 @@ def against_pysyncobj(b: Bench) -> None:
     commands = {i: [sys.executable, script, str(i), *addresses] for i in range(3)}
     with Embedded(place) as ours, Children(commands, place) as theirs:
         for clients in (1, 1000):
-            b.compare("PySyncObj", ours.measure, theirs.measure, "put", clients)
+            b.compare("PySyncObj", ours.measure, theirs.measure_again, "put", clients)
 
 
 SECTIONS = {"etcd": against_etcd, "pysyncobj": against_pysyncobj}

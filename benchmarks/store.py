@@ -263,10 +263,11 @@ def compare(options: Namespace, place: str, directory: Path, strategy: Strategy)
         ours |= engine
         calls = {OURS: ours, "lmdb": theirs, "sqlite": others, ROLLBACK: rollback,
                  "rocksdb": rocksdb, NO_MAP: no_map}
-        for name in names:                      # each key exists before anything is measured
-            calls[name][BATCH](keys[:1000] if strategy == "DiskFirst" else keys)
         if strategy == "DiskFirst":
             keys = keys[:1000]
+        for name in names:                      # each key exists before anything is measured
+            for at in range(0, len(keys), 100):
+                calls[name][BATCH](keys[at:at + 100])
         random.Random(1).shuffle(keys)
         for turn in range(options.rounds):
             for op in ours:
