@@ -90,6 +90,26 @@ def test_a_disk_that_fails_stops_the_node_and_loses_nothing_acknowledged(
     assert acknowledged <= kept(tmp_path / "s") <= acknowledged + 1
 
 
+COUNTER = """
+import sys, dengine
+from dengine._core.node import status
+with dengine.open(sys.argv[1], strategy="MemFirst") as store:
+    for _ in range(20):
+        store["k"] = "v"
+    counted = status.report(store.turn)["counters"]
+print(counted["turns_blocked"], counted["longest_turn_us"])
+"""
+
+
+def test_a_turn_that_sleeps_in_a_write_is_blocked_and_long(tmp_path: Path) -> None:
+    env = {**os.environ, "PYTHONPATH": str(FAILING), "DENGINE_FAILPOINT": "log.write:9:pause"}
+    blocked, longest_us = map(int, subprocess.check_output(
+        [sys.executable, "-c", COUNTER, str(tmp_path / "s")], env=env, cwd=FAILING,
+        timeout=WAIT_S).split())
+    assert blocked >= 1
+    assert longest_us >= 900_000
+
+
 CROWD = """
 import sys, threading
 import dengine

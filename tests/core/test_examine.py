@@ -27,6 +27,8 @@ class Judged(History):
         found = self.examined()
         if not self.disk.holds(cached):         # it dropped what a failed sync left in the cache
             first, found = found, self.examined()
+            assert not [f for f in first.findings if f.severity == Severity.CORRUPT
+                        and f.file != "meta" and "payload" not in f.means]
             assert first.last == found.last or Severity.UNREADABLE in (first.verdict, found.verdict)
         assert self.disk.calls("write") == writes
         findings = [f for f in found.findings   # there is no `meta` here, and no command
