@@ -4,6 +4,7 @@ import os
 
 import pytest
 
+from dengine.errors import StorageError
 from tests.core.histories import DISK_FIRST, MEM_FIRST
 from tests.core.small_logs import KB, MB, add, opened, write_all
 from tests.sim.bench_log import LogBench, discard, found
@@ -126,6 +127,22 @@ def test_a_sync_that_could_not_begin_is_made_before_a_later_one_counts(call, err
         assert not log.is_stuck()
         log.settle()
         assert log.records() == after_power_cut(disk)
+
+
+@STRATEGIES
+@pytest.mark.parametrize("error", [errno.EIO, errno.ENOSPC])
+def test_no_name_counts_as_durable_after_a_failure_that_another_worker_was_told(strategy, error):
+    disk, log = opened(strategy=strategy)
+    add(log, 3000)
+    log.settle()
+    prepare(log)
+    disk.fail("sync_dir", 1, error)
+    assert log.run_preparer()                   # the turn has not heard of it yet
+    add(log, 3000)
+    log.write()
+    with pytest.raises(StorageError, match="could not be synced"):
+        log.finish_jobs()
+    assert (len(log.segments), log.synced) == (2, 1)
 
 
 def test_a_first_batch_that_found_no_room_follows_a_sync_again():

@@ -535,4 +535,6 @@ MUTANTS = {
         "disk: supply", ("tests/core/test_supply.py",)),
     296: Mutant("a start believes a name that is in memory only",
         "disk: supply", ("tests/core/test_supply.py",)),
+    297: Mutant("the flusher syncs the directory after another worker's sync of it has failed",
+        "disk: supply", ("tests/core/test_supply.py",)),
 }

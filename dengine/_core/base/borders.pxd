@@ -174,7 +174,7 @@ ctypedef struct Job:
     const char *path            # owned by the turn like iov
     const char *old             # MAKE: the file of `fd`, which becomes `path` first; or NULL
     const char *to
-    const char *directory       # ZEROS: synced first, or NULL; out: NULL if it was not
+    void *folder                # jobs.Folder. ZEROS: synced first, or NULL; out: NULL if it was not
     uint64_t not_before_us
     # SYNC: what it does not cover was written after this time; out when late
     uint64_t from_us

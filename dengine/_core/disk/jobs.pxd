@@ -16,6 +16,21 @@ cdef extern from "native.h" nogil:
     void copy_release(void *to, const void *from_, uint64_t n)
     void copy_acquire(void *to, const void *from_, uint64_t n)
 
+cdef extern from "<pthread.h>" nogil:
+    ctypedef struct pthread_mutex_t:
+        pass
+    int pthread_mutex_init(pthread_mutex_t *, void *)
+    int pthread_mutex_destroy(pthread_mutex_t *)
+    int pthread_mutex_lock(pthread_mutex_t *)
+    int pthread_mutex_unlock(pthread_mutex_t *)
+
+ctypedef struct Folder:
+    # The directory of the segments, which all three workers sync. The kernel may tell only one of
+    # them that a sync has failed. So they sync one at a time, and none does after a failure.
+    const char *path
+    pthread_mutex_t lock
+    bint failed                 # under `lock`
+
 ctypedef struct HardState:
     # What it takes to save doubt at once when a write or a sync fails. Owned by whoever runs the
     # jobs, but for `fd`, which stays as it is while the log is open.
@@ -31,7 +46,7 @@ ctypedef struct Marks:
     int fd                      # of the segment that `done` lies in
     # The directory of the segments is synced with the first sync of each whose epoch is above
     # `named`, which the turn writes with release.
-    const char *directory
+    Folder *folder
     uint64_t named
     bint fresh                  # `done` stands in no mark yet
     # errno of a write or sync that failed, set with release by whoever sees it, the turn too:

@@ -123,6 +123,15 @@ cdef uint64_t pages_between(const Position *synced, const Position *to) noexcept
     return (to.offset - start + PAGE - 1) // PAGE * PAGE + (0 if same else PAGE)
 
 
+cdef int sync_names(Folder *folder, const Io *io) noexcept nogil:
+    """0 or an errno. A sync for which the process had no file left was not begun."""
+    pthread_mutex_lock(&folder.lock)
+    cdef int error = EIO if folder.failed else -io.sync_dir(io.ctx, folder.path)
+    folder.failed = error not in (0, EMFILE, ENFILE)
+    pthread_mutex_unlock(&folder.lock)
+    return error
+
+
 cdef int sync(Job *job, const Io *io) noexcept nogil:
     cdef Marks *m = <Marks *>job.state
     cdef Position written
@@ -143,7 +152,7 @@ cdef int sync(Job *job, const Io *io) noexcept nogil:
     assert job.position.epoch >= epoch, "syncs go on from segment to segment"
     assert memcmp(&m.done, &done, sizeof(Position)) == 0, "a mark proves what was synced before it"
     if job.position.epoch > max(epoch, load_acquire(&m.named)):     # its name is not durable yet
-        error = FAILPOINT(b"flush.name") or -io.sync_dir(io.ctx, m.directory)
+        error = FAILPOINT(b"flush.name") or sync_names(m.folder, io)
         if error == EMFILE or error == ENFILE:      # it was not begun
             store_release(&m.stuck, error)
     marked = m.fresh
@@ -238,15 +247,15 @@ cdef int make(Job *job, const Io *io) noexcept nogil:
 cdef int give_name(const Job *job, const Io *io, bint durable) noexcept nogil:
     """`durable`: else an earlier name could come back, with records that do not belong to it."""
     cdef int error = -io.rename(io.ctx, job.path, job.to) or FAILPOINT(b"prepare.renamed")
-    return -io.sync_dir(io.ctx, job.directory) if durable and error == 0 else error
+    return sync_names(<Folder *>job.folder, io) if durable and error == 0 else error
 
 
 cdef int fill(Job *job, const Io *io) noexcept nogil:
     """It opens the file for itself. The kernel tells a failed sync once to each who has a file
     open, and the flusher has to hear of it too if the log takes the file meanwhile."""
-    cdef int fd, error = -io.sync_dir(io.ctx, job.directory) if job.directory != NULL else 0
+    cdef int fd, error = sync_names(<Folder *>job.folder, io) if job.folder != NULL else 0
     if error:
-        job.directory = NULL
+        job.folder = NULL
         return 0 if error == EMFILE or error == ENFILE else error
     fd = io.open(io.ctx, job.path, O_WRONLY | O_CLOEXEC | O_NOFOLLOW, 0)
     if fd < 0:

@@ -61,7 +61,7 @@ cdef class Log:
         self.last_term = found.last_term
         self.last_crc = found.last_crc
         self.marks.sequence = found.sequence
-        self.marks.directory = self.supply.directory
+        self.marks.folder = &self.supply.folder
         return 0
 
     cdef int make_ready(self, Found found) except -1:

@@ -16,6 +16,7 @@ from libc.stdint cimport uint32_t, uint64_t
 
 from dengine._core.base.borders cimport Io, Job
 from dengine._core.disk.budget cimport Budget
+from dengine._core.disk.jobs cimport Folder
 from dengine._core.disk.worker cimport Worker
 
 cdef enum:
@@ -38,6 +39,7 @@ ctypedef struct Segment:
 cdef class Supply:
     cdef const Io *io
     cdef bytes directory
+    cdef Folder folder                      # the same, as the workers sync it
     cdef Budget budget
     cdef Worker maker                       # of its own: nothing that takes long is before its job
     cdef Worker preparer

@@ -7,7 +7,8 @@ from libc.string cimport memcpy, memset, strerror, strlen
 from dengine._core.base.borders cimport (CLAIM_TAKEN, CLAIM_WRITING, JOB_MAKE, JOB_NAME, JOB_ZEROS,
                                          PAGE, unlikely)
 from dengine._core.disk.budget cimport SEGMENT_FIRST
-from dengine._core.disk.jobs cimport SEGMENT_DATA, add_acq_rel, run
+from dengine._core.disk.jobs cimport (SEGMENT_DATA, add_acq_rel, pthread_mutex_destroy,
+                                      pthread_mutex_init, run)
 
 from os import fsdecode
 
@@ -34,7 +35,11 @@ def segment_name(uint64_t epoch) -> str:
 
 @cython.final
 cdef class Supply:
+    def __cinit__(self):
+        pthread_mutex_init(&self.folder.lock, NULL)
+
     def __dealloc__(self):
+        pthread_mutex_destroy(&self.folder.lock)
         segment_free(self.prepared)
         segment_free(self.reserve)
 
@@ -45,6 +50,7 @@ cdef class Supply:
         self.maker = Worker()
         self.maker.open(io, NULL, 0)
         self.directory = directory
+        self.folder.path = directory
         self.segment_bytes = segment_bytes
         self.next_epoch = 1
         self.next_size = min(<uint64_t>SEGMENT_FIRST, segment_bytes)
@@ -193,7 +199,7 @@ cdef class Supply:
         job.fd = -1
         job.tag = epoch
         job.size = size
-        job.directory = self.directory
+        job.folder = &self.folder
         return give_paths(job, self.path(epoch) + b".new", self.path(epoch), old)
 
     cdef int reap(self) except -1:
@@ -257,7 +263,7 @@ cdef class Supply:
         self.zeroing.kind = JOB_ZEROS
         self.zeroing.tag = s.epoch
         if self.named < s.epoch:                # else the flusher has to, while writes wait for it
-            self.zeroing.directory = self.directory
+            self.zeroing.folder = &self.folder
         self.zeroing.offset = self.zeroed
         self.zeroing.size = self.zeroed = min(due, s.size)
         give_paths(self.zeroing, self.path(s.epoch), b"", None)
@@ -273,7 +279,7 @@ cdef class Supply:
     cdef int was_zeroed(self, const Job *job) except -1:
         self.zeroing = NULL
         self.overwriting = False
-        if job.directory != NULL:
+        if job.folder != NULL:
             self.named = job.tag
         if job.error == 0:
             return 0
@@ -310,7 +316,7 @@ cdef class Supply:
         self.next_epoch += 1
         job = self.maker.slot()
         job.kind = JOB_NAME
-        job.directory = self.directory
+        job.folder = &self.folder
         give_paths(job, self.path(0), self.path(s.epoch), None)
         self.maker.submit()
         self.naming = True

@@ -6,15 +6,13 @@
 from libc.stdint cimport uint64_t
 
 from dengine._core.base.borders cimport Io, Job
-from dengine._core.disk.jobs cimport Marks, load_acquire
+from dengine._core.disk.jobs cimport Marks, load_acquire, pthread_mutex_t
 
 cdef enum:
     JOBS = 64                   # slots of a ring between turn and worker
 
 cdef extern from "<pthread.h>" nogil:
     ctypedef struct pthread_t:
-        pass
-    ctypedef struct pthread_mutex_t:
         pass
     ctypedef struct pthread_cond_t:
         pass

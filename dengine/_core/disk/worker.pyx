@@ -8,7 +8,9 @@ from libc.stdlib cimport calloc, free, malloc
 from libc.string cimport memcpy, memset
 
 from dengine._core.base.borders cimport JOB_FREE, JOB_REMOVE, unlikely
-from dengine._core.disk.jobs cimport fence_full, load_acquire, refresh, run, store_release
+from dengine._core.disk.jobs cimport (fence_full, load_acquire, pthread_mutex_destroy,
+                                      pthread_mutex_init, pthread_mutex_lock, pthread_mutex_unlock,
+                                      refresh, run, store_release)
 
 from dengine.errors import InvariantError, StorageError
 
@@ -34,10 +36,6 @@ cdef extern from "<pthread.h>" nogil:
         pass
     int pthread_create(pthread_t *, void *, void *(*)(void *) noexcept nogil, void *)
     int pthread_join(pthread_t, void **)
-    int pthread_mutex_init(pthread_mutex_t *, void *)
-    int pthread_mutex_destroy(pthread_mutex_t *)
-    int pthread_mutex_lock(pthread_mutex_t *)
-    int pthread_mutex_unlock(pthread_mutex_t *)
     int pthread_condattr_init(pthread_condattr_t *)
     int pthread_condattr_setclock(pthread_condattr_t *, int)
     int pthread_cond_init(pthread_cond_t *, pthread_condattr_t *)
