@@ -41,7 +41,7 @@ cdef class LocalStore:
     cdef int drive(self, Call call) except -1
     cdef int rest(self, Call call) except -1        # until time has gone on for this one
     cdef bint flush_alone(self) except -1
-    cdef int sleep_for(self, Worker worker) except -1
+    cdef int sleep_for(self, Worker worker, uint64_t for_us) except -1
     cdef int look_for_room(self) except -1
     cdef int failed(self, Call call) except -1
     cdef int refuse(self) except -1

@@ -41,6 +41,7 @@ cdef extern from "Python.h":
 
 cdef enum:
     WAIT_US = 100000            # then signals are looked at, Ctrl-C among them
+    GLANCE_US = 1000            # between two looks at the flusher while another worker is awaited
     TICK_NS = 20000000          # between two turns for who waits for time to go on
     SECOND_NS = 1000000000
 
@@ -85,13 +86,13 @@ cdef class LocalStore:
                 self.refuse()
             worker = turn.core.supply.awaited() or turn.core.flusher
             if not worker.idle():
-                self.sleep_for(worker)
+                self.sleep_for(worker, WAIT_US)
 
-    cdef int sleep_for(self, Worker worker) except -1:
-        """Until it has a finished job, or a while went by."""
+    cdef int sleep_for(self, Worker worker, uint64_t for_us) except -1:
+        """Until it has a finished job, or that time went by."""
         cdef uint64_t number = worker.ring.taken + 1
         with nogil:
-            worker.wait(number, WAIT_US)
+            worker.wait(number, for_us)
         return PyErr_CheckSignals()
 
     # ------------------------------------------------------------------------------------ reads
@@ -312,15 +313,17 @@ cdef class LocalStore:
 
     cdef int drive(self, Call call) except -1:
         cdef Worker worker
+        cdef bint both
         while not call.finished:
             if unlikely(self.forked):           # by a signal handler: nobody flushes here
                 self.refuse()
             worker = self.core.supply.awaited()
+            both = worker is not None and not self.core.flusher.settled()
             if worker is None and not self.core.flusher.settled() and not self.flush_alone():
                 worker = self.core.flusher
             if worker is not None:
                 self.core.flusher.kick()
-                self.sleep_for(worker)
+                self.sleep_for(worker, GLANCE_US if both else WAIT_US)
             self.core.flusher.quiet = self.syncs and not self.waiting
             if unlikely(self.turn.in_turn):     # of another thread, which needs the GIL to end it
                 with nogil:
