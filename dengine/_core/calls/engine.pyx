@@ -21,6 +21,7 @@ from dengine._core.store.kv cimport KV, Pin, Place, value_of
 
 from dengine._core.base.borders import Entry, Status
 from dengine._core.calls import writes
+from dengine._core.calls.future import call_back
 from dengine._core.calls.writes import told_of
 from dengine.errors import ClosedError, Error
 from dengine.outcome import conflict, failure, told_by
@@ -64,17 +65,6 @@ cdef int policy_of(object name) except -1:
     if name == "eventual":
         return EVENTUAL
     raise ValueError(f"consistency is one of linearizable, lease, eventual, not {name!r}")
-
-
-def call_back(list futures):
-    """Runs in the futures' own loop: whoever waits for them goes on, one after the other."""
-    cdef Py_ssize_t i = 0
-    try:
-        for i in range(len(futures)):
-            (<Expected?>futures[i]).call_back()
-    except BaseException:                       # it ends the loop, which may be run again
-        futures[i].get_loop().call_soon(call_back, futures[i + 1:])
-        raise
 
 
 cdef class Mailbox:

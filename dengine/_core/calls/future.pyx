@@ -215,6 +215,17 @@ cdef str BLOCKING = intern("_asyncio_future_blocking"), GET_LOOP = intern("get_l
 cdef str ADD = intern("add_done_callback")
 
 
+def call_back(list futures):
+    """Runs in the futures' own loop: whoever waits for them goes on, one after the other."""
+    cdef Py_ssize_t i = 0
+    try:
+        for i in range(len(futures)):
+            (<Expected?>futures[i]).call_back()
+    except BaseException:                       # it ends the loop, which may be run again
+        futures[i].get_loop().call_soon(call_back, futures[i + 1:])
+        raise
+
+
 cdef inline bint wakes_task(object callback) noexcept:
     """That of asyncio's Task only asks its future whether it failed."""
     return PyCFunction_Check(callback) and strcmp(

@@ -6,8 +6,10 @@ from libc.stdint cimport uint8_t, uint64_t
 from libc.string cimport memcpy
 from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 
+from dengine._core.calls.future cimport Expected
 from dengine._core.calls.orders cimport HEAD
 
+from dengine._core.calls.future import call_back
 from dengine.errors import FormatError
 
 cdef enum:
@@ -62,6 +64,15 @@ cdef class Moment:
            on_order, uint64_t until_ns) -> tuple[int, int]:
         """Does orders from this place on. (the place behind the last one, why it ends there).
         `results` has who waits, by number, and `tell` is for those of another `loop`."""
+        cdef list finished = []
+        try:
+            return self.do(taken, at, handlers, results, loop, tell, on_order, until_ns, finished)
+        finally:
+            if finished:                        # one handle of the loop wakes all their tasks
+                loop.call_soon(call_back, finished)
+
+    cdef tuple do(self, list taken, Py_ssize_t at, dict handlers, results, loop, tell, on_order,
+                  uint64_t until_ns, list finished):
         cdef bytes order, key, args
         cdef bint is_kept
         cdef object handler, decode, value, waiter
@@ -83,12 +94,12 @@ cdef class Moment:
                 return at, FAILED
             if results:
                 waiter = results.pop(self.number, None)
-                if waiter is not None:
-                    if loop is not None and type(value) in ATOMS and waiter.get_loop() is loop:
-                        if not waiter.done():
-                            waiter.set_result(value)
-                    else:
-                        tell(waiter, value, True)
+                if (type(waiter) is Expected and (<Expected>waiter).common.loop is loop
+                        and type(value) in ATOMS):
+                    if (<Expected>waiter).finish(value):
+                        finished.append(waiter)
+                elif waiter is not None:
+                    tell(waiter, value, True)
             if on_order is not None:
                 on_order(order)
             self.since += PyBytes_GET_SIZE(order)
