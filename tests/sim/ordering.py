@@ -22,6 +22,7 @@ from tests.sim.history import OK, UNKNOWN, Replay
 MS = 1000
 SAVED_BYTES = 1500              # of orders: then the state is saved, and they go
 ROUNDS = 10_000
+SELDOM = 50                     # one order of so many fails: each makes every node load its state
 NAME = "book"
 
 
@@ -38,7 +39,7 @@ class Book(dengine.Machine):
             raise dengine.Refused("no round numbers")
         self.sum += self.random.random()
         self.entries[entry] = self.entries.get(entry, 0) + 1
-        return 1 // (number % 10 - 1)           # fails after it has changed something
+        return 1 // (number % SELDOM - 1)       # fails after it has changed something
 
     def save(self) -> bytes:
         return msgspec.msgpack.encode((self.entries, self.sum))
@@ -100,7 +101,7 @@ class Machines:
             raise Violation(f"the machines of nodes {nodes} have different states")
         done = Counter(self.runners[nodes[0]].machines[NAME].entries)  # type: ignore[attr-defined]
         for entry, number, client in self.asked:
-            takes = number % 10 > 1
+            takes = number % 10 != 0 and number % SELDOM != 1
             if done[entry] > takes:
                 raise Violation(f"the order {entry} was done {done[entry]} times")
             if client.status == OK and done[entry] < takes and not replay.gaps:
