@@ -7,6 +7,7 @@ DENGINE_BUILD=asan      AddressSanitizer and UBSan; no other checks, so that the
 DENGINE_BUILD=tsan      ThreadSanitizer, in the same way
 DENGINE_TESTS=1         also the compiled parts of the tests (fake disk, in-memory links);
                         some of them only: "sim/store sanitize/*"
+DENGINE_MODULES="…"     only these modules of the core: "disk/* raft/wire"
 DENGINE_ANNOTATE=1      also a page per module that shows where Python is called
 
 The flavours are built apart, each in build/<flavour>, and copied into the source tree by
@@ -56,6 +57,7 @@ INLINE = ["--param=max-inline-insns-auto=120", "--param=max-inline-insns-single=
 if FLAVOUR not in COMPILE:
     sys.exit(f"DENGINE_BUILD = {FLAVOUR!r}: unknown; use one of {', '.join(COMPILE)}")
 TESTS = {"0": "", "1": "*/*"}.get(chosen := os.environ.get("DENGINE_TESTS", "0"), chosen).split()
+MODULES = os.environ.get("DENGINE_MODULES", "*/*").split()
 BUILD = Path("build", FLAVOUR)
 TRANSLATED = Path("build", "c-debug" if DEBUG else "c")
 JOBS = len(os.sched_getaffinity(0))
@@ -68,6 +70,7 @@ DIRECTIVES = {
     "nonecheck": DEBUG,
     "cdivision": True,
     "embedsignature": True,
+    "emit_code_comments": False,  # a tenth faster; DENGINE_ANNOTATE shows the C of each line
     "auto_pickle": False,  # a copy would share buffers and pointers
     "freethreading_compatible": False,  # one lock: the GIL
 }
@@ -90,9 +93,12 @@ def options(source: Path) -> list[str]:
     return (COMPILE_TESTS if own else COMPILE)[FLAVOUR] + (INLINE if hot else [])
 
 
+def named(folder: str, names: list[str]) -> list[Path]:
+    return sorted({path for name in names for path in Path(folder).glob(f"{name}.pyx")})
+
+
 def extensions() -> list[Extension]:
-    sources = sorted(Path("dengine/_core").glob("*/*.pyx"))
-    sources += sorted({path for name in TESTS for path in Path("tests").glob(f"{name}.pyx")})
+    sources = named("dengine/_core", MODULES) + named("tests", TESTS)
     return [
         Extension(
             str(source.with_suffix("")).replace(os.sep, "."),

@@ -18,7 +18,7 @@ import pytest
 
 import dengine
 from dengine import logs
-from tests.cluster import eventually
+from tests.cluster import ROOT, eventually
 from tests.kv_peer import Peer, serving
 
 COMPILED = importlib.util.find_spec("tests.sim.live") is not None
@@ -87,6 +87,17 @@ def closed() -> Iterator[str]:
     with socket.socket() as s:
         s.bind(("127.0.0.1", 0))
         yield f"http://127.0.0.1:{s.getsockname()[1]}"
+
+
+def pytest_ignore_collect(collection_path: Path) -> bool | None:
+    """A debug run does not load the files whose tests it would all skip."""
+    if not COMPILED or not collection_path.match("test_*.py"):
+        return None
+    from tests.sim.live import COUNTED
+
+    name = str(collection_path.relative_to(ROOT))
+    wanted = name.startswith(tuple(test.partition("::")[0] for test in DEBUGGED))
+    return True if COUNTED and not wanted else None
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

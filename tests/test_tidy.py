@@ -9,6 +9,7 @@ import io
 import re
 import tokenize
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -74,8 +75,15 @@ def module_of(path: Path) -> str:
     return ".".join(parts)
 
 
+@cache
+def nodes_of(path: Path) -> list[ast.AST]:
+    """The nodes of its syntax tree that any test here looks at."""
+    return [node for node in ast.walk(ast.parse(path.read_text()))
+            if isinstance(node, (ast.stmt, ast.ExceptHandler, ast.Call))]
+
+
 def imported_by_python(path: Path) -> Iterator[str]:
-    for node in ast.walk(ast.parse(path.read_text())):
+    for node in nodes_of(path):
         if isinstance(node, ast.Import):
             yield from (alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
@@ -150,7 +158,7 @@ def exceptions(found: dict[str, int], allowed: dict[str, str], limit: int) -> No
 
 def functions(path: Path) -> Iterator[tuple[str, int]]:
     if path.suffix == ".py":
-        for node in ast.walk(ast.parse(path.read_text())):
+        for node in nodes_of(path):
             if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)):
                 assert node.end_lineno is not None
                 yield node.name, node.end_lineno - node.lineno + 1
@@ -236,7 +244,7 @@ def test_no_cancellation_is_swallowed() -> None:
 def test_no_error_is_swallowed() -> None:
     found = []
     for path in PYTHON:
-        for node in ast.walk(ast.parse(path.read_text())):
+        for node in nodes_of(path):
             caught: list[ast.expr | None] = []
             if isinstance(node, ast.ExceptHandler) and isinstance(node.body[0], ast.Pass):
                 caught = [node.type]

@@ -48,10 +48,15 @@ def copied(tree: Path, bugs: bool = False) -> None:
                         dirs_exist_ok=True)
 
 
-def build(tree: Path, flavour: str, modules: str = "1") -> None:
-    """Brings a tree up to date and compiles it; `modules` of the tests, as in setup.py."""
+def build(tree: Path, flavour: str, modules: str = "1", only: str = "") -> None:
+    """Brings a tree up to date and compiles it; `modules` of the tests, as in setup.py. If `only`
+    names modules of the core, all others are those of the checkout's release build."""
     copied(tree, bugs=flavour == "faults")
     env = {**os.environ, "DENGINE_BUILD": flavour, "DENGINE_TESTS": modules}
+    if only:
+        env["DENGINE_MODULES"] = only
+        for module in [*(ROOT / plant.CORE).glob("*/*.so"), *ROOT.glob("tests/*/*.so")]:
+            shutil.copy2(module, tree / module.relative_to(ROOT))
     subprocess.run([sys.executable, "setup.py", "--quiet", "build_ext", "--inplace"], cwd=tree,
                    env=env, check=True)
 

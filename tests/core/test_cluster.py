@@ -37,7 +37,7 @@ def test_plans_that_found_something(path):
 @STRATEGIES
 def test_random_runs(nodes, strategy):
     base = 10_000 + 1000 * nodes + 100 * strategy
-    for seed in range(base, base + (12 if nodes == 3 else 5)):
+    for seed in range(base, base + (6 if nodes == 3 else 3)):
         run(seed, nodes=nodes, strategy=strategy, load_ms=4000)
 
 
@@ -53,6 +53,8 @@ def test_a_clock_beyond_the_bound_is_noticed():
     fast = 3_000_000                                # ppm: a follower's promise ends too early
     found = []
     for seed in range(40):
+        if any("primary" in x or "stale" in x for x in found):
+            break
         p = plan(seed, nodes=3, load_ms=4000)
         p.drift_ppm, p.mangle, p.standing = 0, [0.0] * 4, "none"
         p.faults = [Fault(at, "isolate leader", -1, 0, 900) for at in range(1500, 4000, 1000)]

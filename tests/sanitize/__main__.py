@@ -15,6 +15,7 @@ import sys
 import time
 from pathlib import Path
 
+from tests.sim.live import COUNTED
 from tests.trees import ROOT, build
 
 TREE = ROOT / "build" / "sanitize"
@@ -26,6 +27,11 @@ ASAN_SHORT = [*(f"tests/core/test_{name}.py" for name in
               "tests/http/test_fuzz.py", "tests/http/test_vectors.py", "tests/test_peer.py",
               "-k", "not every_flipped and not every_truncation and not invents_an_entry "
                     "and not churn and not TestStore"]          # minutes, here
+# The short form watches these modules, which take such bytes apart.
+DECODERS = """base/crc raft/wire raft/members disk/record disk/recovery disk/segments disk/jobs
+    disk/hard_state store/command store/steps store/tree store/kv store/orders store/tokens
+    snapshot/file snapshot/items snapshot/engine snapshot/terms node/peer node/inbound http/request
+    http/headers http/body http/server"""
 # Of the tests, to be compiled.
 MODULES = {"asan": "sanitize/* sim/* torture/*", "tsan": "sanitize/* sim/store"}
 RUNTIMES = {"asan": "libasan", "tsan": "libtsan"}
@@ -39,7 +45,7 @@ SECONDS, SHORT_SECONDS = 300, 6         # of the stress of Store
 OPTIONS = {
     # leaks: of live blocks, in the debug build (tests/conftest.py); CPython itself keeps much
     "ASAN_OPTIONS": "detect_leaks=0:abort_on_error=0:halt_on_error=1:"
-                    "detect_stack_use_after_return=1",
+                    "detect_stack_use_after_return=1:malloc_context_size=8",
     "UBSAN_OPTIONS": "print_stacktrace=1:halt_on_error=1",
     "TSAN_OPTIONS": "halt_on_error=0:exitcode=66:second_deadlock_stack=1:report_signal_unsafe=0",
     "PYTHONMALLOC": "malloc",           # else a read beyond a bytes object stays in its arena
@@ -81,7 +87,10 @@ def unnoticed(flavour: str) -> list[str]:
 
 
 def asan(short: bool, seconds: int) -> list[str]:
-    build(TREE, "asan", MODULES["asan"])
+    if short and not COUNTED:                   # the modules of a debug build fit no others
+        build(TREE, "asan", "sanitize/*", only=DECODERS)
+    else:
+        build(TREE, "asan", MODULES["asan"])
     failures = unnoticed("asan")
     # A plugin may import compiled code that is not ours, with reports of its own. What is written
     # to the file descriptor is not captured: a report comes when the process ends.
@@ -111,6 +120,7 @@ def store(short: bool, seconds: int) -> list[str]:
 
 
 PARTS = {"asan": asan, "tsan": tsan, "store": store}
+SHORT_PARTS = ("asan", "store")         # ThreadSanitizer needs a build of all modules
 
 
 def main() -> int:
@@ -125,7 +135,7 @@ def main() -> int:
     if unknown:
         parser.error(f"unknown: {', '.join(sorted(unknown))}")
     failures = []
-    for name in args.parts or PARTS:
+    for name in args.parts or (SHORT_PARTS if args.short else PARTS):
         start = time.monotonic()
         found = PARTS[name](args.short, seconds)
         failures += found
