@@ -75,6 +75,7 @@ DIRECTIVES = {
     "freethreading_compatible": False,  # one lock: the GIL
 }
 WARNINGS = ["-std=gnu11", "-Wall", "-Wno-unused-function",
+            "-Wno-misleading-indentation",              # slow, and Cython does the indenting
             "-Werror=incompatible-pointer-types"]       # as GCC has it from version 14 on
 SANITIZE = [option for option in COMPILE[FLAVOUR] if option.startswith("-fsanitize=")]
 MACROS = [("DENGINE_DEBUG", "1")] if DEBUG else [("CYTHON_WITHOUT_ASSERTIONS", "1")]

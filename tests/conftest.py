@@ -25,6 +25,7 @@ COMPILED = importlib.util.find_spec("tests.sim.live") is not None
 HELD_TO_IT = ("tests/core/", "tests/test_store")
 FAILED = pytest.StashKey[bool]()
 COLLECTIONS = 5
+GARBAGE = 50_000                # new objects until cycles among them are looked for
 # A debug run has the tests that its checks and failpoints are for: of the core, of what
 # embeds it, and of crashes at a chosen step. The rest is of processes, tools and text.
 DEBUGGED = ("tests/core/", "tests/http/", "tests/chaos/", "tests/test_torture.py::test_kills", *(
@@ -87,6 +88,14 @@ def closed() -> Iterator[str]:
     with socket.socket() as s:
         s.bind(("127.0.0.1", 0))
         yield f"http://127.0.0.1:{s.getsockname()[1]}"
+
+
+def pytest_sessionstart() -> None:
+    gc.set_threshold(GARBAGE)
+
+
+def pytest_collection_finish() -> None:
+    gc.freeze()                                 # the tests and their modules are no garbage
 
 
 def pytest_ignore_collect(collection_path: Path) -> bool | None:

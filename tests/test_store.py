@@ -294,6 +294,7 @@ def killed(code: str, directory: Path, strategy: str, cycle: int, draw: random.R
     return int([line for line in lines if line.endswith(b"\n")][-1])
 
 
+@pytest.mark.long
 def test_kill_at_any_moment_loses_nothing_acknowledged(tmp_path: Path, strategy: Any) -> None:
     draw = random.Random(strategy)
     written: list[int] = []                     # by cycle: its newest acknowledged key
@@ -322,6 +323,7 @@ with dengine.open(directory, strategy=strategy) as s:
 """
 
 
+@pytest.mark.long
 def test_kill_at_any_moment_leaves_all_of_a_batch_or_nothing(tmp_path: Path, strategy: Any) -> None:
     draw = random.Random(strategy)
     for cycle in range(10):

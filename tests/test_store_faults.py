@@ -236,6 +236,7 @@ def test_an_exception_inside_with(directory: Path) -> None:
         assert store["k"] == b"v"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("ending", ["pass", "raise SystemExit(3)", "1 / 0", "del s"])
 @pytest.mark.parametrize("strategy", ["DiskFirst", "MemFirst"])
 def test_exit_without_close_leaves_a_clean_directory(directory: Path, ending: str,

@@ -33,6 +33,7 @@ def test_plans_that_found_something(path):
     run(Plan.loads(path.read_text()))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("nodes", [1, 3, 5, 7])
 @STRATEGIES
 def test_random_runs(nodes, strategy):
@@ -48,6 +49,7 @@ def test_equal_seeds_are_equal_runs():
     assert run(98, nodes=3, load_ms=3000).cluster.digest != first.cluster.digest
 
 
+@pytest.mark.long
 def test_a_clock_beyond_the_bound_is_noticed():
     """Leases hold while clocks drift less than lease and promise differ; beyond, a check sees."""
     fast = 3_000_000                                # ppm: a follower's promise ends too early

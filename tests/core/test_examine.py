@@ -47,6 +47,7 @@ class Judged(History):
             assert any("torn tail" in note for note in self.log.found.notes)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("batch", range(BATCHES))
 def test_a_start_finds_what_check_says(batch: int) -> None:
     judged = repairs = 0

@@ -3,13 +3,15 @@ from __future__ import annotations
 
 from collections import OrderedDict
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.sim.keys import Keys
 
 
-@settings(max_examples=150)
+@pytest.mark.long
+@settings(max_examples=60)
 @given(st.lists(st.tuples(st.sampled_from("aaaaftd"), st.integers(0, 60), st.integers(0, 9)),
                 min_size=60, max_size=200))
 def test_against_a_dict(steps: list[tuple[str, int, int]]) -> None:

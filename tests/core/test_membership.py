@@ -56,6 +56,7 @@ def test_three_grow_to_five_and_shrink_again(make, strategy):
     assert len(c.items(0)) == 70
 
 
+@pytest.mark.long
 @STRATEGIES
 def test_one_grows_to_three_under_load(make, strategy):
     """Writes of a node alone have no session; from the first learner on they need one."""

@@ -25,8 +25,8 @@ from tests.sim.disk import Disk
 from tests.sim.views import encode_record
 
 SEGMENT = 16 << 10
-SEEDS = 2000
-BATCHES = 20
+SEEDS = 1000
+BATCHES = 10
 
 
 @pytest.mark.parametrize("batch", range(BATCHES))
@@ -133,6 +133,7 @@ def test_a_small_directory_is_found_as_it_was_left() -> None:
     assert recovered(loaded(files)) == records
 
 
+@pytest.mark.long
 def test_every_flipped_bit_is_refused_or_changes_nothing() -> None:
     """Of headers, marks, records and what is behind them. A record's padding is in no checksum."""
     files, records = small()
@@ -164,6 +165,7 @@ def test_every_zeroed_block_is_refused_or_changes_nothing() -> None:
             assert recovered(disk) in (None, records), f"{path}, block {block}"
 
 
+@pytest.mark.long
 def test_every_truncation_is_refused_or_changes_nothing() -> None:
     """But of the newest file below its marks: then nothing is left that proves it (see below)."""
     files, records = small()

@@ -27,6 +27,7 @@ def overwrite(cluster, writes, each=10):
     return longest
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize("strategy", [0, 1])
 def test_a_small_disk_is_never_full_of_old_versions(make, nodes, strategy):

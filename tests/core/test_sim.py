@@ -48,6 +48,7 @@ def test_what_failed_is_told(failing):
     assert len(lines) <= 203                    # the plan, 200 events, the digest, the error
 
 
+@pytest.mark.long
 def test_a_seed_that_fails_leaves_its_plan(failing, tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     assert runner.failed(failing[0], trace=False) == 1
@@ -57,6 +58,7 @@ def test_a_seed_that_fails_leaves_its_plan(failing, tmp_path, monkeypatch, capsy
     assert runner.failed(plan(1), trace=False) == 0
 
 
+@pytest.mark.long
 def test_campaigns_add_up_and_miss_nothing(tmp_path):
     file = tmp_path / "sim.json"
     for first in (1, 3):
@@ -76,6 +78,7 @@ def test_a_campaign_counts_a_seed_that_fails(monkeypatch):
     assert "ZeroDivisionError" in runner.one(5)["wrong"]
 
 
+@pytest.mark.long
 def test_two_runs_of_a_seed_that_differ_are_a_failure(monkeypatch):
     real, seeds = runner.run, iter([1, 2])      # as if the second run were another seed's
     monkeypatch.setattr(runner, "run", lambda _: real(next(seeds)))

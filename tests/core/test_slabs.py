@@ -113,6 +113,7 @@ print(resident() - before, sum(128 + 64 * step for step in last) >> 20)
 """
 
 
+@pytest.mark.long
 def test_values_that_grow_leave_no_more_behind_than_they_need() -> None:
     done = subprocess.run([sys.executable, "-c", CHANGED], capture_output=True, text=True,
                           check=True)

@@ -133,6 +133,7 @@ def test_a_thread_writes_while_the_store_goes_on(tmp_path: Path) -> None:
     assert entries(loaded(None, f"{tmp_path}/{snapshot_name(5)}")[0]) == model
 
 
+@pytest.mark.long
 def test_a_step_is_bounded_and_so_is_memory() -> None:
     kv, disk = KV(), Disk(1, 24 << 20)
     for n in range(160):

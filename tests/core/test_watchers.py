@@ -65,6 +65,7 @@ class Follower:
                              if self.fits(key)}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(6))
 def test_nobody_misses_a_change_while_nodes_die(make, seed):
     rng = random.Random(seed)

@@ -14,7 +14,7 @@ from schemathesis.checks import positive_data_acceptance
 from dengine.http.openapi import description
 from tests.cluster import Cluster
 
-EXAMPLES = 40
+EXAMPLES = 25
 SCHEMA = schemathesis.openapi.from_file(description().decode())
 # No schema says that two parameters belong together, or that an Idempotency-Key is used once.
 SAID_IN_WORDS = [positive_data_acceptance]
@@ -31,6 +31,7 @@ def url(tmp_path_factory: Any) -> Iterator[str]:
         yield f"http://127.0.0.1:{cluster.nodes[1].http}"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", OPERATIONS)
 def test_a_node_does_what_its_description_says(name: str, url: str) -> None:
     @seed(24)

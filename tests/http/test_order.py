@@ -160,6 +160,7 @@ def test_pipeline_depth_is_bounded() -> None:
     serving(test, default_policy=0)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("policy", [0, 2])
 def test_client_that_never_reads(policy: int) -> None:
     async def test(server: Server) -> None:
