@@ -12,7 +12,7 @@ from click.testing import CliRunner
 import dengine
 from dengine.cli import root
 from dengine.errors import RequestError, UnavailableError
-from tests.cluster import Cluster, request
+from tests.cluster import START_S, Cluster, eventually, request
 from tests.engines import Loop, leader_of, others, run, three, until
 
 STEP_S = 0.5            # to wait for what takes some milliseconds
@@ -91,14 +91,17 @@ def test_a_leader_that_is_stopped_hands_over(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         leader = cluster.wait_leader()
         term = cluster.health(leader)["term"]       # type: ignore[index]
-        writers = [Writer(cluster, i) for i in cluster.nodes if i != leader]
+        a, b = (i for i in cluster.nodes if i != leader)
+        eventually("the two that stay are connected",
+                   lambda: f"connected to node {b}" in cluster.nodes[a].log.read_text(), START_S)
+        writers = [Writer(cluster, i) for i in (a, b)]
         for writer in writers:
             writer.start()
         begun = time.monotonic()
         assert cluster.terminate(leader) == 0
         took = time.monotonic() - begun
-        successor = cluster.leader()
-        assert successor is not None, "it leads already"
+        assert "leader" in [cluster.health(i)["role"] for i in (a, b)], "it leads already"
+        successor = cluster.wait_leader(STEP_S)     # once its first entry is committed
         assert cluster.health(successor)["term"] == term + 1    # type: ignore[index]
         assert {status for writer in writers for status in writer.stop()} == {200}
         assert took < 5

@@ -103,7 +103,7 @@ def main() -> int:
     rows = {n: row for n, row in known(a.evidence).items() if n in MUTANTS}
     left = [n for n in chosen if n not in rows]
     build_apart(PLANTED)
-    sound = judged(0, 20, sorted({t for n in left for t in MUTANTS[n].tests}))
+    sound = judged(0, 5 if a.some else 20, sorted({t for n in left for t in MUTANTS[n].tests}))
     if sound["check"]:
         print(f"the core without a planted bug fails: {sound['check']}")
         return 1
