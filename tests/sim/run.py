@@ -317,8 +317,13 @@ class Run:
             self._boot_in(node, fault.for_ms)
 
     def _transfer(self, node: int, fault: Fault) -> None:
-        """The lead is handed over: to the one ahead, or to whomever, up to date or not."""
-        self.cluster.hand_over(node, 1 + self._other(node, fault) if fault.other & 1 << 19 else 0)
+        """The lead is handed over: to the one ahead, or to whomever, up to date or not. Half of
+        the latter hear of it too late, so that the leader takes the lead back."""
+        heir = self._other(node, fault) if fault.other & 1 << 19 else -1
+        self.cluster.hand_over(node, heir + 1)
+        if heir >= 0 and fault.other & 1 << 18:
+            self._separate([(node, heir)], self.plan.options["promise_ms"] + fault.for_ms,
+                           both=False)
 
     # ------------------------------------------------------------------ changes of the membership
     def _members(self) -> dict[int, str]:
