@@ -21,7 +21,7 @@ from tests.trees import ROOT, build
 TREE = ROOT / "build" / "sanitize"
 # What reads bytes that others wrote, and everything of _core that runs without processes.
 ASAN_TESTS = ["tests/core", "tests/http", "tests/test_peer.py", "tests/test_store.py",
-              "tests/test_store_directory.py"]
+              "tests/test_store_directory.py", "--numprocesses", "2", "--dist", "worksteal"]
 ASAN_SHORT = [*(f"tests/core/test_{name}.py" for name in
                 ("codec", "frames", "log", "meta", "recovery", "snapshot", "tree_kv", "wire")),
               "tests/http/test_fuzz.py", "tests/http/test_vectors.py", "tests/test_peer.py",

@@ -512,7 +512,7 @@ cdef object on_fetch(Turn turn, int slot, const Frame *f, uint64_t now):
         return "a request for a snapshot with fields that do not fit"
     if not core.raft.peers[slot].compacted:     # an offer from before it had one crossed its way
         turn.snapshots.give_piece(slot, core.contacts[slot].bulk_number, p.index, p.header_crc,
-                                  p.offset, NULL, 0)
+                                  p.offset, b"", 0)
         return None
     core.transfer.ask(slot, core.contacts[slot].bulk_number, &p, now)
     return None

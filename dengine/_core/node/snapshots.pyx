@@ -229,7 +229,7 @@ cdef class Snapshots:
             return 0
         asked = &core.transfer.sources[slot].asked
         return self.give_piece(slot, core.transfer.sources[slot].number, asked.index,
-                               asked.header_crc, asked.offset, NULL, 0)
+                               asked.header_crc, asked.offset, b"", 0)
 
     cdef int send_piece(self, const Job *job) except -1:
         cdef Piece *p = self.core.transfer.was_read(job)

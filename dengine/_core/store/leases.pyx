@@ -149,7 +149,7 @@ cdef class Leases:
             if unlikely(not is_key_of(lease, key, key_size)):
                 raise InvariantError(f"another key is put on lease {id}, which has one of its own")
             return 0
-        item = item_new(name, name_key(name, id, key, key_size), NULL, 0)
+        item = item_new(name, name_key(name, id, key, key_size), b"", 0)
         if unlikely(item == NULL):
             raise out_of_memory()
         if unlikely(tree_insert(&self.keys, item) < 0):

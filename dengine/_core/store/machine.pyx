@@ -284,7 +284,7 @@ cdef class Machine:
             out.status = CONFLICT
             return 0
         out.status = OK
-        out.number = self.leases.make(c.lease, c.ttl, self.clock.now_ms, NULL, 0)
+        out.number = self.leases.make(c.lease, c.ttl, self.clock.now_ms, b"", 0)
         return 0
 
     cdef int compact(self, const Command *c, Outcome *out) except -1:
@@ -389,7 +389,7 @@ cdef bint remove(Machine self, const Command *c, const Place *at) except -1:
     if self.history.limit:
         before = self.kv.find(at, c.key, c.key_size)
         if before != NULL:
-            self.history.add(self.kv.revision + 1, before, c.key, c.key_size, NULL, NONE, 0)
+            self.history.add(self.kv.revision + 1, before, c.key, c.key_size, b"", NONE, 0)
     if self.kv.delete(c.key, c.key_size) == 0:
         return False
     if unlikely(self.kv.left != 0):
