@@ -21,15 +21,15 @@ from tests.trees import ROOT, build
 TREE = ROOT / "build" / "sanitize"
 # What reads bytes that others wrote, and everything of _core that runs without processes.
 ASAN_TESTS = ["tests/core", "tests/http", "tests/test_peer.py", "tests/test_store.py",
-              "tests/test_store_directory.py", "--numprocesses", "2", "--dist", "worksteal"]
+              "tests/test_store_directory.py", "--numprocesses", "2", "--dist", "worksteal",
+              "-k", "not leave_no_more_behind and not no_border"]   # they would measure ASan
 ASAN_SHORT = [*(f"tests/core/test_{name}.py" for name in
-                ("codec", "frames", "log", "meta", "recovery", "snapshot", "tree_kv", "wire")),
+                ("codec", "frames", "meta", "recovery", "snapshot", "wire")),
               "tests/http/test_fuzz.py", "tests/http/test_vectors.py", "tests/test_peer.py",
-              "-k", "not every_flipped and not every_truncation and not invents_an_entry "
-                    "and not churn and not TestStore"]          # minutes, here
+              "-k", "not every_flipped and not every_truncation and not invents_an_entry"]
 # The short form watches these modules, which take such bytes apart.
 DECODERS = """base/crc raft/wire raft/members disk/record disk/recovery disk/segments disk/jobs
-    disk/hard_state store/command store/steps store/tree store/kv store/orders store/tokens
+    disk/hard_state store/command store/steps store/orders store/tokens
     snapshot/file snapshot/items snapshot/engine snapshot/terms node/peer node/inbound http/request
     http/headers http/body http/server"""
 # Of the tests, to be compiled.

@@ -48,6 +48,7 @@ cdef class Expiry:
         memset(&c, 0, sizeof(c))
         c.op = PUT
         c.key, c.key_size = key, <unsigned>len(key)
+        c.value = b""
         c.lease = lease
         c.ttl = ttl
         change_one(self.machine, &c)
