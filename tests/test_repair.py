@@ -79,10 +79,9 @@ def is_well(cluster: Cluster, node: int) -> bool:
     return health is not None and not health["recovering"]
 
 
-@pytest.mark.parametrize(("cluster", "damage", "share"), [
-    ("MemFirst", flipped, 0.0), ("DiskFirst", flipped, 0.5), ("MemFirst", flipped, 1.0),
-    ("DiskFirst", cut_short, 0.0), ("MemFirst", cut_short, 0.5), ("DiskFirst", cut_short, 1.0),
-    ("MemFirst", beginning_gone, 0.0), ("DiskFirst", log_gone, 0.0)], indirect=["cluster"])
+@pytest.mark.parametrize(("damage", "share"), [
+    *((damage, share) for damage in (flipped, cut_short) for share in (0.0, 0.5, 1.0)),
+    (beginning_gone, 0.0), (log_gone, 0.0)])
 def test_a_damaged_node_gets_its_log_again(cluster: Cluster, damage: Damage, share: float) -> None:
     """`share`: how far into the log; the whole log where the damage has no place."""
     leader = cluster.wait_leader()

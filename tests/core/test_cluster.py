@@ -38,7 +38,7 @@ def test_plans_that_found_something(path):
 @STRATEGIES
 def test_random_runs(nodes, strategy):
     base = 10_000 + 1000 * nodes + 100 * strategy
-    for seed in range(base, base + (6 if nodes == 3 else 3)):
+    for seed in range(base, base + (12 if nodes == 3 else 5)):
         run(seed, nodes=nodes, strategy=strategy, load_ms=4000)
 
 

@@ -11,7 +11,7 @@ from tests.sim.keys import Keys
 
 
 @pytest.mark.long
-@settings(max_examples=60)
+@settings(max_examples=150)
 @given(st.lists(st.tuples(st.sampled_from("aaaaftd"), st.integers(0, 60), st.integers(0, 9)),
                 min_size=60, max_size=200))
 def test_against_a_dict(steps: list[tuple[str, int, int]]) -> None:

@@ -25,8 +25,8 @@ from tests.sim.disk import Disk
 from tests.sim.views import encode_record
 
 SEGMENT = 16 << 10
-SEEDS = 1000
-BATCHES = 10
+SEEDS = 2000
+BATCHES = 20
 
 
 @pytest.mark.parametrize("batch", range(BATCHES))

@@ -14,7 +14,7 @@ from schemathesis.checks import positive_data_acceptance
 from dengine.http.openapi import description
 from tests.cluster import Cluster
 
-EXAMPLES = 25
+EXAMPLES = 40
 SCHEMA = schemathesis.openapi.from_file(description().decode())
 # No schema says that two parameters belong together, or that an Idempotency-Key is used once.
 SAID_IN_WORDS = [positive_data_acceptance]
