@@ -100,7 +100,7 @@ def test_a_client_needs_a_good_certificate(tmp_path: Path, certs: Path, shown: s
         CONTEXTS[port].load_cert_chain(*pair(certs, "web"))
     with one:
         url = f"https://{HOST}:{one.nodes[1].http}"
-        # The time ends in a long pause. Of an attempt that is under way the outcome is unknown.
+        # The time-out ends between two attempts. During one, the outcome would be unknown.
         with (Client(url, timeout=1.5, ca=certs / "ca.crt",
                      certificate=shown and pair(certs, shown)) as client,
               pytest.raises(errors.NotProposedError)):
