@@ -20,6 +20,7 @@ EXPECTED = (
     "frame lost", "frame repeated", "frame overtaken", "frame damaged", "frame refused",
     "client gave up", "client repeated", "write sent again", "batch", "transaction",
     "Idempotency-Key again", "Idempotency-Key forgotten",
+    "add begun", "promote begun", "remove begun", "replace begun",
     "transfer begun", "transfer refused", "role: leader -> candidate",
     *(f"answer: {status}" for status in (
         "ok", "missing", "conflict", "not proposed", "unknown", "unavailable", "no space",

@@ -58,6 +58,7 @@ class Plan:
     txn_percent: int = 0    # of those that are no batch
     spare: int = 0          # nodes that may join
     old: int = 0            # nodes that begin as the released version, a bit each; 0: none runs it
+    old_newcomers: bool = False     # nodes that join or are replaced run it too, by mistake
     rise_percent: int = 0   # of the writes: what only a cluster of level 2 takes
     watchers: int = 0
     locks: int = 0
@@ -135,4 +136,9 @@ def plan(seed: int, **fixed: Any) -> Plan:
     p.options["history_bytes"] = r.choice((16 << 10, 1 << 20, 1 << 20))
     p.locks = r.choice((0, 1, 5, 12))
     p.orders = r.choice((0, 0, 1, 4))
+    p.old_newcomers = r.random() < 0.15
+    for added in [f for f in p.faults if f.kind == "add"]:    # chance alone seldom finds a learner
+        if (at := added.at_ms + r.randrange(1500)) < p.load_ms and r.random() < 0.5:
+            p.faults.append(Fault(at, "promote", -1, r.randrange(1 << 20), 0))
+    p.faults.sort(key=lambda f: f.at_ms)
     return p

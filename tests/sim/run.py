@@ -344,6 +344,7 @@ class Run:
         if node in self.joined:
             c.wipe(node)
         self.joined.add(node)
+        c.nodes[node].old |= self.plan.old_newcomers and not self._alive(node)
         self._boot(node)
         c.change(c.leader(), "add", node, bool(fault.other & 1 << 19))
 
@@ -373,6 +374,7 @@ class Run:
             return
         c.kill(node)
         c.wipe(node)
+        c.nodes[node].old |= self.plan.old_newcomers
         self.wiped = node
         self._boot_in(node, fault.for_ms)
         c.at((fault.for_ms + 1) * MS, self._take_in)
