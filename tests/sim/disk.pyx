@@ -400,6 +400,11 @@ cdef class Disk:
         return clock_us(&self.state.clock)
 
     @property
+    def dead(self) -> bool:
+        """Does every call fail?"""
+        return self.state.dead or self.state.ended
+
+    @property
     def freed(self) -> int:
         """How many files that had no name any more were freed by others than workers."""
         return self.state.freed

@@ -469,9 +469,26 @@ class Run:
         self._serve(serving, what)
         self._heal()
 
+    def _settles(self) -> bool:
+        c = self.cluster
+        return c.run_until(lambda: c.settled() and all(map(c.seats, self._members())), PEACE_US)
+
+    def _mount_again(self) -> bool:
+        """A node that needs a snapshot writes no log, so a disk that is gone does not stop it. It
+        lags and says so, until somebody starts it again. Was there such a node?"""
+        c = self.cluster
+        states = c.states()
+        first = states[c.leader()]["first"] if c.leader() >= 0 else 0
+        lagging = [i for i, state in enumerate(states)
+                   if state and c.nodes[i].disk.dead and state["last"] + 1 < first]
+        for node in lagging:
+            c.kill(node)
+            self._boot(node)
+        return bool(lagging)
+
     def _settle(self) -> None:
         c = self.cluster
-        if not c.run_until(lambda: c.settled() and all(map(c.seats, self._members())), PEACE_US):
+        if not (self._settles() or (self._mount_again() and self._settles())):
             raise Violation(f"a healed cluster does not settle: leader {c.leader()}, "
                             f"{[(x.index + 1, x.alive) for x in c.nodes]}, {c.states()}")
 
