@@ -105,6 +105,18 @@ def test_a_backup_has_its_leases(tmp_path: Path) -> None:
             assert 50 < (found.remaining or 0) <= 60
 
 
+@pytest.mark.parametrize("leases_before", [0, 1])
+def test_a_restored_store_gives_no_id_of_a_lease_again(tmp_path: Path, leases_before: int) -> None:
+    """Programs may still hold the leases that were made after the backup."""
+    with dengine.open(tmp_path / "s") as s:
+        s.put("k", "v", ttl=60 if leases_before else None)
+        file = s.snapshot()
+        done = CliRunner().invoke(root, ["restore", file, str(tmp_path / "r")])
+        assert done.exit_code == 0, done.output
+        with s.lease(60) as old, dengine.open(tmp_path / "r") as r, r.lease(60) as new:
+            assert new.id > old.id
+
+
 def test_the_longest_time_survives_a_snapshot(tmp_path: Path) -> None:
     """What may be written may be read again."""
     with dengine.open(tmp_path / "s") as s:

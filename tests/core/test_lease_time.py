@@ -117,6 +117,24 @@ def test_leases_are_part_of_a_snapshot(make, way):
     assert grant(c, node, 1000).number == 2**52 + 30, "no id comes twice"
 
 
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize("switch_lost", [False, True], ids=["switch kept", "switch lost"])
+def test_the_id_of_a_lease_that_was_lost_is_not_given_again(stage, nodes, switch_lost):
+    """Its holder would renew and end the lease of another one."""
+    c = stage(nodes, strategy=1, interval_us=150 * MS)
+    given = [] if switch_lost else [grant(c, 0, 60_000).number]
+    for _ in range(3):
+        c.run_for(SECOND)
+        given.append(grant(c, c.leader(), 60_000).number)
+        for node in range(nodes):
+            c.kill(node, power=True)
+        c.start()
+        assert c.run_until(c.settled, 9 * SECOND)
+        assert given[-1] not in c.leases(c.leader())
+        assert c.level(c.leader()) == (1 if switch_lost else 2)
+    assert len(set(given)) == len(given)
+
+
 def test_time_stands_still_while_nobody_leads(make):
     """So that whoever holds a lease has time to renew it then."""
     for seed in range(3):

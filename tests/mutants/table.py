@@ -537,4 +537,8 @@ MUTANTS = {
         "disk: supply", ("tests/core/test_supply.py",)),
     297: Mutant("the flusher syncs the directory after another worker's sync of it has failed",
         "disk: supply", ("tests/core/test_supply.py",)),
+    298: Mutant("ids of leases that were lost with the power are given again",
+        "store: leases", ("tests/core/test_lease_time.py",)),
+    299: Mutant("ids of leases that were lost together with the switch are given again",
+        "store: leases", ("tests/core/test_lease_time.py",)),
 }

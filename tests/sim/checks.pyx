@@ -283,6 +283,8 @@ cdef class Checks(Holdings):
         cdef Members m
         cdef int i
         if r.kind == ENTRY_SWITCH:
+            if not self.switched:
+                self.commands.append((index, None))
             self.switched = self.switched or index
         elif r.kind == ENTRY_COMMAND:
             if not self.switched and needs_level((<const char *>r)[RECORD_HEADER]):

@@ -594,7 +594,7 @@ cdef class Cluster(Operated):
         return (<SimNode>self.nodes[i]).turn.core.failed
 
     def commands(self):
-        """(index, payload) of every committed command; of a jump of the revision: by how much."""
+        """(index, payload) of every committed command, as `history.Commands` says."""
         return self.checks.commands
 
     def configs(self):

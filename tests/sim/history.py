@@ -5,7 +5,7 @@ Knows commands and answers; it uses none of the code that applied them but the d
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Iterator
 from itertools import islice
 from typing import Any
@@ -27,8 +27,8 @@ COMPACT, ORDER, RISE, REGISTER = 9, 10, 15, 16
 KEYED, HEADER, HASHES, TIME = 64, 25, 24, 8     # a bit of an op; bytes of a command
 
 # A command; by how much the revision jumps; replicated time, what may be forgotten, and the leases
-# that are renewed.
-Commands = list[tuple[int, bytes | int | tuple[int, ...]]]
+# that are renewed; or None for the switch to level 2.
+Commands = list[tuple[int, bytes | int | tuple[int, ...] | None]]
 Changes = list[tuple[bytes, bytes | None]]      # None: the key goes
 Configs = list[tuple[int, dict[int, int]]]      # the members: incarnation -> id
 Asked = dict[bytes, Any]                        # of transactions: what their bytes ask for
@@ -96,10 +96,11 @@ class Replay:
         for index, payload in commands:
             while later and later[0][0] < index:
                 self._reconfigure(later.popleft()[1])
+            if payload is None:
+                self.leases.made = self.revision if self.gaps else 0
+                continue
             if isinstance(payload, int):
-                self.gaps.append((self.revision, self.revision + payload))
-                self.revision += payload
-                self.model.revision += payload
+                self._jump(payload)
                 continue
             if isinstance(payload, tuple):
                 self._tick(*payload)
@@ -129,6 +130,12 @@ class Replay:
                 if (held != revision) if compare == IS_REVISION else not held:
                     continue
             self._change([(key, value)], payload)
+
+    def _jump(self, by: int) -> None:
+        self.gaps.append((self.revision, self.revision + by))
+        self.revision += by
+        self.model.revision += by
+        self.leases.made += by
 
     def _tick(self, clock: int, horizon: int, *renewed: int) -> None:
         self._clock, self._horizon = max(clock, self._clock), max(horizon, self._horizon)
@@ -278,6 +285,9 @@ def check(commands: Commands, clients: list[Any], configs: Configs) -> Replay:
     """Every answer must follow from the log. Values of puts are unique in the run."""
     replay = Replay(commands, configs, {
         c.body: c.asked for c in clients if c.asked})
+    given = Counter(c.number for c in clients
+                    if c.kind == GRANT and c.status == OK and c.number >= FIRST_OWN)
+    assert len(given) == given.total(), f"one id was given to two leases: {given.most_common(1)}"
     for c in clients:
         assert c.status >= 0, f"{c!r} was never answered"
         values = ([v for _, v in c.changes if v is not None] if c.kind == BATCH else

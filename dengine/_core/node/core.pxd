@@ -21,9 +21,6 @@ from dengine._core.store.results cimport Results
 from dengine._core.store.watchers cimport Watchers
 from dengine._core.store.writes cimport Writes
 
-cdef enum:
-    JUMP = 1000000000           # revisions left out where acknowledged entries may be lost
-
 ctypedef struct Contact:        # another node, as its connection and its hello show it; by slot
     bint up
     uint64_t incarnation        # as its hello said

@@ -11,7 +11,7 @@ from dengine._core.base.kernel cimport kernel
 from dengine._core.disk.hard_state cimport Meta
 from dengine._core.disk.log cimport Log
 from dengine._core.disk.recovery cimport Found
-from dengine._core.node.core cimport JUMP, Core
+from dengine._core.node.core cimport Core
 from dengine._core.node.open cimport identify, open_meta, read_log
 from dengine._core.node.turn cimport Turn
 from dengine._core.raft.members cimport (VOTER, VOTER_OLD, Members, encode_members, fill_member,
@@ -19,7 +19,7 @@ from dengine._core.raft.members cimport (VOTER, VOTER_OLD, Members, encode_membe
 from dengine._core.snapshot.engine cimport engine_decode, engine_encode, format_of
 from dengine._core.snapshot.file cimport SnapshotHeader, SnapshotReader, SnapshotWriter
 from dengine._core.store.kv cimport KV
-from dengine._core.store.machine cimport Machine
+from dengine._core.store.machine cimport JUMP, Machine
 from dengine._core.store.writes cimport Writes
 
 cdef enum:
@@ -57,13 +57,13 @@ cdef dict make_alone(const Io *io, bytes directory, object setup, Machine old, S
     cdef Machine machine = Machine(kv, Writes(setup.node, setup.incarnation, setup.nonce, 0, True))
     cdef Members m
     cdef Meta meta = Meta()
-    kv.revision += JUMP
     machine.level = old.level
     machine.leases = old.leases
     machine.clock = old.clock
     machine.compacted = old.compacted
     machine.orders = old.orders
     machine.tokens = old.tokens
+    machine.leave_out(JUMP)
     memset(&m, 0, sizeof(m))
     fill_member(&m, 0, setup.node, setup.incarnation, VOTER, setup.members[0][1])
     m.count = 1

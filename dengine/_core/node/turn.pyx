@@ -19,7 +19,6 @@ from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_NOOP,
                                         records_check)
 from dengine._core.disk.supply cimport FULL_AGAIN_US, is_shortage
 from dengine._core.disk.worker cimport has_news
-from dengine._core.node.core cimport JUMP
 from dengine._core.node.queue cimport push
 from dengine._core.node.snapshots cimport USEFUL
 from dengine._core.raft.members cimport encode_members
@@ -28,7 +27,7 @@ from dengine._core.raft.raft cimport Raft
 from dengine._core.raft.wire cimport FRAME_ENTRIES, Outbox
 from dengine._core.snapshot.transfer cimport TRANSFER
 from dengine._core.store.command cimport BATCH, encode_jump
-from dengine._core.store.machine cimport Machine
+from dengine._core.store.machine cimport JUMP, Machine
 from dengine._core.store.orders cimport ORDERS_MOST
 
 from dengine.errors import Error, InvariantError, StorageError, out_of_memory

@@ -17,6 +17,9 @@ from dengine._core.store.tokens cimport Tokens
 from dengine._core.store.txn cimport Txn
 from dengine._core.store.writes cimport Writes
 
+cdef enum:
+    JUMP = 1000000000           # revisions left out where acknowledged entries may be lost
+
 
 cdef enum Uncompacted:
     ALREADY = 1                             # up to this revision or a later one
@@ -58,6 +61,9 @@ cdef class Machine:
     cdef int apply_all(self, const char *records, uint64_t count, int most, Results to) except -1
     # Asks the memory for what the change of `kv.coming` needs, which arrives while it is written.
     cdef void look_ahead(self) noexcept
+    # Acknowledged entries may be lost: so many revisions and ids of leases are never given, because
+    # clients may still have them.
+    cdef void leave_out(self, uint64_t count) noexcept
     cdef int apply_entry(self, const Entry *e, Results to) except -1
     # `out.number` is 0 before
     cdef int execute(self, const Command *c, const Place *at, Outcome *out) except -1

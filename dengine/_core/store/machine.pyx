@@ -133,7 +133,7 @@ cdef class Machine:
         elif unlikely(r.kind == ENTRY_NOOP and r.length > RECORD_HEADER):
             if jump_decode(payload, r.length - RECORD_HEADER, &jump):
                 raise InvariantError(f"entry {r.index} holds no jump of the revision")
-            self.kv.revision += jump
+            self.leave_out(jump)
             self.history.begin_anew(self.kv.revision)
         elif unlikely(r.kind == ENTRY_CONFIG):
             self.reconfigure(payload, r.length - RECORD_HEADER)
@@ -201,8 +201,15 @@ cdef class Machine:
             raise FormatError(f"from entry {index} on the cluster uses what this version does not "
                               "know: this node stops and its data is untouched; upgrade it and "
                               "start again")
+        if self.level == 1 and self.kv.revision >= JUMP:    # an earlier switch may have been lost
+            self.leases.made = self.kv.revision
         self.level = max(self.level, level)
         return 0
+
+    cdef void leave_out(self, uint64_t count) noexcept:
+        self.kv.revision += count
+        if self.level > 1:                      # no snapshot of level 1 keeps it: see `rise`
+            self.leases.made += count
 
     cdef int execute_once(self, const Command *c, const Place *at, Outcome *out) except -1:
         """Under an Idempotency-Key: a copy is told what the first was told, and changes nothing."""
