@@ -58,7 +58,7 @@ class Plan:
     txn_percent: int = 0    # of those that are no batch
     spare: int = 0          # nodes that may join
     old: int = 0            # nodes that begin as the released version, a bit each; 0: none runs it
-    old_newcomers: bool = False     # nodes that join or are replaced run it too, by mistake
+    old_newcomers: bool = False     # nodes that join or are replaced run the released version
     rise_percent: int = 0   # of the writes: what only a cluster of level 2 takes
     watchers: int = 0
     locks: int = 0

@@ -469,13 +469,13 @@ class Run:
         self._serve(serving, what)
         self._heal()
 
-    def _settles(self) -> bool:
+    def _settles(self, within_us: int) -> bool:
         c = self.cluster
-        return c.run_until(lambda: c.settled() and all(map(c.seats, self._members())), PEACE_US)
+        return c.run_until(lambda: c.settled() and all(map(c.seats, self._members())), within_us)
 
-    def _mount_again(self) -> bool:
+    def _mount_again(self) -> None:
         """A node that needs a snapshot writes no log, so a disk that is gone does not stop it. It
-        lags and says so, until somebody starts it again. Was there such a node?"""
+        lags and says so, until somebody starts it again."""
         c = self.cluster
         states = c.states()
         first = states[c.leader()]["first"] if c.leader() >= 0 else 0
@@ -484,11 +484,13 @@ class Run:
         for node in lagging:
             c.kill(node)
             self._boot(node)
-        return bool(lagging)
 
     def _settle(self) -> None:
         c = self.cluster
-        if not (self._settles() or (self._mount_again() and self._settles())):
+        if self._settles(PEACE_US // 2):
+            return
+        self._mount_again()
+        if not self._settles(PEACE_US // 2):
             raise Violation(f"a healed cluster does not settle: leader {c.leader()}, "
                             f"{[(x.index + 1, x.alive) for x in c.nodes]}, {c.states()}")
 
