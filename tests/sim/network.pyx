@@ -112,15 +112,18 @@ cdef class Network(Nodes):
             self.down(link)
         else:
             self.node_event(node, kind, what)
-        if node.alive and node.turn.requests.levels.proposed_term != node.switched:
-            self.see_switch(node)
+        self.see_switch(node)
         return self.look(node)
 
     cdef int see_switch(self, SimNode node) except -1:
-        """A leader proposes it: every member must have said on its connection that it knows it."""
-        cdef Members *m = &node.turn.core.members
+        """If a leader has just proposed it, every member must have said on its connection that it
+        knows it."""
+        cdef Members *m
         cdef MemLink link
         cdef int i
+        if not node.alive or node.turn.requests.levels.proposed_term == node.switched:
+            return 0
+        m = &node.turn.core.members
         node.switched = node.turn.requests.levels.proposed_term
         self.count("switch proposed")
         self.tell(f"node {node.index + 1} proposes the switch")
@@ -243,6 +246,7 @@ cdef class Network(Nodes):
             if fault == FRAME_PART:
                 break
             why = f"frame fault {fault}" if fault != FRAME_OK else self.frame(link, &f)
+            self.see_switch(self.nodes[link.owner])     # the next frame may end the connection
             at += used
         link.rest = data[at:]
         if why is not None and link.open:
