@@ -1,4 +1,5 @@
 """Planted bugs fit the core that ships, which has none; failpoints cost nothing there."""
+import json
 import re
 import subprocess
 import sys
@@ -8,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.mutants import plant
+from tests.mutants.__main__ import drawn, failed
 from tests.mutants.table import MUTANTS
 
 ROOT = Path(__file__).parents[1]
@@ -38,6 +40,22 @@ def test_a_patch_that_no_longer_fits_is_refused(tmp_path: Path) -> None:
     for other in (text.replace("c = 1", "c = 2"), text + "    c = 1\n"):
         with pytest.raises(plant.DoesNotFit, match=r"module.diff: this stands [02] times"):
             plant.planted(other, patch)
+
+
+def test_the_short_form_leaves_out_slow_bugs(tmp_path: Path) -> None:
+    evidence = tmp_path / "mutants.json"
+    every = drawn(len(MUTANTS), evidence)
+    assert {1, 2} < set(every)
+    evidence.write_text(json.dumps({"campaigns": [
+        {"mutants": {"1": {"seconds": 0.5}, "2": {"seconds": 60.0}}}]}))
+    assert drawn(len(MUTANTS), evidence) == [n for n in every if n != 2]
+
+
+def test_the_short_form_repeats_what_failed_without_a_bug() -> None:
+    assert list(failed({1: {"seeds": 3, "check": "Violation: two leaders"},
+                        2: {"seeds": None, "check": "tests/test_a.py::test_b"},
+                        10: {"seeds": None, "check": "the tests ended: -6"}})) == [
+        "tests/test_a.py::test_b", *MUTANTS[10].tests]
 
 
 def machine_code(source: str, name: str, directory: Path) -> bytes:

@@ -5,8 +5,9 @@
 A copy of the core gets all of them (plant.py) and is built apart from the checkout; DENGINE_MUTANT
 chooses one for a process. It runs the tests that the table names for what simulated
 clusters cannot show, then these until a check fails; before all of them both without a bug, which
-must pass. `--some K` takes K by the commit. With evidence of this core it goes on where it was
-interrupted. Exit status 1: less than 95 % are noticed, or one that is not has no explanation.
+must pass. With evidence of this core it goes on where it was interrupted. `--some K` is the short
+form: the commit draws K bugs of those that the last campaign noticed quickly. Exit status 1: less
+than 95 % are noticed, or one that is not has no explanation.
 """
 from __future__ import annotations
 
@@ -16,7 +17,8 @@ import os
 import random
 import subprocess
 import sys
-from collections.abc import Sequence
+import time
+from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -24,10 +26,12 @@ from typing import Any
 from tests.conftest import DEBUGGED
 from tests.mutants.table import MUTANTS
 from tests.proofs import commit, core, load, save
-from tests.trees import PLANTED, build_apart
+from tests.trees import PLANTED, ROOT, build_apart
 
 ENOUGH = 0.95
 RUN_S = 900.0
+QUICK_S = 10.0                  # Some bugs take minutes, which CI does not have.
+EVIDENCE = ROOT / "tests" / "evidence" / "mutants.json"
 
 
 def python(mutant: int, *arguments: str) -> subprocess.CompletedProcess[str]:
@@ -46,21 +50,39 @@ def simulated(mutant: int, seeds: int) -> dict[str, Any]:
 
 
 def judged(mutant: int, seeds: int, tests: Sequence[str]) -> dict[str, Any]:
+    began = time.monotonic()
     check = tested(mutant, tests) if tests else ""
-    return {"seeds": None, "steps": None, "check": check} if check else simulated(mutant, seeds)
+    row = {"seeds": None, "steps": None, "check": check} if check else simulated(mutant, seeds)
+    return row | {"seconds": round(time.monotonic() - began, 1)}
+
+
+def is_sound(seeds: int, tests: Iterable[str]) -> bool:
+    """Do these tests and seeds pass without a bug? Only then does a failure say something."""
+    if check := judged(0, seeds, sorted(set(tests)))["check"]:
+        print(f"the core without a planted bug fails: {check}")
+    return not check
 
 
 def tested(mutant: int, tests: Sequence[str]) -> str:
     """The first of them that fails."""
     done = python(mutant, "-m", "pytest", "-q", "-x", "-p", "no:cacheprovider", *tests)
     # A bug may be noticed while the tests are collected: some try the core then.
-    failed = [line for line in done.stdout.splitlines()
-              if line.startswith(("FAILED tests", "ERROR tests"))]
-    if done.returncode > 1 and (mutant == 0 or not failed):     # no such test, say
+    named = [line for line in done.stdout.splitlines()
+             if line.startswith(("FAILED tests", "ERROR tests"))]
+    if done.returncode > 1 and (mutant == 0 or not named):      # no such test, say
         raise SystemExit(f"the tests for {mutant} ended: {done.returncode}\n{done.stdout}")
-    if failed:
-        return failed[0].split(" - ")[0].split(" ", 1)[1]
+    if named:
+        return named[0].split(" - ")[0].split(" ", 1)[1]
     return f"the tests ended: {done.returncode}" if done.returncode else ""
+
+
+def failed(rows: dict[int, dict[str, Any]]) -> Iterator[str]:
+    """The tests that noticed these bugs: the short form runs no others without a bug."""
+    for number, row in rows.items():
+        if row["check"].startswith("tests/"):
+            yield row["check"]
+        elif row["seeds"] is None:              # A process has ended, and named no test.
+            yield from MUTANTS[number].tests
 
 
 def line(number: int, result: dict[str, Any]) -> str:
@@ -74,6 +96,15 @@ def known(file: Path | None) -> dict[int, dict[str, Any]]:
     campaigns = load(file)["campaigns"] if file else []
     return {int(n): row for c in campaigns if c["core"] == core()
             for n, row in c["mutants"].items() if row["check"]}
+
+
+def drawn(count: int, file: Path = EVIDENCE) -> list[int]:
+    """So many bugs that a debug build has tests for, and that are not known to be slow."""
+    slow = {int(n) for c in load(file)["campaigns"] for n, row in c["mutants"].items()
+            if row["seconds"] > QUICK_S}
+    able = [n for n, bug in sorted(MUTANTS.items()) if n not in slow
+            and (not bug.tests or any(test.startswith(DEBUGGED) for test in bug.tests))]
+    return sorted(random.Random(commit(".")).sample(able, min(count, len(able))))
 
 
 def keep(file: Path, rows: dict[int, dict[str, Any]]) -> None:
@@ -97,15 +128,11 @@ def main() -> int:
     if a.only:
         chosen = [int(n) for n in a.only.split(",")]
     elif a.some:
-        chosen = [n for n in chosen if not MUTANTS[n].tests     # a debug build skips other tests
-                  or any(test.startswith(DEBUGGED) for test in MUTANTS[n].tests)]
-        chosen = sorted(random.Random(commit(".")).sample(chosen, min(a.some, len(chosen))))
+        chosen = drawn(a.some)
     rows = {n: row for n, row in known(a.evidence).items() if n in MUTANTS}
     left = [n for n in chosen if n not in rows]
     build_apart(PLANTED)
-    sound = judged(0, 5 if a.some else 20, sorted({t for n in left for t in MUTANTS[n].tests}))
-    if sound["check"]:
-        print(f"the core without a planted bug fails: {sound['check']}")
+    if not a.some and not is_sound(20, (test for n in left for test in MUTANTS[n].tests)):
         return 1
     print("  n  planted bug" + " " * 58 + "seeds  noticed by")
     with ThreadPoolExecutor(len(os.sched_getaffinity(0))) as pool:
@@ -116,6 +143,8 @@ def main() -> int:
                 if a.evidence:
                     keep(a.evidence, rows)
             print(line(number, rows[number]), flush=True)
+    if a.some and not is_sound(max(r["seeds"] or 1 for r in rows.values()), failed(rows)):
+        return 1
     killed = sum(bool(r["check"]) for r in rows.values())
     silent = [n for n, r in rows.items() if not r["check"] and not MUTANTS[n].why]
     print(f"\n{killed} of {len(rows)} noticed")
