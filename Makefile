@@ -100,9 +100,13 @@ released: $(BUILT_TESTS) $(INSTALLED) ## this version beside the released one, w
 	$(RUN) -m tests.released.versions
 	$(RUN) -m pytest tests/test_released.py $(TESTS)
 
-lint: $(INSTALLED) ## ruff, cython-lint, mypy
+# cython-lint would start pycodestyle anew for each file, with these settings.
+STYLE := --filename='*.pyx,*.pxd' --max-line-length=100 \
+         --ignore=E121,E123,E126,E133,E203,E211,E225,E226,E227,E241,E242,E251,E271,E272,E275,E4,E704,E9,W5
+lint: $(INSTALLED) ## ruff, cython-lint, pycodestyle, mypy
 	$(RUN) -m ruff check .
-	PATH="$(CURDIR)/.venv/bin:$$PATH" cython-lint dengine tests
+	.venv/bin/cython-lint --no-pycodestyle dengine tests
+	$(RUN) -m pycodestyle $(STYLE) dengine tests
 	$(RUN) -m mypy dengine tests/typed_program.py tests/wheel_check.py
 
 bench: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## ten minutes: all tables, plots and goals, build/bench/index.html; ONLY=
