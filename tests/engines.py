@@ -51,14 +51,15 @@ async def three(root: Path, loop: Loop = "own", *, health: bool = False,
                for node in Cluster(root, settings=names).nodes.values()]
     await asyncio.gather(*[e.start() for e in engines])
     try:
-        await until("a leader", lambda: leader_of(engines))
+        await until("a leader that all know",
+                    lambda: leader_of(engines) and all(e.leader for e in engines))
         yield engines
     finally:
         await asyncio.gather(*[e.close() for e in engines])
 
 
 def leader_of(engines: list[Engine]) -> Engine | None:
-    """The one that leads under a lease, known to all that are open."""
+    """The one that leads under a lease, while none names another one."""
     for engine in engines:
         if engine.is_leader and all(e.leader in (engine.leader, None) for e in engines):
             return engine
