@@ -4,10 +4,10 @@
 
 A copy of the core gets all of them (plant.py) and is built apart from the checkout; DENGINE_MUTANT
 chooses one for a process. It runs the tests that the table names for what simulated
-clusters cannot show, then these until a check fails; before all of them both without a bug, which
-must pass. With evidence of this core it goes on where it was interrupted. `--some K` is the short
-form: the commit draws K bugs of those that the last campaign noticed quickly. Exit status 1: less
-than 95 % are noticed, or one that is not has no explanation.
+clusters cannot show, then these until a check fails. Both must pass without a bug. With evidence
+of this core it goes on where it was interrupted. `--some K` is the short form: it picks K bugs at
+random, with the commit as the seed, and leaves out those that were slow in the last campaign.
+Exit status 1: less than 95 % are noticed, or one that is not has no explanation.
 """
 from __future__ import annotations
 
@@ -143,7 +143,7 @@ def main() -> int:
                 if a.evidence:
                     keep(a.evidence, rows)
             print(line(number, rows[number]), flush=True)
-    if a.some and not is_sound(max(r["seeds"] or 1 for r in rows.values()), failed(rows)):
+    if a.some and not is_sound(max([5, *(r["seeds"] or 0 for r in rows.values())]), failed(rows)):
         return 1
     killed = sum(bool(r["check"]) for r in rows.values())
     silent = [n for n, r in rows.items() if not r["check"] and not MUTANTS[n].why]
