@@ -23,6 +23,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from dengine._core.base.digest import hashed
+from dengine._core.base.kernel import free_bytes
 from dengine._core.node import control, restore, status
 from dengine._core.node.open import open_turn, what_is_left
 from dengine._core.snapshot.file import SnapshotWriter, snapshot_name
@@ -281,8 +282,7 @@ class Directory:
 
     def _free(self) -> int:
         """Bytes that this disk has left."""
-        disk = os.statvfs(self.path)
-        return disk.f_bavail * disk.f_frsize
+        return free_bytes(os.fsencode(self.path))
 
     def _bytes(self) -> int:
         """Of log and snapshots."""

@@ -239,11 +239,9 @@ def test_a_restored_directory_that_lost_its_snapshot_is_refused(
 def test_a_snapshot_is_taken_where_less_is_free_than_log_and_snapshots_take(
         directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Else the log is never compacted again, and fills what is left."""
-    found = os.statvfs(directory)
     with dengine.open(directory) as store:
         free = status.spare(store.turn) + store._directory._bytes() // 2
-        little = os.statvfs_result((*found[:4], free // found.f_frsize, *found[5:]))
-        monkeypatch.setattr(storage.os, "statvfs", lambda _: little)
+        monkeypatch.setattr(storage, "free_bytes", lambda _: free)
         store["k1"] = "more"
         assert store.snapshot()
 
@@ -259,10 +257,8 @@ def test_a_snapshot_does_not_take_the_room_of_the_log(
         def close(self) -> None: ...
 
     stepped: list[Arrived] = []
-    statvfs = os.statvfs(directory)
-    full = os.statvfs_result((*statvfs[:4], 0, *statvfs[5:]))
     with dengine.open(directory) as store:
-        monkeypatch.setattr(storage.os, "statvfs", lambda _: full)
+        monkeypatch.setattr(storage, "free_bytes", lambda _: 0)
         store["k1"] = "more"
         with pytest.raises(StorageError, match="make room"):
             store.snapshot()

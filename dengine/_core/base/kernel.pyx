@@ -3,6 +3,8 @@
 No file gets a descriptor below 3. A daemon that has closed its standard streams and prints a line
 later would write it into that file.
 """
+from os import fsdecode, strerror
+
 from libc.errno cimport EINTR, EMFILE, ENFILE, ENOENT, EOPNOTSUPP, errno
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
@@ -11,6 +13,10 @@ from dengine._core.base.borders cimport iovec
 cdef extern from "files.h" nogil:
     int open_aside(const char *path, int flags, int mode)
     long bytes_to_free(int fd)
+
+cdef extern from "room.h" nogil:
+    int64_t room_left(const char *directory)
+    void room_give_back(int fd, int64_t size)
 
 cdef extern from "<fcntl.h>" nogil:
     int c_open "open"(const char *path, int flags, ...)
@@ -51,7 +57,6 @@ cdef extern from "<sys/stat.h>" nogil:
 cdef extern from * nogil:
     """
     #include <sys/ioctl.h>
-    #include <sys/statvfs.h>
     #include <sys/syscall.h>
     #include <sys/vfs.h>
     #include <linux/fs.h>
@@ -82,17 +87,11 @@ cdef extern from * nogil:
         flags |= FS_NOCOW_FL;
         return ioctl(fd, FS_IOC_SETFLAGS, &flags);
     }
-    static int64_t free_bytes(const char *path)
-    {
-        struct statvfs st;
-        return statvfs(path, &st) ? -1 : (int64_t)st.f_bavail * (int64_t)st.f_frsize;
-    }
     """
     int GET_HINT, SET_HINT, UNSHARE
     long OVERLAY, BTRFS, XFS
     long system_of(int fd)
     int write_in_place(int fd)
-    int64_t free_bytes(const char *path)
     uint64_t unique_mount(int fd)
 
 cdef extern from "<sys/resource.h>" nogil:
@@ -209,7 +208,7 @@ cdef int do_unlink(void *ctx, const char *path) noexcept nogil:
 
 
 cdef int do_discard(void *ctx, const char *path, int fd) noexcept nogil:
-    cdef int64_t size
+    cdef int64_t whole, size
     cdef uint64_t start
     cdef int result = 0
     if path != NULL:
@@ -218,13 +217,14 @@ cdef int do_discard(void *ctx, const char *path, int fd) noexcept nogil:
         result = do_unlink(ctx, path)
     if fd < 0:
         return result
-    size = bytes_to_free(fd)
+    whole = size = bytes_to_free(fd)
     while size > FREE_BYTES:
         size -= FREE_BYTES
         start = do_now_us(ctx)
         if ftruncate(fd, size) or do_now_us(ctx) - start > FREE_BUSY_US:
             break
         usleep(FREE_PAUSE_US)
+    room_give_back(fd, whole)
     return do_close(ctx, fd) or result
 
 
@@ -257,7 +257,7 @@ cdef int do_drop(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogil:
 
 
 cdef int64_t do_room(void *ctx, const char *path) noexcept nogil:
-    cdef int64_t free = free_bytes(path)
+    cdef int64_t free = room_left(path)
     return free if free >= 0 else -errno
 
 
@@ -342,3 +342,14 @@ KERNEL.coarse_us = do_coarse_us
 
 cdef const Io *kernel() noexcept nogil:
     return &KERNEL
+
+
+def free_bytes(bytes directory not None) -> int:
+    """What its file system has left, as the log sees it. Raises OSError."""
+    cdef const char *path = directory
+    cdef int64_t free
+    with nogil:
+        free = do_room(NULL, path)
+    if free < 0:
+        raise OSError(-free, strerror(-free), fsdecode(directory))
+    return free
