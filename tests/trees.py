@@ -1,6 +1,7 @@
 """Builds of another flavour, apart from the checkout, whose modules stay as they are."""
 from __future__ import annotations
 
+import fcntl
 import os
 import shutil
 import subprocess
@@ -62,8 +63,13 @@ def build(tree: Path, flavour: str, modules: str = "1", only: str = "") -> None:
 
 
 def build_apart(tree: Path) -> None:
-    """Brings FAILING or PLANTED up to date, where it is not this checkout."""
-    if tree != ROOT:
+    """Brings FAILING or PLANTED up to date, where it is not this checkout. They are one tree, so of
+    two campaigns that start together the second waits for the build of the first."""
+    if tree == ROOT:
+        return
+    tree.parent.mkdir(parents=True, exist_ok=True)
+    with open(tree.with_suffix(".lock"), "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
         build(tree, "faults")
 
 
