@@ -1,4 +1,4 @@
-# An image of one node, which is alone or one of several: docker build --tag dengine:0.2.0 .
+# An image of one node, which is alone or one of several: docker build --tag dengine:0.3.0 .
 #
 # It compiles dengine, which takes some minutes. --build-arg PACKAGE=dist/NAME.whl installs a wheel that
 # `make wheels` left there; it has to be one for the Python of BASE. Settings of the node come from

@@ -52,7 +52,8 @@ WATCHED = ("sanitize", "work.pyx")      # but for these: the guard for speed cou
 # Each turn passes through many small methods of these. To the compiler they look too long to be
 # inlined, with all that Cython adds for errors.
 HOT = {"node/turn", "node/requests", "disk/log", "raft/raft", "store/machine", "store/results",
-       "store/writes", "calls/store", "calls/engine", "calls/future"}
+       "store/writes", "store/kv", "store/command", "calls/store", "calls/engine",
+       "calls/future"}
 INLINE = ["--param=max-inline-insns-auto=120", "--param=max-inline-insns-single=200"]
 if FLAVOUR not in COMPILE:
     sys.exit(f"DENGINE_BUILD = {FLAVOUR!r}: unknown; use one of {', '.join(COMPILE)}")

@@ -7,6 +7,7 @@ what is repeated is decided where it is for the blocking client.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import select
 import time
 from collections.abc import (
@@ -23,9 +24,9 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 from dengine import grants, request, rows, transact, txn
 from dengine.async_leases import AsyncLease, AsyncRenewer
 from dengine.async_locks import AsyncLock, lead
-from dengine.batches import AsyncBatch
+from dengine.batches import DEFAULTS, LIMITS, AsyncBatch, Limits
 from dengine.call import LONGEST_S
-from dengine.errors import OverloadedError
+from dengine.errors import Error, OverloadedError
 from dengine.events import check_watch
 from dengine.exchange import Rest
 from dengine.feed import Feed
@@ -45,6 +46,7 @@ if TYPE_CHECKING:
     from dengine._core.base.borders import Entry, Event
 
 TIMER_S = 1e6  # at most, at once
+LIMITS_S = 60.0  # for which the limits of the nodes are cached
 T = TypeVar("T")
 
 
@@ -67,6 +69,7 @@ class AsyncClient(Nodes):
         self._renewers: dict[asyncio.AbstractEventLoop, AsyncRenewer] = {}
         self._loop: asyncio.AbstractEventLoop | None = None
         self._polls: set[select.epoll] = set()  # of the calls that go on
+        self._known_limits, self._limits_expire = DEFAULTS, 0.0
         # From here on a fork finds it.
         super().__init__(endpoints, timeout, silence, token, ca, certificate)
 
@@ -120,7 +123,16 @@ class AsyncClient(Nodes):
               timeout: float | None = None) -> AsyncBatch:
         """Many changes as one write: `async with client.batch() as b: b[key] = value`. See
         Store.batch."""
-        return AsyncBatch(lambda wanted: self._ask(wanted, timeout), if_revisions, fence)
+        return AsyncBatch(lambda wanted: self._ask(wanted, timeout),
+                          lambda: self._limits(timeout), if_revisions, fence)
+
+    async def _limits(self, timeout: float | None) -> Limits:
+        """Returns the limits of the nodes, which are cached. A failure is left to the write."""
+        if time.monotonic() >= self._limits_expire:
+            with contextlib.suppress(Error):
+                self._known_limits = await self._ask(LIMITS, min(self._seconds(timeout), 1.0))
+            self._limits_expire = time.monotonic() + LIMITS_S
+        return self._known_limits
 
     async def txn(self, compare: Steps = (), then: Steps = (), otherwise: Steps = (), *,
                   fence: Any = None, timeout: float | None = None) -> Outcome:

@@ -7,16 +7,31 @@ from __future__ import annotations
 import json
 from collections.abc import Awaitable, Callable, Mapping
 from types import TracebackType
-from typing import Any, Self
+from typing import Any, NamedTuple, Self
 
 from dengine import txn
-from dengine.errors import BatchFullError, TooLargeError
+from dengine.errors import BatchFullError, RequestError, TooLargeError
 from dengine.outcome import Outcome
 from dengine.request import Bytes, Request, as_bytes
 
 MOST_CHANGES = 10_000
-MOST_BYTES = 1_500_000  # of their JSON: a node takes 1.5 MiB, as it is configured by default
-MOST_KEY, MOST_VALUE = 4096, 1 << 20
+MOST_KEY = 4096
+MIB = 1 << 20
+MOST_DATA = 16 * MIB + MOST_KEY  # of keys and values
+CONDITIONS = 72_864  # bytes of a request's body that are left for everything but the changes
+
+
+class Limits(NamedTuple):
+    """What a node takes. The defaults are also those of nodes that do not report any."""
+
+    value_bytes: int = MIB
+    body_bytes: int = 3 * MIB // 2
+    level: int = 2
+
+
+DEFAULTS = Limits()
+LIMITS = Request("GET", "/limits", "", b"",
+                 lambda answer: Limits(*map(json.loads(answer.body).get, Limits._fields)))
 
 
 class Changes:
@@ -27,7 +42,10 @@ class Changes:
     def __init__(self, if_revisions: Mapping[Bytes, int] | None, fence: Any) -> None:
         self.revision = 0  # once it is written; 0: nothing was
         self._steps: list[str] = []
-        self._size = 0
+        self._size = 0  # of the steps as JSON
+        self._data = 0
+        self._limits: Limits | None = None  # of the node, once the defaults are exceeded
+        self._large = False  # it has a value above 1 MiB
         self._open: bool | None = None  # None: its `with` has not begun
         self._if_revisions, self._fence = if_revisions, fence
 
@@ -42,19 +60,37 @@ class Changes:
         return len(self._steps)
 
     def _add(self, name: str, fields: dict[str, bytes]) -> None:
-        if not 0 < len(fields["key"]) <= MOST_KEY or len(fields.get("value", b"")) > MOST_VALUE:
-            raise TooLargeError(f"a key has 1 to {MOST_KEY} bytes, a value at most {MOST_VALUE}: "
-                                "this change was not added")
+        key, value = len(fields["key"]), len(fields.get("value", b""))
+        most = MIB if value <= MIB else max(MIB, self._node().value_bytes)
+        if not 0 < key <= MOST_KEY or value > most:
+            raise TooLargeError(f"a key has 1 to {MOST_KEY} bytes, a value at most {most}: this "
+                                "change was not added")
         if not self._open:
             raise RuntimeError("a batch takes changes inside its `with` only: this one was not "
                                "written; make another batch for it")
         step = json.dumps({name: txn.plain(fields)})
-        if len(self._steps) == MOST_CHANGES or self._size + len(step) > MOST_BYTES:
+        large = self._large or value > MIB
+        if (len(self._steps) == MOST_CHANGES or self._data + key + value > MOST_DATA
+                or not self._fits(self._size + len(step), large)):
             raise BatchFullError(
-                f"the batch is full, {len(self._steps)} changes (limits: {MOST_CHANGES}, and some "
-                "1 MiB): this one was not added; write the batch as it is and begin another")
+                f"the batch is full, {len(self._steps)} changes in {self._data} bytes (limits: "
+                f"{MOST_CHANGES} changes, 16 MiB, the node's http.max_body_bytes, and 1 MiB before "
+                "`dengine upgrade`): this one was not added; write the batch as it is and begin "
+                "another")
         self._steps.append(step)
         self._size += len(step) + 2
+        self._data += key + value
+        self._large = large
+
+    def _fits(self, size: int, large: bool) -> bool:
+        """Below level 3 the default holds, unless a value needs that level anyway."""
+        if size + CONDITIONS <= DEFAULTS.body_bytes:
+            return True
+        node = self._node()
+        return (large or node.level >= 3) and size + CONDITIONS <= node.body_bytes
+
+    def _node(self) -> Limits:
+        return self._limits or DEFAULTS
 
     def _begin(self) -> None:
         if self._open is not None:
@@ -78,10 +114,18 @@ class Changes:
 class Batch(Changes):
     """Changes that a client writes together, at the end of the `with`: all of them, or none."""
 
-    def __init__(self, ask: Callable[[Request[Outcome]], Outcome],
+    def __init__(self, ask: Callable[[Request[Any]], Any],
                  if_revisions: Mapping[Bytes, int] | None, fence: Any) -> None:
         super().__init__(if_revisions, fence)
         self._ask = ask
+
+    def _node(self) -> Limits:
+        if self._limits is None:
+            try:
+                self._limits = self._ask(LIMITS)
+            except RequestError:  # an older version
+                self._limits = DEFAULTS
+        return self._limits
 
     def __enter__(self) -> Self:
         self._begin()
@@ -97,12 +141,15 @@ class AsyncBatch(Changes):
     """The same, for an `async with`."""
 
     def __init__(self, ask: Callable[[Request[Outcome]], Awaitable[Outcome]],
+                 limits: Callable[[], Awaitable[Limits]],
                  if_revisions: Mapping[Bytes, int] | None, fence: Any) -> None:
         super().__init__(if_revisions, fence)
+        self._get_limits = limits
         self._ask = ask
 
     async def __aenter__(self) -> Self:
         self._begin()
+        self._limits = await self._get_limits()  # adding a change cannot wait for a request
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None,

@@ -35,6 +35,7 @@ from dengine.schema import (
     Limits,
     Log,
     Member,
+    Mmap,
     Persistence,
     Policy,
     Raft,
@@ -50,8 +51,8 @@ from dengine.schema import (
 from dengine.spelling import decoded, fitting, key_of, table_of, toml_value
 
 __all__ = ["Batch", "BatchPolicy", "Cluster", "Config", "Election", "Http", "Limits", "Log",
-           "Member", "Persistence", "Policy", "Raft", "ReadConsistency", "Replication", "Snapshot",
-           "Strategy", "Tls", "Watch", "load", "loads", "single", "split_address"]  # fmt: skip
+           "Member", "Mmap", "Persistence", "Policy", "Raft", "ReadConsistency", "Replication",
+           "Snapshot", "Strategy", "Tls", "Watch", "load", "loads", "single", "split_address"]
 
 ENVIRONMENT = "DENGINE__"  # + SECTION__KEY
 ONE_LINE = {f"DENGINE_{key.upper().replace('.', '_')}": key for key in FIELDS}  # as others have it

@@ -122,7 +122,8 @@ OUTCOMES: dict[str, Meaning] = {
         in_python="open it again", remote=NotProposedError),
     "DISK_FULL": Meaning(
         507, "no_space", "the disks of a majority of the nodes are full, or that of a node alone",
-        "make room there, and repeat it; no restart is needed",
+        "delete keys or make room (a node keeps enough free for one snapshot of its data), and"
+        " repeat it; no restart is needed",
         error=NoSpaceError, wait_s=1, status="NO_SPACE"),
     "KEY_REUSED": Meaning(
         422, "idempotency_key_reused", "another request was sent under this Idempotency-Key",
@@ -155,7 +156,7 @@ OUTCOMES: dict[str, Meaning] = {
     "TOO_MUCH_AT_ONCE": Meaning(
         413, "transaction_too_large",
         "the transaction would change more than 10,000 keys, read more than 100,000, or give more"
-        " than 16 MiB",
+        " than 33 MiB (16 MiB below cluster level 3)",
         "divide it, or give its ranges a limit",
         error=TooLargeError, status="TOO_MUCH",
         in_python="divide it, or give its ranges a limit"),
@@ -187,13 +188,15 @@ OUTCOMES: dict[str, Meaning] = {
     # ---------------------------------------------------------------------- what is too large
     "BODY_TOO_LARGE": Meaning(
         413, "body_too_large", "the body is larger than http.max_body_bytes",
-        "split it over several keys", error=TooLargeError),
+        "split it over several keys, or raise that limit and limits.value_bytes",
+        error=TooLargeError),
     "KEY_TOO_LARGE": Meaning(
         413, "key_too_large", "the key is larger than limits.key_bytes", "use a shorter one",
         error=TooLargeError),
     "VALUE_TOO_LARGE": Meaning(
         413, "value_too_large", "the value is larger than limits.value_bytes",
-        "split it over several keys", error=TooLargeError),
+        "split it over several keys, or raise that limit", error=TooLargeError,
+        status="TOO_LARGE"),
     "LINE_TOO_LONG": Meaning(
         414, "target_too_long", "the request target is longer than http.max_line_bytes",
         "send a shorter one", error=TooLargeError),
@@ -205,6 +208,9 @@ OUTCOMES: dict[str, Meaning] = {
         400, "bad_request", "this is not a valid HTTP/1.1 request",
         "write spaces, and letters beyond ASCII, as %XX in the path; and begin the URL with http,"
         " this port knows no https"),
+    "BAD_COMMAND": Meaning(
+        400, "bad_command", "the request was encoded as a command that no node could apply",
+        "please report this as a bug of dengine", status="MALFORMED"),
     "BAD_HOST": Meaning(
         400, "bad_host",
         "the Host header is missing, comes twice, or is no name or address with a port",

@@ -80,6 +80,8 @@ def strange(answer: Answer) -> str:
     """Of an answer that does not say what it means."""
     if answer.status >= 500:
         return f"status {answer.status}"
+    if answer.status == 413:
+        return "status 413, from a proxy: raise its limit for the size of a request body"
     to = answer.headers.get(b"location", "")
     return (f"status {answer.status}{to and f', to {to}'}, but not from a node; name the HTTP port "
             "of one")

@@ -9,14 +9,16 @@ from collections.abc import Callable, Iterator
 from typing import Annotated, Any, Literal, NamedTuple, get_args
 
 import msgspec
-from msgspec.structs import force_setattr
+from msgspec.structs import force_setattr, replace
 
 KIB, MIB = 1024, 1024 * 1024
+ETCD_BYTES = 3 * MIB // 2  # the largest request of etcd
 HOUR_MS = 3_600_000
 IMMEDIATE_UNFLUSHED_MS = 200  # ten of the shipped intervals
 ADDRESS = r"^(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+):[0-9]{1,5}$"
 
 Strategy = Literal["DiskFirst", "MemFirst"]
+Mmap = Literal["Auto", "Always", "Never"]
 Policy = Literal["LinearizableRead", "LeaseRead", "EventualRead"]
 
 
@@ -210,7 +212,8 @@ class Http(Section, frozen=True, kw_only=True):
         "bytes", 256, 256 * KIB, "Headers of one request: 431 above")] = 16 * KIB
     max_headers: Annotated[int, _int("", 8, 1024, "Headers of one request: 431 above")] = 100
     max_body_bytes: Annotated[int, _int(
-        "bytes", KIB, 64 * MIB, "Body of one request: 413 above")] = 3 * MIB // 2
+        "bytes", KIB, 64 * MIB, "Body of one request: 413 above",
+        default="1.5 times `limits.value_bytes`, at least 1.5 MiB")] = 0
 
 
 class Limits(Section, frozen=True, kw_only=True):
@@ -218,7 +221,9 @@ class Limits(Section, frozen=True, kw_only=True):
 
     key_bytes: Annotated[int, _int(
         "bytes", 1, 4 * KIB, "One key; it is compared at every level of the tree")] = 4 * KIB
-    value_bytes: Annotated[int, _int("bytes", 1, MIB, "One value; it must fit one frame")] = MIB
+    value_bytes: Annotated[int, _int(
+        "bytes", 1, 16 * MIB, "One value of a served node; an embedded one always takes 16 MiB. "
+        "Above 1 MiB it needs cluster level 3", default="1 MiB; 1.5 MiB with `etcd.port`")] = 0
     waiting_writes: Annotated[int, _int("", 1, 1 << 20, "Writes that wait to be proposed")] = 16_384
     waiting_reads: Annotated[int, _int(
         "", 1, 1 << 20, "Reads that wait for a round, a lease or a leader")] = 65_536
@@ -230,8 +235,11 @@ class Log(Section, frozen=True, kw_only=True):
     """The files of the log."""
 
     segment_bytes: Annotated[int, _int(
-        "bytes", MIB, 64 * MIB, "Largest file; the first has 1 MiB and each next one doubles")
-    ] = 64 * MIB
+        "bytes", MIB, 64 * MIB, "Largest file; the first has 64 KiB and each next one doubles. A "
+        "larger value gets a file of its own size")] = 64 * MIB
+    mmap: Annotated[Mmap, _text(
+        "Whether the newest files are memory-mapped, for MemFirst writes and for reads. `Auto`: on "
+        "ext4, XFS, tmpfs and overlayfs; `/health` reports what is in use")] = "Auto"
 
 
 class Watch(Section, frozen=True, kw_only=True):
@@ -318,6 +326,16 @@ class Config(Section, frozen=True, kw_only=True):
                     "All nodes must have the same",
         extra={"range": '`"module:Class"`', "default": "none"})] = msgspec.field(
             default_factory=dict)
+
+    def __post_init__(self) -> None:
+        """Fills in the defaults that depend on other keys."""
+        value, body = self.limits.value_bytes, self.http.max_body_bytes
+        if not value:
+            wanted = ETCD_BYTES if self.etcd.port else MIB
+            value = max(MIB, min(wanted, body or wanted, self.limits.waiting_bytes // 2))
+            force_setattr(self, "limits", replace(self.limits, value_bytes=value))
+        if not body:  # JSON carries a value in base64
+            force_setattr(self, "http", replace(self.http, max_body_bytes=max(value, MIB) * 3 // 2))
 
 
 # -------------------------------------------------------------------------------- rules

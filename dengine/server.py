@@ -171,7 +171,8 @@ class Service:
             self.runner.start(gate, self.config.cluster.node_id)
         admission = admission_to(gate, self.node, self.config)
         guard = None if admission is None else admission.guard
-        find = Routes(routes(gate, many, self.runner), admission=admission).find
+        gate.turn.requests.value_bytes = self.config.limits.value_bytes
+        find = Routes(routes(gate, self.config, many, self.runner), admission=admission).find
         http = http_server(self.config, most, find, gate.turn, guard, self.spans)
         servers = [http]
         checks = Checks(self.node, self.config, http, gate, admission)

@@ -17,7 +17,7 @@ from typing import Any, get_args
 import msgspec
 
 from dengine.errors import ConfigError
-from dengine.schema import FIELDS, KEYS, Batch, BatchPolicy, Member, Policy, Strategy
+from dengine.schema import FIELDS, KEYS, Batch, BatchPolicy, Member, Mmap, Policy, Strategy
 
 # In what order a token begins decides what it is: a brace in a string or a comment is none.
 TOKENS = re.compile(r'"""(?:[^\\]|\\.)*?"""|' r"'''.*?'''|" r'"(?:[^"\\\n]|\\.)*"|' r"'[^'\n]*'|"
@@ -25,7 +25,7 @@ TOKENS = re.compile(r'"""(?:[^\\]|\\.)*?"""|' r"'''.*?'''|" r'"(?:[^"\\\n]|\\.)*
 CURLY = "\u201c\u201d\u201e\u2018\u2019\u00ab\u00bb"  # quotes that a word processor makes
 KEY_OF = {key: key for key in KEYS}
 WORDS = {word.lower(): word for word in (
-    *get_args(Strategy), *get_args(Policy), "Immediate",
+    *get_args(Strategy), *get_args(Policy), *get_args(Mmap), "Immediate",
     *(name for s in (Member, BatchPolicy, Batch) for name in s.__struct_encode_fields__))}
 
 

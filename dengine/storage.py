@@ -26,6 +26,7 @@ from dengine._core.base.digest import hashed
 from dengine._core.base.kernel import free_bytes
 from dengine._core.node import control, restore, status
 from dengine._core.node.open import open_turn, what_is_left
+from dengine._core.node.status import HIGHEST_LEVEL
 from dengine._core.snapshot.file import SnapshotWriter, snapshot_name
 from dengine.errors import Error, StorageError, out_of_memory
 from dengine.lock import Lock, make_durably, shown, sync_directory, unusable
@@ -42,6 +43,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("dengine.storage")
 
 PROGRESS_S = 1.0  # between two lines about a long recovery
+MMAP = ("Never", "Auto", "Always")  # in the order of the core's MapMode
 FILES = 1 << 16  # open at once: connections of clients
 _used: weakref.WeakSet[Directory] = weakref.WeakSet()
 
@@ -75,6 +77,8 @@ class Setup:
     waiting_reads: int
     waiting_bytes: int
     idempotency_retention_ms: int
+    mmap: int = 1  # a position in MMAP
+    first_level: int = HIGHEST_LEVEL  # of a cluster that this node forms, if all members know it
     history_bytes: int = 0  # 0: no history is kept, and nobody can watch
     boot_id: bytes  # 16 bytes that change whenever a page cache is lost
     progress: Callable[[int], None] | None = None  # told bytes as recovery reads them
@@ -122,6 +126,7 @@ def setup_of(config: Config, *, from_directory: bool = False, to_join: int = 0) 
         waiting_reads=config.limits.waiting_reads,
         waiting_bytes=config.limits.waiting_bytes,
         idempotency_retention_ms=config.http.idempotency_retention_ms,
+        mmap=MMAP.index(config.log.mmap),
         history_bytes=config.watch.history_bytes,
         boot_id=kernel_boot_id(),
         from_directory=from_directory,
@@ -254,7 +259,7 @@ class Directory:
                 # Half of one processor at most, a step at a time: whoever serves waits for no more.
                 time.sleep(time.thread_time() - used)
                 used = time.thread_time()
-        except (Error, OSError) as error:
+        except (Error, OSError, MemoryError) as error:
             self._came_to_nothing(work, error)
         finally:
             work.close()

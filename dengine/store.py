@@ -25,13 +25,14 @@ from dengine import transact
 from dengine._core.calls import leases, writes
 from dengine._core.calls.orders import orders
 from dengine._core.calls.store import LocalStore, as_bytes
-from dengine._core.node import control
+from dengine._core.node import control, status
 from dengine._core.store.scan import Part
 from dengine.errors import (
     BatchFullError,
     ConflictError,
     Error,
     LockedError,
+    NoSpaceError,
     RequestError,
     StorageError,
     without_machines,
@@ -115,7 +116,7 @@ class Store(LocalStore, MutableMapping[Bytes, bytes]):
         self._renewer = Renewer()
         self._runner = runner
         _open.add(self)
-        if leases.has_deadline(self):
+        if leases.has_deadline(self) or status.report(turn)["disk_full"]:
             self.keep_time()
         return self
 
@@ -339,7 +340,10 @@ class Store(LocalStore, MutableMapping[Bytes, bytes]):
         little for that."""
         start = b""
         while some := list(islice(self.keys(start=start), CLEARED)):
-            self._write([(key, None) for key in some])
+            try:
+                self._write([(key, None) for key in some])
+            except NoSpaceError:  # a range takes less of the log than its keys
+                self.delete_range(start=some[0])
             start = some[-1] + b"\0"
 
     def _write(self, changes: list[tuple[Bytes, Bytes | None]]) -> None:
@@ -421,18 +425,20 @@ class Store(LocalStore, MutableMapping[Bytes, bytes]):
 
 def open_store(directory: str | bytes | os.PathLike[str] | os.PathLike[bytes], *,
                strategy: configuration.Strategy = "DiskFirst", flush_policy: object = None,
-               lock_timeout: float | None = None,
+               lock_timeout: float | None = None, mmap: configuration.Mmap = "Auto",
                machines: Mapping[str, Machine] | None = None) -> Store:
     """Opens (or creates) the one-node store in `directory`.
 
     strategy: "DiskFirst" (default: a write returns when it is on disk) or "MemFirst" (when it is in
     the page cache: survives kill -9, a power cut may lose the newest, by `flush_policy`).
     lock_timeout: seconds to wait for a directory that another process has open, by default 10.
+    mmap: "Auto", "Always" or "Never": whether the log is memory-mapped, like the setting log.mmap.
     machines: objects of your own classes that are kept with the store, see `Store.machine`.
     Raises LockedError, FormatError, CorruptionError, StorageError, ConfigError.
     """
     path = typed(directory, "store")
-    settings = configuration.single(path, strategy=strategy, flush_policy=flush_policy)
+    settings = configuration.single(path, strategy=strategy, flush_policy=flush_policy,
+                                    overrides={"log.mmap": mmap})
     patience = Patience(settings.cluster.lock_timeout_ms / 1000 if lock_timeout is None
                         else lock_timeout)
     while True:

@@ -1,5 +1,5 @@
-"""Time for a store that nobody writes to: while one of its keys has a deadline, a thread runs its
-turn.
+"""Time for a store that nobody writes to: while one of its keys has a deadline, or its disk is
+full, a thread runs its turn.
 """
 from __future__ import annotations
 

@@ -5,6 +5,7 @@ so. This loads no engine.
 """
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 from base64 import b64encode
@@ -19,6 +20,8 @@ from dengine.locks import WAITERS
 from dengine.outcome import Outcome, Steps, conflict, unfenced
 from dengine.request import Bytes, Request, as_bytes, fence_of
 from dengine.rows import bytes_in
+
+LONG = 4096  # bytes; no key is longer
 
 
 def ask(compare: Steps, then: Steps | Sequence[str], otherwise: Steps,
@@ -72,17 +75,25 @@ def clear(prefix: Bytes | None, start: Bytes | None, end: Bytes | None,
 def plain(x: Any) -> Any:
     """The same without bytes, and with the id of a lease instead of it."""
     if isinstance(x, Mapping):
-        found = {}
+        found: dict[str, Any] = {}
         for name, value in x.items():
             if isinstance(value, (bytes, bytearray, memoryview)):
-                try:
-                    found[name] = bytes(value).decode()
-                except UnicodeDecodeError:
-                    found[f"{name}_base64"] = b64encode(value).decode()
+                found |= field(name, bytes(value))
+            elif isinstance(value, str) and len(value) > LONG:
+                found |= field(name, value.encode())
             else:
                 found[name] = plain(getattr(value, "id", value) if name == "lease" else value)
         return found
     return [plain(each) for each in x] if isinstance(x, (list, tuple)) else x
+
+
+def field(name: str, value: bytes) -> dict[str, str]:
+    """Text where the value is UTF-8, unless it is long and its escapes outgrow base64."""
+    with contextlib.suppress(UnicodeDecodeError):
+        text = value.decode()
+        if len(value) <= LONG or 3 * len(json.dumps(text)) <= 4 * len(value):
+            return {name: text}
+    return {f"{name}_base64": b64encode(value).decode()}
 
 
 # --------------------------------------------------------------------------------------- from JSON

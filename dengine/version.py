@@ -1,3 +1,3 @@
 """The version of this package: setup and nodes take it from here."""
 
-VERSION = "0.2.0"
+VERSION = "0.3.0"

@@ -25,7 +25,7 @@ from dengine.outcome import OUTCOMES, Data, Outcome
 from tests.proofs import note
 from tests.range_model import select
 
-MOST_CHANGED, MOST_WALKED, MOST_GIVEN = 10_000, 100_000, 16 << 20       # of one transaction
+MOST_CHANGED, MOST_WALKED, MOST_GIVEN = 10_000, 100_000, 33 << 20       # of one transaction
 DIGITS = 24                     # bytes that a number counts for, before it is known
 NUMBER = re.compile(rb"[ \t-\r]*([+-]?[0-9]+)[ \t-\r]*")
 RELATIONS: dict[str, Callable[[Any, Any], bool]] = {

@@ -167,7 +167,7 @@ def test_the_table_has_every_route(tmp_path: Path) -> None:
         async with Engine.open(tmp_path / "e", loop="current") as engine:
             runner = AsyncRunner({"n": Ledger()})
             node = engine._node
-            routes = {"HTTP": application.routes(engine, 1, runner),
+            routes = {"HTTP": application.routes(engine, engine.config, 1, runner),
                       "health": Health(node, None, gate=engine).routes()}
             for port, table in routes.items():
                 for path, methods in table.items():

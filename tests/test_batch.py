@@ -34,7 +34,7 @@ from tests.processes import WAIT_S, in_fork
 from tests.sim.store import limit_allocations
 
 MAX_CHANGES = 10_000
-MAX_COMMAND = 4096 + (1 << 20) + 256
+MAX_BATCH = (16 << 20) + (128 << 10)
 
 
 # -------------------------------------------------------------------------------------- what it is
@@ -117,7 +117,7 @@ def test_a_full_batch_says_so_and_can_be_written(store: Store) -> None:
     value = b"v" * 10_000
     with store.batch() as b:
         taken = fill(b, value)
-        assert taken == (MAX_COMMAND - 29) // (8 + 3 + 10_000)
+        assert taken == (MAX_BATCH - 29) // (8 + 3 + 10_000)
         b["small"] = "fits"
     assert [store[b"%d" % i] for i in (0, taken - 1, taken)] == [value, value, b""]
     assert store["small"] == b"fits"
@@ -125,8 +125,8 @@ def test_a_full_batch_says_so_and_can_be_written(store: Store) -> None:
 
 def test_the_largest_put_fits(store: Store) -> None:
     with store.batch() as b:
-        b[b"k" * 4096] = b"v" * (1 << 20)
-    assert store[b"k" * 4096] == b"v" * (1 << 20)
+        b[b"k" * 4096] = b"v" * (16 << 20)
+    assert store[b"k" * 4096] == b"v" * (16 << 20)
 
 
 def test_what_is_refused_is_not_in_it(store: Store) -> None:
@@ -139,7 +139,7 @@ def test_what_is_refused_is_not_in_it(store: Store) -> None:
                 with pytest.raises(TypeError, match="keys and values are bytes or str"):
                     change(*what)
         for key, value, text in ((b"", b"", "key is empty"), (b"k" * 4097, b"", "4097 bytes"),
-                                 (b"k", b"v" * ((1 << 20) + 1), "1048577 bytes")):
+                                 (b"k", b"v" * ((16 << 20) + 1), "16777217 bytes")):
             with pytest.raises(TooLargeError, match=f"{text}.*nothing was written"):
                 b[key] = value
         with pytest.raises(UnicodeEncodeError):
@@ -351,11 +351,11 @@ def test_through_any_of_three_engines(tmp_path: Path) -> None:
             leader, followers = others(engines)
             for n, e in enumerate([leader, *followers], 1):
                 async with e.batch() as b:
-                    taken = fill(b, b"%d" % n * 1000)
+                    taken = fill(b, b"%d" % n * 2000)
                 assert b.revision == n
                 for other in engines:
                     await until("it is applied", lambda o=other, n=n: o.status()["revision"] == n)
                     assert {other.get_eventual(b"%d" % i) for i in range(taken)} == {
-                        b"%d" % n * 1000}
+                        b"%d" % n * 2000}
 
     run(main())

@@ -201,7 +201,7 @@ def test_the_likely_slip_is_named(old, new, why):
     ("[raft.persistence]\nflush_policy = { Batch = { threshold = 0, interval_ms = 20 } }",
      ["raft.persistence.flush_policy.Batch.threshold = 0: is below 1"]),
     ("[limits]\nkey_bytes = 4097", ["limits.key_bytes = 4097", "1 to 4096"]),
-    ("[limits]\nvalue_bytes = 1048577", ["limits.value_bytes = 1048577", "1 to 1048576"]),
+    ("[limits]\nvalue_bytes = 16777217", ["limits.value_bytes = 16777217", "1 to 16777216"]),
     ("[log]\nsegment_bytes = 1000", ["log.segment_bytes = 1000", "1048576"]),
     ("[http\n", ["n1.toml: not TOML", "line 9"]),
 ])  # fmt: skip

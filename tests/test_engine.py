@@ -87,7 +87,7 @@ def test_what_is_refused_at_once(tmp_path: Path, loop: Loop) -> None:
             bad = "strong"
             with pytest.raises(ValueError, match="consistency is one of linearizable, lease"):
                 e.get("k", consistency=bad)
-            for key, value in (("", ""), ("k" * 4097, ""), ("k", "v" * ((1 << 20) + 1))):
+            for key, value in (("", ""), ("k" * 4097, ""), ("k", "v" * ((16 << 20) + 1))):
                 with pytest.raises(TooLargeError):
                     e.put(key, value)
             with pytest.raises(OverflowError):

@@ -168,7 +168,8 @@ def test_a_log_that_is_cut_short_while_it_is_open(tmp_path: Path) -> None:
         assert cluster.terminate(away) == 0
         for n in range(100):
             assert cluster.put(leader, f"k{n}", "v" * 1000).status == 200
-        os.truncate(segments(cluster.nodes[leader].data)[-1], 3 * PAGE)
+        assert len(segments(cluster.nodes[leader].data)) == 2       # both are mapped
+        os.truncate(segments(cluster.nodes[leader].data)[0], 3 * PAGE)
         cluster.start(away)
         eventually("the follower has all", lambda: all(
             cluster.get(away, key, "eventual").status == 200 for key in ("k0", "k99")), 20)

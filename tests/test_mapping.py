@@ -106,7 +106,7 @@ def test_many_changes_take_few_writes(store: Store) -> None:
     store.update(large)
     assert store == large
     with pytest.raises(TooLargeError, match="the value has"):
-        store.update({"k": "v", "large": b"v" * ((1 << 20) + 1)})
+        store.update({"k": "v", "large": b"v" * ((16 << 20) + 1)})
     assert "k" not in store
 
 

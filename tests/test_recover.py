@@ -57,7 +57,7 @@ def test_all_that_the_node_holds_goes_on_in_a_new_cluster(survivor: Path, tmp_pa
 
 
 def test_a_log_with_damage_is_read_as_far_as_it_is_good(survivor: Path, tmp_path: Path) -> None:
-    log = max((survivor / "log").glob("*.seg"))
+    log = max(file for file in (survivor / "log").glob("*.seg") if b"k9" in file.read_bytes())
     data = bytearray(log.read_bytes())
     at = data.rindex(b"k9")
     data[at] ^= 1

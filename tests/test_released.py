@@ -1,6 +1,5 @@
-"""What the released version promised: its programs work, its directories open, and both versions
-run beside each other. `make released` runs all of it; without it what needs that version is left
-out.
+"""What the released versions promised: their programs work, their directories open, and each runs
+beside this version. `make released` runs all of it; without it what needs their code is left out.
 
     DENGINE_TREE=/another/checkout python -m pytest tests/test_released.py
 """
@@ -8,6 +7,7 @@ from __future__ import annotations
 
 import json
 import shutil
+import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -17,26 +17,36 @@ import pytest
 
 import dengine
 from dengine.client import Client
+from dengine.errors import BatchFullError
 from tests.cluster import Answer, eventually, kv_path, request
 from tests.released import versions
-from tests.released.make import ALONE, CONTENT, FILE, KEYS, fill, fill_cluster
-from tests.sim import told
+from tests.released.make import ALONE, CONTENT, KEYS, archive, fill, fill_cluster
 from tests.torture.directories import contents
 
 JUMP = 1_000_000_000
 HERE = Path(__file__).parent / "released"
 # What may stand in a place of another name: a policy there is still taken (tests/test_client.py).
 RENAMED = {("Client.get", "default"): "consistency"}
-BOTH = {"released": versions.RELEASED, "this": versions.THIS}
-beside = pytest.mark.skipif(not versions.is_built(), reason="`make released` builds that version")
+SURFACES = {"e12d8fd": HERE / "surface.json", "72aac04": HERE / "surface-0.2.json"}
+MIB = 1 << 20
 Known = dict[str, Any]
 
 
-@pytest.fixture(scope="module")
-def kept(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The directories that the released version left."""
-    where = tmp_path_factory.mktemp("kept")
-    shutil.unpack_archive(FILE, where)
+@pytest.fixture(params=versions.LEVELS)
+def commit(request: pytest.FixtureRequest) -> str:
+    return str(request.param)
+
+
+@pytest.fixture
+def released(commit: str) -> Path:
+    if not versions.is_built(commit):
+        pytest.skip("`make released` builds that version")
+    return versions.RELEASED[commit]
+
+
+def unpacked(commit: str, where: Path, *names: str) -> Path:
+    """Unpacks these of the directories that a released version left."""
+    subprocess.run(["tar", "-xf", archive(commit), "content.json", *names], cwd=where, check=True)
     return where
 
 
@@ -55,9 +65,9 @@ def agree(found: Known, left: Known) -> bool:
 
 
 # ------------------------------------------------------------------------------ in every run
-def test_every_name_is_still_there() -> None:
+def test_every_name_is_still_there(commit: str) -> None:
     """Settings, commands, options, functions, errors: more may come, none may go."""
-    before = json.loads((HERE / "surface.json").read_text())
+    before = json.loads(SURFACES[commit].read_text())
     done = versions.run(versions.THIS, HERE / "surface.py")
     assert done.returncode == 0, done.stderr
     now = json.loads(done.stdout)
@@ -79,7 +89,8 @@ def test_every_name_is_still_there() -> None:
         found = now["functions"][name]
         by_position = [RENAMED.get((name, p[0]), p[0]) for p in found
                        if p[1] == "POSITIONAL_OR_KEYWORD"]
-        was_by_position = [p[0] for p in parameters if p[1] == "POSITIONAL_OR_KEYWORD"]
+        was_by_position = [RENAMED.get((name, p[0]), p[0]) for p in parameters
+                           if p[1] == "POSITIONAL_OR_KEYWORD"]
         assert by_position[:len(was_by_position)] == was_by_position, name
         assert {p[0] for p in parameters} <= {p[0] for p in found}, name
         optional = {p[0] for p in parameters if p[2]}
@@ -94,16 +105,41 @@ def test_a_program_of_the_released_version_runs(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ALONE)
-def test_a_directory_of_the_released_version_opens(kept: Path, tmp_path: Path, name: str) -> None:
-    content = json.loads((kept / "content.json").read_text())[name]
+def test_a_directory_of_the_released_version_opens(commit: str, tmp_path: Path, name: str) -> None:
+    content = json.loads((unpacked(commit, tmp_path, name) / "content.json").read_text())[name]
     directory = tmp_path / name
-    shutil.copytree(kept / name, directory)
     strategy = ALONE[name][0]
     found, changed = shown(versions.THIS, directory, strategy)
     assert agree(found, content), found
     assert changed == [760, 860, 912, 911]
     after = fill(versions.THIS, directory, strategy, "closed")      # and it is gone on with
     assert shown(versions.THIS, directory, strategy)[0] == after
+
+
+def test_a_store_of_level_2_stays_there_until_it_is_upgraded(tmp_path: Path) -> None:
+    directory = unpacked("72aac04", tmp_path, "level2") / "level2"
+    done = versions.run(versions.THIS, HERE / "level2.py", "check", directory)
+    assert done.returncode == 0, done.stderr
+
+    def batch_of_two_mib() -> None:
+        with dengine.open(directory) as store, store.batch() as batch:
+            batch["a"] = batch["b"] = bytes(MIB)
+
+    with pytest.raises(BatchFullError):
+        batch_of_two_mib()
+    done = versions.run(versions.THIS, "-m", "dengine", "upgrade", directory)
+    assert (done.returncode, done.stdout) == (0, "the store has level 3\n"), done.stderr
+    batch_of_two_mib()
+
+
+def test_a_directory_that_an_oversized_entry_stopped_opens(tmp_path: Path) -> None:
+    """Version 0.2 could never open it again."""
+    directory = unpacked("72aac04", tmp_path, "poisoned") / "poisoned"
+    for _ in range(2):
+        with dengine.open(directory) as store:
+            assert (store["kept"], store["a"]) == (b"before", b"x" * 600_000)
+            store["later"] = "v"
+    assert versions.run(versions.THIS, "-m", "dengine", "check", directory).returncode == 0
 
 
 def laid_out(kept: Path, cluster: versions.Mixed) -> None:
@@ -123,7 +159,9 @@ def holds_all(cluster: versions.Mixed, node: int, results: dict[str, int]) -> No
     assert cluster.get(node, "once").json == {"value": "4"}
 
 
-def test_a_cluster_of_the_released_version_goes_on(kept: Path, tmp_path: Path) -> None:
+def test_a_cluster_of_the_released_version_goes_on(commit: str, tmp_path: Path) -> None:
+    (tmp_path / "kept").mkdir()
+    kept = unpacked(commit, tmp_path / "kept", "n1", "n2", "n3")
     results = json.loads((kept / "content.json").read_text())["cluster"]["results"]
     cluster = versions.Mixed(tmp_path)
     laid_out(kept, cluster)
@@ -134,35 +172,31 @@ def test_a_cluster_of_the_released_version_goes_on(kept: Path, tmp_path: Path) -
 
 
 # ------------------------------------------------------------------- beside the released version
-@beside
-def test_the_program_is_one_of_the_released_version(tmp_path: Path) -> None:
-    done = versions.run(versions.RELEASED, HERE / "uses.py", tmp_path)
+def test_the_program_is_one_of_the_released_version(tmp_path: Path, commit: str,
+                                                    released: Path) -> None:
+    done = versions.run(released, HERE / "uses.py", tmp_path)
     assert done.returncode == 0, done.stderr
-    assert versions.run(versions.RELEASED, HERE / "surface.py").stdout == (
-        HERE / "surface.json").read_text()
+    assert versions.run(released, HERE / "surface.py").stdout == SURFACES[commit].read_text()
 
 
-@beside
 @pytest.mark.parametrize("how", ["closed", "killed"])
 @pytest.mark.parametrize("strategy", ["DiskFirst", "MemFirst"])
-def test_each_version_opens_what_the_other_used(tmp_path: Path, strategy: str, how: str) -> None:
+def test_each_version_opens_what_the_other_used(tmp_path: Path, released: Path, strategy: str,
+                                                how: str) -> None:
     """Up, down and up again, in one directory; the revision does not jump without a reason."""
     directory = tmp_path / "db"
-    for version in ("released", "this", "released", "this"):
-        other = BOTH["this" if version == "released" else "released"]
-        content = fill(BOTH[version], directory, strategy, how)
+    for version, other in [(released, versions.THIS), (versions.THIS, released)] * 2:
+        content = fill(version, directory, strategy, how)
         assert shown(other, directory, strategy)[0] == content, version
 
 
-@beside
 @pytest.mark.parametrize("strategy", ["DiskFirst", "MemFirst"])
-@pytest.mark.parametrize("majority", BOTH)
-def test_both_in_one_cluster(tmp_path: Path, majority: str, strategy: str) -> None:
+@pytest.mark.parametrize("majority", ["released", "this"])
+def test_both_in_one_cluster(tmp_path: Path, released: Path, majority: str, strategy: str) -> None:
     """Each of the three leads once; one that was away gets a snapshot from the other version."""
-    one = next(name for name in BOTH if name != majority)
-    settings = {"raft.snapshot.keep_bytes": 0}
-    with versions.Mixed(tmp_path, {1: BOTH[majority], 2: BOTH[one], 3: BOTH[majority]},
-                        strategy=strategy, settings=settings) as cluster:
+    two, one = (released, versions.THIS) if majority == "released" else (versions.THIS, released)
+    with versions.Mixed(tmp_path, {1: two, 2: one, 3: two}, strategy=strategy,
+                        settings={"raft.snapshot.keep_bytes": 0}) as cluster:
         results = fill_cluster(cluster)["results"]
         assert isinstance(results, dict)
         installed = 0.0
@@ -178,7 +212,7 @@ def test_both_in_one_cluster(tmp_path: Path, majority: str, strategy: str) -> No
             for _ in range(2):          # the log before the older one goes
                 assert request(cluster.nodes[to].health, "POST", "/admin/snapshot").status == 200
                 assert cluster.put(to, "between", "v").status == 200
-            cluster.trees[away] = BOTH[one if cluster.trees[away] == BOTH[majority] else majority]
+            cluster.trees[away] = one if cluster.trees[away] == two else two
             cluster.start(away)         # as the other version, now
             cluster.wait_caught_up(away)
             holds_all(cluster, away, results)
@@ -230,28 +264,29 @@ def finish(cluster: versions.Mixed, node: int) -> Answer:
     return request(cluster.nodes[node].health, "POST", "/admin/upgrade")
 
 
-@beside
-def test_a_cluster_is_upgraded_and_taken_back_while_it_serves(tmp_path: Path) -> None:
+def test_a_cluster_is_upgraded_and_taken_back_while_it_serves(tmp_path: Path, commit: str,
+                                                              released: Path) -> None:
     """Node by node: up, back to the released version, and up again. A new operation is refused
     while an older node is there, and works as soon as the last one is upgraded."""
-    cluster = versions.Mixed(tmp_path, dict.fromkeys((1, 2, 3), versions.RELEASED))
+    cluster = versions.Mixed(tmp_path, dict.fromkeys((1, 2, 3), released))
+    level = versions.LEVELS[commit]
     with cluster:
+        assert level == 1 or finish(cluster, 1).status == 200
         load = Load(cluster)
-        for tree in (versions.THIS, versions.RELEASED, versions.THIS):
+        for tree in (versions.THIS, released, versions.THIS):
             for node in (1, 2, 3):
                 if tree == versions.THIS and node > 1:
                     refused = finish(cluster, node - 1)
                     assert (refused.status, refused.json["code"]) == (501, "not_upgraded")
                     assert "node 3 runs an older version of dengine" in refused.json["detail"]
                 renew(cluster, node, tree)
-        assert {cluster.metrics(node)["level"] for node in (1, 2, 3)} == {1}
+        assert {cluster.metrics(node)["level"] for node in (1, 2, 3)} == {level}
         done = finish(cluster, 2)
-        assert (done.status, done.json["level"], done.json["level_kept_by"]) == (200, 2, [])
+        assert (done.status, done.json["level"], done.json["level_kept_by"]) == (200, 3, [])
         load.stop()
 
 
-@beside
-def test_an_older_version_stays_out_after_the_switch(tmp_path: Path) -> None:
+def test_an_older_version_stays_out_after_the_switch(tmp_path: Path, released: Path) -> None:
     """On its directory of before, which it leaves as it is; and on an empty one, where the others
     say why."""
     cluster = versions.Mixed(tmp_path)
@@ -260,7 +295,7 @@ def test_an_older_version_stays_out_after_the_switch(tmp_path: Path) -> None:
         assert finish(cluster, cluster.wait_leader()).status == 200
         cluster.wait_caught_up(3)
         assert cluster.terminate(3) == 0
-        node, cluster.trees[3] = cluster.nodes[3], versions.RELEASED
+        node, cluster.trees[3] = cluster.nodes[3], released
         for taken in range(2):
             files = contents(node.data)
             node.process = cluster.spawn(3)
@@ -282,14 +317,12 @@ def test_an_older_version_stays_out_after_the_switch(tmp_path: Path) -> None:
         assert cluster.get(3, "k").json == {"value": "w"}
 
 
-@beside
-def test_a_backup_of_level_2_is_refused_by_the_released_version(tmp_path: Path) -> None:
+def test_a_backup_of_level_3_is_refused(tmp_path: Path, released: Path) -> None:
     with dengine.open(tmp_path / "db") as store:
         store["k"] = "v"
-        told.rise(store)
     saved = tmp_path / "saved"
     done = versions.run(versions.THIS, "-m", "dengine", "backup", tmp_path / "db", saved)
     assert done.returncode == 0, done
-    done = versions.run(versions.RELEASED, "-m", "dengine", "restore", saved, tmp_path / "old")
+    done = versions.run(released, "-m", "dengine", "restore", saved, tmp_path / "old")
     assert done.returncode == 1
-    assert "newer format, it has format 2: nothing was changed" in done.stderr
+    assert "newer format, it has format 3: nothing was changed" in done.stderr

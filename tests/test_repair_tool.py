@@ -10,7 +10,7 @@ from click.testing import CliRunner, Result
 import dengine
 from dengine.cli import root
 from dengine.errors import CorruptionError
-from tests.released.make import FILE
+from tests.released.make import archive
 from tests.torture.directories import contents, fill, small_store
 
 PUTS = 120
@@ -207,7 +207,7 @@ def test_without_meta(directory: Path, damage: Callable[[Path], None], saved: bo
 
 def test_without_meta_in_a_cluster(tmp_path: Path) -> None:
     """It may have voted: only the others know."""
-    shutil.unpack_archive(FILE, tmp_path)
+    shutil.unpack_archive(archive("e12d8fd"), tmp_path)
     (tmp_path / "n1" / "meta").unlink()
     done = run("repair", tmp_path / "n1", "--yes")
     assert done.exit_code == 1

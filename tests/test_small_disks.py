@@ -1,16 +1,10 @@
-"""Small volumes: a store that is overwritten again and again is never full of its own past."""
-import os
-import subprocess
-import sys
+"""Small volumes: old data never fills one, and one that live data fills can be emptied."""
 from pathlib import Path
 
 import pytest
 
-from tests.chaos.ground import missing
-from tests.cluster import ROOT
+from tests.volumes import needs_mounts, run_on_volume
 
-WHY_NOT = missing()
-RUN_S = 120.0
 KEYS, SIZE = 10, 100_000
 REFUSED_S = 10.0                # at most, while a snapshot makes room: a moment, mostly
 PROGRAM = f"""
@@ -59,24 +53,116 @@ discard(volume + b"/allocated", -1)
 assert taken() == 1, taken()
 """
 
-pytestmark = pytest.mark.skipif(bool(WHY_NOT) and not os.environ.get("DENGINE_CI"), reason=WHY_NOT)
+EMPTIED = """
+import os, subprocess, sys, dengine
+from dengine.errors import NoSpaceError
+from tests.cluster import eventually
 
+path, strategy, how = sys.argv[1] + "/store", sys.argv[2], sys.argv[3]
 
-def run_on_volume(folder: Path, kind: str, megabytes: int, program: str, *arguments: str) -> None:
-    """The program is given the volume first. The mount ends with the namespace of the program."""
-    volume, image = folder / "volume", folder / "image"
-    volume.mkdir()
-    if kind == "tmpfs":
-        mount = f"mount -t tmpfs -o size={megabytes}m none {volume}"
-    else:
-        image.touch()
-        os.truncate(image, megabytes << 20)
-        mount = f"mkfs.{kind} -q {image} && mount -o loop {image} {volume}"
-    done = subprocess.run(
-        ["unshare", "--mount", "--propagation", "private", "sh", "-ec",
-         f'{mount}; exec "$@"', "sh", sys.executable, "-c", program, str(volume), *arguments],
-        cwd=ROOT, text=True, capture_output=True, timeout=RUN_S)
-    assert done.returncode == 0, done.stderr
+def put(key, **more):
+    try:
+        return store.put(key, os.urandom(100 if how == "tiny" else 20_000), **more)
+    except NoSpaceError:
+        return 0
+
+def fill(**more):
+    n = refused = 0
+    while refused < 3:
+        refused = 0 if put(b"k%06d" % n, **more) else refused + 1
+        n += not refused
+    return n
+
+store = dengine.open(path, strategy=strategy)
+lease = store.lease(3600).__enter__() if how == "lease" else None
+first = fill(lease=lease) if how == "lease" else fill(ttl=3) if how == "expiry" else fill()
+if how == "shared":                     # another program takes what is left
+    for size in ("1M", "4k"):
+        subprocess.run(["dd", "if=/dev/zero", f"of={path}.{size}", f"bs={size}"],
+                       stderr=subprocess.DEVNULL)
+if how == "restart":
+    store.close()
+    store = dengine.open(path, strategy=strategy)
+    assert len(store) == first
+if how in ("delete", "tiny"):
+    for key in list(store):
+        del store[key]
+elif how == "lease":
+    lease.__exit__(None, None, None)
+elif how == "expiry":
+    eventually("the keys expire", lambda: not store, 20)
+else:
+    store.clear()
+assert not store
+eventually("there is room again", lambda: put(b"again"), 10)
+second = fill()
+assert second > (0.3 if how == "shared" else 0.7) * first > 80, (first, second)
+store.close()
+with dengine.open(path) as store:
+    assert len(store) == second + 1
+"""
+CLUSTER = """
+import os, sys, subprocess
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from dengine import Client
+from dengine.errors import NoSpaceError
+from tests.cluster import Cluster, eventually
+
+cluster = Cluster(Path(sys.argv[1]))
+for node in cluster.nodes.values():
+    node.data.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=32m", "none", node.data], check=True)
+
+def put(key):
+    try:
+        return client.put(key, os.urandom(500_000))
+    except NoSpaceError:
+        return 0
+
+with cluster:
+    follower = cluster.nodes[1 + cluster.wait_leader() % 3]
+    with Client(f"http://127.0.0.1:{follower.http}") as client:
+        with ThreadPoolExecutor(16) as writers:     # what is under way must not fill the disks
+            n = sum(map(bool, writers.map(put, (b"k%d" % i for i in range(100)))))
+        assert 10 < n < 100
+        assert client.delete(b"k0")
+        assert client.delete_range(b"k") >= n - 1
+        for i in range(n // 2):
+            eventually("there is room again", lambda: put(b"again%d" % i), 10)
+"""
+SHARED_BLOCKS = """
+import os, subprocess, sys, time, dengine
+from dengine.errors import NoSpaceError
+from tests.cluster import eventually
+
+volume, strategy, mmap = sys.argv[1:]
+store = dengine.open(volume + "/store", strategy=strategy, mmap=mmap)
+for n in range(200):
+    store[b"%d" % n] = bytes(10_000)
+subprocess.run(["btrfs", "-q", "subvolume", "snapshot", "-r", volume, volume + "/old"], check=True)
+for size in ("1M", "4k"):
+    subprocess.run(["dd", "if=/dev/urandom", f"of={volume}/{size}", f"bs={size}", "oflag=sync"],
+                   stderr=subprocess.DEVNULL)
+
+def put(n):
+    try:
+        return store.put(b"%d" % n, os.urandom(10_000))
+    except NoSpaceError:
+        return 0
+
+n = 200
+while put(n):
+    n += 1
+assert len(store) == n
+os.unlink(volume + "/1M")
+eventually("there is room again", lambda: put(n), 40)
+store.close()
+with dengine.open(volume + "/store") as store:
+    assert len(store) == n + 1
+"""
+
+pytestmark = needs_mounts
 
 
 @pytest.mark.parametrize("strategy", ["DiskFirst", "MemFirst"])
@@ -94,3 +180,23 @@ def test_the_free_room_follows_files_at_once(tmp_path: Path, kind: str, megabyte
     """The budget of a log relies on it, and statfs on btrfs lags by up to 30 s. XFS is left
     out, because a thread of the kernel frees a file there a moment after it is closed."""
     run_on_volume(tmp_path, kind, megabytes, COUNTED)
+
+
+@pytest.mark.parametrize(("kind", "strategy", "how"), [
+    ("tmpfs", "MemFirst", "delete"), ("tmpfs", "DiskFirst", "clear"), ("ext4", "MemFirst", "lease"),
+    ("tmpfs", "MemFirst", "expiry"), ("ext4", "DiskFirst", "restart"),
+    ("tmpfs", "MemFirst", "tiny"), ("xfs", "MemFirst", "shared")])
+def test_a_volume_full_of_live_data_can_be_emptied(tmp_path, kind, strategy, how):
+    run_on_volume(tmp_path, kind, 300 if kind == "xfs" else 32, EMPTIED, strategy, how)
+
+
+@pytest.mark.long
+def test_a_full_cluster_is_emptied_through_a_follower(tmp_path):
+    run_on_volume(tmp_path, "tmpfs", 8, CLUSTER)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("strategy", "mmap"), [("DiskFirst", "Auto"), ("MemFirst", "Always")])
+def test_full_btrfs_with_a_snapshot_refuses_writes(tmp_path, strategy, mmap):
+    """Overwriting a shared block needs space; in a mapping that is a fault."""
+    run_on_volume(tmp_path, "btrfs", 128, SHARED_BLOCKS, strategy, mmap)

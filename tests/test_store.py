@@ -81,10 +81,10 @@ def test_other_types_are_refused(store: Store, bad: Any) -> None:
 
 
 def test_limits(store: Store) -> None:
-    store[b"k" * 4096] = b"v" * (1 << 20)
-    assert len(store[b"k" * 4096]) == 1 << 20
+    store[b"k" * 4096] = b"v" * (16 << 20)
+    assert len(store[b"k" * 4096]) == 16 << 20
     for key, value, text in ((b"", b"", "key is empty"), (b"k" * 4097, b"", "4097 bytes"),
-                             (b"k", b"v" * ((1 << 20) + 1), "1048577 bytes")):
+                             (b"k", b"v" * ((16 << 20) + 1), "16777217 bytes")):
         with pytest.raises(TooLargeError, match=f"{text}.*nothing was written"):
             store.put(key, value)
     assert store.revision == 1

@@ -81,7 +81,7 @@ def test_the_node_of_a_directory_is_the_one_that_lies_there(directory: Path) -> 
     with contextlib.closing(Directory(directory)) as opened:
         turn = opened.open_turn(setup_of(settings))
         control.start(turn, -1)
-        eventually("it leads", lambda: turn.run() or status.report(turn)["applied"] == 2, WAIT_S)
+        eventually("it leads", lambda: turn.run() or status.report(turn)["applied"] == 3, WAIT_S)
         control.close(turn)
     with dengine.open(directory) as store:
         store["k"] = "v"
@@ -188,7 +188,7 @@ def test_damage_that_a_sync_proves(directory: Path) -> None:
         change(file, offset, damage)
         with pytest.raises(CorruptionError) as error:
             dengine.open(directory)
-        for part in (str(file), "offset ", "entry 53 ", "nothing was changed", "from a backup"):
+        for part in (str(file), "offset ", "entry 54 ", "nothing was changed", "from a backup"):
             assert part in str(error.value), error.value
         assert file.read_bytes()[offset:offset + len(damage)] == damage
         file.write_bytes(good)

@@ -18,6 +18,7 @@ import dengine
 from dengine import Store, config
 from dengine._core.node import control, status
 from dengine.errors import ClosedError, Error, ForkedError, LockedError, OutcomeUnknownError
+from dengine.examine import examine
 from dengine.storage import Directory, setup_of
 from tests.cluster import eventually
 from tests.processes import WAIT_S, child, finish, in_fork, waiting_fork
@@ -67,7 +68,7 @@ def batch():
     with s.batch() as b:
         b[b"k"] = b""
         del b[b"0"]
-refused(lambda: s.put(b"k", b""), lambda: s.delete(b"0"), lambda: s.__setitem__(b"k", b""), batch)
+refused(lambda: s.put(b"k", b""), lambda: s.__setitem__(b"k", b""), batch)
 assert len(s) == n and b"k" not in s and s[b"0"] == b"v" * 10000
 allow(resource.RLIM_INFINITY)
 until = time.monotonic() + 10
@@ -102,6 +103,7 @@ def test_a_prepared_page_that_left_the_cache_is_not_read(store: Store, directory
         return int(dict(line.split(": ") for line in lines)["read_bytes"])
 
     store["k"] = "v"
+    eventually("it is synced", lambda: examine(str(directory)).mark["index"] >= 4, WAIT_S)
     for segment in segments(directory):
         with segment.open("rb") as file:
             os.fsync(file.fileno())
@@ -250,7 +252,7 @@ def test_exit_without_close_leaves_a_clean_directory(directory: Path, ending: st
     with contextlib.closing(Directory(directory)) as opened:
         turn = opened.open_turn(setup_of(config.single(directory), from_directory=True))
         assert not turn.core.notes
-        assert status.report(turn)["last"] == 102
+        assert status.report(turn)["last"] == 103
         control.close(turn)
 
 

@@ -32,7 +32,7 @@ LAYERS = """
     cli cli.config comparing etcd.cluster etcd.refusals examine http.openapi http.page
     http.respond ports request storage thread_runner tls
     __main__ call cli.check cli.cluster deploy.plan doors etcd.leases etcd.locks etcd.messages
-    etcd.rows feed grants http.admission http.metrics remote transact
+    etcd.rows feed grants http.admission http.limits http.metrics remote transact
     cli.log deploy.proxies deploy.settings etcd.kv etcd.watching http.ranges http.routes join
     locks node pinned rows spans
     async_locks deploy.ways http.leases http.tokens http.tracing http.txn http.watching nodes
@@ -41,10 +41,10 @@ LAYERS = """
     async_client checks client etcd.gateway
     cli.admin cli.kv home
     async_runner cli.listing cli.rejoin cli.run cli.status
-    cli.lease cli.token cli.transfer cli.upgrade cli.watching engine http.machines workshop
+    cli.lease cli.token cli.transfer cli.watching engine http.machines workshop
     __init__ cli.member http.application
     cli.backup server
-    cli.recover cli.repair cli.serve
+    cli.recover cli.repair cli.serve cli.upgrade
 """
 HEIGHT = {name: height for height, line in enumerate(LAYERS.strip().splitlines())
           for name in line.split()}

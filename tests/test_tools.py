@@ -99,8 +99,8 @@ def test_a_directory_that_is_whole(directory: Path) -> None:
     first, *lines, last = result.stdout.splitlines()
     assert first == f"{directory}: no process has it open"
     assert all(line.startswith("fine ") for line in lines)
-    assert f"entries 1 to {KEYS + 3}, term 1, mark " in last
-    assert last.endswith(f"proves entries up to {KEYS + 3}: whole")
+    assert f"entries 1 to {KEYS + 4}, term 1, mark " in last
+    assert last.endswith(f"proves entries up to {KEYS + 4}: whole")
 
 
 def test_json_has_one_object_per_line(directory: Path) -> None:
@@ -110,7 +110,7 @@ def test_json_has_one_object_per_line(directory: Path) -> None:
         "type": "finding", "severity": "fine", "file": "meta", "offset": 0, "index": None,
         "means": findings[0]["means"], "do": ""}
     assert summary["type"] == "summary"
-    assert (summary["verdict"], summary["last"], summary["term"]) == ("fine", KEYS + 3, 1)
+    assert (summary["verdict"], summary["last"], summary["term"]) == ("fine", KEYS + 4, 1)
 
 
 def test_a_running_node_is_named_and_not_disturbed(tmp_path: Path) -> None:
@@ -152,7 +152,7 @@ def end_of(directory: Path) -> tuple[Path, int]:
 def torn(directory: Path) -> None:
     """Half of a record behind the last one."""
     file, end = end_of(directory)
-    change(file, end, struct.pack("<IIQQBBHI", 100, 1, 1, KEYS + 4, 2, 0, 0, 0) + b"half")
+    change(file, end, struct.pack("<IIQQBBHI", 100, 1, 1, KEYS + 5, 2, 0, 0, 0) + b"half")
 
 
 def meta_slot(directory: Path) -> None:
@@ -213,14 +213,14 @@ def header_blank(directory: Path) -> None:
 
 
 @pytest.mark.parametrize(("damage", "place"), [
-    (torn, "offset {end} entry 24: a torn tail: it does not match its checksum, and no mark"),
+    (torn, "offset {end} entry 25: a torn tail: it does not match its checksum, and no mark"),
     (meta_slot, "meta offset 0: slot 0 is damaged; a start writes it again"),
     (old_slot, "meta offset 4096: slot 1 is one save behind"),
     (rubbish_behind, "bytes behind the end: no record leads there"),
     (mark_damaged, "offset 4096: a mark is damaged"),
     (header_blank, "0009.seg offset 0: its header is blank, what follows is not"),
     (header_damaged, "0001.seg offset 0: its header is damaged, but its records continue the log"),
-    (cut_short, "0001.seg: was cut short, to 20480 bytes of 1048576: a start gives it its length"),
+    (cut_short, "0001.seg: was cut short, to 20480 bytes of 65536: a start gives it its length"),
 ])
 def test_what_a_start_repairs(directory: Path, damage: Damage, place: str) -> None:
     end = end_of(directory)[1]
@@ -242,6 +242,7 @@ def test_damage_that_a_snapshot_covers(tmp_path: Path) -> None:
     with dengine.open(tmp_path / "d") as store:
         store["damaged"] = "value"
         store.snapshot()
+        store["next"] = "in the same segment"
         for n in range(32):
             store[f"{n}"] = bytes(1 << 18)
     file = segment(tmp_path / "d")
@@ -249,7 +250,7 @@ def test_damage_that_a_snapshot_covers(tmp_path: Path) -> None:
     found = examine(str(tmp_path / "d"))
     assert len(found.live) > 3
     assert [(f.index, f.means) for f in found.ordered() if f.severity] == [
-        (3, "is damaged behind entry 2: a snapshot holds all up to entry 3, and a start goes on "
+        (4, "is damaged behind entry 3: a snapshot holds all up to entry 4, and a start goes on "
             "from there")]
     assert "cluster" in run("log", "dump", tmp_path / "d").stdout
     assert starts(tmp_path / "d")
@@ -296,13 +297,13 @@ def cut_off(directory: Path) -> None:
 
 
 @pytest.mark.parametrize(("damage", "place"), [
-    (record_damaged, "entry 10: does not match its checksum, but a completed sync proves entries"),
+    (record_damaged, "entry 11: does not match its checksum, but a completed sync proves entries"),
     (meta_lost, "meta: is missing beside a log"),
     (both_slots, "meta: both copies of the hard state are damaged"),
     (old_meta, "meta: the log holds term 1, `meta` only 0"),
     (foreign, "0002.seg offset 0: belongs to another node, cluster or place"),
     (beginning_damaged, "0001.seg offset 0: its header and its first record are damaged, but a"),
-    (cut_off, "entry 4: is missing: the file was cut short, it has "),
+    (cut_off, "entry 5: is missing: the file was cut short, it has "),
 ])
 def test_what_a_start_refuses(directory: Path, damage: Damage, place: str) -> None:
     damage(directory)
@@ -427,26 +428,26 @@ def test_dump_prints_all_that_lies_there(directory: Path) -> None:
     lines = text.splitlines()
     assert "meta slot 0: save " in text
     assert "meta slot 1: save " in text
-    assert "0001.seg: epoch 1, 1048576 bytes, anchored at entry 0 of term 0, crc " in text
+    assert "0001.seg: epoch 1, 65536 bytes, anchored at entry 0 of term 0, crc " in text
     assert text.count(", the newest: all up to there is proven") == 1
     records = [line.split() for line in lines if " bytes at " in line]
-    assert [int(words[0]) for words in records] == list(range(1, KEYS + 4))
-    assert [words[3] for words in records[:3]] == ["config", "noop", "command"]
+    assert [int(words[0]) for words in records] == list(range(1, KEYS + 5))
+    assert [words[3] for words in records[:4]] == ["config", "switch", "noop", "command"]
     assert 'promise 600 ms, members 1 "127.0.0.1:9081" incarnation ' in text
     assert 'put session 0 sequence 1 floor 1 key "key 00" value 5 bytes' in text
     assert f'delete session 0 sequence {KEYS + 1} floor {KEYS + 1} key "key 00"' in text
-    assert lines[-1].endswith(f"after entry {KEYS + 3}; behind it zeros to the end of the file")
+    assert f"after entry {KEYS + 4}; behind it zeros to the end of the file\n" in text
 
 
 def test_dump_of_a_range(directory: Path) -> None:
-    said = objects("log", "dump", directory, "--from", 4, "--to", 6)
+    said = objects("log", "dump", directory, "--from", 5, "--to", 7)
     records = [s for s in said if s["type"] == "record"]
-    assert [r["index"] for r in records] == [4, 5, 6]
+    assert [r["index"] for r in records] == [5, 6, 7]
     assert records[0].items() >= {"kind": "command", "op": "put", "key": "key 01", "term": 1,
                                   "value_size": 5, "flags": 0, "dead": False}.items()
     assert "end" not in [s["type"] for s in said]
     assert not [s for s in objects("log", "dump", directory, "--from", 99)
-                if s["type"] in ("segment", "record")]
+                if s["type"] == "record" or s.get("state") == "live"]
 
 
 def test_dump_of_keys_that_are_no_text(tmp_path: Path) -> None:
@@ -486,7 +487,7 @@ def test_dump_of_a_segment_out_of_place(directory: Path) -> None:
     said = objects("log", "dump", directory)
     assert [s["state"] for s in said if s["type"] == "segment"] == ["live", "foreign"]
     records = [s for s in said if s["type"] == "record"]
-    assert [r["index"] for r in records] == [*range(1, KEYS + 4), 1, 2, 3]
+    assert [r["index"] for r in records] == [*range(1, KEYS + 5), 1, 2, 3, 4]
     assert not any(r["dead"] for r in records)
 
 
@@ -502,7 +503,7 @@ def test_dump_ends_where_the_chain_does(directory: Path) -> None:
     record_damaged(directory)
     result = run("log", "dump", directory)
     assert result.exit_code == 0
-    assert "after entry 9: entry 10 does not match its checksum; behind it bytes" in result.stdout
+    assert "after entry 10: entry 11 does not match its checksum; behind it bytes" in result.stdout
 
 
 # ----------------------------------------------------------------------------------- the bar

@@ -177,17 +177,22 @@ def from_directory(directory: str, new: str) -> None:
 @contextmanager
 def snapshot_of(directory: str) -> Iterator[str]:
     """The path of one that was taken now; the directory is open until it was used."""
+    with stored(directory) as store:
+        yield store.snapshot()
+
+
+def stored(directory: str) -> dengine.Store:
+    """Opens the store that exists in this directory. Raises LockedError, StorageError."""
     if running := holder(directory):
         raise errors.LockedError(f"{directory} is open in process {running}: nothing was changed; "
-                                 "name the node's health port instead, or call snapshot() of its "
-                                 "Store")
+                                 "name the node's health port instead, or close its Store (for a "
+                                 "backup, call its snapshot())")
     if why := mistaken(directory):
         raise errors.StorageError(f"{directory} {why}; nothing was changed")
     if not os.path.lexists(os.path.join(directory, "meta")):
         raise errors.StorageError(f"{directory} holds no node: nothing was changed; name the "
                                   "folder that has `meta` and `log` in it")
-    with dengine.open(directory) as store:
-        yield store.snapshot()
+    return dengine.open(directory)
 
 
 def from_node(url: str, new: str, timeout: float) -> None:

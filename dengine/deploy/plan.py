@@ -143,7 +143,7 @@ class Plan:
                 raise refusal(flag, path, "a service needs an absolute path of letters, digits, "
                               ". _ + -, such as /srv/dengine")
         if not re.fullmatch(r"[\w./:@-]+", self.image):
-            raise refusal("--image", self.image, "name an image, such as dengine:0.2.0")
+            raise refusal("--image", self.image, "name an image, such as dengine:0.3.0")
         for flag, path in (("--data", self.data), ("FOLDER", os.path.abspath(self.folder))):
             if not path.isprintable():
                 raise refusal(flag, repr(path), "files of text cannot name it; choose another one")

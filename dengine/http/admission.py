@@ -31,6 +31,7 @@ NEEDS = {
     "/primary": ANYBODY, "/replica": ANYBODY, "/ready": ANYBODY, "/health": ANYBODY,
     "/openapi.json": ANYBODY, "/version": ANYBODY, "/v3/auth/authenticate": ANYBODY,
     "/": KNOWN, "/page/": KNOWN, "/metrics": KNOWN, "/admin/members": KNOWN, "/admin/status": KNOWN,
+    "/limits": KNOWN,
 }  # fmt: skip
 BARRIER_S = 1.0  # for a token that this node may not know yet
 WRITES = ("put", "delete", "delete_range", "add")  # steps of a transaction; the others read

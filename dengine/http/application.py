@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from dengine._core.calls.engine import Gate
 from dengine._core.http.answer import Problem
 from dengine.http.leases import Leases
+from dengine.http.limits import Limits
 from dengine.http.machines import Machines
 from dengine.http.openapi import describe
 from dengine.http.ranges import Ranges
@@ -18,13 +19,16 @@ from dengine.http.watching import Watching
 
 if TYPE_CHECKING:
     from dengine.async_runner import AsyncRunner
+    from dengine.schema import Config
 
 
-def routes(gate: Gate, watches: int = 1024, runner: AsyncRunner | None = None) -> Table:
+def routes(gate: Gate, config: Config, watches: int = 1024,
+           runner: AsyncRunner | None = None) -> Table:
     """`gate` has the calls of the node; so many `watches` may be open; `runner` has machines."""
     return {
         "/kv": {"GET": Ranges(gate), "DELETE": Deletions(gate), "*": lambda _: Problem.METHOD_KV},
         "/txn": {"POST": Transactions(gate)},
+        "/limits": {"GET": Limits(gate, config)},
         "/openapi.json": {"GET": describe},
         "/watch": {"GET": Watching(gate, watches)},
         **Leases(gate).routes(),

@@ -39,7 +39,7 @@ GAUGES = {
     "disk_full": "1 while the disk has no room for the next segment of the log",
     "diverged": "1 if the log of this node differs from the leader's where it must not",
     "lease_ms": "remaining lease of a leader, in milliseconds",
-    "level": "1 while version 0.1 can read all that the cluster writes, 2 from then on",
+    "level": "The cluster level: 1 is readable by version 0.1, 2 by 0.2, 3 by later ones only",
 }
 
 # Of what the core counts, in its order: since the start of the process; and as it is now.

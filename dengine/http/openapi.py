@@ -39,7 +39,8 @@ def description() -> bytes:
             "sent, in base64 under a name that ends with _base64.")},
         "paths": {"/kv/{key}": one_key(), "/kv": ranges(), "/txn": transactions(),
                   "/leases": leases(), "/leases/renew": renewal(), "/leases/{id}": lease(),
-                  "/item/{key}": item(), "/watch": watch(), "/openapi.json": itself()},
+                  "/item/{key}": item(), "/watch": watch(), "/limits": limits(),
+                  "/openapi.json": itself()},
         "components": {"schemas": {"Problem": PROBLEM, "Item": ITEM, "Outcome": OUTCOME}},
     })
 
@@ -208,6 +209,13 @@ def watch() -> Spec:
                             previous=FLAG),
         "responses": {**answer(200, "an event for each revision", TEXT, "text/event-stream"),
                       **problems(False)}}}
+
+
+def limits() -> Spec:
+    names = ("key_bytes", "value_bytes", "body_bytes", "level")
+    return {"get": {"summary": "How large a write to this node may be", "responses": {
+        **answer(200, "its limits, and the cluster level",
+                 fields(" ".join(names), **dict.fromkeys(names, NUMBER))), **problems(False)}}}
 
 
 def itself() -> Spec:

@@ -27,6 +27,7 @@ from dengine.ranges import Range
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Consistency
 
+LARGE = 1 << 20  # bytes: the largest value of version 0.2
 LINES = "application/x-ndjson"
 PIECE = 64 << 10            # bytes of lines that are made at once
 KEPT_S = 60.0               # how long one state is kept for a reader
@@ -120,6 +121,8 @@ async def counted(of: Range, pin: Pin) -> bytes:
 
 def text_of(name: str, value: bytes | None) -> dict[str, object]:
     """A field of JSON; bytes that are no UTF-8 stand in base64 under a name that says so."""
+    if value is not None and len(value) > LARGE and b"\0" in value:
+        return {f"{name}_base64": value}        # binary data: its escapes would take six times more
     try:
         return {name: None if value is None else value.decode()}
     except UnicodeDecodeError:

@@ -17,11 +17,11 @@ from dengine._core.calls.engine import Gate
 from dengine._core.calls.writes import Told, Write
 from dengine._core.http.access import Right
 from dengine._core.store.script import under
-from dengine.errors import Error, RequestError
+from dengine.errors import Error, RequestError, TooLargeError
 from dengine.http.admission import permit, permit_steps
-from dengine.http.handler import Answer, Request, once, refused
-from dengine.http.ranges import number, text_of
-from dengine.outcome import partly
+from dengine.http.handler import Answer, Request, once, refusal, refused
+from dengine.http.ranges import LARGE, number, text_of
+from dengine.outcome import OUTCOMES, partly, sentence
 
 MARKS = {b"\xef\xbb\xbf": "utf-8-sig", b"\xff\xfe": "utf-16", b"\xfe\xff": "utf-16"}
 EXAMPLE = '{"compare": [{"key": "a", "revision": 5}], "then": [{"delete": {"key": "a"}}]}'
@@ -43,6 +43,9 @@ class Transactions:
             permit_steps(request.holder, *steps)
             told = await commit(self.gate, request, write)
         except Error as error:
+            if (isinstance(error, TooLargeError) and error.outcome not in OUTCOMES
+                    and len(request.body) > LARGE):  # an empty key is a TooLargeError too
+                return refusal(f"{sentence(str(error))}.", "transaction_too_large", 413)
             return refused(error, "bad_json")
         answer = {"succeeded": told.held, "revision": told.revision,
                   "number": writes.signed(told.number),

@@ -96,7 +96,8 @@ class Node:
     def start(self, **more: str) -> None:
         """A new process; `more` goes into its environment."""
         assert self.process is None, f"node {self.id} runs already"
-        environment = {k: v for k, v in os.environ.items() if not k.startswith("DENGINE__")}
+        environment = {k: v for k, v in os.environ.items()
+                       if not k.startswith("DENGINE__") or k == "DENGINE__LOG__MMAP"}
         environment |= {"PYTHONPATH": str(self.tree), **self.environment, **more}
         if self.wall_library:
             environment |= {"LD_PRELOAD": str(self.wall_library),
@@ -226,6 +227,7 @@ def build(plan: Plan, root: Path, network: Network | None) -> dict[int, Node]:
         }
         if plan.strategy != "MemFirst":
             own["raft.persistence"] = {"strategy": plan.strategy}
+        own["log.mmap"] = "Auto" if (plan.seed + node.id) % 3 else "Never"      # both write paths
         (node.directory / "node.toml").write_text(shipped_with(own | plan.settings))
         own["cluster.initial_cluster"] = [m | {"role": 4} if m["id"] == node.id else m
                                           for m in members]

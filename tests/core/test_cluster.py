@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from dengine._core.base.borders import Status
 from dengine._core.inspect.reader import SEGMENT_DATA
 from dengine._core.node import status
 from dengine.errors import ConfigError, StorageError
@@ -210,6 +211,7 @@ def test_a_pause_does_not_end_in_an_election(make):
     """What lay in the socket is read before the clock is looked at."""
     for seed in range(10):
         c = make(seed=seed)
+        c.run_for(SECOND)                       # no job of its disk ends during the pause
         slow = followers(c)[0]
         terms = {s["term"] for s in c.states()}
         for _ in range(3):
@@ -487,3 +489,14 @@ def test_a_follower_of_no_leader_runs_no_endless_turns(make):
     before = c.states()[old]["counters"]["turns"]
     c.run_for(1 * SECOND)
     assert c.states()[old]["counters"]["turns"] - before < 300
+
+
+@pytest.mark.parametrize(("size", "status"), [(40, "MALFORMED"), (17 << 20, "TOO_LARGE")])
+def test_a_command_that_apply_would_refuse(make, size, status):
+    """It never enters a log, whichever node is asked."""
+    c = make()
+    c.run_for(SECOND)
+    before = [state["last"] for state in c.states()]
+    asked = [c.write(node, b"\x06" + b"\xff" * size) for node in range(3)]
+    assert done(c, *asked) == [Status[status]] * 3
+    assert [state["last"] for state in c.states()] == before

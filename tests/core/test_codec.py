@@ -11,8 +11,8 @@ from dengine.errors import TooLargeError
 from tests.sim import views
 
 OK, END, SHORT, LENGTH, CRC, ORDER, KIND = range(7)
-MAX_KEY, MAX_VALUE = 4096, 1 << 20
-MAX_RECORD = 32 + MAX_KEY + MAX_VALUE + 256
+MAX_KEY, MAX_VALUE = 4096, 16 << 20
+MAX_RECORD = 32 + MAX_VALUE + (512 << 10)
 settings.register_profile("core", derandomize=True, deadline=None, max_examples=200)
 settings.load_profile("core")
 

@@ -195,7 +195,7 @@ def test_a_full_disk_ends_no_lease_that_is_renewed(make):
         c.put(0, b"k%d" % i, bytes(500), 1000)
     renewed = []
     for _ in range(12):
-        renewed.append(c.renew(0, [lease] * 99_000, 60 * SECOND))
+        renewed.append(c.renew(0, [lease] * 1500, 60 * SECOND))
         c.run_for(500 * MS)
     assert 3 < sum(r.status == OK for r in renewed) < 9
     c.run_for(5 * SECOND)

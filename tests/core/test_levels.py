@@ -40,14 +40,14 @@ def test_the_first_new_operation_makes_the_switch(make, strategy):
     assert done(c, *asked) == [OK] * 3
     assert max(x.ended_us - x.began_us for x in asked) < 150 * MS
     agreed(c)
-    assert [c.level(i) for i in range(3)] == [2] * 3
+    assert [c.level(i) for i in range(3)] == [3] * 3
     assert c.counts["switch proposed"] == 1
 
 
 def test_a_node_alone_switches_at_once(make):
     c = make(nodes=1)
     assert done(c, c.rise(0), within_us=100 * MS) == [OK]
-    assert c.level(0) == 2
+    assert c.level(0) == 3
 
 
 def test_an_older_node_keeps_the_level_down_by_name(mixed):
@@ -102,13 +102,12 @@ def test_what_waits_for_a_leader_is_told_that_it_was_not_proposed(make):
     assert done(c, c.rise(one, 300 * MS)) == [NOT_PROPOSED]
 
 
-def test_a_full_disk_takes_no_switch(make):
+def test_a_full_disk_takes_the_switch(make):
+    """For delete_range needs it."""
     c = make(nodes=1, segment_bytes=16 << 10)
     c.fill(0, 0)
     assert c.run_until(lambda: done(c, c.put(0, b"k", b"v" * 4000)) == [NO_SPACE], 5 * SECOND)
-    assert done(c, c.rise(0)) == [NO_SPACE]
-    c.free(0)
-    assert c.run_until(lambda: done(c, c.rise(0)) == [OK], 5 * SECOND)
+    assert done(c, c.rise(0)) == [OK]
 
 
 def test_from_the_switch_on_older_nodes_are_refused(make):
@@ -124,7 +123,7 @@ def test_from_the_switch_on_older_nodes_are_refused(make):
     assert c.level(node) == 1
     assert c.items(node) == c.items(leader)
     renewed(c, node)
-    assert c.level(node) == 2
+    assert c.level(node) == 3
     agreed(c)
 
 
@@ -139,18 +138,18 @@ def test_the_level_is_in_snapshots(make):
     c.boot(node)
     agreed(c)
     assert c.counts["snapshot installed"] > before
-    assert c.level(node) == 2
+    assert c.level(node) == 3
     for i in range(3):
         c.stop(i)
         c.boot(i)
-        assert c.level(i) == 2
+        assert c.level(i) == 3
     agreed(c)
 
 
 def test_snapshots_have_the_format_of_the_level(make):
     """Until the switch the released version reads them."""
     c = make(nodes=1, snapshot_entries=5)
-    for level in (1, 2):
+    for level in (1, 3):
         write(c, 12)
         c.run_for(SECOND)
         newest = c.nodes[0].disk.read(f"/node/snapshot/{c.snapshots(0)[-1]}")
@@ -166,3 +165,16 @@ def test_a_node_may_go_back_until_the_switch(mixed):
     assert "node 3 runs an older version" in c.lacking(0)
     renewed(c, 2)
     assert done(c, c.rise(0)) == [OK]
+
+
+def test_a_large_value_needs_level_3_and_nothing_else_does(make):
+    c = make(settle=False)
+    c.nodes[2].old, c.nodes[2].old_level = True, 2
+    c.start()
+    assert c.run_until(c.settled, 5 * SECOND)
+    largest = bytes(1 << 20)
+    assert done(c, c.put(0, b"k", largest), c.put(1, b"k", largest + b"!")) == [OK, NOT_UPGRADED]
+    renewed(c, 2)
+    assert done(c, c.put(1, b"k", largest + b"?")) == [OK]
+    agreed(c)
+    assert [c.level(i) for i in range(3)] == [3] * 3

@@ -194,12 +194,12 @@ def test_what_is_lent_stays_until_the_next_plan() -> None:
 # ------------------------------------------------------------------------------- segments
 def test_segments_double_up_to_the_limit() -> None:
     _, log = opened(segment=8 * MB, capacity=16 * MB)
-    while len(log.segments) < 6:
-        add(log, 90 * KB)
+    while len(log.segments) < 10:
+        add(log, 30 * KB)
         write_all(log)
         log.run_preparer()
         log.reap()
-    assert [s[1] for s in log.segments] == [MB, 2 * MB, 4 * MB, 8 * MB, 8 * MB, 8 * MB]
+    assert [s[1] for s in log.segments] == [min(64 * KB << n, 8 * MB) for n in range(10)]
     assert log.stalls == 0
 
 
@@ -228,7 +228,7 @@ def test_a_prepared_segment_that_is_too_small_is_passed_over() -> None:
 
 
 def test_the_next_segment_is_begun_when_a_sixteenth_of_the_active_one_is_full() -> None:
-    disk, log = opened(segment=256 * KB)
+    disk, log = opened(segment=256 * KB, first=256 * KB)
     add(log, 2 * KB)
     write_all(log)
     assert log.run_preparer() == 0
@@ -249,7 +249,7 @@ def test_the_next_segment_is_begun_when_a_sixteenth_of_the_active_one_is_full() 
 
 def test_the_next_segment_is_filled_as_the_log_grows() -> None:
     """In one go it would keep disk and processor from all else."""
-    disk, log = opened(segment=MB)
+    disk, log = opened(segment=MB, first=MB)
     filled = []
     while sum(filled) < MB:
         add(log, 20 * KB)
@@ -271,7 +271,7 @@ def test_the_next_segment_is_filled_as_the_log_grows() -> None:
 
 def test_a_log_that_outruns_the_preparer_writes_no_zeros() -> None:
     """Nor does it get shorter segments, each of which would keep a file open."""
-    disk, log = opened(segment=8 * MB, capacity=8 * MB)
+    disk, log = opened(segment=8 * MB, capacity=8 * MB, first=MB)
     add(log, 100 * KB)
     write_all(log)
     log.run_preparer()

@@ -147,7 +147,7 @@ def test_mem_first_writes_large_batches_through_the_flusher() -> None:
 def test_a_large_batch_over_a_roll_leaves_no_hole(seed: int) -> None:
     """The segment before is synced before the next one's sync can prove anything."""
     disk = Disk(seed, 2 * MB)
-    log = LogBench(disk, strategy=MEM_FIRST, segment_bytes=64 * MB)
+    log = LogBench(disk, strategy=MEM_FIRST, segment_bytes=64 * MB, first=MB)
     add(log, 10)
     log.settle()
     add(log, *[100 * KB] * 12)

@@ -227,7 +227,7 @@ def test_a_new_leader_changes_nothing_before_its_no_op_is_committed(make):
 
 def test_a_node_that_was_away_hears_a_leader_that_was_replaced_meanwhile(make):
     """It knows the leader's id with another directory only."""
-    c = make(5)
+    c = make(5, seed=11)
     write(c, 0, 10)
     away, new, *_ = followers(c)
     c.kill(away)

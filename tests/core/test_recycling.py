@@ -7,7 +7,7 @@ from tests.sim.bench_log import LogBench
 
 def with_a_dead_segment():
     """Of three the second was cut off, and the third was synced once."""
-    disk, log = opened(segment=256 * KB)
+    disk, log = opened(segment=256 * KB, first=256 * KB)
     add(log, 100, 200 * KB, 100 * KB)
     write_all(log)
     log.cut(1)

@@ -1,8 +1,13 @@
 """Small disks, and full ones: what is past gives way to what is written."""
+import random
+
 import pytest
 
+from dengine._core.base.borders import Status
+from tests.core.clusters import done, followers
 from tests.sim.history import OK
 
+NO_SPACE = Status.NO_SPACE
 MB = 1 << 20
 SECOND = 1_000_000
 VALUE = bytes(50_000)
@@ -67,7 +72,52 @@ def test_writing_over_a_copy_on_a_full_disk_is_a_full_disk(make, nodes):
     assert refused.status != OK
     for node in range(nodes):
         c.free(node)
-    assert c.run_until(lambda: stuck.status == OK, 5 * SECOND)
+    # a single node withdraws its entry and refuses the write
+    assert c.run_until(lambda: stuck.status == (OK if nodes > 1 else NO_SPACE), 5 * SECOND)
+    c.run_for(3 * SECOND)
     assert c.run_until(c.settled, 5 * SECOND)
     again = c.put(leader, b"k", b"x")
     assert c.run_until(lambda: again.status == OK, SECOND)
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_a_record_larger_than_the_reserve_is_refused_and_a_delete_is_not(make, nodes):
+    """The disks have just filled up, and no node has noticed yet."""
+    c = make(nodes)
+    assert done(c, c.put(0, b"k", b"v")) == [OK]
+    for node in range(nodes):
+        c.fill(node, 0)
+    follower = (c.leader() + 1) % nodes
+    assert done(c, c.put(follower, b"large", bytes(500_000))) == [NO_SPACE]
+    c.run_for(3 * SECOND)
+    assert done(c, c.delete(follower, b"k")) == [OK]
+    assert all(node.alive for node in c.nodes)
+
+
+@pytest.mark.parametrize("small", [1, 2])
+def test_full_followers_get_their_space_back(make, small):
+    """The leader has more room, and appends what they have none for. Two of them have to take it
+    for any delete to be committed; one gets a snapshot afterwards."""
+    c = make(3)
+    leader, chance = c.leader(), random.Random(1)
+    for node in followers(c)[:small]:
+        c.fill(node, 8 * MB)
+    keys = [b"k%d" % n for n in range(12)]
+    for key in keys:
+        assert done(c, c.put(leader, key, chance.randbytes(900_000))) in ([OK], [NO_SPACE])
+    assert any(state["disk_full"] for state in c.states())
+    assert set(done(c, *(c.delete(leader, key) for key in keys))) <= {OK, Status.MISSING}
+    assert c.run_until(lambda: not any(state["disk_full"] for state in c.states()), 30 * SECOND)
+    c.run_for(SECOND)
+    assert done(c, *(c.put(node, b"again", b"v") for node in range(3))) == [OK] * 3
+
+
+def test_a_large_value_without_room_causes_no_election(make):
+    c = make(3, first_level=3)
+    term = c.states()[0]["term"]
+    for node in range(3):
+        c.fill(node, 2 * MB)
+    for node in range(3):
+        assert done(c, c.put(node, b"large", bytes(1_500_000))) == [NO_SPACE]
+        assert done(c, c.put(node, b"small", b"%d" % node)) == [OK]
+    assert {state["term"] for state in c.states()} == {term}

@@ -67,7 +67,7 @@ def test_what_is_loaded_is_what_was_written(seed: int, tmp_path: Path) -> None:
 
 
 def test_the_smallest_and_the_largest() -> None:
-    disk, kv, chance = Disk(1, 8 << 20), KV(), random.Random(1)
+    disk, kv, chance = Disk(1, 64 << 20), KV(), random.Random(1)
     for key in (b"k" * LIMITS["key"], b"\0", b"\0\0", b"\xff" * LIMITS["key"]):
         kv.store(key, b"")
     for n in range(3):
@@ -77,7 +77,7 @@ def test_the_smallest_and_the_largest() -> None:
     twin, engine = loaded(disk)
     assert entries(twin) == entries(kv)
     assert engine == b""
-    assert len(disk.read(NAME)) < 3 * LIMITS["value"] + (64 << 10)      # incompressible as it is
+    assert len(disk.read(NAME)) < 3 * LIMITS["value"] + (256 << 10)     # incompressible as it is
 
 
 def test_an_empty_store() -> None:
@@ -260,7 +260,7 @@ LIES = {
     "descending keys": forged([(MACHINE, item(b"ab") + item(b"a"))], keys=2),
     "descending frames": forged([(MACHINE, item(b"b")), (MACHINE, item(b"a"))], keys=2),
     "a long key": forged([(MACHINE, item(bytes(4097)))]),
-    "a long value": forged([(MACHINE, item(b"a", bytes((1 << 20) + 1)))]),
+    "a long value": forged([(MACHINE, item(b"a", bytes((16 << 20) + 1)))]),
     "an item that is cut": forged([(MACHINE, item(b"abc")[:-1])]),
     "half an item": forged([(MACHINE, item(b"abc") + bytes(20))]),
     "changed before it was made": forged([(MACHINE, item(b"a", create=2, mod=1))]),
@@ -286,7 +286,7 @@ NEWER = {
     "kind 0": forged([(0, b"x")]),
     "flag": forged(flags=2),
     "frame field": forged(zero=1),
-    "format": forged(format=3),
+    "format": forged(format=4),
     "header field": forged(header_zero=1),
     "header": forged(page_end=b"\1"),
 }
@@ -300,7 +300,7 @@ def test_a_forged_file_is_as_good_as_any() -> None:
 
 @pytest.mark.parametrize("lie", LIES)
 def test_lies_are_refused_and_allocate_nothing(lie: str) -> None:
-    disk = Disk()
+    disk = Disk(1, max(1 << 21, 2 * len(LIES[lie]) >> 20 << 20))
     disk.put(NAME, LIES[lie])
     tracemalloc.start()
     refused(disk, CorruptionError)

@@ -176,8 +176,8 @@ def test_only_a_change_takes_a_revision() -> None:
 
 def test_limits_are_refused_and_change_nothing() -> None:
     kv = KV()
-    assert kv.store(b"k" * 4096, b"v" * (1 << 20)) == 1
-    for key, value in ((b"k" * 4097, b""), (b"", b"v" * ((1 << 20) + 1))):
+    assert kv.store(b"k" * 4096, b"v" * (16 << 20)) == 1
+    for key, value in ((b"k" * 4097, b""), (b"", b"v" * ((16 << 20) + 1))):
         with pytest.raises(TooLargeError, match="nothing was changed"):
             kv.store(key, value)
     assert (kv.revision, len(kv)) == (1, 1)

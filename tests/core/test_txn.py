@@ -18,7 +18,7 @@ from dengine.errors import ConflictError, FormatError, InvariantError, RequestEr
 from tests.sim.slices import Slices, put
 from tests.sim.store import check
 
-MAX_KEY, MAX_VALUE = 4096, 1 << 20
+MAX_KEY, MAX_VALUE = 4096, 16 << 20
 VALUE, VERSION, CREATED, CHANGED, LEASED, COUNT, NEWEST, OLDEST = range(8)
 SET, REMOVE, READ, LIST, CLEAR, ADD, NEST = range(1, 8)
 TTL, REVERSE, ONLY_KEYS, ONLY_COUNT = 1, 2, 4, 8
@@ -164,10 +164,10 @@ def test_rubbish_is_refused_or_harmless() -> None:
 # -------------------------------------------------------------------------------------- limits
 @pytest.fixture
 def many(tmp_path: Path) -> Iterator[Store]:
-    """Of 10,001 keys that begin with m, and 17 of 1,000,000 bytes."""
+    """Of 10,001 keys that begin with m, and 17 of 2,100,000 bytes."""
     with dengine.open(tmp_path / "s", strategy="MemFirst") as store:
         store.update({f"m{i:05}": "1" for i in range(10_001)})
-        store.update({f"large{i:02}": bytes(1_000_000) for i in range(17)})
+        store.update({f"large{i:02}": bytes(2_100_000) for i in range(17)})
         yield store
 
 
@@ -240,7 +240,7 @@ def test_how_many_steps_there_are(many: Store) -> None:
     with pytest.raises(TooLargeError, match="divide it"):
         many.txn(then=[{"txn": {"then": steps}}, *steps[:1]])
     with pytest.raises(TooLargeError, match="bytes"):
-        many.txn(then=[{"put": {"key": "k", "value": bytes(600_000)}}] * 2)
+        many.txn(then=[{"put": {"key": "k", "value": bytes(9_000_000)}}] * 2)
 
 
 # ------------------------------------------------------------------------------------- numbers

@@ -12,7 +12,7 @@ OK, PART, LENGTH, CRC, UNKNOWN = range(5)
 KINDS = range(1, 21)
 (HELLO, VOTE, VOTED, APPEND, HEARD, DURABLE, FORWARD, REFUSED, READ, GRANTED, PING, BYE,
  OFFER, FETCH, PIECE, TIMEOUT_NOW, NAMED, RENEW, RISE, HELD) = KINDS
-FRAME_MAX = (1 << 20) + 32 + 4096 + (1 << 20) + 256 + 4096
+FRAME_MAX = (1 << 20) + 32 + (16 << 20) + (512 << 10) + 4096
 settings.register_profile("core", derandomize=True, deadline=None, max_examples=200)
 settings.load_profile("core")
 

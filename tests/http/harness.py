@@ -11,6 +11,7 @@ from typing import Any
 
 import uvloop
 
+from dengine import config
 from dengine._core.calls.engine import Gate
 from dengine._core.http.server import HttpServer
 from dengine.http.application import routes
@@ -84,7 +85,8 @@ class Server:
         self.gate = Gate()
         self.gate.attach(self.turn, asyncio.get_running_loop(), PATIENCE_S, "eventual")
         # A test adds handlers of its own.
-        self.table: dict[str, Mapping[str, Handler]] = {**routes(self.gate)}
+        self.table: dict[str, Mapping[str, Handler]] = {
+            **routes(self.gate, config.single("unused"))}
         self.http = HttpServer(self.turn, find=Routes(self.table).find,
                                **{"default_policy": 2, **limits})
         self.transports: list[asyncio.Transport] = []

@@ -1,25 +1,29 @@
-"""Makes `directories.tar.xz`: data directories as the released version leaves them.
+"""Makes `COMMIT.tar.xz`: data directories as a released version leaves them.
 
-    python -m tests.released.make
+    python -m tests.released.make COMMIT
 
-`content.json` in it says what each must hold, in the words of content.py. It is made once, with the
-released version, and never again with a later one.
+`content.json` in it says what each must hold, in the words of content.py. It is made once, with
+that version, and never again with a later one.
 """
 from __future__ import annotations
 
 import json
 import subprocess
+import sys
 import tempfile
 from pathlib import Path
 
-from tests.cluster import kv_path, request
+from tests.cluster import eventually, kv_path, request
 from tests.released import versions
 
-FILE = Path(__file__).with_name("directories.tar.xz")
 CONTENT = Path(__file__).with_name("content.py")
 ALONE = {"disk-closed": ("DiskFirst", "closed"), "disk-killed": ("DiskFirst", "killed"),
          "mem-closed": ("MemFirst", "closed"), "mem-killed": ("MemFirst", "killed")}
 KEYS = 40
+
+
+def archive(commit: str) -> Path:
+    return Path(__file__).with_name(f"{commit}.tar.xz")
 
 
 def fill(tree: Path, directory: Path, strategy: str, how: str) -> dict[str, object]:
@@ -51,22 +55,48 @@ def fill_cluster(cluster: versions.Mixed) -> dict[str, object]:
     return {"results": results}
 
 
-def main() -> None:
-    versions.build()
-    released = versions.RELEASED
+def poison(where: Path, released: Path) -> None:
+    """Version 0.2 appends a transaction that its Idempotency-Key makes too large, and stops."""
+    def send(size: int, **headers: str) -> int:
+        steps = [{"put": {"key": "a", "value": "x" * 600_000}},
+                 {"put": {"key": "b", "value": "y" * size}}]
+        return request(node.http, "POST", "/txn", json.dumps({"then": steps}).encode(),
+                       headers).status
+
+    with versions.Mixed(where / "poison", {1: released}, n=1, strategy="DiskFirst") as cluster:
+        node = cluster.nodes[1]
+        assert cluster.put(1, "kept", "before").status == 200
+        size = 452_900
+        while send(size) != 200:
+            size -= 1
+        assert send(size, **{"Idempotency-Key": "once"}) != 200
+        eventually("the node stops", lambda: not node.alive, 10)
+    node.data.rename(where / "poisoned")
+
+
+def main(commit: str) -> None:
+    versions.build(commit)
+    released, level = versions.RELEASED[commit], versions.LEVELS[commit]
     with tempfile.TemporaryDirectory() as scratch:
         where = Path(scratch)
         content = {name: fill(released, where / name, *how) for name, how in ALONE.items()}
         cluster = versions.Mixed(where / "run", dict.fromkeys((1, 2, 3), released))
         with cluster:
+            if level > 1:
+                assert request(cluster.nodes[1].health, "POST", "/admin/upgrade").status == 200
             content["cluster"] = fill_cluster(cluster)
         for node in cluster.nodes.values():
             node.data.rename(where / f"n{node.id}")
         (where / "content.json").write_text(json.dumps(content, indent=1))
         names = ["content.json", *ALONE, "n1", "n2", "n3"]
-        subprocess.run(["tar", "-cJf", FILE, "--owner=0", "--group=0", *names], cwd=where,
-                       check=True)
+        if level == 2:
+            poison(where, released)
+            done = versions.run(released, CONTENT.with_name("level2.py"), "fill", where / "level2")
+            assert done.returncode == 0, done.stderr
+            names += ["poisoned", "level2"]
+        subprocess.run(["tar", "-cJf", archive(commit), "--owner=0", "--group=0", *names],
+                       cwd=where, check=True)
 
 
 if __name__ == "__main__":
-    main()
+    main(*sys.argv[1:])

@@ -1,6 +1,6 @@
 """What a version offers by name: settings, commands with their options, functions, errors.
 
-    PYTHONPATH=TREE python surface.py > surface.json        as the released version had it
+    PYTHONPATH=TREE python surface.py > surface.json     of version 0.1; of 0.2: surface-0.2.json
 """
 import inspect
 import json

@@ -61,7 +61,7 @@ def with_a_store(directory: str) -> None:
         assert os.path.isfile(s.snapshot())
         assert isinstance(refused(errors.LockedError, lambda: dengine.open(directory)),
                           errors.StorageError)
-        assert isinstance(refused(errors.TooLargeError, lambda: s.put("k", b"x" * (1 << 21))),
+        assert isinstance(refused(errors.TooLargeError, lambda: s.put("k", b"x" * (1 << 25))),
                           errors.RequestError)
     s.close()
     refused(errors.ClosedError, lambda: s.put("k", "late"))

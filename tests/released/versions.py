@@ -1,9 +1,9 @@
-"""The two versions, each a tree with its compiled modules, and how a program runs with one.
+"""The released versions and this one, each a compiled tree, and how a program runs with one.
 
-    python -m tests.released.versions       builds the released one, once: some minutes
+    python -m tests.released.versions       builds the released ones, once: some minutes
 
-This version is the checkout, or the one that $DENGINE_TREE names. The released one is made from the
-history, so a copy of the sources without one has only what `directories.tar.xz` keeps of it.
+This version is the checkout, or the one that $DENGINE_TREE names. The released ones are built from
+the git history; without it, only their stored directories (COMMIT.tar.xz) can be tested.
 """
 from __future__ import annotations
 
@@ -16,34 +16,36 @@ from typing import Any
 
 from tests.cluster import ROOT, Cluster
 
-COMMIT = "e12d8fd"
-RELEASED = ROOT / "build" / "released" / COMMIT
+LEVELS = {"e12d8fd": 1, "72aac04": 2}        # the highest cluster level of each released commit
+RELEASED = {commit: ROOT / "build" / "released" / commit for commit in LEVELS}
 THIS = Path(os.environ.get("DENGINE_TREE", ROOT)).resolve()
 CCACHE = "/usr/lib/ccache"      # where Debian has compilers that remember
 WAIT_S = 120.0
 
 
-def is_built() -> bool:
-    return (RELEASED / "built").exists()
+def is_built(commit: str) -> bool:
+    return (RELEASED[commit] / "built").exists()
 
 
-def build() -> None:
-    """The released sources, compiled as a user gets them."""
-    if is_built():
+def build(commit: str) -> None:
+    """Compiles the released sources as a user gets them."""
+    tree = RELEASED[commit]
+    if is_built(commit):
         return
-    shutil.rmtree(RELEASED, ignore_errors=True)
-    RELEASED.mkdir(parents=True)
-    packed = subprocess.run(["git", "archive", COMMIT, "dengine", "setup.py", "pyproject.toml"],
-                            cwd=ROOT, stdout=subprocess.PIPE, check=False)
+    shutil.rmtree(tree, ignore_errors=True)
+    tree.mkdir(parents=True)
+    packed = subprocess.run(["git", "archive", commit], cwd=ROOT, stdout=subprocess.PIPE,
+                            check=False)
     if packed.returncode:
-        sys.exit(f"the history of this checkout does not reach back to {COMMIT}: fetch all of it "
+        sys.exit(f"the history of this checkout does not reach back to {commit}: fetch all of it "
                  "(git fetch --unshallow), or leave this out")
-    subprocess.run(["tar", "-x"], cwd=RELEASED, input=packed.stdout, check=True)
+    subprocess.run(["tar", "-x", "--exclude=tests", "--exclude=benchmarks"], cwd=tree,
+                   input=packed.stdout, check=True)
     env = {name: value for name, value in os.environ.items() if not name.startswith("DENGINE")}
     env["PATH"] = f"{CCACHE}:{env['PATH']}"
-    subprocess.run([sys.executable, "setup.py", "--quiet", "build_ext", "--inplace"], cwd=RELEASED,
+    subprocess.run([sys.executable, "setup.py", "--quiet", "build_ext", "--inplace"], cwd=tree,
                    env=env, check=True)
-    (RELEASED / "built").touch()
+    (tree / "built").touch()
 
 
 def environment(tree: Path) -> dict[str, str]:
@@ -74,4 +76,5 @@ class Mixed(Cluster):
 
 
 if __name__ == "__main__":
-    build()
+    for released in RELEASED:
+        build(released)

@@ -62,7 +62,8 @@ cdef class LogBench:
 
     def __init__(self, Disk disk, str directory="log", *, int strategy=0, int segment_bytes=1 << 14,
                  int threshold=100, int interval_us=20000, int max_unflushed_us=200000,
-                 uint64_t cluster=7, uint64_t incarnation=9, bint alone=True):
+                 uint64_t cluster=7, uint64_t incarnation=9, bint alone=True, int mmap=1,
+                 int first=0):
         self.disk = disk
         self.io = kernel() if disk is None else &disk.io
         self.directory = directory
@@ -78,12 +79,14 @@ cdef class LogBench:
         cdef Segments segments = Segments()
         segments.open(self.io, directory.encode(), cluster, incarnation, segment_bytes,
                       self.preparer)
+        segments.supply.grow(first // 2)        # the size of a new log's first segment
         self.found = find(segments, sorted(os.listdir(directory)) if disk is None else
                           disk.names(directory))
         self.log.open(self.found)
         if alone and self.found.corrupt:
             raise CorruptionError(self.found.fault)
         self.log.make_ready(self.found)
+        segments.begin_mapping(mmap)
 
     # ------------------------------------------------------------------------------- changes
     def append(self, uint64_t term, uint8_t kind, bytes payload not None) -> int:
@@ -118,6 +121,12 @@ cdef class LogBench:
 
     def has_file_for(self, size_t payload) -> bool:
         return has_file_for(self.log, payload)
+
+    def takes(self, size_t size, bint cut=False) -> bool:
+        return self.log.takes(size, cut)
+
+    def retract(self) -> bool:
+        return self.log.retract()
 
     def keep_reserve(self):
         self.log.supply.keep_reserve()

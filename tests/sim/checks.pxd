@@ -17,7 +17,7 @@ cdef class Checks(Holdings):
     cdef Words committed_us                 # likewise: when
     # (index, payload) of committed commands and of jumps of the revision, the latter a number
     cdef readonly list commands
-    cdef readonly uint64_t switched         # index of the first committed switch; 0: none
+    cdef dict switches                      # the level of each committed switch, by index
     cdef const uint64_t *now_us
     cdef uint64_t max_unflushed_us
     cdef Words digests                      # by applied index: of the store; 0: none applied it yet

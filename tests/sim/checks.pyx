@@ -8,16 +8,14 @@ from libc.string cimport memset
 from dengine._core.base.borders cimport RECORD_HEADER
 from dengine._core.base.crc cimport crc32c
 from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_NOOP, ENTRY_RENEWAL,
-                                        ENTRY_SWITCH,
-                                        ENTRY_TICK, Record)
+                                        ENTRY_TICK, Record, is_switch)
 from dengine._core.raft.members cimport VOTER, VOTER_OLD, Members, members_decode
 from dengine._core.raft.messages cimport GRANTED, LEADER, MARKED, PRE, Message
 from dengine._core.raft.quorum cimport all_have, quorum_has
 from dengine._core.raft.wire cimport (FRAME_DURABLE, FRAME_OK, FRAME_VOTE, FRAME_VOTED, Frame,
                                       frame_check, message_decode)
-from dengine._core.store.command cimport needs_level
 from dengine._core.store.machine cimport Machine
-from tests.sim.holdings cimport crc_of, entry_of
+from tests.sim.holdings cimport crc_of, entry_of, level_of_command, level_of_switch
 from tests.sim.maps cimport Map, Words, push
 
 from tests.sim.holdings import Violation
@@ -39,6 +37,7 @@ cdef class Checks(Holdings):
     def __cinit__(self, int nodes, int strategy):
         self.configs = []
         self.commands = []
+        self.switches = {}
         self.chain, self.leaders, self.given, self.noops = Map(), Map(), Map(), Map()
 
     def __dealloc__(self):
@@ -157,6 +156,8 @@ cdef class Checks(Holdings):
             entry = key(turn, i) if i > base else self.committed.at[i - 1]
             push(log, entry)
             term = entry >> 32
+            if turn.core.raft.config.count == 1 and term == turn.core.raft.term:
+                self.chain.put(i << 24 | term, entry)   # it may replace one that was withdrawn
             if self.chain.first(i << 24 | term, entry) != entry:
                 raise Violation(f"node {node + 1}: entry {i} of term {term} is not the one that "
                                 "another node has")
@@ -228,7 +229,7 @@ cdef class Checks(Holdings):
         self.lost_writes += n - kept
         self.committed.count = self.committed_in.count = self.committed_us.count = kept
         self.commands = [c for c in self.commands if c[0] <= kept]
-        self.switched = 0 if self.switched > kept else self.switched
+        self.switches = {i: level for i, level in self.switches.items() if i <= kept}
         self.configs = [c for c in self.configs if c[0] <= kept]
         self.members = self.configs[len(self.configs) - 1][1] if self.configs else {}
         for i in range(kept + 1, self.digests.count):
@@ -282,12 +283,13 @@ cdef class Checks(Holdings):
         cdef const Record *r = entry_of(turn.core.log, index)
         cdef Members m
         cdef int i
-        if r.kind == ENTRY_SWITCH:
-            if not self.switched:
+        if is_switch(r.kind):
+            if not self.switches:
                 self.commands.append((index, None))
-            self.switched = self.switched or index
+            self.switches[index] = level_of_switch(r)
         elif r.kind == ENTRY_COMMAND:
-            if not self.switched and needs_level((<const char *>r)[RECORD_HEADER]):
+            if level_of_command(<const char *>(r + 1), r.length - RECORD_HEADER) > max(
+                    self.switches.values(), default=1):
                 raise Violation(f"entry {index} is a new operation, and stands before the switch")
             self.commands.append((index, (<const char *>r)[RECORD_HEADER:r.length]))
         elif r.kind == ENTRY_NOOP and r.length > RECORD_HEADER:

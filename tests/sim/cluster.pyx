@@ -21,14 +21,14 @@ from dengine._core.store.command cimport (BATCH, COMMAND_HEADER, DELETE, DELETE_
                                           GRANT, IS_REVISION, ORDER, PUT, PUT_IF, REVOKE, RISE,
                                           TXN, encode_delete, encode_delete_if, encode_grant,
                                           encode_order, encode_put, encode_put_if, encode_revoke,
-                                          encode_rise, needs_level)
+                                          encode_rise)
 from dengine._core.store.idempotency cimport CHUNK, Answers, Idempotency, Kept
 from dengine._core.store.kv cimport KV
 from dengine._core.store.leases cimport Leases
 from dengine._core.store.steps cimport TIME_BYTES
 from tests.sim.platter cimport clock_us
 from tests.sim.events cimport EV_CLIENT
-from tests.sim.holdings cimport crc_of, entry_of
+from tests.sim.holdings cimport crc_of, entry_of, level_of_command
 from tests.sim.leases cimport Table
 from tests.sim.network cimport MemLink
 from tests.sim.nodes cimport SimNode
@@ -170,7 +170,8 @@ cdef class Session:
             x.command = encode_rise()
         elif c.batch_percent and <int>c.draw(100) < c.batch_percent:
             x = self.batch(timeout)
-        elif c.txn_percent and not node.old and <int>c.draw(100) < c.txn_percent:
+        elif (c.txn_percent and not (node.old and node.old_level == 1)
+              and <int>c.draw(100) < c.txn_percent):
             x = self.transaction(timeout)
         elif kind < 30:
             x = c.new_client(self.node, key, PUT, 0, timeout)
@@ -391,7 +392,7 @@ cdef class Cluster(Operated):
         return (<SimNode>self.nodes[node]).turn.core.machine.clock.now_ms
 
     def rise(self, int node, uint64_t timeout_us=5_000_000):
-        """Likewise, an operation that only a cluster of level 2 takes, and that changes nothing."""
+        """Likewise, an operation that raises the cluster to the highest level, and no more."""
         cdef Client c = self.new_client(node, b"", RISE, 0, timeout_us)
         c.command = encode_rise()
         return self.submit(c)
@@ -433,7 +434,8 @@ cdef class Cluster(Operated):
         node.open[id(c)] = c
         if self.story is not None:
             self.tell(f"{c.words()}: asked")
-        if node.old and c.command is not None and needs_level(PyBytes_AS_STRING(c.command)[0]):
+        if node.old and c.command is not None and (
+                c.op == RISE or level_of_command(c.command, len(c.command)) > node.old_level):
             refused.status = NOT_UPGRADED       # the released version knows no such request
             refused.revision = refused.number = 0
             c.done(&refused)

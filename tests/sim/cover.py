@@ -10,6 +10,7 @@ EXPECTED = (
     "kill", "clean stop", "power cut", "power cut in a sync", "power cut after a kill", "pause",
     "suspend", "stall", "cut", "cut one way", "one isolated", "partition", "ring", "disconnect",
     "sync error", "write error", "torn write", "full disk", "full disk noticed",
+    "torn store into a mapping",
     "full disk has room again", "full disk: entries left out", "bit flip in one copy of meta",
     "bit flip in a record", "bit flip in a snapshot", "hard state lost", "rejoined",
     "stopped by its disk", "start: an empty directory", "start: nothing to repair",

@@ -1,17 +1,17 @@
 """A disk in memory that forgets, fails and lies as a seed says: see disk.pxd."""
-from libc.errno cimport EBADF, EBUSY, EEXIST, EFBIG, EIO, EMFILE, ENOENT, ENOSPC, ENOTTY
+from libc.errno cimport EBADF, EBUSY, EEXIST, EFAULT, EFBIG, EIO, EMFILE, ENOENT, ENOSPC, ENOTTY
 from libc.stdint cimport int64_t, uint64_t
 from libc.stdlib cimport calloc, free
 from libc.string cimport memcmp, memcpy, memset
 
-from dengine._core.base.borders cimport PAGE, iovec
+from dengine._core.base.borders cimport PAGE, Mapping, iovec
 from tests.sim.platter cimport (CALL_CLOSE, CALL_DROP, CALL_OPEN, CALL_READ, CALL_RENAME,
                                 CALL_SIZE, CALL_SYNC, CALL_SYNC_DIR, CALL_UNLINK,
                                 CALL_WRITE, CLEAN, DIRTY, FILES, HANDLES, LIE, SECTOR, Fault,
                                 File, Name, State, arm, change, clock_us, cut_power, dirty, draw,
                                 file_at, file_new, forget_life, in_memory, land, lies_in,
-                                mount_again, name_made, name_of, release, strikes, struck,
-                                take_off, used_space)
+                                mount_again, name_made, name_of, next_fault, release, strikes,
+                                struck, take_off, used_space)
 
 cdef extern from "<fcntl.h>" nogil:
     int O_CREAT, O_EXCL, O_TRUNC
@@ -215,6 +215,8 @@ cdef int do_unlink(void *ctx, const char *path) noexcept nogil:
 
 
 cdef int do_discard(void *ctx, const char *path, int fd) noexcept nogil:
+    cdef File *f = file_at(<State *>ctx, fd)
+    (<State *>ctx).freed_mapped += f != NULL and f.maps != 0
     cdef int error = do_unlink(ctx, path) if path != NULL else 0
     return (do_close(ctx, fd) if fd >= 0 else 0) or error
 
@@ -258,6 +260,80 @@ cdef int do_drop(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogil:
         if i < d.capacity // SECTOR and f.sectors[i] == LIE:
             memcpy(f.cache + i * SECTOR, f.platter + i * SECTOR, SECTOR)
             f.sectors[i] = CLEAN
+    return 0
+
+
+cdef int do_no_readahead(void *ctx, int fd) noexcept nogil:
+    return 0
+
+
+cdef int do_map(void *ctx, int fd, uint64_t size, int mode, Mapping *out) noexcept nogil:
+    cdef State *d = <State *>ctx
+    cdef File *f = file_at(d, fd)
+    if f == NULL:
+        return -EBADF
+    f.maps += 1
+    out[0] = Mapping(<char *>f, size, d.life, size, 0, 0, 0)
+    return 0
+
+
+cdef int do_unmap(void *ctx, Mapping *m) noexcept nogil:
+    if m.generation == (<State *>ctx).life:
+        (<File *>m.at).maps -= 1
+    m.at = NULL
+    return 0
+
+
+cdef bint is_dirty(const File *f, uint64_t at, size_t n) noexcept nogil:
+    """Returns whether each page of the range has a dirty sector: a store into it never faults."""
+    cdef uint64_t page, i
+    for page in range(at // PAGE, (at + n - 1) // PAGE + 1):
+        for i in range(page * (PAGE // SECTOR), (page + 1) * (PAGE // SECTOR)):
+            if f.sectors[i] & DIRTY:
+                break
+        else:
+            return False
+    return True
+
+
+cdef void copy_in(File *f, uint64_t at, const char *bytes, size_t n) noexcept nogil:
+    memcpy(f.cache + at, bytes, n)
+    dirty(f, at, at + n)
+
+
+cdef int do_store(void *ctx, Mapping *m, uint64_t offset, const void *bytes, size_t n,
+                  uint64_t now_us) noexcept nogil:
+    """Counts as a write. A copy that is interrupted leaves any part of its bytes, not the first.
+    A write that is to fail faults here, and the pwrite behind it gets the error."""
+    cdef State *d = <State *>ctx
+    cdef File *f = <File *>m.at
+    cdef const Fault *fault = next_fault(d, CALL_WRITE)
+    cdef bint refused = d.dead or (d.copies and d.space <= used_space(d) + PAGE)
+    cdef uint64_t keep, skip
+    if m.generation != d.life or d.ended or offset + n > f.size:
+        return -EFAULT
+    if refused and not is_dirty(f, offset, n):
+        return -EFAULT
+    if fault == NULL or d.dead:
+        d.calls[<int>CALL_WRITE] += 1
+        d.stores += 1
+        copy_in(f, offset, <const char *>bytes, n)
+        return 0
+    keep = min(draw(d) % n if fault.error else fault.keep, n)
+    skip = draw(d) % (n - keep + 1)
+    copy_in(f, offset + skip, <const char *>bytes + skip, keep)
+    d.torn_stores += 1
+    d.calls[<int>CALL_WRITE] += fault.error == 0
+    return -EFAULT
+
+
+cdef int do_load(void *ctx, Mapping *m, uint64_t offset, void *to, size_t n) noexcept nogil:
+    cdef State *d = <State *>ctx
+    cdef File *f = <File *>m.at
+    if m.generation != d.life or next_fault(d, CALL_READ) != NULL or offset + n > f.size:
+        return -EFAULT
+    d.calls[<int>CALL_READ] += 1
+    memcpy(to, f.cache + offset, n)
     return 0
 
 
@@ -316,6 +392,7 @@ cdef class Disk:
             ctx=self.state, open=do_open, close=do_close, pwritev=do_pwritev, pread=do_pread,
             allocate=do_allocate, fdatasync=do_fdatasync, rename=do_rename, unlink=do_unlink,
             discard=do_discard, sync_dir=do_sync_dir, size=do_size, drop=do_drop,
+            no_readahead=do_no_readahead, map=do_map, unmap=do_unmap, store=do_store, load=do_load,
             room=do_room, own=do_own, remember=do_remember, recall=do_recall, mount=do_mount,
             now_us=do_now_us,
             sleeps=NULL, cpu_us=NULL, coarse_us=NULL)
@@ -408,6 +485,15 @@ cdef class Disk:
     def freed(self) -> int:
         """How many files that had no name any more were freed by others than workers."""
         return self.state.freed
+
+    @property
+    def stores(self) -> int:
+        """How many copies into mappings succeeded."""
+        return self.state.stores
+
+    @property
+    def mappings(self) -> int:
+        return sum(self.state.files[i].maps for i in range(FILES))
 
     @property
     def open_files(self) -> int:

@@ -20,6 +20,8 @@ cdef enum:
 # An entry of a node on a fake disk, and its checksum: from the tail, or the cached pages. Whoever
 # looks on makes no system call of the node's, which might fail, and leaves it nothing in memory.
 cdef const Record *entry_of(Log log, uint64_t index) except NULL
+cdef int level_of_command(const char *p, size_t n) noexcept     # that it needs
+cdef int level_of_switch(const Record *r) noexcept              # 0: the record is no switch
 cdef uint32_t crc_of(Log log, uint64_t index) except? 0xFFFFFFFF
 
 

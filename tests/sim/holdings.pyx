@@ -5,9 +5,11 @@ from libc.string cimport memcmp
 
 from dengine._core.base.borders cimport MEM_FIRST, PAGE
 from dengine._core.base.crc cimport crc32c
+from dengine._core.disk.record cimport is_switch
 from dengine._core.disk.segments cimport offset_of
 from dengine._core.disk.supply cimport Segment
 from dengine._core.raft.quorum cimport quorum_has
+from dengine._core.store.command cimport Command, command_decode, level_of
 from tests.sim.maps cimport Map, push
 from tests.sim.platter cimport File, Name, State, file_at, file_named, name_of
 
@@ -179,6 +181,8 @@ cdef class Holdings:
             return False
         at = offset_of(s, index)
         r = <const Record *>(f.cache + at)
+        if r.length < sizeof(Record) or at + r.length > f.size:     # a torn store
+            return False
         if r.index != index or r.crc != <uint32_t>self.logs[h].at[index - 1] or (
                 r.crc != crc32c(f.cache + at + 8, r.length - 8, crc_of(turn.core.log, index - 1))):
             return False
@@ -260,3 +264,12 @@ cdef bint is_named(const State *d, const File *f) noexcept:
         if d.changes[i].file == f - d.files:
             return False
     return True
+
+
+cdef int level_of_command(const char *p, size_t n) noexcept:
+    cdef Command c
+    return 1 if command_decode(p, n, &c) else level_of(&c, n)
+
+
+cdef int level_of_switch(const Record *r) noexcept:
+    return (<const uint32_t *>(r + 1))[0] if is_switch(r.kind) else 0

@@ -7,15 +7,15 @@ from libc.string cimport memcpy
 
 from dengine._core.base.borders cimport RECORD_HEADER
 from dengine._core.base.fields cimport padded
-from dengine._core.disk.record cimport ENTRY_COMMAND, ENTRY_SWITCH, Record
+from dengine._core.disk.record cimport ENTRY_COMMAND, Record
 from dengine._core.node cimport inbound as frames
 from dengine._core.raft.members cimport Members
 from dengine._core.raft.messages cimport Message
 from dengine._core.raft.wire cimport (FRAME_APPEND, FRAME_BYE, FRAME_HELLO, FRAME_NAMED, FRAME_OK,
                                       FRAME_PART, Hello, Outbox, REMOVED, append_decode,
                                       frame_check, hello_decode)
-from dengine._core.store.command cimport needs_level
 from tests.sim.events cimport Event, EV_CLIENT, EV_DATA, EV_DIAL, EV_DOWN, EV_RESUME, EV_SILENT
+from tests.sim.holdings cimport level_of_command, level_of_switch
 from tests.sim.story cimport describe
 
 from tests.sim.checks import Violation
@@ -121,17 +121,20 @@ cdef class Network(Nodes):
         cdef Members *m
         cdef MemLink link
         cdef int i
-        if not node.alive or node.turn.requests.levels.proposed_term == node.switched:
+        if not node.alive or node.turn.requests.levels.proposed_term == 0:
+            return 0
+        switch = node.turn.requests.levels.proposed_term, node.turn.requests.levels.proposed
+        if switch == node.switched:
             return 0
         m = &node.turn.core.members
-        node.switched = node.turn.requests.levels.proposed_term
+        node.switched = switch
         self.count("switch proposed")
         self.tell(f"node {node.index + 1} proposes the switch")
         for i in range(m.count):
             if m.flags[i] == 0 or m.id[i] == <uint64_t>node.index + 1:
                 continue
             link = node.links[m.id[i] - 1]
-            if link is None or not link.up or link.level < 2:
+            if link is None or not link.up or link.level < switch[1]:
                 raise Violation(f"node {node.index + 1} proposes the switch without node {m.id[i]}")
         return 0
 
@@ -306,15 +309,17 @@ cdef class Network(Nodes):
         cdef uint64_t _
         cdef const char *at
         cdef size_t size
-        if f.kind > FRAME_NAMED:
+        cdef int known = (<SimNode>self.nodes[link.owner]).old_level
+        if f.kind > FRAME_NAMED and known == 1:
             raise Violation(f"node {link.peer + 1} sends {KINDS[f.kind]} to an older version")
         if f.kind != FRAME_APPEND or append_decode(f, 1, &m, &crc, &at, &size):
             return False
         for _ in range(m.count):
-            if (<const Record *>at).kind == ENTRY_SWITCH:
+            if level_of_switch(<const Record *>at) > known:
                 self.count("switch refused by an older version")
                 return True
-            if (<const Record *>at).kind == ENTRY_COMMAND and needs_level(at[RECORD_HEADER]):
+            if (<const Record *>at).kind == ENTRY_COMMAND and level_of_command(
+                    at + RECORD_HEADER, (<const Record *>at).length - RECORD_HEADER) > known:
                 raise Violation(f"node {link.peer + 1} sends a new operation to an older version")
             at += padded((<const Record *>at).length)
         return False
@@ -345,7 +350,7 @@ cdef class Network(Nodes):
         cdef Outbox box = Outbox()
         frames.hello((<SimNode>self.nodes[link.owner]).turn, link.peer + 1, &h)
         if (<SimNode>self.nodes[link.owner]).old:
-            h.level = 0
+            h.level = 2 if (<SimNode>self.nodes[link.owner]).old_level == 2 else 0
         box.hello(&h)
         self.give(link, PyBytes_FromStringAndSize(box.data, box.size))
 

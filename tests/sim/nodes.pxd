@@ -18,8 +18,9 @@ cdef class SimNode:
     cdef readonly Disk disk
     cdef readonly uint64_t life             # grows with each start
     cdef readonly bint alive
-    cdef public bint old                    # it plays the released version
-    cdef uint64_t switched                  # the term in which it proposed the switch; 0
+    cdef public bint old                    # it plays a released version
+    cdef public int old_level               # the highest level that that version knows
+    cdef tuple switched                     # term and level of the switch that it proposed last
     cdef bint paused
     cdef list deferred                      # events while paused
     cdef list links                         # MemLink or None, by peer

@@ -4,14 +4,13 @@ from libc.stdint cimport int64_t, uint64_t
 
 from dengine._core.base.borders cimport JOB_META, UNKNOWN, Job, Outcome, Waiter
 from dengine._core.disk.jobs cimport refresh
-from dengine._core.disk.record cimport ENTRY_SWITCH
 from dengine._core.disk.worker cimport JOBS, Ring
 from dengine._core.node.open cimport open_with
 from dengine._core.raft.messages cimport LEADER
 from tests.sim.disk cimport Disk
 from tests.sim.events cimport (EV_LATE, EV_MAKE, EV_PREPARE, EV_RESUME, EV_SYNC, EV_TICK, EV_TURN,
                                EV_WORK)
-from tests.sim.holdings cimport entry_of
+from tests.sim.holdings cimport entry_of, level_of_switch
 from tests.sim.platter cimport (CALL_SYNC, CALL_SYNC_DIR, CALL_WRITE, arm, clock_us, cut_power,
                                 forget_life, land, mount_again)
 
@@ -26,13 +25,13 @@ PATH = "/node"                  # of a data directory, on a disk of its own
 ROLES = ("follower", "precandidate", "candidate", "leader")
 
 
-cdef bint holds_switch(Turn turn) except -1:
+cdef bint holds_switch(Turn turn, int known) except -1:
     """Does the released version find something that it does not know?"""
     cdef uint64_t index
     for index in range(turn.core.log.first(), turn.core.log.last + 1):
-        if entry_of(turn.core.log, index).kind == ENTRY_SWITCH:
+        if level_of_switch(entry_of(turn.core.log, index)) > known:
             return True
-    return turn.core.machine.level > 1
+    return <int>turn.core.machine.level > known
 
 
 cdef class Loop:
@@ -88,7 +87,7 @@ cdef class Nodes(Events):
             max_unflushed_us=200_000, segment_bytes=1 << 20, promise_ms=600, timeout_ms=1200,
             heartbeat_ms=100, lease_ms=500, waiting_writes=10_000,
             waiting_reads=10_000, waiting_bytes=1 << 30, idempotency_retention_ms=20_000,
-            boot_id=bytes(16),
+            boot_id=bytes(16), first_level=1,
             snapshot_entries=1 << 40, snapshot_bytes=1 << 40, snapshot_keep_bytes=1 << 40)
         fields.update(options)
         self.checks.max_unflushed_us = fields["max_unflushed_us"]
@@ -98,6 +97,7 @@ cdef class Nodes(Events):
     def new_node(self, int index, dict fields):
         cdef SimNode node = SimNode()
         node.index = index
+        node.old_level = 1
         if index >= self.first:
             fields = fields | {"joins": True, "members": [
                 *fields["members"], (index + 1, b"node:%d" % (index + 1))]}
@@ -206,10 +206,12 @@ cdef class Nodes(Events):
             raise Violation(f"node {i + 1} is in doubt, and forgot nothing: "
                             f"{node.turn.core.meta.why}")
         node.forgot = False
-        if node.old and holds_switch(node.turn):
+        if node.old and holds_switch(node.turn, node.old_level):
             self.count("newer directory refused")       # untouched: this version starts on it
             node.old = False
-        node.switched = 0
+        if node.old:
+            node.turn.requests.levels.first = 1
+        node.switched = 0, 0
         node.alive = True
         node.paused = node.syncing = node.preparing = node.making = False
         node.late_us = node.role = node.turns = 0
@@ -395,6 +397,11 @@ cdef class Nodes(Events):
         """After each step: the workers' next jobs, and every check."""
         cdef Turn turn = node.turn
         self.pump(node)
+        if node.disk.state.freed_mapped:
+            raise Violation(f"node {node.index + 1} frees a segment that is still mapped")
+        if node.disk.state.torn_stores:
+            node.disk.state.torn_stores = 0
+            self.count("torn store into a mapping")
         self.steps += turn.turns != node.turns
         node.turns = turn.turns
         self.compacted += turn.core.log.first() > node.first

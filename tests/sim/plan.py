@@ -59,7 +59,8 @@ class Plan:
     spare: int = 0          # nodes that may join
     old: int = 0            # nodes that begin as the released version, a bit each; 0: none runs it
     old_newcomers: bool = False     # nodes that join or are replaced run the released version
-    rise_percent: int = 0   # of the writes: what only a cluster of level 2 takes
+    old_level: int = 1      # the highest level that the released version knows
+    rise_percent: int = 0   # of the writes: requests for the highest level
     watchers: int = 0
     locks: int = 0
     orders: int = 0         # programs that give orders to state machines
@@ -141,4 +142,7 @@ def plan(seed: int, **fixed: Any) -> Plan:
         if (at := added.at_ms + r.randrange(1500)) < p.load_ms and r.random() < 0.5:
             p.faults.append(Fault(at, "promote", -1, r.randrange(1 << 20), 0))
     p.faults.sort(key=lambda f: f.at_ms)
+    p.options["mmap"] = r.choice((0, 1, 1))
+    p.options["first_level"] = r.choice((1, 1, 3))
+    p.old_level = r.choice((1, 2))
     return p

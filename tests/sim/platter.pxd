@@ -51,6 +51,7 @@ ctypedef struct File:
     uint64_t size               # bytes, in the cache
     uint64_t synced_size        # bytes, on the platter
     int handles
+    int maps                    # mappings of it
     int memo                    # of Io.remember; lost with the cache
 
 ctypedef struct Name:           # file -1: this tier has no such name
@@ -87,6 +88,9 @@ ctypedef struct State:
     uint64_t life               # grows with each crash: descriptors of an earlier life are dead
     uint64_t calls[CALLS]
     uint64_t freed              # files without a name that a close freed, but for workers'
+    uint64_t freed_mapped       # files that were discarded while they were mapped
+    uint64_t stores             # into mappings, that did not fault
+    uint64_t torn_stores
     File files[FILES]
     Name names[FILES]
     int name_count
@@ -113,6 +117,7 @@ ctypedef struct State:
 # What a call meets
 cdef uint64_t draw(State *d) noexcept nogil
 cdef const Fault *strikes(State *d, int call) noexcept nogil    # counts the call; NULL: no fault
+cdef const Fault *next_fault(State *d, int call) noexcept nogil   # of the next such call, or NULL
 cdef int struck(State *d, int call) noexcept nogil              # likewise; 0 or -errno
 cdef int arm(State *d, int call, uint64_t nth, int error, uint64_t keep) noexcept nogil
 

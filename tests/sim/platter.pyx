@@ -18,13 +18,19 @@ cdef uint64_t draw(State *d) noexcept nogil:
 
 cdef const Fault *strikes(State *d, int call) noexcept nogil:
     """Counts the call; the fault that was armed for it, if any."""
-    cdef int i
+    cdef const Fault *fault = next_fault(d, call)
     d.calls[call] += 1
+    if fault != NULL and fault != &DEAD:
+        d.ended = fault.last
+    return fault
+
+
+cdef const Fault *next_fault(State *d, int call) noexcept nogil:
+    cdef int i
     if (d.dead or d.ended) and call != CALL_CLOSE:
         return &DEAD
     for i in range(d.fault_count):
-        if d.faults[i].call == call and d.faults[i].at == d.calls[call]:
-            d.ended = d.faults[i].last
+        if d.faults[i].call == call and d.faults[i].at == d.calls[call] + 1:
             return &d.faults[i]
     return NULL
 
@@ -241,7 +247,7 @@ cdef void forget_life(State *d) noexcept nogil:
     land(d)
     d.hold = False
     for i in range(FILES):
-        d.files[i].handles = 0
+        d.files[i].handles = d.files[i].maps = 0
     for i in range(HANDLES):
         d.handles[i].file = -1
     d.life = (d.life + 1) % (1 << 20)

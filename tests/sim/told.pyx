@@ -6,7 +6,7 @@ from dengine._core.base.borders cimport EVENTUAL, Outcome
 from dengine._core.calls.engine cimport Gate, Task
 from dengine._core.calls.future cimport expected
 from dengine._core.calls.store cimport Call, LocalStore
-from dengine._core.store.command cimport GET, RISE, encode_rise
+from dengine._core.store.command cimport GET
 
 
 def engine(Gate gate not None, int op, int status):
@@ -48,8 +48,3 @@ def store(LocalStore store not None, int status):
     cdef Call call = Call.__new__(Call)
     call.outcome.status = status
     store.failed(call)
-
-
-def rise(LocalStore store not None):
-    """It changes nothing but the level."""
-    store.write(RISE, encode_rise())

@@ -90,7 +90,7 @@ def killed(path: Path, strategy: config.Strategy, puts: int) -> dict[str, bytes]
     """Marks of the moment when all was proven, records of three puts later, half of the last."""
     with small_store(path, strategy) as store:
         fill(store, 0, puts)
-        last = puts + 2     # behind the configuration and the first entry of the term
+        last = puts + 3     # behind the configuration, the switch and the first entry of the term
         eventually("a mark proves all", lambda: examine(str(path)).mark["index"] >= last, WAIT_S)
         before = contents(path)
         fill(store, puts, 3)

@@ -17,8 +17,11 @@ cdef extern from "native.h" nogil:
 cdef enum:
     MAX_MEMBERS = 16            # slots in every per-member array; a cluster has 3 to 7 voters
     MAX_KEY = 4096              # bytes; a key is compared at every level of the tree
-    MAX_VALUE = 1 << 20         # bytes; one value must fit one frame beside its key
-    MAX_COMMAND = MAX_KEY + MAX_VALUE + 256
+    MAX_VALUE = 16 << 20        # bytes; a value is replicated and applied in one piece
+    MAX_BATCH = MAX_VALUE + (128 << 10)     # encoded: 16 MiB of data in up to 10,000 changes
+    MAX_COMMAND = MAX_VALUE + (512 << 10)   # such a batch as a transaction, with its conditions
+    LEVEL2_VALUE = 1 << 20      # the limits below cluster level 3
+    LEVEL2_COMMAND = MAX_KEY + LEVEL2_VALUE + 256
     RECORD_HEADER = 32          # bytes before the payload of a record
     MAX_RECORD = RECORD_HEADER + MAX_COMMAND
     PAGE = 4096                 # header, marks and meta slots lie in blocks of their own
@@ -66,6 +69,8 @@ cpdef enum Status:              # what a Waiter is told; dengine/outcome.py says
     LEASE_GONE = 13             # a put on a lease that has ended: nothing was changed
     TOO_MUCH = 14               # a transaction would change or read too many keys: likewise
     NO_NUMBER = 15              # what is to be added to is no number: likewise
+    TOO_LARGE = 16              # a value or the whole command exceeds its limit: never proposed
+    MALFORMED = 17              # the command does not decode: never proposed
     STATUSES                    # how many
 
 
@@ -113,6 +118,7 @@ cdef class Waiter:
     cdef bint doubtful                  # likewise, one before the leader of now
     cdef uint8_t op                     # store/command.Op; GET for a read
     cdef uint8_t policy                 # Policy, of a read
+    cdef uint8_t level                  # the cluster level that a write needs
     cdef uint32_t others                # of a read: how many more it stands for
     cdef bytes key                      # of a read; of a RENEWAL the ids, u64 each
     cdef bytes command                  # of a write, as store/command has it, session fields zero
@@ -145,6 +151,8 @@ cdef enum JobKind:
     JOB_FREE = 64               # release owner: a whole store takes long
     JOB_ZEROS = 128             # written into `path` from offset to `size`, and synced; see `claim`
     JOB_NAME = 256              # rename path to `to`, sync_dir
+    JOB_EXTEND = 512            # the file `fd` grows from offset to `size` bytes of zeros
+    JOB_UNMAP = 1024            # the Mapping in `owned`
 
 
 cdef enum Claim:                # bits of Job.claim
@@ -161,7 +169,7 @@ ctypedef struct Job:
     int parts
     iovec iov[3]                # owned by the turn, immutable until the job is taken back
     int64_t offset
-    uint64_t size               # MAKE: in and out
+    uint64_t size               # MAKE: in and out. SYNC: fails if the file is shorter
     # MAKE: its size where the file system allocates nothing, so that zeros are written and synced;
     # 0: they are in any case
     uint64_t least
@@ -196,6 +204,22 @@ cdef class Work:
 
 
 # ---------------------------------------------------------------- border 4: the kernel
+cdef enum MapMode:              # the setting log.mmap
+    MAP_NEVER = 0
+    MAP_AUTO = 1                # on file systems that write in place and keep mappings coherent
+    MAP_ALWAYS = 2
+
+
+ctypedef struct Mapping:        # a shared mapping of a whole file; only Io touches its bytes
+    char *at                    # NULL: the file is not mapped
+    uint64_t size
+    uint64_t generation         # of the process: a forked child has none of its parent's mappings
+    uint64_t unwritten          # from here on the file has allocated blocks only; the log sets it
+    uint64_t cached             # the pages of the next stores are in memory up to here,
+    uint64_t cached_us          # as was seen at this time
+    uint64_t released           # the page table has no entries of stores below this offset
+
+
 ctypedef struct Io:
     # Every call returns -errno on failure. `ctx` is the first argument of each.
     void *ctx
@@ -214,6 +238,16 @@ ctypedef struct Io:
     int (*sync_dir)(void *ctx, const char *path) noexcept nogil
     int64_t (*size)(void *ctx, int fd) noexcept nogil
     int (*drop)(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogil    # cached pages
+    # Turns readahead off for this descriptor, so that what it reads is cached in small folios.
+    int (*no_readahead)(void *ctx, int fd) noexcept nogil
+    # Maps a file, unless `mode` (a MapMode) excludes its file system.
+    int (*map)(void *ctx, int fd, uint64_t size, int mode, Mapping *out) noexcept nogil
+    int (*unmap)(void *ctx, Mapping *m) noexcept nogil
+    # Copy into and out of a mapping, with the GIL held. After a failure any of the bytes may have
+    # been copied, and the errno does not tell the cause.
+    int (*store)(void *ctx, Mapping *m, uint64_t offset, const void *bytes, size_t n,
+                 uint64_t now_us) noexcept nogil
+    int (*load)(void *ctx, Mapping *m, uint64_t offset, void *to, size_t n) noexcept nogil
     # bytes that this process may still write on the file system of this directory
     int64_t (*room)(void *ctx, const char *path) noexcept nogil
     # What lies there, or will lie in this file if it is empty, can be written over without new room

@@ -3,16 +3,34 @@
 No file gets a descriptor below 3. A daemon that has closed its standard streams and prints a line
 later would write it into that file.
 """
+from faulthandler import is_enabled
 from os import fsdecode, strerror
 
-from libc.errno cimport EINTR, EMFILE, ENFILE, ENOENT, EOPNOTSUPP, errno
+from libc.errno cimport EAGAIN, EFAULT, EINTR, EMFILE, ENFILE, ENOENT, EOPNOTSUPP, errno
 from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.stdio cimport SEEK_END
+from posix.unistd cimport lseek
 
-from dengine._core.base.borders cimport iovec
+from dengine._core.base.borders cimport MAP_AUTO, MAP_NEVER, PAGE, Mapping, iovec, unlikely
 
 cdef extern from "files.h" nogil:
     int open_aside(const char *path, int flags, int mode)
     long bytes_to_free(int fd)
+
+cdef extern from "mapped.h" nogil:
+    uint64_t map_generation
+    void map_begin(object is_enabled)
+    bint map_suits(int fd, uint64_t size)
+    char *map_file(int fd, size_t size)
+    bint map_is_guarded(uint64_t now_us)
+    int map_copy(void *to, const void *from_, size_t n, const char *mapped)
+    void map_prefetch(char *at, uint64_t from_, uint64_t to)
+    void map_release(char *at, uint64_t from_, uint64_t to)
+    uint64_t map_resident(char *at, uint64_t from_, uint64_t to)
+    int munmap(void *at, size_t n)
+
+cdef extern from "native.h" nogil:
+    void prefetch_all(const void *at, size_t n)
 
 cdef extern from "room.h" nogil:
     int64_t room_left(const char *directory)
@@ -24,7 +42,7 @@ cdef extern from "<fcntl.h>" nogil:
     int posix_fadvise(int fd, long offset, long n, int advice)
     int c_fcntl "fcntl"(int fd, int command, ...)
     int POSIX_FADV_DONTNEED, O_DIRECTORY, O_RDONLY, O_WRONLY, O_RDWR, O_CLOEXEC, O_NOFOLLOW
-    int O_NONBLOCK, F_GETFD, F_DUPFD_CLOEXEC
+    int POSIX_FADV_RANDOM, O_NONBLOCK, F_GETFD, F_DUPFD_CLOEXEC
 
 cdef extern from "<unistd.h>" nogil:
     int c_close "close"(int fd)
@@ -48,11 +66,6 @@ cdef extern from "<stdio.h>" nogil:
 
 cdef extern from "<sys/uio.h>" nogil:
     int64_t c_pwritev "pwritev"(int fd, const iovec *parts, int n, long offset)
-
-cdef extern from "<sys/stat.h>" nogil:
-    struct stat_t "stat":
-        int64_t st_size
-    int fstat(int fd, stat_t *to)
 
 cdef extern from * nogil:
     """
@@ -113,6 +126,9 @@ cdef enum:
     FREE_BYTES = 4 << 20        # of a file in one step: half a millisecond of a processor
     FREE_PAUSE_US = 500         # between two steps, for the turns and the syncs of the log
     FREE_BUSY_US = 50000        # a step took so long: the disk is busy, and each would wait again
+    AHEAD = 256 << 10           # bytes in front of a store that are looked at in one go
+    CACHED_US = 10000           # for which pages that were seen in memory are taken to stay there
+    LARGE_LOAD = 64 << 10       # bytes; without a prefetch each missing page would be read alone
 
 
 cdef int fill_streams() noexcept nogil:
@@ -248,12 +264,68 @@ cdef int do_sync_dir(void *ctx, const char *path) noexcept nogil:
 
 
 cdef int64_t do_size(void *ctx, int fd) noexcept nogil:
-    cdef stat_t st
-    return st.st_size if fstat(fd, &st) == 0 else -errno
+    """Not by fstat: once a timestamp was queried, the next write has to update the inode."""
+    cdef int64_t size = lseek(fd, 0, SEEK_END)
+    return size if size >= 0 else -errno
 
 
 cdef int do_drop(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogil:
     return -posix_fadvise(fd, offset, n, POSIX_FADV_DONTNEED)
+
+
+cdef int do_no_readahead(void *ctx, int fd) noexcept nogil:
+    return -posix_fadvise(fd, 0, 0, POSIX_FADV_RANDOM)
+
+
+cdef int do_map(void *ctx, int fd, uint64_t size, int mode, Mapping *out) noexcept nogil:
+    if mode == MAP_NEVER or (mode == MAP_AUTO and not map_suits(fd, size)):
+        return -EOPNOTSUPP
+    out[0] = Mapping(map_file(fd, size), size, map_generation, size, 0, 0, 0)
+    return 0 if out.at != NULL else -errno
+
+
+cdef int do_unmap(void *ctx, Mapping *m) noexcept nogil:
+    cdef int result = munmap(m.at, m.size) if m.generation == map_generation else 0
+    m.at = NULL
+    return -errno if result else 0
+
+
+cdef int do_store(void *ctx, Mapping *m, uint64_t offset, const void *bytes, size_t n,
+                  uint64_t now_us) noexcept nogil:
+    cdef uint64_t end = offset + n
+    if unlikely(m.generation != map_generation or not map_is_guarded(now_us)):
+        return -EFAULT
+    if (offset - 1) // PAGE != (end - 1) // PAGE and (
+            end > m.cached or now_us - m.cached_us > CACHED_US):
+        if not is_cached(m, offset, end, now_us):
+            return -EAGAIN
+        if offset >= m.released + AHEAD:
+            map_release(m.at, m.released, offset // PAGE * PAGE)
+            m.released = offset // PAGE * PAGE
+    prefetch_all(m.at + end, n)                 # for the next store; a prefetch never faults
+    return map_copy(m.at + offset, bytes, n, m.at + offset)
+
+
+cdef bint is_cached(Mapping *m, uint64_t offset, uint64_t end, uint64_t now_us) noexcept nogil:
+    """Returns whether the new pages of a store can be had without reading the disk. If the kernel
+    has evicted their zeros, a pwrite of whole pages is the way that reads nothing."""
+    cdef uint64_t first = (offset + PAGE - 1) // PAGE * PAGE
+    cdef uint64_t ahead = min(end + AHEAD, m.size), written = min(ahead, m.unwritten)
+    m.cached_us = now_us
+    m.cached = map_resident(m.at, first, written) if first < written else first
+    if m.cached >= written:
+        if ahead > m.unwritten:                 # the kernel makes these zeros without the disk
+            map_prefetch(m.at, max(first, m.unwritten), ahead)
+        m.cached = ahead
+    return end <= m.cached
+
+
+cdef int do_load(void *ctx, Mapping *m, uint64_t offset, void *to, size_t n) noexcept nogil:
+    if m.generation != map_generation or not map_is_guarded(do_now_us(ctx)):
+        return -EFAULT
+    if n >= LARGE_LOAD:
+        map_prefetch(m.at, offset, offset + n)
+    return map_copy(to, m.at + offset, n, m.at + offset)
 
 
 cdef int64_t do_room(void *ctx, const char *path) noexcept nogil:
@@ -329,6 +401,11 @@ KERNEL.discard = do_discard
 KERNEL.sync_dir = do_sync_dir
 KERNEL.size = do_size
 KERNEL.drop = do_drop
+KERNEL.no_readahead = do_no_readahead
+KERNEL.map = do_map
+KERNEL.unmap = do_unmap
+KERNEL.store = do_store
+KERNEL.load = do_load
 KERNEL.room = do_room
 KERNEL.own = do_own
 KERNEL.remember = do_remember
@@ -338,6 +415,7 @@ KERNEL.now_us = do_now_us
 KERNEL.sleeps = do_sleeps
 KERNEL.cpu_us = do_cpu_us
 KERNEL.coarse_us = do_coarse_us
+map_begin(is_enabled)
 
 
 cdef const Io *kernel() noexcept nogil:

@@ -14,7 +14,7 @@ cdef void *grown(void *array, size_t needed, size_t *capacity, size_t size,
 
 # Is the reserve there? Sets it aside where it was given up. Of all stores of this process.
 cdef bint has_reserve() noexcept nogil
-# Can BESIDE bytes be had? Some system calls: not for each write.
-cdef bint has_more() noexcept nogil
+# Can so many bytes be had? Some system calls: not for each write.
+cdef bint has_more(size_t n) noexcept nogil
 # After an allocation has failed. False: there is no reserve, another attempt is useless.
 cdef bint give_up_reserve() noexcept nogil

@@ -20,7 +20,7 @@ cdef extern from * nogil:
     bint missing(void **at)
 
 cdef enum:
-    PIECES = 32                 # that make up BESIDE; each is as large as the largest value
+    PIECES = 32                 # in which has_more asks malloc
 
 cdef void *reserve = NULL
 
@@ -55,22 +55,22 @@ cdef bint has_reserve() noexcept nogil:
     return True
 
 
-cdef bint has_more() noexcept nogil:
+cdef bint has_more(size_t n) noexcept nogil:
     """From the kernel in one piece, or from what was freed and malloc has kept."""
     cdef void *pieces[PIECES]
-    cdef void *more = addresses(BESIDE)
-    cdef int i, n = 0
+    cdef void *more = addresses(n)
+    cdef int i, got = 0
     if more != NULL:
-        munmap(more, BESIDE)
+        munmap(more, n)
         return True
-    while n < PIECES:
-        pieces[n] = malloc(BESIDE // PIECES)
-        if pieces[n] == NULL:
+    while got < PIECES:
+        pieces[got] = malloc(n // PIECES)
+        if pieces[got] == NULL:
             break
-        n += 1
-    for i in range(n):
+        got += 1
+    for i in range(got):
         free(pieces[i])
-    return n == PIECES
+    return got == PIECES
 
 
 cdef bint give_up_reserve() noexcept nogil:

@@ -397,6 +397,7 @@ cdef class Gate:
         cdef Batch b = Batch.__new__(Batch)
         self.check()
         b.gate = self
+        b.large = self.core.machine.level >= 3
         b.timeout = timeout
         b.if_revisions = if_revisions
         b.fence = fence

@@ -28,7 +28,7 @@ cdef class LocalStore:
     cdef bint usable            # False: closed, failed or forked; `refuse` says which
     cdef bint forked
     cdef bint syncs             # DiskFirst: each write waits for the disk
-    cdef public bint ticking           # something has a deadline, and a thread lets time go on
+    cdef public bint ticking           # a thread runs turns, see `needs_ticks`
     cdef object driver          # the Call whose thread waits for the flusher
     cdef unsigned long driving  # that thread
     cdef Call last              # used again, once nobody else refers to it
@@ -43,6 +43,9 @@ cdef class LocalStore:
     cdef bint flush_alone(self) except -1
     cdef int sleep_for(self, Worker worker, uint64_t for_us) except -1
     cdef int look_for_room(self) except -1
+    cdef int pause(self) except -1
+    cdef int shorten_waits(self, Call call) except -1
+    cdef bint needs_ticks(self) noexcept
     cdef int failed(self, Call call) except -1
     cdef int refuse(self) except -1
 

@@ -64,8 +64,8 @@ class LocalStore:
 
         When the `with` ends all of them are as durable as a put, at one revision, `b.revision`; if
         its body raises, or the process dies, none is made. Of changes of one key the last counts;
-        to delete what is not there is no error. A batch takes 10,000 changes in some 1 MiB, then
-        TooLargeError: what it has taken stays in it.
+        to delete what is not there is no error. A batch takes 10,000 changes and 16 MiB, then
+        BatchFullError: what it has taken stays in it.
 
         It takes them inside its `with` only, from any thread, and is written once: anything else
         raises RuntimeError. Reads see nothing of it before it is written.
@@ -96,6 +96,9 @@ class Batch(Changes):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None: ...
+
+def rise(store: LocalStore) -> None:
+    """Raises the store to the highest level that this version knows."""
 
 def as_bytes(x: object) -> bytes:
     """What a key or value is stored as: TypeError for anything but bytes and str."""

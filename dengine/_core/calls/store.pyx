@@ -7,15 +7,16 @@ from libc.stdint cimport SIZE_MAX, uint32_t
 
 from dengine._core.base.borders cimport CONFLICT, DISK_FIRST, OK, STOPPED, Outcome, unlikely
 from dengine._core.store.batch cimport MADE
-from dengine._core.store.command cimport (BATCH, DELETE, DELETE_IF, IS_REVISION, PUT, PUT_IF, TXN,
-                                          encode_delete, encode_delete_if, encode_put,
-                                          encode_put_if, revision_of, text)
-from dengine._core.store.kv cimport KV, value_of
+from dengine._core.store.command cimport (BATCH, DELETE, DELETE_IF, IS_REVISION, PUT, PUT_IF, RISE,
+                                          TXN, encode_delete, encode_delete_if, encode_put,
+                                          encode_put_if, encode_rise, only_deletes, revision_of,
+                                          text)
+from dengine._core.store.kv cimport value_of
 
 from dengine._core.base.borders import Entry, Status
 from dengine._core.calls import writes
 from dengine._core.calls.writes import told_of
-from dengine.errors import ClosedError, ForkedError
+from dengine.errors import ClosedError, ForkedError, NoSpaceError
 from dengine.outcome import conflict, failure, told_by
 
 cdef extern from "<semaphore.h>" nogil:
@@ -26,6 +27,9 @@ cdef extern from "<semaphore.h>" nogil:
 
 cdef extern from "<sched.h>" nogil:
     int sched_yield()
+
+cdef extern from "<unistd.h>" nogil:
+    int usleep(unsigned int us)
 
 cdef extern from "<time.h>" nogil:
     struct timespec:
@@ -44,6 +48,9 @@ cdef enum:
     GLANCE_US = 1000            # between two looks at the flusher while another worker is awaited
     TICK_NS = 20000000          # between two turns for who waits for time to go on
     SECOND_NS = 1000000000
+    WRITE_US = 60000000         # the longest wait of a write, for a disk that does not respond
+    FULL_US = 5000000           # likewise while the disk is full
+    IDLE_TURNS = 4              # that change nothing, before the thread pauses
 
 cdef uint64_t FOREVER = 0xFFFFFFFFFFFFFFFF
 cdef dict NAMES = told_by(Status.__members__)           # of the outcomes, by Status
@@ -73,6 +80,7 @@ cdef class LocalStore:
     def __init__(self, Turn turn not None):
         """Takes over a started turn; returns when all that the log holds is applied."""
         cdef Worker worker
+        cdef uint64_t begun_us = turn.core.io.now_us(turn.core.io.ctx)
         self.turn = turn
         self.core = turn.core
         # as many as there are threads
@@ -87,6 +95,17 @@ cdef class LocalStore:
             worker = turn.core.supply.awaited() or turn.core.flusher
             if not worker.idle():
                 self.sleep_for(worker, WAIT_US)
+            elif turn.core.supply.full and turn.core.machine.applied == turn.core.raft.commit:
+                if turn.last_us > begun_us + FULL_US:
+                    raise NoSpaceError("the disk is too full to open the store: nothing was "
+                                       "changed; free some space and open it again")
+                self.pause()
+
+    cdef int pause(self) except -1:
+        """Lets other threads and signal handlers run, where no worker can be waited for."""
+        with nogil:
+            usleep(GLANCE_US)
+        return PyErr_CheckSignals()
 
     cdef int sleep_for(self, Worker worker, uint64_t for_us) except -1:
         """Until it has a finished job, or that time went by."""
@@ -177,8 +196,8 @@ cdef class LocalStore:
 
         When the `with` ends all of them are as durable as a put, at one revision, `b.revision`; if
         its body raises, or the process dies, none is made. Of changes of one key the last counts;
-        to delete what is not there is no error. A batch takes 10,000 changes in some 1 MiB, then
-        TooLargeError: what it has taken stays in it.
+        to delete what is not there is no error. A batch takes 10,000 changes and 16 MiB, then
+        BatchFullError: what it has taken stays in it.
 
         It takes them inside its `with` only, from any thread, and is written once: anything else
         raises RuntimeError. Reads see nothing of it before it is written.
@@ -186,6 +205,7 @@ cdef class LocalStore:
         cdef Batch b = Batch.__new__(Batch)
         see_that_it_answers(self)
         b.store = self
+        b.large = self.core.machine.level >= 3
         b.if_revisions = if_revisions
         b.fence = fence
         b.stage = MADE
@@ -202,7 +222,7 @@ cdef class LocalStore:
         call.op = op
         call.command = command
         see_that_it_answers(self)
-        if unlikely(self.core.log.supply.full):
+        if unlikely(self.core.supply.full) and not only_deletes(command, len(command), True):
             self.look_for_room()
         self.turn.submit(call)
         self.core.flusher.quiet = self.syncs and self.driver is None
@@ -213,10 +233,10 @@ cdef class LocalStore:
             self.core.flusher.kick()
         elif op != TXN:                         # whose results may be large
             self.last = call
+        if unlikely(not self.ticking and self.needs_ticks()):
+            self.keep_time()
         if unlikely(call.outcome.status > CONFLICT):
             self.failed(call)
-        if unlikely(op >= TXN and not self.ticking and self.core.machine.leases.count):
-            self.keep_time()
         return call
 
     cdef int rest(self, Call call) except -1:
@@ -238,19 +258,23 @@ cdef class LocalStore:
             self.failed(call)
         return 0
 
+    cdef bint needs_ticks(self) noexcept:
+        """Returns whether turns are due without a call: keys expire, or the disk is full."""
+        return ((self.core.machine.leases.count != 0 or self.core.supply.full)
+                and self.usable and self.core.failed is None)
+
     def tick(self) -> bool:
-        """Runs a turn because time goes on. False: nothing has a deadline any more."""
+        """Runs a turn because time goes on. Returns whether more are needed."""
         self.core.flusher.quiet = False
         self.turn.run()
         self.core.flusher.kick()
-        if (self.usable and self.core.failed is None and self.core.machine.leases.count != 0
-                and self.ticking):
+        if self.ticking and self.needs_ticks():
             return True
         self.ticking = False                    # with the last look: the next lease begins anew
         return False
 
     def keep_time(self):
-        """Something has a deadline. Its owner sets `ticking`, and calls `tick` every 100 ms while
+        """Turns are needed. Its owner sets `ticking`, and calls `tick` every 100 ms while
         that says True."""
 
     cdef Call write_if(self, uint8_t op, bytes command, bytes key, object revision):
@@ -260,16 +284,27 @@ cdef class LocalStore:
         return call
 
     cdef int look_for_room(self) except -1:
-        """Else only the turns of writes would, which are refused. Segment, then reserve."""
-        cdef Worker worker
-        cdef int _
-        for _ in range(4):
+        """Waits while space is being freed, so that a put right after a delete succeeds."""
+        cdef Core core = self.core
+        cdef uint64_t end_us = core.io.now_us(core.io.ctx) + FULL_US
+        cdef int idle = 0
+        while core.supply.full and idle < IDLE_TURNS and self.turn.last_us < end_us:
+            core.supply.budget.due_us = 0
             self.turn.run()
-            worker = self.core.supply.maker if self.core.preparer.idle() else self.core.preparer
-            if not self.core.supply.full or worker.settled():
-                return 0
-            with nogil:
-                worker.wait(worker.ring.head, WAIT_US)
+            idle += 1
+            if (core.checkpoint.writer is not None or not core.preparer.settled()
+                    or not core.supply.maker.settled()):
+                idle = 0
+                self.pause()
+            see_that_it_answers(self)
+        return 0
+
+    cdef int shorten_waits(self, Call call) except -1:
+        """The disk is full: no write waits long for it."""
+        cdef uint64_t end_us = self.turn.last_us + FULL_US
+        cdef Call other
+        for other in [call, *self.waiting]:
+            other.deadline_us = min(other.deadline_us, end_us)
         return 0
 
     cdef int failed(self, Call call) except -1:
@@ -285,6 +320,7 @@ cdef class LocalStore:
         """Until `call` is done: this thread drives the turn, or waits for the one that does."""
         cdef timespec until
         call.sleeps = True
+        call.deadline_us = self.core.io.now_us(self.core.io.ctx) + WRITE_US
         try:
             while not call.finished:
                 if self.driver is None:
@@ -314,16 +350,25 @@ cdef class LocalStore:
     cdef int drive(self, Call call) except -1:
         cdef Worker worker
         cdef bint both
+        cdef uint64_t applied = 0
+        cdef int idle = 0
         while not call.finished:
             if unlikely(self.forked):           # by a signal handler: nobody flushes here
                 self.refuse()
             worker = self.core.supply.awaited()
             both = worker is not None and not self.core.flusher.settled()
+            idle += 1
+            if not self.core.flusher.settled() or applied != self.core.machine.applied:
+                applied, idle = self.core.machine.applied, 0
+            if unlikely(self.core.supply.full):
+                self.shorten_waits(call)
             if worker is None and not self.core.flusher.settled() and not self.flush_alone():
                 worker = self.core.flusher
             if worker is not None:
                 self.core.flusher.kick()
                 self.sleep_for(worker, GLANCE_US if both else WAIT_US)
+            elif unlikely(idle > IDLE_TURNS):
+                self.pause()
             self.core.flusher.quiet = self.syncs and not self.waiting
             if unlikely(self.turn.in_turn):     # of another thread, which needs the GIL to end it
                 with nogil:
@@ -366,11 +411,8 @@ cdef class LocalStore:
 
 
 cdef inline Call set_key(LocalStore store, bytes key, bytes value):
-    cdef KV kv
     see_that_it_answers(store)
-    kv = store.core.kv
-    kv.seek(PyBytes_AS_STRING(key), <uint32_t>PyBytes_GET_SIZE(key), &kv.coming)
-    kv.coming_size = PyBytes_GET_SIZE(key) + PyBytes_GET_SIZE(value)
+    store.core.kv.expect(key, PyBytes_GET_SIZE(value))
     return store.write(PUT, encode_put(key, value))
 
 
@@ -407,6 +449,11 @@ cdef class Batch(Changes):
         else:
             self.revision = self.store.commit(writes.batch(command, self.if_revisions or {},
                                                            self.fence))
+
+
+def rise(LocalStore store not None):
+    """Raises the store to the highest level that this version knows."""
+    store.write(RISE, encode_rise())
 
 
 def as_bytes(x):

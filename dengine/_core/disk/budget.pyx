@@ -1,9 +1,12 @@
-"""How much of the disk the past may take. See budget.pxd."""
+"""How much of the disk the log may take. See budget.pxd."""
 from libc.stdint cimport int64_t, uint64_t
 
 
 cdef enum:
     HOPE_US = 1500000           # for files to be removed, and for a snapshot to be tried once more
+    ASK_US = 1000000            # between two looks at the free space, at most
+    ASK_BYTES = 1 << 20         # likewise, of log
+    SLACK = 4 << 20             # bytes that may be written while a small snapshot is taken
 
 
 cdef class Budget:
@@ -24,10 +27,11 @@ cdef class Budget:
             most *= 2
         return min(size, most)
 
-    cdef int keep(self, uint64_t bytes, bint settled, uint64_t written, uint64_t now_us) noexcept:
-        self.snapshot = bytes
-        self.written = written
-        self.asked_us = now_us
+    cdef int keep(self, uint64_t bytes, uint64_t margin, bint settled, uint64_t written,
+                  uint64_t now_us) noexcept:
+        self.kept = bytes + margin
+        self.due_bytes = written + min(<uint64_t>ASK_BYTES, margin // 2)
+        self.due_us = now_us + ASK_US
         if self.ask() >= bytes or not settled:
             self.lacks_us = 0
         elif self.lacks_us == 0:
@@ -36,10 +40,12 @@ cdef class Budget:
         return 0
 
     cdef bint allows(self, uint64_t size) noexcept:
-        return self.hopeless or self.free >= size + self.snapshot
+        if self.hopeless:
+            return self.floor == 0 or self.free >= size + min(self.floor, self.kept)
+        return self.free >= size + self.kept
 
     cdef bint is_short(self, uint64_t next, uint64_t segment) noexcept:
-        return self.free < next + next // 2 + 4 * segment
+        return self.free < next + next // 2 + 4 * segment + SLACK
 
     cdef bint has_two(self, uint64_t next, uint64_t segment) noexcept:
-        return self.free >= 2 * next + 4 * segment
+        return self.free >= 2 * next + 4 * segment + SLACK

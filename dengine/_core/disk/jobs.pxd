@@ -77,6 +77,10 @@ cdef void run(Job *job, const Io *io) noexcept nogil
 cdef int write_all(const Io *io, int fd, const iovec *parts, int n, int64_t offset) noexcept nogil
 # Brings the mark up to date; nothing to do unless marks.fresh. Returns 0 or an errno.
 cdef int refresh(Marks *m, const Io *io) noexcept nogil
+# Returns whether the file has become shorter than `size`. The log reports that as ENODATA.
+cdef bint is_truncated(const Io *io, int fd, uint64_t size) noexcept nogil
+# Likewise, if a write up to `end` would give it its size back, so that no sync could tell.
+cdef bint hides_truncation(const Io *io, int fd, uint64_t end, uint64_t size) noexcept nogil
 # Does an errno say that the disk has no room? Nothing is lost by that.
 cdef bint says_full(int error) noexcept nogil
 # A write or a sync failed: what this node acknowledged may be gone, and its next start must know.

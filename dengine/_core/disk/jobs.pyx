@@ -2,12 +2,12 @@
 
 It decides what a mark says. It knows files and offsets; it knows no threads and no entries.
 """
-from libc.errno cimport EDQUOT, EFBIG, EIO, EMFILE, ENFILE, ENOSPC
+from libc.errno cimport EDQUOT, EFBIG, EIO, EMFILE, ENFILE, ENODATA, ENOSPC
 from libc.string cimport memcmp, memcpy, memset
 
-from dengine._core.base.borders cimport (CLAIM_TAKEN, CLAIM_WRITING, JOB_FREE, JOB_MAKE, JOB_META,
-                                         JOB_NAME, JOB_READ, JOB_REMOVE, JOB_SYNC, JOB_WRITE,
-                                         JOB_ZEROS, MEMO_LOST, PAGE)
+from dengine._core.base.borders cimport (CLAIM_TAKEN, CLAIM_WRITING, JOB_EXTEND, JOB_FREE, JOB_MAKE,
+                                         JOB_META, JOB_NAME, JOB_READ, JOB_REMOVE, JOB_SYNC,
+                                         JOB_UNMAP, JOB_WRITE, JOB_ZEROS, MEMO_LOST, PAGE, Mapping)
 from dengine._core.base.crc cimport crc32c
 from dengine._core.base.fault cimport FAILPOINT
 from dengine._core.base.histogram cimport count_shared
@@ -164,6 +164,8 @@ cdef int sync(Job *job, const Io *io) noexcept nogil:
         start = io.now_us(io.ctx)
         error = FAILPOINT(b"flush.sync") or -io.fdatasync(io.ctx, job.fd)
         job.took_us = io.now_us(io.ctx) - start
+    if error == 0 and job.size and is_truncated(io, job.fd, job.size):
+        error = ENODATA                         # a store behind the end of a file may not fault
     if error == 0:
         store_release(&m.sync_bytes, m.sync_bytes + PAGE * marked
                       + pages_between(&m.done, &job.position))
@@ -182,6 +184,14 @@ cdef int sync(Job *job, const Io *io) noexcept nogil:
                 m.fd = before
                 store_release(&m.stuck, error)
     return error
+
+
+cdef bint is_truncated(const Io *io, int fd, uint64_t size) noexcept nogil:
+    return 0 <= io.size(io.ctx, fd) < <int64_t>size
+
+
+cdef bint hides_truncation(const Io *io, int fd, uint64_t end, uint64_t size) noexcept nogil:
+    return end + PAGE > size and is_truncated(io, fd, size)
 
 
 cdef bint says_full(int error) noexcept nogil:
@@ -242,6 +252,11 @@ cdef int make(Job *job, const Io *io) noexcept nogil:
         io.unlink(io.ctx, job.to)
         io.close(io.ctx, job.fd)
     return error
+
+
+cdef int extend(Job *job, const Io *io) noexcept nogil:
+    cdef int error = -io.allocate(io.ctx, job.fd, job.offset, job.size - job.offset)
+    return error if error in (0, ENOSPC, EDQUOT, EFBIG, EIO) else write_zeros(job, io, job.fd)
 
 
 cdef int give_name(const Job *job, const Io *io, bint durable) noexcept nogil:
@@ -309,6 +324,9 @@ cdef void run(Job *job, const Io *io) noexcept nogil:
     cdef Marks *m = <Marks *>job.state
     job.error = <int>(load_acquire(&m.failed) or load_acquire(&m.stuck)) if m != NULL else 0
     assert job.error or is_in_order(job), "a save writes slot 0, then the same into slot 1"
+    if job.error == 0 and job.kind & JOB_WRITE and job.position.offset and hides_truncation(
+            io, job.fd, job.position.offset, job.size):
+        job.error = ENODATA
     if job.error == 0 and job.kind & (JOB_WRITE | JOB_META):
         job.error = FAILPOINT(b"flush.write") or write_all(
             io, job.fd, job.iov, job.parts, job.offset)
@@ -330,6 +348,8 @@ cdef void run(Job *job, const Io *io) noexcept nogil:
     assert m == NULL or job.error == 0 or m.failed or m.stuck, "nothing goes on behind what failed"
     if job.kind & JOB_MAKE:
         job.error = make(job, io)
+    if job.kind & JOB_EXTEND:
+        job.error = extend(job, io)
     if job.kind & JOB_ZEROS:
         job.error = fill(job, io)
     if job.kind & JOB_NAME:
@@ -339,6 +359,8 @@ cdef void run(Job *job, const Io *io) noexcept nogil:
     if job.kind & JOB_REMOVE:                   # one that stays does no harm
         FAILPOINT(b"log.remove")
         io.discard(io.ctx, job.path, job.fd)
+    if job.kind & JOB_UNMAP:
+        io.unmap(io.ctx, <Mapping *>job.owned)
     if job.kind & JOB_FREE:
         job.release(job.owner)
         job.release = NULL

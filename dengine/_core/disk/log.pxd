@@ -1,5 +1,6 @@
-# The log: records in segments, encoded once, written with one pwritev per batch, read from the tail
-# in memory, and what is older from its file.
+# The log: records in segments, encoded once and written one batch at a time: in MemFirst by a copy
+# into the mapped segment, else with pwritev. They are read from the tail in memory, and what is
+# older from the mapping or the file.
 #
 # log decides when a record's bytes count as written and as synced; where they lie is decided by
 # segments.pxd. It knows entries and files, not roles or terms' meaning. It is used under the GIL by
@@ -79,6 +80,9 @@ cdef class Log:
     # checked; as it came from the leader
     cdef int append_record(self, const char *record) except -1
     cdef int cut(self, uint64_t to) except -1
+    # Drops the records that a full disk did not take, if no start can find any of them. Returns
+    # whether it did. No job may be under way.
+    cdef bint retract(self) except -1
     # Brings what was appended to the file: inline, or as jobs. commit goes into the marks.
     cdef int write(self, Worker flusher, uint64_t commit, uint64_t now_us) except -1
     # At the start: what is to be written over is shared with no copy of this directory.
@@ -91,9 +95,12 @@ cdef class Log:
     # `spare` bytes of them stay for peers that lack more than `needed`.
     cdef bint compact(self, uint64_t to, uint64_t needed, uint64_t spare) except -1
     cdef int finished(self, const Job *job, uint64_t now_us) except -1      # a job of the flusher's
-    # May records of `size` bytes be appended, behind a cut if one is due? A full disk gives what is
-    # prepared and the reserve.
-    cdef bint takes(self, size_t size, bint cut) noexcept
+    # May records of `size` bytes be appended, behind a cut if one is due? True is a proof: the
+    # active segment, a prepared one or the reserve has the room. It may allocate a file for that.
+    cdef bint takes(self, size_t size, bint cut) except -1
+    # Likewise for a full log and records without which no space comes back: they may use the room
+    # of the next snapshot.
+    cdef bint takes_urgent(self, size_t size, bint cut) except -1
     # What the disk has room for now. For data: once all is written, and segment and reserve are
     # there again.
     cdef DiskRoom look_at_room(self) noexcept
@@ -116,12 +123,17 @@ cdef class Log:
     cdef void end_of(self, const Segment *s, uint64_t commit, Position *to) noexcept
     cdef uint64_t term_of(self, uint64_t index) except? 0
     cdef char *in_memory(self, Segment *s, uint64_t offset, size_t *left) noexcept
+    cdef const char *find_record(self, uint64_t index) except NULL
     cdef void note_noop(self) noexcept
     cdef char *place_for(self, size_t size) except NULL
     cdef int appended(self, size_t size, uint64_t term, uint32_t crc) except -1
+    cdef int drop_above(self, uint64_t to) except -1
+    cdef bint has_room_for(self, size_t size, bint cut) noexcept
+    cdef int write_records(self, const Tail *t, uint64_t now_us) noexcept
     cdef int roll(self, size_t size) except -1
     cdef int open_tail(self, Segment *s) except -1
-    cdef bint write_inline(self, Tail *t, uint64_t commit) except -1    # False: it found no room
+    # False: it found no room
+    cdef bint write_inline(self, Tail *t, uint64_t commit, uint64_t now_us) except -1
     cdef int failed(self, int error) except -1
     cdef int submit(self, Worker flusher, uint64_t commit, uint64_t now_us) except -1
     cdef int ask_sync(self, Worker flusher, uint64_t commit, uint64_t now_us) except -1
@@ -136,6 +148,11 @@ cdef inline bint goes_on(Log log, size_t size) noexcept:
     """Does a record of `size` bytes go into the segment that the log ends in?"""
     cdef const Tail *t = log.filling
     return likely(t != NULL and not log.must_roll and t.segment.end + size <= t.segment.size)
+
+
+cdef inline size_t room_for(size_t payload) noexcept:
+    """Returns the size to ask `takes` for, for a command: it never gets the room of the no-ops."""
+    return max(padded(RECORD_HEADER + payload), <size_t>SMALL + 1)
 
 
 cdef inline bint has_file_for(Log log, size_t payload) except -1:

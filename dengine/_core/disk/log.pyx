@@ -4,8 +4,9 @@ The turn appends and calls `write` once per batch. In MemFirst the turn writes (
 to the flusher), in DiskFirst the flusher writes and syncs. Recovery is recovery.pyx.
 """
 cimport cython
+from libc.errno cimport ENODATA
 from libc.stdlib cimport calloc, free
-from libc.string cimport memcpy, memset
+from libc.string cimport memcmp, memcpy, memset
 
 from dengine._core.base.borders cimport (DISK_FIRST, JOB_SYNC, JOB_WRITE, MEM_FIRST, PAGE,
                                          RECORD_HEADER, ROOM_AMPLE, ROOM_NONE, ROOM_RESERVE,
@@ -14,8 +15,8 @@ from dengine._core.base.fault cimport FAILPOINT
 from dengine._core.base.fields cimport padded
 from dengine._core.base.memory cimport grown
 from dengine._core.base.stopwatch cimport coarse_us
-from dengine._core.disk.jobs cimport (SEGMENT_DATA, load_acquire, publish, refresh, says_full,
-                                      store_release, write_all)
+from dengine._core.disk.jobs cimport (SEGMENT_DATA, hides_truncation, is_truncated, load_acquire,
+                                      publish, refresh, says_full, store_release, write_all)
 from dengine._core.disk.record cimport ENTRY_CONFIG, ENTRY_NOOP, Record, record_encode
 from dengine._core.disk.recovery cimport mend, tidy
 from dengine._core.disk.segments cimport header_encode, measure, offset_of, segment_note
@@ -25,10 +26,12 @@ from dengine.errors import InvariantError
 cdef enum:
     RESERVE_NOOPS = 64 << 10    # bytes of it that no-ops of later terms may need, and nobody else
     NEW_TERM = 4096             # bytes that a new leader may append first: a no-op, a configuration
+    WRITE_MAPPED = 16 << 10     # bytes; one pwrite costs less than the faults of a larger batch
     WRITE_INLINE = 512 << 10    # bytes; a larger batch goes to the flusher also in MemFirst
 
 cdef enum:
     TAIL_FIRST = 64 << 10       # bytes a tail starts with
+    TAIL_KEPT = 4 << 20         # a larger buffer is freed once its records are written
     SLOTS = 16                  # jobs that one write may submit
 
 cdef char ZEROS[PAGE]
@@ -136,6 +139,10 @@ cdef class Log:
             t.offset += t.size
             t.size = 0
             t.written = 0
+            if unlikely(t.capacity > TAIL_KEPT):
+                free(t.data)
+                t.data = NULL
+                t.capacity = 0
         if unlikely(t.size + size > t.capacity):
             t.data = <char *>grown(t.data, t.size + size, &t.capacity, 1, TAIL_FIRST)
         return t.data + t.size
@@ -195,6 +202,20 @@ cdef class Log:
     # -------------------------------------------------------------------------------------- cut
     cdef int cut(self, uint64_t to) except -1:
         """Entries above `to` are dead; nothing readable is overwritten: a new segment is opened."""
+        self.drop_above(to)
+        return self.roll(0)
+
+    cdef bint retract(self) except -1:
+        cdef Tail *t = self.oldest
+        while t != NULL and t.written == t.size:
+            t = t.next
+        if t == NULL or self.noop > self.written or may_be_in_file(self.io, t):
+            return False
+        self.drop_above(self.written)
+        self.must_roll = True                   # a part of the first record may be there
+        return True
+
+    cdef int drop_above(self, uint64_t to) except -1:
         cdef uint32_t crc = self.crc_at(to)
         cdef uint64_t term = self.term_of(to)
         cdef Tail *t
@@ -224,7 +245,7 @@ cdef class Log:
         assert self.synced <= self.written <= self.last, "what was cut counts no more"
         if self.noop > to:                      # an older one may still wait
             self.noop = to if self.first_noop <= to else 0
-        return self.roll(0)
+        return 0
 
     cdef uint64_t term_of(self, uint64_t index) except? 0:
         cdef Segment *s
@@ -310,7 +331,7 @@ cdef class Log:
             if t.size > t.written:
                 if unlikely(t.page != NULL):
                     self.sync_before_roll(flusher, t, commit, now_us)
-                if unlikely(not self.write_inline(t, commit)):
+                if unlikely(not self.write_inline(t, commit, now_us)):
                     return 0
             t = t.next
         self.retire()
@@ -341,9 +362,23 @@ cdef class Log:
         store_release(&self.marks.stuck, error)
         return self.supply.ran_out(error, "written", True)
 
-    cdef bint write_inline(self, Tail *t, uint64_t commit) except -1:
-        cdef iovec part
+    cdef int write_records(self, const Tail *t, uint64_t now_us) noexcept:
+        """Returns 0 or an errno. A fault in the mapping tells no cause, but pwrite does; only on a
+        truncated file it would succeed."""
+        cdef Segment *s = t.segment
         cdef iovec parts[2]
+        if likely(s.map.at != NULL and t.size - t.written <= WRITE_MAPPED):
+            if likely(self.io.store(self.io.ctx, &s.map, t.offset + t.written, t.data + t.written,
+                                    t.size - t.written, now_us) == 0):
+                return 0
+            if is_truncated(self.io, s.fd, s.size):
+                return ENODATA
+        if hides_truncation(self.io, s.fd, t.offset + t.size, s.size):
+            return ENODATA
+        return write_all(self.io, s.fd, parts, unwritten(t, parts), t.offset + t.written)
+
+    cdef bint write_inline(self, Tail *t, uint64_t commit, uint64_t now_us) except -1:
+        cdef iovec part
         cdef int error
         cdef Position p
         cdef uint64_t start = coarse_us(self.io)
@@ -353,8 +388,7 @@ cdef class Log:
             error = write_all(self.io, t.segment.fd, &part, 1, 0)
             if unlikely(error):
                 return self.failed(error)
-        error = FAILPOINT(b"log.write") or write_all(
-            self.io, t.segment.fd, parts, unwritten(t, parts), t.offset + t.written)
+        error = FAILPOINT(b"log.write") or self.write_records(t, now_us)
         if unlikely(error):
             return self.failed(error)
         if unlikely(t.page != NULL):            # not before: a second try is a first batch again
@@ -390,6 +424,7 @@ cdef class Log:
                 job.fd = t.segment.fd
                 job.parts = unwritten(t, job.iov)
                 job.offset = t.offset + t.written
+                job.size = t.segment.size
                 job.owner = t
                 job.from_us = now_us
                 self.position(t, commit, &job.position)
@@ -417,6 +452,7 @@ cdef class Log:
         job = flusher.slot()
         job.kind = JOB_SYNC
         job.fd = s.fd
+        job.size = s.size
         job.from_us = now_us
         job.position = before
         flusher.submit()
@@ -463,6 +499,7 @@ cdef class Log:
         job.kind = JOB_SYNC
         job.late = True
         job.fd = s.fd
+        job.size = s.size
         job.not_before_us = now_us if urgent else now_us + self.interval_us
         job.from_us = now_us
         job.position = self.marks.written
@@ -505,21 +542,37 @@ cdef class Log:
         assert self.synced <= self.written <= self.last, "first written, then synced"
         return 0
 
-    cdef bint takes(self, size_t size, bint cut) noexcept:
+    cdef bint takes(self, size_t size, bint cut) except -1:
         cdef Supply supply = self.supply
-        cdef Segment *next = supply.prepared if supply.prepared != NULL else supply.reserve
-        cdef Segment *active
-        cdef uint64_t room = 0
         if likely(not supply.full):
-            return True
+            if likely(not cut and goes_on(self, size)) or self.has_room_for(size, cut):
+                return True
+            if supply.secure(size, self.segments.active()):
+                return True
+        return self.has_room_for(size, cut) and load_acquire(&self.marks.stuck) == 0
+
+    cdef bint takes_urgent(self, size_t size, bint cut) except -1:
         if load_acquire(&self.marks.stuck):
             return False
-        if next != NULL:
-            room = next.size - SEGMENT_DATA
-        active = self.segments.active()
+        if not self.has_room_for(size, cut):
+            self.supply.overdraw(size + RESERVE_NOOPS)
+        return self.has_room_for(size, cut)
+
+    cdef bint has_room_for(self, size_t size, bint cut) noexcept:
+        """Returns whether the files that exist hold so many bytes, and the no-ops behind them."""
+        cdef Supply supply = self.supply
+        cdef const Segment *active = self.segments.active()
+        cdef uint64_t here = 0, next = 0, last = 0
+        cdef uint64_t noops = 0 if size <= SMALL else RESERVE_NOOPS
         if not cut and active != NULL and not self.must_roll:
-            room = max(room, active.size - active.end)
-        return size + (0 if size <= SMALL else RESERVE_NOOPS) <= room
+            here = active.size - active.end
+        if supply.reserve != NULL:
+            next = last = supply.reserve.size - SEGMENT_DATA
+        if supply.prepared != NULL:
+            next = supply.prepared.size - SEGMENT_DATA
+        if supply.prepared != NULL and supply.reserve != NULL:
+            return size <= max(here, next) or size + noops <= last
+        return size + noops <= max(here, next) or (size <= here and noops <= next)
 
     cdef DiskRoom look_at_room(self) noexcept:
         cdef Supply supply = self.supply
@@ -532,7 +585,7 @@ cdef class Log:
             return ROOM_AMPLE
         if stuck:
             return ROOM_NONE
-        return ROOM_RESERVE if self.takes(NEW_TERM, False) else ROOM_SPENT
+        return ROOM_RESERVE if self.has_room_for(NEW_TERM, False) else ROOM_SPENT
 
     cdef uint64_t durable(self, uint64_t now_us) noexcept:
         cdef uint64_t index
@@ -551,7 +604,6 @@ cdef class Log:
         return index
 
     cdef void position(self, const Tail *t, uint64_t commit, Position *to) noexcept:
-        memset(to, 0, sizeof(Position))
         to.epoch = t.segment.epoch
         to.offset = t.offset + t.size
         to.index = t.last
@@ -610,6 +662,13 @@ cdef class Log:
         return size if at[0] != NULL else 0
 
     cdef const char *record(self, uint64_t index) except NULL:
+        cdef const Tail *t = self.filling
+        if (t != NULL and t.size and t.last == index
+                and (<const Record *>t.data).index == index):       # the only one of its batch
+            return t.data
+        return self.find_record(index)
+
+    cdef const char *find_record(self, uint64_t index) except NULL:
         cdef Segment *s = self.segments.holder(index)
         cdef size_t left
         cdef char *at
@@ -656,6 +715,21 @@ cdef inline int unwritten(const Tail *t, iovec *parts) noexcept:
     parts[1].iov_base = ZEROS
     parts[1].iov_len = page + PAGE - end
     return 2
+
+
+cdef bint may_be_in_file(const Io *io, const Tail *t) noexcept:
+    """Returns False only if the file certainly lacks some byte of the first unwritten record."""
+    cdef char page[PAGE]
+    cdef size_t at = t.written, n
+    cdef size_t end = at + (<const Record *>(t.data + at)).length
+    while at < end:
+        n = min(<size_t>PAGE, end - at)
+        if io.pread(io.ctx, t.segment.fd, page, n, t.offset + at) != <int64_t>n:
+            return True
+        if memcmp(page, t.data + at, n):
+            return False
+        at += n
+    return True
 
 
 cdef void tail_free(Tail *t) noexcept:

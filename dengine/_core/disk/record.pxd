@@ -16,6 +16,12 @@ cdef enum EntryKind:
     ENTRY_TICK = 4
     ENTRY_SWITCH = 5            # version 0.1 refuses a log that has one
     ENTRY_RENEWAL = 6           # a tick that also renews leases
+    # A switch to level 3 or higher. Version 0.2 refuses a log that has one, before it could take
+    # the large records behind it for damage.
+    ENTRY_SWITCH3 = 7
+
+cdef inline bint is_switch(uint8_t kind) noexcept nogil:
+    return kind == ENTRY_SWITCH or kind == ENTRY_SWITCH3
 
 cdef packed struct Record:
     uint32_t length

@@ -24,9 +24,9 @@ cdef uint32_t record_encode(char *to, uint64_t term, uint64_t index, uint8_t kin
     r.flags = 0
     r.zero = 0
     r.raw_length = 0
-    if payload != NULL:
+    if n:
+        memset(to + padded(length) - 8, 0, 8)   # the padding; the payload overwrites the rest
         memcpy(to + RECORD_HEADER, payload, n)
-    memset(to + length, 0, padded(length) - length)
     r.crc = crc32c(to + CRC_FROM, length - CRC_FROM, crc)
     return r.crc
 
@@ -46,7 +46,7 @@ cdef int record_check(const char *p, size_t n, uint64_t index, uint64_t term,
         return RECORD_CRC
     if r.index != index or r.term < term or r.term == 0:
         return RECORD_ORDER
-    if (r.kind < ENTRY_NOOP or r.kind > ENTRY_RENEWAL or r.flags != 0 or r.zero != 0
+    if (r.kind < ENTRY_NOOP or r.kind > ENTRY_SWITCH3 or r.flags != 0 or r.zero != 0
             or r.raw_length != 0):
         return RECORD_KIND
     return RECORD_OK

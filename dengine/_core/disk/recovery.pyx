@@ -15,6 +15,7 @@ from libc.string cimport memset
 from dengine._core.base.borders cimport MAX_RECORD, PAGE, Io, iovec
 from dengine._core.base.fault cimport FAILPOINT, FORMAT
 from dengine._core.base.fields cimport padded
+from dengine._core.base.memory cimport grown
 from dengine._core.disk.jobs cimport SEGMENT_DATA, lied, mark_decode, write_all
 from dengine._core.disk.record cimport (ENTRY_CONFIG, RECORD_END, RECORD_KIND, RECORD_OK, Record,
                                         record_check)
@@ -29,7 +30,7 @@ cdef extern from "<fcntl.h>" nogil:
     int O_RDWR, O_CLOEXEC, O_NOFOLLOW
 
 cdef enum:
-    WINDOW = 4 << 20            # bytes read at once; more than the largest record
+    WINDOW = 4 << 20            # bytes read at once, or one record that is larger
 
 EPOCH_MAX = 1 << 48             # a segment each millisecond for 8,000 years
 FAULTS = {2: "is cut short", 3: "has an impossible length", 4: "does not match its checksum",
@@ -73,10 +74,14 @@ cdef class Recovery:
     cdef HardState *hard                    # told of a sync that fails
     cdef object progress                    # called with bytes as they are read; or None
     cdef Base base
-    cdef char *window                       # WINDOW bytes of a file
+    cdef char *window                       # bytes of a file
+    cdef size_t capacity
+    cdef uint64_t window_at                 # while records are read: their offset in the file
+    cdef uint64_t window_size
     cdef set loose                          # open files that no segment owns
     cdef bint proved                        # the mark's segment was read up to the mark
     cdef str fault                          # the first bad or missing thing that a mark proves
+    cdef str torn                           # the note about the torn tail of the segment before
     cdef str ended                          # where the segment before ended, and why
 
     def __cinit__(self, Segments segments not None):
@@ -87,9 +92,7 @@ cdef class Recovery:
         self.found.segments = segments
         self.found.last_crc = chain_start(segments.cluster)
         self.loose = set()
-        self.window = <char *>malloc(WINDOW)
-        if self.window == NULL:
-            raise MemoryError
+        self.window = <char *>grown(NULL, WINDOW, &self.capacity, 1, WINDOW)
 
     def __dealloc__(self):
         free(self.window)
@@ -164,19 +167,39 @@ cdef class Recovery:
 
     cdef uint64_t successor(self, int fd, uint64_t size) except? 0:
         """Where the entry behind the snapshot lies in a segment; 0: not there."""
-        cdef uint64_t at = SEGMENT_DATA, have, i, end
-        while at < size:
-            have = min(<uint64_t>WINDOW, size - at)
-            read(self.segments, fd, self.window, have, at)
-            end = have if at + have == size else have - padded(MAX_RECORD)
-            for i in range(0, end, UNIT):
-                if i + sizeof(Record) <= have and (
-                        <const Record *>(self.window + i)).index == self.base.index + 1 and (
-                        record_check(self.window + i, have - i, self.base.index + 1,
-                                     self.base.term, self.base.crc) == RECORD_OK):
-                    return at + i
-            at += end
+        cdef uint64_t at
+        cdef const Record *r
+        self.window_size = 0
+        for at in range(SEGMENT_DATA, max(size, sizeof(Record)) - sizeof(Record) + 1, UNIT):
+            r = <const Record *>self.bytes_at(fd, size, at, sizeof(Record))
+            if r.index == self.base.index + 1 and self.check_record(
+                    fd, size, at, r.index, self.base.term, self.base.crc) == RECORD_OK:
+                return at
         return 0
+
+    cdef const char *bytes_at(self, int fd, uint64_t size, uint64_t at, size_t n) except NULL:
+        """Returns n bytes of a file of `size`, or all that it has from `at` on. Whoever begins with
+        a file sets `window_size` to 0 first."""
+        n = min(n, size - at)
+        if at < self.window_at or at + n > self.window_at + self.window_size:
+            self.window_at = at
+            self.window_size = min(max(n, <size_t>WINDOW), size - at)
+            self.window = <char *>grown(self.window, self.window_size, &self.capacity, 1, WINDOW)
+            read(self.segments, fd, self.window, self.window_size, at)
+            if self.progress is not None:
+                self.progress(self.window_size)
+        return self.window + (at - self.window_at)
+
+    cdef int check_record(self, int fd, uint64_t size, uint64_t at, uint64_t index, uint64_t term,
+                          uint32_t crc) except -1:
+        """Returns the RecordFault of the record at this offset, which is in the window then."""
+        cdef const char *p
+        if at + sizeof(uint32_t) > size:
+            return RECORD_END
+        p = self.bytes_at(fd, size, at, sizeof(Record))
+        if (<const Record *>p).length <= MAX_RECORD:
+            p = self.bytes_at(fd, size, at, padded((<const Record *>p).length))
+        return record_check(p, self.window_at + self.window_size - at, index, term, crc)
 
     cdef int judge(self, uint64_t known) except -1:
         """Is all there that a mark, the hard state or the name of a snapshot proves?"""
@@ -283,6 +306,7 @@ cdef class Recovery:
         # not proven: from the disk, not from the cache
         if epoch >= self.found.mark.epoch:
             self.io.drop(self.io.ctx, fd, 0, size)
+            self.io.no_readahead(self.io.ctx, fd)       # the log may go on in this file
         read(self.segments, fd, self.window, PAGE, 0)
         fault = header_decode(self.window, &h)
         if fault == 3:
@@ -323,11 +347,11 @@ cdef class Recovery:
     cdef bint tells(self, int fd, uint64_t size, SegmentHeader *h) except -1:
         """A header that cannot be read, made again: the first record is chained to one of the log,
         so it says all that the header said."""
-        cdef const Record *r = <const Record *>self.window
-        cdef size_t have = min(<uint64_t>WINDOW, size - SEGMENT_DATA) if size > SEGMENT_DATA else 0
-        if have < sizeof(Record):
+        cdef const Record *r
+        if size < SEGMENT_DATA + sizeof(Record):
             return False
-        read(self.segments, fd, self.window, have, SEGMENT_DATA)
+        self.window_size = 0
+        r = <const Record *>self.bytes_at(fd, size, SEGMENT_DATA, sizeof(Record))
         if r.index == 0 or not self.found.terms.base < r.index <= self.found.last + 1:
             return False
         memset(h, 0, sizeof(SegmentHeader))
@@ -335,7 +359,8 @@ cdef class Recovery:
         h.anchor_index = r.index - 1
         h.anchor_term = self.found.terms.at(h.anchor_index)
         h.anchor_crc = self.crc_at(h.anchor_index)
-        return record_check(self.window, have, r.index, h.anchor_term, h.anchor_crc) == RECORD_OK
+        return self.check_record(fd, size, SEGMENT_DATA, r.index, h.anchor_term,
+                                 h.anchor_crc) == RECORD_OK
 
     cdef str gap(self, uint64_t epoch, int fault, uint64_t anchor):
         """Why the chain does not go on in this segment, though a mark proves it."""
@@ -417,26 +442,15 @@ cdef class Recovery:
 
     cdef int records(self, Segment *s) except -1:
         """Follows the chain through one segment, to its end or the first bad record."""
-        cdef uint64_t base = 0, have = 0        # the window: file bytes [base, base + have)
-        cdef const char *at
         cdef const Record *r
         cdef int fault
+        self.window_size = 0
         while True:
-            if s.end + MAX_RECORD + UNIT > base + have and base + have < s.size:
-                base = s.end
-                have = min(<uint64_t>WINDOW, s.size - base)
-                read(self.segments, s.fd, self.window, have, base)
-                if self.progress is not None:
-                    self.progress(have)
-            at = self.window + (s.end - base)
-            if s.end + sizeof(uint32_t) > s.size:
-                fault = RECORD_END
-                break
-            fault = record_check(at, base + have - s.end, self.found.last + 1, self.found.last_term,
-                                 self.found.last_crc)
+            fault = self.check_record(s.fd, s.size, s.end, self.found.last + 1,
+                                      self.found.last_term, self.found.last_crc)
             if fault != RECORD_OK:
                 break
-            r = <const Record *>at
+            r = <const Record *>(self.window + (s.end - self.window_at))
             segment_note(s, s.end)
             s.end += padded(r.length)
             self.found.terms.append(r.term, 1)
@@ -449,6 +463,8 @@ cdef class Recovery:
             raise FormatError(f"{self.name(s.epoch)}, offset {s.end}: entry {self.found.last + 1} "
                               "is of a kind that this version does not know: nothing was changed; "
                               "use the dengine version that wrote it, or a later one")
+        if self.torn in self.found.notes:       # the log goes on: an earlier start has cut that one
+            self.found.notes.remove(self.torn)
         self.ended = (f"{self.name(s.epoch)}, offset {s.end}: entry {self.found.last + 1} "
                       f"{self.missing(s, fault)}")
         if s.epoch == self.found.mark.epoch:
@@ -457,8 +473,9 @@ cdef class Recovery:
             self.suspect(f"{self.ended}, but a completed sync proves entries up to "
                          f"{self.found.mark.index}")
         elif fault != RECORD_END:
-            self.found.notes.append(f"{segment_name(s.epoch)}, offset {s.end}: a torn tail after "
-                                    f"entry {self.found.last} is cut: it {FAULTS[fault]}")
+            self.torn = (f"{segment_name(s.epoch)}, offset {s.end}: a torn tail after entry "
+                         f"{self.found.last} is cut: it {FAULTS[fault]}")
+            self.found.notes.append(self.torn)
         return 0
 
     cdef str missing(self, const Segment *s, int fault):

@@ -49,6 +49,7 @@ cdef class Segments:
     cdef readonly Supply supply
     cdef uint64_t cluster
     cdef uint64_t incarnation
+    cdef int map_mode                       # MapMode; none is mapped before `begin_mapping`
     cdef Segment **live                     # by epoch
     cdef int count
     cdef size_t capacity
@@ -56,6 +57,7 @@ cdef class Segments:
     cdef int dead_count
     cdef size_t dead_capacity
     cdef char *scratch                      # records read from a file
+    cdef size_t scratch_capacity
     cdef uint64_t scratch_first             # index of the first one; 0: empty
     cdef uint64_t scratch_last
     cdef char *shelf                        # what is lent; NULL: nothing was for a while
@@ -69,6 +71,10 @@ cdef class Segments:
     cdef int open(self, const Io *io, bytes directory, uint64_t cluster, uint64_t incarnation,
                   uint64_t segment_bytes, Worker preparer) except -1
     cdef int close(self) except -1          # after the flusher has stopped
+
+    # From now on the two newest segments are mapped, where `mode` and the kernel allow it.
+    cdef void begin_mapping(self, int mode) noexcept
+    cdef bint is_mapped(self) noexcept      # the segment that the log ends in
 
     # Changes
     # A segment with room for one record of `size` bytes, anchored at entry `last`.
@@ -112,6 +118,8 @@ cdef class Segments:
     cdef uint32_t crc_at(self, uint64_t index) except? 0xFFFFFFFF
 
     # private
+    cdef int unmap(self, Segment *s) except -1
+    cdef int read_bytes(self, const Segment *s, char *to, size_t size, uint64_t offset) noexcept
     cdef int read_back(self, const Segment *s, uint64_t first, char *to, size_t size) noexcept
     cdef int complain(self, const Segment *s, uint64_t index, int fault) except -1
 

@@ -3,7 +3,7 @@ cimport cython
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcpy, memmove
 
-from dengine._core.base.borders cimport MAX_RECORD, PAGE, likely, unlikely
+from dengine._core.base.borders cimport JOB_UNMAP, MAP_NEVER, PAGE, Job, Mapping, likely, unlikely
 from dengine._core.base.crc cimport crc32c
 from dengine._core.base.fault cimport FORMAT
 from dengine._core.base.fields cimport padded
@@ -59,10 +59,42 @@ cdef class Segments:
         cdef int i
         for i in range(self.count + self.dead_count):
             s = self.live[i] if i < self.count else self.dead[i - self.count]
+            if s.map.at != NULL:
+                self.io.unmap(self.io.ctx, &s.map)
             if s.fd >= 0:
                 self.io.close(self.io.ctx, s.fd)
                 s.fd = -1
         return self.supply.shut()
+
+    # --------------------------------------------------------------------------------- mappings
+    cdef void begin_mapping(self, int mode) noexcept:
+        cdef Segment *s = self.active()
+        self.map_mode = mode
+        if s != NULL and mode != MAP_NEVER:     # where it fails, system calls do the work
+            self.io.map(self.io.ctx, s.fd, s.size, mode, &s.map)
+
+    cdef bint is_mapped(self) noexcept:
+        return self.count != 0 and self.active().map.at != NULL
+
+    cdef int unmap(self, Segment *s) except -1:
+        """Leaves it to the preparer, for it takes milliseconds. That also removes the file later.
+        """
+        cdef Mapping *m = NULL
+        cdef Job *job
+        if s.map.at == NULL:
+            return 0
+        if self.preparer.has_slots(2 * SLOTS):
+            m = <Mapping *>malloc(sizeof(Mapping))
+        if m == NULL:
+            self.io.unmap(self.io.ctx, &s.map)
+            return 0
+        m[0] = s.map
+        s.map.at = NULL
+        job = self.preparer.slot()
+        job.kind = JOB_UNMAP
+        job.owned = m
+        self.preparer.submit()
+        return 0
 
     # ------------------------------------------------------------------------------------- roll
     cdef Segment *roll_to(self, size_t size, uint64_t last, uint64_t term,
@@ -74,6 +106,10 @@ cdef class Segments:
         s.anchor_term = term
         s.anchor_crc = crc
         self.push(s)
+        self.begin_mapping(self.map_mode)
+        s.map.unwritten = s.size if self.supply.naming else self.supply.zeroed
+        if self.count > 2:
+            self.unmap(self.live[self.count - 3])
         return s
 
     cdef int push(self, Segment *s) except -1:
@@ -113,7 +149,7 @@ cdef class Segments:
         self.dead[self.dead_count] = s
         self.dead_count += 1
         self.scratch_first = 0
-        return 0
+        return self.unmap(s)
 
     cdef int drop_oldest(self) except -1:
         assert self.count > 1, "the log does not end in a file that goes"
@@ -139,6 +175,7 @@ cdef class Segments:
         return self.live[self.count - 1] if self.count else NULL
 
     cdef int remove(self, Segment *s) except -1:
+        self.unmap(s)
         # one of another length, for somebody wrote into it, does not become the next
         if self.io.size(self.io.ctx, s.fd) != <int64_t>s.size or not self.supply.recycle(
                 s, self.active()):
@@ -202,12 +239,14 @@ cdef class Segments:
         return measure(s, first, last, max_bytes, count)
 
     # -------------------------------------------------------------------------------- from files
-    # No file is mapped: where a block of one cannot be read, or somebody cut it short, a map ends
-    # the whole process, but a call says so.
     cdef int plan(self) except -1:
         """Frames that held what was lent are sent by now."""
         self.lent_count = 0
         self.shelf_size = 0
+        if unlikely(self.scratch_capacity > SCRATCH):       # it has held a large record
+            free(self.scratch)
+            self.scratch = NULL
+            self.scratch_capacity = self.scratch_first = 0
         return self.supply.plan(self.active())
 
     cdef bint recent(self, const Segment *s) noexcept:
@@ -249,12 +288,9 @@ cdef class Segments:
         cdef size_t size
         cdef int fault
         if not self.scratch_first <= index <= self.scratch_last or self.scratch_first == 0:
-            if self.scratch == NULL:
-                self.scratch = <char *>malloc(max(<size_t>SCRATCH, <size_t>MAX_RECORD + UNIT))
-                if self.scratch == NULL:
-                    raise MemoryError
             self.scratch_first = 0
             size = measure(s, index, max(index, written), SCRATCH, &count)
+            self.scratch = <char *>grown(self.scratch, size, &self.scratch_capacity, 1, SCRATCH)
             fault = self.read_back(s, index, self.scratch, size)
             if fault and count > 1:             # of those behind it, perhaps
                 size = measure(s, index, index, 0, &count)
@@ -267,14 +303,14 @@ cdef class Segments:
 
     cdef int crc_in_file(self, const Segment *s, uint64_t index, uint32_t *crc) noexcept:
         cdef Record r
-        cdef int64_t got
+        cdef int fault
         if index < s.first:
             crc[0] = s.anchor_crc
             return 0
         if index != self.seen or s.epoch != self.seen_epoch:
-            got = self.io.pread(self.io.ctx, s.fd, &r, sizeof(Record), offset_of(s, index))
-            if got != sizeof(Record):
-                return <int>-got if got < 0 else CUT_SHORT
+            fault = self.read_bytes(s, <char *>&r, sizeof(Record), offset_of(s, index))
+            if fault:
+                return fault
             if r.index != index:
                 return CHANGED
             self.seen = index
@@ -302,16 +338,10 @@ cdef class Segments:
         cdef uint64_t index = first, from_us = coarse_us(self.io)
         cdef const Record *r
         cdef size_t at = 0
-        cdef int64_t got
         cdef uint32_t crc
-        cdef int fault = 0
         cdef bint chained = self.crc_in_file(s, first - 1, &crc) == 0
-        while at < size and fault == 0:
-            got = self.io.pread(self.io.ctx, s.fd, to + at, size - at, offset_of(s, first) + at)
-            at += max(got, 0)
-            fault = <int>-got if got < 0 else CUT_SHORT if got == 0 else 0
+        cdef int fault = self.read_bytes(s, to, size, offset_of(s, first))
         self.supply.blocked_us += coarse_us(self.io) - from_us
-        at = 0
         while at < size and fault == 0:
             r = <const Record *>(to + at)
             if likely(record_check(to + at, size - at, index, 0, crc) == RECORD_OK if chained else
@@ -327,6 +357,19 @@ cdef class Segments:
             self.seen_epoch = s.epoch
             self.seen_crc = crc
         return fault
+
+    cdef int read_bytes(self, const Segment *s, char *to, size_t size, uint64_t offset) noexcept:
+        """Returns 0 or a ReadFault. A fault in the mapping tells no cause, but pread does."""
+        cdef size_t at = 0
+        cdef int64_t got
+        if s.map.at != NULL and self.io.load(self.io.ctx, <Mapping *>&s.map, offset, to, size) == 0:
+            return 0
+        while at < size:
+            got = self.io.pread(self.io.ctx, s.fd, to + at, size - at, offset + at)
+            if got <= 0:
+                return <int>-got if got < 0 else CUT_SHORT
+            at += got
+        return 0
 
     cdef int complain(self, const Segment *s, uint64_t index, int fault) except -1:
         """The node stops: other nodes have the entry, and this one's next start knows what to do.

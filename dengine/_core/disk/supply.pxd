@@ -11,10 +11,11 @@
 #     cannot, the turn allocates one itself.
 #
 # log/<epoch, 16 hex digits>.seg.new: a file that is being made. log/reserve: zeros, the next
-# segment where the disk has no room for one.
+# segment where the disk has no room for one. It holds deletes and the no-ops of later terms, and
+# grows with the segments.
 from libc.stdint cimport uint32_t, uint64_t
 
-from dengine._core.base.borders cimport Io, Job
+from dengine._core.base.borders cimport Io, Job, Mapping
 from dengine._core.disk.budget cimport Budget
 from dengine._core.disk.jobs cimport Folder
 from dengine._core.disk.worker cimport Worker
@@ -34,6 +35,7 @@ ctypedef struct Segment:
     uint32_t format             # of one that a start found
     uint32_t *offsets           # of each record, in units of 8 bytes
     size_t capacity
+    Mapping map                 # of the two newest segments, where the log maps any
 
 
 cdef class Supply:
@@ -48,15 +50,19 @@ cdef class Supply:
     cdef Segment *prepared                  # the next one; NULL
     cdef uint64_t zeroed                    # bytes of it that have zeros, or are getting them
     cdef uint64_t zeroed_from               # end of the active segment when it was ordered
+    cdef uint64_t zeroed_at                 # and when zeros were last asked for
     cdef uint64_t named                     # files up to this epoch have durable names
     cdef Job *zeroing                       # under way, its tag is the epoch; NULL
     cdef Job *making                        # likewise
+    cdef uint64_t making_size               # of that file; the job itself is the maker's
     # While one of these is true, nothing may be written to the log:
     cdef bint overwriting                   # a write of zeros to its newest segment is under way
     cdef bint naming                        # that segment still has the name of the reserve
     cdef uint64_t next_epoch
     cdef uint64_t next_size
     cdef Segment *reserve                   # its epoch is 0 until it is taken
+    cdef bint extending                     # the maker enlarges it
+    cdef bint spent                         # the preparer may still be removing it
     # the next segment or the reserve could not be prepared: nothing but what is prepared is there
     cdef bint full
     cdef int why                            # full: the errno that said so
@@ -79,6 +85,14 @@ cdef class Supply:
     # `active` is the segment that the log ends in; NULL: none.
     # False: the file for a record of `size` bytes is being made; ask again after `reap`.
     cdef bint is_ready(self, size_t size, const Segment *active) except -1
+    # Prepares a file for `size` bytes of records now, if the maker has not. False: the log is full.
+    cdef bint secure(self, size_t size, const Segment *active) except -1
+    # Returns whether the budget has room for the file of a large record. If not, the log is not
+    # full for that: a leader would step down, and the next one would meet the same record.
+    cdef bint affords(self, size_t size, const Segment *active) noexcept
+    # Prepares a small file for a full log, in the room that the budget keeps for the next snapshot.
+    # The log stays full.
+    cdef int overdraw(self, size_t size) except -1
     # The next segment, the caller's from now on; it has room for a record of `size` bytes.
     cdef Segment *take(self, size_t size, const Segment *active) except NULL
     cdef int plan(self, const Segment *active) except -1        # each turn: what is due for it
@@ -89,6 +103,8 @@ cdef class Supply:
     cdef uint64_t due_size(self) noexcept   # of the next segment, on the disk as it is now
     # May the file of `s`, which nothing needs, become the next one? Else it is the caller's.
     cdef bint recycle(self, const Segment *s, const Segment *active) except -1
+    # Removes the reserve of a full log, so that a snapshot fits. It is made again afterwards.
+    cdef int spend_reserve(self) except -1
     cdef bytes path(self, uint64_t epoch)
 
     # A file found no room: the log is full, and it is tried again later. `needed`: it cannot wait.
@@ -106,7 +122,10 @@ cdef class Supply:
     cdef int pass_over(self) except -1
     cdef Segment *make_here(self, uint64_t epoch, uint64_t size, uint64_t least,
                             int *error) except? NULL
-    cdef Segment *at_once(self, uint64_t least) except NULL
+    cdef int prepare_here(self, uint64_t least, const Segment *active) except -1
+    cdef uint64_t reserve_size(self) noexcept
+    cdef int extend_reserve(self) except -1
+    cdef int was_extended(self, const Job *job) except -1
     cdef Segment *take_reserve(self, uint64_t least) except NULL
 
 

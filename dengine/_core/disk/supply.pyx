@@ -1,11 +1,12 @@
 """The files that the log goes on in: how large, filled by whom, from what. See supply.pxd."""
 cimport cython
-from libc.errno cimport EDQUOT, EFBIG, EMFILE, ENFILE, ENOMEM, ENOSPC
+from libc.errno cimport EDQUOT, EFBIG, EMFILE, ENFILE, ENODATA, ENOMEM, ENOSPC
+from libc.stdint cimport int64_t
 from libc.stdlib cimport calloc, free, malloc
 from libc.string cimport memcpy, memset, strerror, strlen
 
-from dengine._core.base.borders cimport (CLAIM_TAKEN, CLAIM_WRITING, JOB_MAKE, JOB_NAME, JOB_ZEROS,
-                                         PAGE, unlikely)
+from dengine._core.base.borders cimport (CLAIM_TAKEN, CLAIM_WRITING, JOB_EXTEND, JOB_MAKE, JOB_NAME,
+                                         JOB_ZEROS, PAGE, unlikely)
 from dengine._core.disk.budget cimport SEGMENT_FIRST
 from dengine._core.disk.jobs cimport (SEGMENT_DATA, add_acq_rel, pthread_mutex_destroy,
                                       pthread_mutex_init, run)
@@ -15,9 +16,9 @@ from os import fsdecode
 from dengine.errors import StorageError
 
 cdef enum:
-    # bytes of zeros that a full disk cannot take away: more than one frame of any kind brings, so a
-    # log that finds the disk full in the middle of one goes on to its end
-    RESERVE = 4 << 20
+    RESERVE_LEAST = 128 << 10   # bytes of the reserve of a small log
+    RESERVE = 4 << 20           # and at most
+    OVERDRAFT = 256 << 10       # bytes of a segment beyond the budget, unless a record needs more
 
 cdef extern from "<fcntl.h>" nogil:
     int O_RDWR, O_CLOEXEC, O_NOFOLLOW
@@ -25,6 +26,7 @@ cdef extern from "<fcntl.h>" nogil:
 cdef enum:
     EARLY = 16                  # the next segment is begun when this part of the active one is full
     PARTS = 64                  # in the largest segment: what the preparer fills in one job
+    CATCH_UP = 16               # bytes of zeros at most for each byte that the log has grown
     FIRST_PARTS = 4             # in its first job: segments that grow are not held up
 
 
@@ -59,8 +61,9 @@ cdef class Supply:
         return self.budget.open(io, directory)
 
     cdef void grow(self, uint64_t size) noexcept:
-        """The log has a segment of this size: the next one is twice as large."""
-        self.next_size = min(max(self.next_size, 2 * size), self.segment_bytes)
+        """The log has a segment of this size: the next one has the power of two above it."""
+        while self.next_size <= size and self.next_size < self.segment_bytes:
+            self.next_size = min(2 * self.next_size, self.segment_bytes)
 
     cdef uint64_t due_size(self) noexcept:
         return self.budget.segment(self.next_size)
@@ -77,10 +80,12 @@ cdef class Supply:
     cdef int check(self, int error, str what) except -1:
         if unlikely(error):
             self.error = error
+            why = ("another process has truncated one of its files" if error == ENODATA
+                   else strerror(error).decode())
             raise StorageError(
-                f"{fsdecode(self.directory)}: the log could not be {what}: "
-                f"{strerror(error).decode()}; the node stops; what was acknowledged is on the "
-                "disks that acknowledged it; mend the disk and start again")
+                f"{fsdecode(self.directory)}: the log could not be {what}: {why}; the node stops; "
+                "what was acknowledged is on the disks that acknowledged it; mend the disk and "
+                "start again")
         return 0
 
     cdef bytes path(self, uint64_t epoch):
@@ -98,25 +103,33 @@ cdef class Supply:
             self.stalled_us = self.io.now_us(self.io.ctx)
         return False
 
-    cdef Segment *take(self, size_t size, const Segment *active) except NULL:
-        cdef Segment *s
+    cdef bint secure(self, size_t size, const Segment *active) except -1:
         cdef uint64_t start = self.io.now_us(self.io.ctx), took
         cdef bint stalled = (self.making != NULL and self.making.tag + 1 == self.next_epoch
                              and self.making.tag != 0 and self.making.old == NULL
-                             and not self.costly and self.maker.run_here())     # it takes no sync
+                             and not self.costly and not self.extending
+                             and self.maker.run_here())                         # it takes no sync
         self.reap()
-        if self.fits(size):
-            self.overwriting |= self.stop_zeros()
-            s, self.prepared = self.prepared, NULL
-        else:
+        if not self.fits(size):
             stalled = active != NULL
-            s = self.at_once(whole_pages(SEGMENT_DATA + size))
-        assert s.size >= SEGMENT_DATA + size, "the record fits"
+            self.prepare_here(whole_pages(SEGMENT_DATA + size), active)
         took = self.io.now_us(self.io.ctx) - start
         self.blocked_us += took
         if stalled:
             self.stalls += 1
             self.stall_us += took
+        return self.prepared != NULL
+
+    cdef Segment *take(self, size_t size, const Segment *active) except NULL:
+        cdef Segment *s
+        if self.secure(size, active):
+            self.overwriting |= self.stop_zeros()
+            if self.zeroing != NULL and self.zeroing.tag == self.prepared.epoch:
+                self.zeroed = self.zeroing.offset       # it may have written none of its part
+            s, self.prepared = self.prepared, NULL
+        else:
+            s = self.take_reserve(whole_pages(SEGMENT_DATA + size))
+        assert s.size >= SEGMENT_DATA + size, "the record fits"
         return s
 
     cdef bint fits(self, size_t size) except -1:
@@ -158,36 +171,72 @@ cdef class Supply:
         return 0
 
     cdef int order(self, uint64_t least, const Segment *active) except -1:
-        """The maker begins with what is missing: the next segment, else the reserve."""
-        cdef uint64_t epoch = 0, size = RESERVE
+        """The maker begins with what is missing: the reserve of a full log, else the next segment.
+        """
+        cdef uint64_t epoch = 0, size
         if self.making != NULL or self.naming or self.io.now_us(self.io.ctx) < self.again_us:
             return 0
-        if self.prepared == NULL:
-            self.budget.ask()
-            size = max(self.due_size(), least)
+        if self.spent and not self.preparer.idle():         # it would remove the new reserve
+            return 0
+        self.spent = False
+        self.budget.ask()
+        if self.full and self.reserve == NULL:
+            size = self.reserve_size()
             if not self.budget.allows(size):
+                return self.ran_out(ENOSPC, "given its reserve", False)
+        else:
+            size = max(self.due_size(), least)
+            if not self.budget.allows(size + growth(size, active)):
                 return self.ran_out(ENOSPC, "given the next segment", False)
             epoch = self.next_epoch
             self.next_epoch += 1
             self.zeroed_from = active.end if active != NULL else 0
         self.making = self.maker.slot()
+        self.making_size = size
         self.describe(self.making, epoch, size, None)
         if epoch:                               # the reserve is written: it must be there
             self.making.least = written_size(size, least)
         self.maker.submit()
+        return self.extend_reserve() if epoch else 0
+
+    cdef uint64_t reserve_size(self) noexcept:
+        return min(max(self.due_size(), <uint64_t>RESERVE_LEAST), <uint64_t>RESERVE)
+
+    cdef int extend_reserve(self) except -1:
+        """The file grows in place. The log may take it meanwhile, with the size that it had."""
+        cdef uint64_t size = self.reserve_size()
+        cdef Job *job
+        if self.full or self.extending or self.reserve == NULL or self.reserve.size >= size:
+            return 0
+        job = self.maker.slot()
+        job.kind = JOB_EXTEND
+        job.fd = self.reserve.fd
+        job.offset = self.reserve.size
+        job.size = size
+        self.extending = True
+        self.maker.submit()
         return 0
+
+    cdef int was_extended(self, const Job *job) except -1:
+        """A reserve that could not grow is as good as before."""
+        self.extending = False
+        if job.error == 0 and self.reserve != NULL:
+            self.reserve.size = job.size
+        return 0 if job.error == 0 or is_shortage(job.error) else self.check(
+            job.error, "given its reserve")
 
     cdef bint recycle(self, const Segment *s, const Segment *active) except -1:
         """The file of one that nothing needs becomes the next, where that is due: no block of a
         small disk changes hands. It needs all its zeros first, which is too long for a large one.
         """
         if (self.prepared != NULL or self.making != NULL or s.size != self.due_size()
-                or s.size > RESERVE):
+                or s.size > RESERVE or not self.budget.allows(growth(s.size, active))):
             return False
         assert active == NULL or s.epoch != active.epoch, "the log does not end in it"
         self.making = self.maker.slot()
         self.describe(self.making, self.next_epoch, s.size, self.path(s.epoch))
         self.making.fd = s.fd
+        self.making_size = s.size
         self.maker.submit()
         self.next_epoch += 1
         self.recycled += 1
@@ -208,6 +257,8 @@ cdef class Supply:
             if job.kind & JOB_NAME:
                 self.check(job.error, "given its reserve")
                 self.naming = False
+            elif job.kind & JOB_EXTEND:
+                self.was_extended(job)
             else:
                 self.was_made(job)
             self.maker.give_back()
@@ -257,6 +308,8 @@ cdef class Supply:
             left = active.size - self.zeroed_from       # half of it later all has to be there
             due = min(due, whole_pages(FIRST_PARTS * self.part
                                        + 2 * s.size * (active.end - self.zeroed_from) // left))
+        if self.zeroed and self.zeroed_at <= active.end:    # a quiet log does not catch up at once
+            due = min(due, self.zeroed + whole_pages(CATCH_UP * (active.end - self.zeroed_at)))
         if due < min(s.size, self.zeroed + self.part) or not self.preparer.has_slots(1):
             return 0
         self.zeroing = self.preparer.slot()
@@ -264,6 +317,7 @@ cdef class Supply:
         self.zeroing.tag = s.epoch
         if self.named < s.epoch:                # else the flusher has to, while writes wait for it
             self.zeroing.folder = &self.folder
+        self.zeroed_at = active.end
         self.zeroing.offset = self.zeroed
         self.zeroing.size = self.zeroed = min(due, s.size)
         give_paths(self.zeroing, self.path(s.epoch), b"", None)
@@ -288,30 +342,54 @@ cdef class Supply:
         return self.ran_out(job.error, "given the next segment", False)
 
     # -------------------------------------------------------------------------------- full disk
-    cdef Segment *at_once(self, uint64_t least) except NULL:
-        """A new segment for a record that cannot wait; where the disk has no room, the reserve."""
-        cdef Segment *s
+    cdef int prepare_here(self, uint64_t least, const Segment *active) except -1:
+        """Allocates the next segment in the turn, for records that cannot wait for the maker."""
         cdef uint64_t size
         cdef int error = 0
         self.budget.ask()
         size = max(self.due_size(), least)
-        if not self.full and not self.budget.allows(size) and self.reserve != NULL:
+        if (not self.full and self.reserve != NULL
+                and not self.budget.allows(size + growth(size, active))):
             self.ran_out(ENOSPC, "given a new segment", True)
-        if not self.full:
-            self.next_epoch += 1
-            s = self.make_here(self.next_epoch - 1, size, written_size(size, least), &error)
-            if s != NULL:
-                return s
-            if self.reserve == NULL:
-                self.check(error, "given a new segment")
-            self.ran_out(error, "given a new segment", True)
-        return self.take_reserve(least)
+        if self.full:
+            return 0
+        self.next_epoch += 1
+        self.prepared = self.make_here(self.next_epoch - 1, size, written_size(size, least), &error)
+        if self.prepared == NULL:
+            return self.ran_out(error, "given a new segment", True)
+        self.zeroed = self.prepared.size if self.costly else 0
+        self.zeroed_from = active.end if active != NULL else 0
+        return 0
+
+    cdef bint affords(self, size_t size, const Segment *active) noexcept:
+        cdef uint64_t bytes = whole_pages(SEGMENT_DATA + size)
+        if (self.full or active == NULL or active.end + size <= active.size
+                or (self.prepared != NULL and bytes <= self.prepared.size)
+                or (self.making != NULL and bytes <= self.making_size)):
+            return True
+        self.budget.ask()
+        if self.budget.allows(bytes + growth(bytes, active)):
+            return True
+        self.budget.lacked = True
+        self.budget.due_us = 0
+        return False
+
+    cdef int overdraw(self, size_t size) except -1:
+        cdef uint64_t bytes = max(whole_pages(SEGMENT_DATA + size), <uint64_t>OVERDRAFT)
+        cdef int error = 0
+        if self.naming or self.budget.ask() < bytes or self.fits(size):
+            return 0
+        self.budget.due_us = 0                  # a snapshot is due while it still fits
+        self.next_epoch += 1
+        self.prepared = self.make_here(self.next_epoch - 1, bytes, bytes, &error)
+        self.zeroed = bytes if self.costly else 0
+        return 0 if self.prepared != NULL else self.ran_out(error, "given a new segment", True)
 
     cdef Segment *take_reserve(self, uint64_t least) except NULL:
         cdef Segment *s = self.reserve
         cdef Job *job
         if s == NULL or s.size < least:
-            self.check(ENOSPC, "given a new segment")
+            self.check(self.why, "given a new segment")
         s.epoch = self.next_epoch
         self.next_epoch += 1
         job = self.maker.slot()
@@ -322,6 +400,17 @@ cdef class Supply:
         self.naming = True
         self.reserve = NULL
         return s
+
+    cdef int spend_reserve(self) except -1:
+        assert self.full, "a log that is not full has its reserve"
+        if self.extending or not self.preparer.has_slots(1):
+            return 0
+        self.preparer.remove(self.path(0), self.reserve.fd)
+        segment_free(self.reserve)
+        self.reserve = NULL
+        self.spent = True
+        self.again_us = self.io.now_us(self.io.ctx) + FULL_AGAIN_US     # the snapshot comes first
+        return 0
 
     cdef int ran_out(self, int error, str what, bint needed) except -1:
         """A full disk stops no node: it goes on with what is prepared, and tries again. Nor does a
@@ -334,19 +423,20 @@ cdef class Supply:
             return 0
         self.full = True
         self.why = error
-        self.next_size = min(<uint64_t>RESERVE, self.segment_bytes)
+        self.next_size = min(<uint64_t>RESERVE, self.next_size)
         return 0
 
     cdef int keep_reserve(self) except -1:
         cdef int error = 0
         cdef int fd = self.io.open(self.io.ctx, self.path(0), O_RDWR | O_CLOEXEC | O_NOFOLLOW, 0)
-        if fd >= 0 and self.io.size(self.io.ctx, fd) == RESERVE:
-            self.io.own(self.io.ctx, fd, 0, RESERVE)
-            self.reserve = segment_new(0, RESERVE, fd)
+        cdef int64_t size = self.io.size(self.io.ctx, fd) if fd >= 0 else 0
+        if RESERVE_LEAST <= size <= RESERVE and size % PAGE == 0:
+            self.io.own(self.io.ctx, fd, 0, size)
+            self.reserve = segment_new(0, size, fd)
             return 0
         if fd >= 0:
             self.io.close(self.io.ctx, fd)
-        self.reserve = self.make_here(0, RESERVE, 0, &error)
+        self.reserve = self.make_here(0, self.reserve_size(), 0, &error)
         if self.reserve == NULL:
             self.ran_out(error, "given its reserve", True)
             self.again_us = 0
@@ -368,6 +458,11 @@ cdef int give_paths(Job *job, bytes path, bytes to, bytes old) except -1:
 
 cdef bint is_shortage(int error) noexcept:
     return error in (ENOSPC, EDQUOT, EFBIG, EMFILE, ENFILE, ENOMEM)
+
+
+cdef inline uint64_t growth(uint64_t size, const Segment *active) noexcept:
+    """Returns by how much the data may grow until a next segment of this size is filled."""
+    return size + (active.size - active.end if active != NULL else 0)
 
 
 cdef inline uint64_t written_size(uint64_t size, uint64_t least) noexcept:

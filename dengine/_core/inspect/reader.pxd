@@ -28,4 +28,5 @@ cdef class Reader:
     cdef int get(self, int fd, char *to, size_t n, uint64_t offset) except -1
     cdef int fill(self) except -1
     cdef bint hungry(self) noexcept nogil
+    cdef size_t needed(self) noexcept nogil
     cdef int take(self) noexcept nogil

@@ -8,9 +8,8 @@ from dengine._core.base.fields cimport padded
 from dengine._core.base.kernel cimport kernel
 from dengine._core.disk.hard_state cimport BESIDE, Beside, MetaSlot, slot_decode
 from dengine._core.disk.jobs cimport SEGMENT_DATA as DATA_AT, MarkPage, mark_decode
-from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_RENEWAL, ENTRY_SWITCH,
-                                        ENTRY_TICK,
-                                        RECORD_END, RECORD_OK, Record, record_check)
+from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_RENEWAL, ENTRY_TICK,
+                                        RECORD_END, RECORD_OK, Record, is_switch, record_check)
 from dengine._core.disk.segments cimport UNIT, SegmentHeader, header_decode
 from dengine._core.raft.members cimport Members, members_decode
 from dengine._core.snapshot.file cimport SnapshotReader
@@ -25,13 +24,13 @@ cdef extern from "<fcntl.h>" nogil:
     int O_RDONLY, O_CLOEXEC, O_NOFOLLOW, O_NONBLOCK
 
 cdef enum:
-    WINDOW = 4 << 20            # bytes read at once; more than the largest record
+    WINDOW = 4 << 20            # bytes read at once, or one record that is larger
 
 PAGE, SEGMENT_DATA = PAGE_BYTES, DATA_AT
 # Bytes of each struct; the rest of its page is in no checksum.
 SLOT_BYTES, HEADER_BYTES, MARK_BYTES = sizeof(MetaSlot), sizeof(SegmentHeader), sizeof(MarkPage)
 BESIDE_AT, BESIDE_END = BESIDE, BESIDE + sizeof(Beside)     # the other struct in a slot of meta
-KINDS = {1: "noop", 2: "command", 3: "config", 4: "tick", 5: "switch", 6: "renewal"}
+KINDS = {1: "noop", 2: "command", 3: "config", 4: "tick", 5: "switch", 6: "renewal", 7: "switch"}
 OPS = {1: "put", 2: "delete", 3: "put_if", 4: "delete_if", 5: "batch", 6: "txn", 7: "grant",
        8: "revoke", 9: "compact", 10: "order", 11: "token", 15: "rise", 16: "register"}
 
@@ -41,7 +40,7 @@ cdef class Reader:
 
     def __cinit__(self):
         self.io = kernel()
-        self.window = <char *>malloc(WINDOW)
+        self.window = <char *>malloc(MAX_RECORD + UNIT)      # pages that stay unused cost nothing
         if self.window == NULL:
             raise MemoryError
 
@@ -134,11 +133,13 @@ cdef class Reader:
         self.start(fd, size, index, term, crc)
         for at in range(DATA_AT, size, UNIT):
             self.offset = at
-            if self.hungry():
+            if at + RECORD_HEADER > self.base + self.have and self.hungry():
                 self.fill()
-            if ((<const Record *>(self.window + (at - self.base))).index == index + 1
-                    and self.take() == RECORD_OK):
-                return at
+            if (<const Record *>(self.window + (at - self.base))).index == index + 1:
+                if self.hungry():
+                    self.fill()
+                if self.take() == RECORD_OK:
+                    return at
         return 0
 
     def start(self, int fd, uint64_t size, uint64_t index, uint64_t term, uint32_t crc,
@@ -179,14 +180,24 @@ cdef class Reader:
 
     cdef bint hungry(self) noexcept nogil:
         """Could the next record lie beyond the window?"""
-        return (self.offset + MAX_RECORD + UNIT > self.base + self.have
+        return (self.offset + self.needed() > self.base + self.have
                 and self.base + self.have < self.size)
+
+    cdef size_t needed(self) noexcept nogil:
+        """Returns the size of the next record, or of its header while that is not in the window."""
+        cdef const Record *r = <const Record *>(self.window + (self.offset - self.base))
+        if self.offset + RECORD_HEADER > self.base + self.have or r.length > MAX_RECORD:
+            return RECORD_HEADER
+        return max(padded(r.length), <size_t>RECORD_HEADER)
 
     cdef int fill(self) except -1:
         self.have = 0
         self.base = self.offset
         if self.base < self.size:
             self.have = min(<uint64_t>WINDOW, self.size - self.base)
+            self.get(self.fd, self.window, self.have, self.base)
+        if self.hungry():
+            self.have = min(self.needed(), self.size - self.base)
             self.get(self.fd, self.window, self.have, self.base)
         return 0
 
@@ -228,7 +239,7 @@ cdef int payload_fault(const char *record) noexcept nogil:
     cdef const char *ids
     cdef size_t count
     cdef uint32_t level
-    if r.kind == ENTRY_SWITCH:
+    if is_switch(r.kind):
         return switch_decode(record + RECORD_HEADER, n, &level) or (-2 if level > LEVEL else 0)
     if r.kind == ENTRY_TICK:
         return tick_decode(record + RECORD_HEADER, n, &clock, &horizon)
@@ -290,7 +301,7 @@ cdef dict decoded(const char *record, uint64_t offset):
         renewal_decode(record + RECORD_HEADER, r.length - RECORD_HEADER, &clock, &horizon, &ids,
                        &count)
         out.update(clock_ms=clock, horizon_ms=horizon, renewed=count)
-    elif r.kind == ENTRY_SWITCH:
+    elif is_switch(r.kind):
         switch_decode(record + RECORD_HEADER, r.length - RECORD_HEADER, &level)
         out["level"] = level
     elif r.length > RECORD_HEADER:

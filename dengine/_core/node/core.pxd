@@ -59,6 +59,11 @@ cdef class Core:
     cdef list bulk_boxes                    # Outbox, by slot
     cdef readonly object failed             # the exception that stopped the node; None
     cdef str lacking                        # why an operation was last refused with NOT_UPGRADED
+    # Of a follower whose disk is full: the leader's commit index, since when that has stood still
+    # below the end of its log, and the bytes of the entries that were left out last.
+    cdef uint64_t stalled_commit
+    cdef uint64_t stalled_us
+    cdef size_t left_out
     cdef readonly list notes                # for who reads the log: what was cut and why, say
 
     # May a value that was just copied from kv be given out under this policy? EVENTUAL: always.

@@ -2,7 +2,7 @@
 from libc.stdint cimport uint8_t, uint64_t
 from libc.string cimport memset
 
-from dengine._core.base.borders cimport EVENTUAL, LEASE, NOT_UPGRADED, unlikely
+from dengine._core.base.borders cimport EVENTUAL, LEASE, NOT_UPGRADED, UNKNOWN, unlikely
 from dengine._core.raft.members cimport slot_in
 from dengine._core.raft.wire cimport Outbox
 
@@ -32,6 +32,8 @@ cdef class Core:
         return self.raft.leads(self.io.now_us(self.io.ctx))
 
     cdef str words(self, int status):
+        if status == UNKNOWN and self.supply is not None and self.supply.full:
+            return "the disk filled up before the write was confirmed"
         return self.lacking if status == NOT_UPGRADED else ""
 
     cdef int slot_by_id(self, uint64_t node) noexcept:

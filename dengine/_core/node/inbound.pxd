@@ -4,13 +4,16 @@ from libc.stdint cimport uint64_t
 
 from dengine._core.base.borders cimport Link
 from dengine._core.node.turn cimport Turn
-from dengine._core.raft.wire cimport Frame, Hello
+from dengine._core.raft.wire cimport Frame, FrameHeader, Hello
 
 # A handshake succeeded on `link`; the one before it, if any, is down already.
 cdef int link_up(Turn turn, int slot, Link link, const Hello *hello) except -1
 cdef int link_down(Turn turn, int slot, Link link) except -1
 # One checked frame, after the handshake. None, or what is wrong with it: the connection is closed.
 cdef object receive(Turn turn, int slot, const Frame *f)
+# More bytes of a frame have arrived that takes longer than a heartbeat interval. The heartbeats, or
+# their responses, are queued behind it, so its progress stands in for them.
+cdef int receiving(Turn turn, int slot, const FrameHeader *h) except -1
 cdef int hello(Turn turn, uint64_t to, Hello *out) noexcept    # what this node says of itself
 cdef int slot_for(Turn turn, const Hello *h) except -2           # of who says it; -1: a stranger
 cdef bint removed(Turn turn, int slot, const Hello *h) noexcept

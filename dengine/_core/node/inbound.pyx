@@ -9,11 +9,13 @@ from cpython.ref cimport PyObject
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
-from dengine._core.base.borders cimport NOT_UPGRADED, NO_SPACE, PAGE, RECORD_HEADER, unlikely
+from dengine._core.base.borders cimport (LEVEL2_COMMAND, NOT_UPGRADED, NO_SPACE, OK, PAGE,
+                                         RECORD_HEADER, unlikely)
 from dengine._core.base.fields cimport Reader, padded, read_from, take_bytes, take_u32, take_u64
-from dengine._core.disk.log cimport SMALL
+from dengine._core.disk.log cimport SMALL, room_for
 from dengine._core.disk.record cimport ENTRY_CONFIG, Record, record_check
 from dengine._core.node.core cimport Core
+from dengine._core.node.levels cimport WAITING, level_in
 from dengine._core.node.reads cimport TICKET_BITS
 from dengine._core.node.requests cimport ASK_AGAIN_US
 from dengine._core.raft.members cimport VOTER
@@ -23,12 +25,13 @@ from dengine._core.raft.raft cimport NO_CUT
 from dengine._core.raft.wire cimport (FRAME_APPEND, FRAME_BYE, FRAME_DURABLE, FRAME_FETCH,
                                       FRAME_FORWARD, FRAME_GRANTED, FRAME_HEARD, FRAME_HELD,
                                       FRAME_HELLO, FRAME_NAMED, FRAME_OFFER, FRAME_PIECE,
-                                      FRAME_READ, FRAME_REFUSED, FRAME_RENEW, FRAME_RISE,
-                                      FRAME_TIMEOUT_NOW, FRAME_VOTE, LEASE_READ, NO_ROOM, OUTDATED,
-                                      PROTOCOL, REMOVED, Outbox, PieceFields, append_decode,
-                                      message_decode, piece_decode)
+                                      FRAME_PING, FRAME_READ, FRAME_REFUSED, FRAME_RENEW,
+                                      FRAME_RISE, FRAME_TIMEOUT_NOW, FRAME_VOTE, LEASE_READ,
+                                      NO_ROOM, OUTDATED, PROTOCOL, RECEIVING, REMOVED, Outbox,
+                                      PieceFields, append_decode, message_decode, piece_decode)
 from dengine._core.snapshot.transfer cimport Offer
-from dengine._core.store.command cimport LEVEL, REGISTER, Command, command_decode
+from dengine._core.store.command cimport (LEVEL, REGISTER, Command, command_decode, level_of,
+                                          only_deletes)
 from dengine._core.store.sessions cimport PENDING
 
 from dengine.errors import CorruptionError, InvariantError, RemovedError
@@ -224,11 +227,14 @@ cdef object receive(Turn turn, int slot, const Frame *f):
         elif f.kind == FRAME_NAMED:
             fault = on_named(turn, slot, f)
         elif f.kind == FRAME_RISE:
-            turn.requests.levels.asked(slot, now)
+            turn.requests.levels.asked(slot, f, now)
         elif f.kind == FRAME_HELD:
             fault = turn.requests.levels.answered(f)
-            if fault is None:
-                turn.requests.refuse_held(NOT_UPGRADED)
+            if fault is None and level_in(f) > core.machine.level:
+                turn.requests.refuse_level(level_in(f), NOT_UPGRADED)
+        elif f.kind == FRAME_PING:
+            if f.flags & RECEIVING and f.term == core.raft.term and turn.membership.counts(slot):
+                core.raft.in_contact(slot, now)
         elif f.kind == FRAME_OFFER:
             fault = on_offer(turn, slot, f, now)
         elif f.kind == FRAME_FETCH:
@@ -241,6 +247,19 @@ cdef object receive(Turn turn, int slot, const Frame *f):
         turn.in_turn = False
     turn.schedule()
     return fault
+
+
+cdef int receiving(Turn turn, int slot, const FrameHeader *h) except -1:
+    cdef Core core = turn.core
+    cdef Outbox box = <Outbox>core.boxes[slot]
+    if core.failed is not None or h.term != core.raft.term or not turn.membership.counts(slot):
+        return 0
+    core.raft.in_contact(slot, core.io.now_us(core.io.ctx))
+    if h.kind != FRAME_APPEND:
+        return 0
+    box.begin(FRAME_PING, RECEIVING, core.raft.term)
+    box.end()
+    return turn.schedule()
 
 
 cdef object on_append(Turn turn, int slot, const Frame *f, uint64_t now):
@@ -270,6 +289,8 @@ cdef object on_append(Turn turn, int slot, const Frame *f, uint64_t now):
         if record_check(at, left, m.index + 1 + i, term, crc):
             return f"record {m.index + 1 + i} does not continue the chain at {m.index + i}"
         r = <const Record *>at
+        if unlikely(r.length > RECORD_HEADER + LEVEL2_COMMAND) and core.contacts[slot].level < 3:
+            return f"record {r.index} is larger than the sender's own version can apply"
         if r.term != term or m.run_count == 0:
             if r.term > m.term or m.run_count == RUNS:
                 return "an append with impossible terms"
@@ -287,22 +308,39 @@ cdef object on_append(Turn turn, int slot, const Frame *f, uint64_t now):
             and core.raft.terms.at(m.index) == m.index_term
             and core.log.crc_at(m.index) != prev_crc):
         m.flags |= DIVERGED
-    if unlikely(core.supply.full) and m.term >= core.raft.term:
-        leave_out(turn, &m, size)
+    if m.term >= core.raft.term:
+        leave_out(turn, &m, size, now)
     core.raft.step(&m, now)
     keep(turn, records, &m)
     return None
 
 
-cdef int leave_out(Turn turn, Message *m, size_t size) except -1:
-    """Entries that the full disk does not take: what is left of the append is a heartbeat."""
+cdef int leave_out(Turn turn, Message *m, size_t size, uint64_t now) except -1:
+    """Turns an append into a heartbeat if the full disk does not take its entries."""
     cdef Core core = turn.core
+    cdef bint needed = unlikely(core.supply.full) and is_needed(core, m, now)
     cdef bint cut = core.raft.conflicts(m)
-    if (cut or m.index + m.count > core.raft.last) and not core.log.takes(size, cut):
+    if needed and core.raft.packed and core.supply.budget.free > 2 * SMALL + core.left_out:
+        core.raft.packed = False                # the leader sends them again
+    if m.count == 0 or not (cut or m.index + m.count > core.raft.last):
+        return 0
+    if not core.log.takes(size, cut) and not (needed and core.log.takes_urgent(size, cut)):
         core.raft.packed = True
+        core.left_out = size
+        core.stalled_us = now if needed else core.stalled_us
         m.count = 0
         m.run_count = 0
     return 0
+
+
+cdef bint is_needed(Core core, const Message *m, uint64_t now) noexcept:
+    """Returns whether the leader has long waited for a majority. No delete can be committed before
+    its entries, so a full follower takes them as long as its file system does."""
+    if m.commit >= m.last or m.commit != core.stalled_commit or core.stalled_us == 0:
+        core.stalled_commit = m.commit
+        core.stalled_us = now if m.commit < m.last else 0
+        return False
+    return now > core.stalled_us + 2 * core.raft.opt.heartbeat_us
 
 
 cdef int keep(Turn turn, const char *records, const Message *m) except -1:
@@ -341,34 +379,48 @@ cdef object on_forward(Turn turn, int slot, const Frame *f, uint64_t now):
     cdef bint leads = (core.raft.role == LEADER and not core.raft.begin
                        and not core.raft.heir and not turn.requests.short_of_memory
                        and (core.raft.commit < core.raft.noop or core.raft.takes_writes(now)))
-    cdef bint room = not core.supply.full and not core.raft.no_space()
     cdef list refused = []
+    cdef size_t total = 0
+    cdef uint32_t taken = 0
+    cdef bint deletes = core.supply.full
+    cdef int room = WAITING
     read_from(&r, f.body, f.size)
     n = take_u32(&r)
     for _ in range(n):                          # all are checked before the first is appended
         size = take_u32(&r)
         command = take_bytes(&r, size)
         if command == NULL or command_decode(command, size, &c) or (
+                level_of(&c, size) > core.contacts[slot].level) or (
                 c.op != REGISTER and (c.session == 0 or c.sequence < c.floor
                                       or c.sequence - c.floor >= PENDING)):
             return "a forwarded write that is no command"
         if c.op == REGISTER and c.node != core.members.id[slot]:
             return f"a session of node {c.node}, which it is not"
-        if not leads or not (room or (c.op == REGISTER and n == 1
-                                      and core.log.takes(SMALL, False))):
-            refused.append(c.sequence)
+        total += padded(RECORD_HEADER + size)
+        deletes = deletes and only_deletes(command, size, True)
     if r.bad or r.at != r.end:
         return "a batch of forwarded writes with bytes that do not fit"
-    if refused:
-        return refuse(turn, slot, NO_ROOM if leads else 0, refused)
+    cdef bint registers = n == 1 and c.op == REGISTER
+    if leads and turn.requests.affords(total) and core.log.takes(
+            SMALL if registers else room_for(total), False):
+        room = OK
+    elif leads:
+        room = turn.requests.room_for_deletes(total) if deletes else NO_SPACE
     read_from(&r, f.body, f.size)
     take_u32(&r)
     for _ in range(n):
         size = take_u32(&r)
-        turn.requests.append(take_bytes(&r, size), size)
-    core.raft.propose(n)
-    core.raft.want(slot, core.raft.last)
-    return None
+        command = take_bytes(&r, size)
+        if room == OK and (registers or turn.requests.has_space_for(command, size)):
+            turn.requests.append(command, size)
+            taken += 1
+        else:
+            command_decode(command, size, &c)
+            refused.append(c.sequence)
+    if taken:
+        core.raft.propose(taken)
+        core.raft.want(slot, core.raft.last)
+    return refuse(turn, slot, 0 if room == WAITING else NO_ROOM, refused) if refused else None
 
 
 cdef object refuse(Turn turn, int slot, uint8_t why, list sequences):

@@ -2,10 +2,10 @@
 cimport cython
 from libc.stdint cimport uint32_t
 
-from dengine._core.base.borders cimport NOT_UPGRADED, NO_SPACE, OK
+from dengine._core.base.borders cimport NOT_UPGRADED, NO_SPACE
 from dengine._core.base.fields cimport Reader, read_from, take_u8, take_u32, take_u64
 from dengine._core.disk.log cimport SMALL
-from dengine._core.disk.record cimport ENTRY_SWITCH
+from dengine._core.disk.record cimport ENTRY_SWITCH, ENTRY_SWITCH3
 from dengine._core.raft.members cimport OTHER_SELF
 from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.wire cimport FRAME_HELD, FRAME_RISE, Outbox
@@ -20,46 +20,55 @@ cdef class Levels:
     def __cinit__(self, Core core not None):
         self.core = core
 
-    cdef int look(self, int leader, uint64_t now_us) except -1:
+    cdef int look(self, uint8_t level, int leader, uint64_t now_us) except -1:
         cdef Core core = self.core
         cdef Outbox box
-        if core.machine.level >= LEVEL:
-            return OK
         if core.raft.role == LEADER:
-            return self.lead(now_us)
+            return self.lead(level, now_us)
         if leader < 0:
             return WAITING
-        if core.contacts[leader].level < LEVEL:         # it would not understand the question
-            core.lacking = told(self.missing())
+        if core.contacts[leader].level < level:         # it would not understand the request
+            core.lacking = told(self.missing(level))
             return NOT_UPGRADED
         if now_us >= self.ask_us:
             self.ask_us = now_us + ASK_US
             box = <Outbox>core.boxes[leader]
-            box.begin(FRAME_RISE, 0, core.raft.term)
+            box.begin(FRAME_RISE, level, core.raft.term)
             box.end()
         return WAITING
 
-    cdef int lead(self, uint64_t now_us) except -1:
+    cdef int lead(self, uint8_t level, uint64_t now_us) except -1:
         cdef Core core = self.core
         cdef list missing
-        cdef bytes payload
-        if core.raft.full_slots and core.raft.no_space():
-            return NO_SPACE
         # Before its no-op is applied it does not know whether an earlier leader did it.
         if (not core.raft.takes_writes(now_us) or core.machine.applied < core.raft.noop
-                or self.proposed_term == core.raft.term or not core.log.takes(SMALL, False)):
+                or (self.proposed_term == core.raft.term and self.proposed >= level)):
             return WAITING
-        missing = self.missing()
+        missing = self.missing(level)
         if missing:
             core.lacking = told(missing)
             return NOT_UPGRADED
-        self.proposed_term = core.raft.term
-        payload = encode_switch(LEVEL)
-        core.log.append(core.raft.term, ENTRY_SWITCH, payload, len(payload))
+        if not core.log.takes(SMALL, False):
+            return NO_SPACE
+        self.append_switch(level)
         core.raft.propose(1)
         return WAITING
 
-    cdef list missing(self):
+    cdef int form(self) except -1:
+        if self.first == 1 or self.missing(self.first):
+            return 0
+        self.append_switch(self.first)
+        return 1
+
+    cdef int append_switch(self, uint8_t level) except -1:
+        cdef bytes payload = encode_switch(level)
+        self.proposed_term = self.core.raft.term
+        self.proposed = level
+        self.core.log.append(self.proposed_term, ENTRY_SWITCH if level == 2 else ENTRY_SWITCH3,
+                             payload, len(payload))
+        return 0
+
+    cdef list missing(self, uint8_t level):
         cdef Core core = self.core
         cdef list found = []
         cdef int i
@@ -70,21 +79,22 @@ cdef class Levels:
             if (not core.contacts[i].up
                     or core.members.incarnation[i] != core.contacts[i].incarnation):
                 found.append((core.members.id[i], AWAY))
-            elif core.contacts[i].level < LEVEL:
+            elif core.contacts[i].level < level:
                 found.append((core.members.id[i], OLDER))
         return sorted(found)
 
-    cdef int asked(self, int slot, uint64_t now_us) except -1:
+    cdef int asked(self, int slot, const Frame *f, uint64_t now_us) except -1:
         cdef Core core = self.core
         cdef Outbox box = <Outbox>core.boxes[slot]
+        cdef uint8_t level = level_in(f)
         cdef list missing
-        if core.raft.role != LEADER:
+        if core.raft.role != LEADER or level > LEVEL:
             return 0
         core.raft.want(slot, core.raft.last)            # it hears soon that the switch is committed
-        if core.machine.level >= LEVEL or self.lead(now_us) != NOT_UPGRADED:
+        if core.machine.level >= level or self.lead(level, now_us) != NOT_UPGRADED:
             return 0
-        missing = self.missing()
-        box.begin(FRAME_HELD, 0, core.raft.term)
+        missing = self.missing(level)
+        box.begin(FRAME_HELD, level, core.raft.term)
         box.put_u32(<uint32_t>len(missing))
         for node, why in missing:
             box.put_u64(node)
@@ -104,6 +114,7 @@ cdef class Levels:
         if r.bad or r.at != r.end:
             return "a list of missing nodes with fields that do not fit"
         self.core.lacking = told(missing)
+        self.ask_us = 0                         # other writes queue behind the next such one
         return None
 
 

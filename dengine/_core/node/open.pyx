@@ -83,6 +83,7 @@ cdef int open_log(Turn turn, bytes directory, list names, list snapshots,
         core.meta.doubt()
     core.log.make_ready(found)
     core.log.own()
+    core.log.segments.begin_mapping(setup.mmap)
     core.supply.keep_reserve()
     core.checkpoint.tidy(core.log.first())
     # all it found is synced now
@@ -103,6 +104,7 @@ cdef int open_log(Turn turn, bytes directory, list names, list snapshots,
     turn.requests.waiting_writes = setup.waiting_writes
     turn.requests.waiting_bytes = setup.waiting_bytes
     turn.requests.waiting_reads = setup.waiting_reads
+    turn.requests.levels.first = setup.first_level
     turn.requests.retention_ms = setup.idempotency_retention_ms
     return open_state(turn, found, setup)
 

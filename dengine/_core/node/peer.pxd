@@ -33,6 +33,7 @@ cdef class Peer(Link):
     cdef readonly uint64_t opened_us
     cdef uint64_t sent_us       # newest write
     cdef uint64_t heard_us      # newest bytes
+    cdef uint64_t progress_us   # since when a frame is incomplete, or when that was last reported
 
     cdef int feed(self, const char *p, size_t n) except -1
     cdef ssize_t frames(self, const char *p, size_t n) except -1
@@ -41,4 +42,5 @@ cdef class Peer(Link):
     cdef int say_hello(self) except -1
     cdef int introduce(self, uint64_t to) except -1
     cdef int refuse(self, str why, uint8_t flags=*) except -1
+    cdef int report_progress(self) except -1
     cdef int keep(self, const char *p, size_t n) except -1

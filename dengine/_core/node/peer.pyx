@@ -11,8 +11,8 @@ from dengine._core.base.memory cimport grown
 from dengine._core.node cimport inbound
 from dengine._core.raft.wire cimport (FRAME_BYE, FRAME_CRC, FRAME_FETCH, FRAME_HELLO, FRAME_LENGTH,
                                       FRAME_MAX, FRAME_OK, FRAME_PART, FRAME_PIECE, FRAME_PING,
-                                      FRAME_UNKNOWN, OUTDATED, PROTOCOL, REMOVED, Hello, Outbox,
-                                      frame_check, hello_decode)
+                                      FRAME_UNKNOWN, OUTDATED, PROTOCOL, REMOVED, FrameHeader,
+                                      Hello, Outbox, frame_check, hello_decode)
 from dengine._core.store.command cimport LEVEL
 
 import socket
@@ -99,6 +99,7 @@ cdef class Peer(Link):
         cdef ssize_t used
         cdef uint32_t length
         if self.rest_size == 0:
+            self.progress_us = self.heard_us
             used = self.frames(p, n)
             if used >= 0 and <size_t>used < n and not self.closed:
                 self.keep(p + used, n - used)
@@ -107,7 +108,7 @@ cdef class Peer(Link):
         if self.up and self.rest_size >= 4:
             memcpy(&length, self.rest, 4)
             if length <= FRAME_MAX and self.rest_size < 4 + <size_t>length:
-                return 0                        # the frame is not complete: nothing to look at yet
+                return self.report_progress()
         used = self.frames(self.rest, self.rest_size)
         if self.closed:
             self.rest_size = 0
@@ -119,6 +120,14 @@ cdef class Peer(Link):
             self.rest = NULL
             self.rest_capacity = 0
         return 0
+
+    cdef int report_progress(self) except -1:
+        """Tells the node once per heartbeat interval that an incomplete frame is growing."""
+        if (self.bulk or self.rest_size < sizeof(FrameHeader)
+                or self.heard_us < self.progress_us + self.core.raft.opt.heartbeat_us):
+            return 0
+        self.progress_us = self.heard_us
+        return inbound.receiving(self.turn, self.slot, <const FrameHeader *>self.rest)
 
     cdef int keep(self, const char *p, size_t n) except -1:
         self.rest = <char *>grown(self.rest, self.rest_size + n, &self.rest_capacity, 1, KEEP)

@@ -28,6 +28,11 @@ cdef inline int push(Queue *q, Waiter waiter) except -1:
     return 0
 
 
+cdef inline PyObject *front(const Queue *q) noexcept:
+    """The oldest, borrowed."""
+    return q.waiters[q.first]
+
+
 cdef inline Waiter oldest(const Queue *q):
     return <Waiter>q.waiters[q.first]
 

@@ -3,7 +3,7 @@
 #
 # Who leads is decided by raft, which write is whose by the session, which read may be answered by
 # reads.
-from libc.stdint cimport uint32_t, uint64_t
+from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 from dengine._core.base.borders cimport Waiter
 from dengine._core.node.core cimport Core
@@ -26,11 +26,11 @@ cdef enum:
 cdef class Requests:
     cdef Core core
     cdef Queue inbox                        # any thread adds to it
-    cdef Queue backlog                      # writes that wait for a leader, a session or room
-    # Writes that only a cluster of a higher level takes. They have no number: no leader has one.
-    cdef list held
+    # Writes that wait for a leader, a session, room or a higher cluster level, in their order.
+    cdef Queue backlog
     cdef readonly Levels levels
-    cdef size_t backlog_bytes               # of the commands in both
+    cdef size_t backlog_bytes               # of its commands
+    cdef public size_t value_bytes          # limit: the largest value that a write may have
     cdef uint64_t looked_bytes              # log.bytes_written at the last look at the memory
     # What would need more is refused. True until the first look, which is the first turn's.
     cdef readonly bint short_of_memory
@@ -61,18 +61,29 @@ cdef class Requests:
     cdef bint renew(self, uint64_t ticket, const char *ids, size_t count) except -1
     cdef int tell_renewed(self) except -1                       # whose entries are applied
     cdef int drain(self, int status) except -1                  # whoever waits is told
-    cdef int refuse_held(self, int status) except -1
+    # Refuses the writes in the backlog that need this cluster level or a higher one.
+    cdef int refuse_level(self, uint8_t level, int status) except -1
+    # Returns whether the disks allow a leader to append this command, whatever its size.
+    cdef bint has_space_for(self, const char *command, size_t n) noexcept
+    # Returns OK, WAITING or NO_SPACE for deletes of n bytes that the full log has no file for.
+    cdef int room_for_deletes(self, size_t n) except -1
+    cdef bint affords(self, size_t n) noexcept                  # commands of n bytes; see Supply
     cdef bint may_propose(self, uint64_t now_us) noexcept
     cdef uint64_t ticket(self, int slot, uint64_t own) noexcept
     cdef int give_grant(self, const Grant *g) except -1
 
     # private
     cdef int take_write(self, Waiter waiter, uint64_t now_us) except -1
-    cdef bint has_expired(self, Waiter waiter, uint64_t now_us) except -1
     cdef int propose_backlog(self, uint64_t now_us) except -1
     cdef int leader_slot(self, uint64_t now_us) noexcept        # of a leader that is connected; -1
-    cdef int refuse_backlog(self, int status) except -1
-    cdef int look_at_held(self, uint64_t now_us) except -1
+    cdef int admit(self, Waiter waiter) noexcept
+    cdef bint has_next(self) noexcept
+    cdef int propose_own(self) except -1
+    cdef bint is_plain(self) noexcept
+    cdef int verdict(self) except -1
+    cdef bint fits(self, bytes command) except -1
+    cdef int refuse(self, Waiter waiter, int status) except -1
+    cdef int ask_for_level(self, uint64_t now_us) except -1
     cdef int look_at_memory(self) noexcept
     cdef int refuse_growth(self) except -1
     cdef int send_again(self, uint64_t link) except -1
@@ -80,6 +91,7 @@ cdef class Requests:
     cdef int propose(self, Waiter waiter) except -1
     cdef int forward_some(self, int slot) except -1
     cdef int register(self, uint64_t now_us) except -1
+    cdef bint may_skip_tick(self, uint64_t now_us) noexcept
     cdef int append_tick(self, uint64_t now_us) except -1
     cdef int ask_reads(self, uint64_t now_us) except -1
     cdef int ask_renewals(self, const Group *g, int slot) except -1

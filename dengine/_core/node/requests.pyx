@@ -1,17 +1,18 @@
 """What is asked of a node, until a leader has it. See requests.pxd."""
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
-from libc.stdint cimport uint32_t, uint64_t
+from cpython.ref cimport PyObject
+from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
-from dengine._core.base.borders cimport (LEASE, NOT_PROPOSED, NO_MEMORY, NO_SPACE, OK, OVERLOADED,
-                                         RENEWAL, UNAVAILABLE, UNKNOWN, likely, unlikely)
-from dengine._core.base.fields cimport Reader
+from dengine._core.base.borders cimport (LEASE, LEVEL2_COMMAND, MALFORMED, MAX_COMMAND, MAX_VALUE,
+                                         NOT_PROPOSED, NO_MEMORY, NO_SPACE, OK, OVERLOADED, RENEWAL,
+                                         TOO_LARGE, UNAVAILABLE, UNKNOWN, likely, unlikely)
 from dengine._core.base.memory cimport BESIDE, has_more, has_reserve
-from dengine._core.disk.log cimport SMALL, has_file_for
+from dengine._core.disk.log cimport SMALL, goes_on, has_file_for, room_for
 from dengine._core.disk.record cimport ENTRY_COMMAND, ENTRY_TICK
 from dengine._core.node.levels cimport WAITING
-from dengine._core.node.queue cimport oldest, pop, push, queue_free
+from dengine._core.node.queue cimport front, oldest, pop, push, queue_free
 from dengine._core.node.reads cimport TICKET_BITS
 from dengine._core.node.renewals cimport MOST_WAITING, Asked
 from dengine._core.raft.messages cimport LEADER
@@ -19,10 +20,9 @@ from dengine._core.raft.quorum cimport slot_of
 from dengine._core.raft.wire cimport (FRAME_ENTRIES, FRAME_FORWARD, FRAME_GRANTED, FRAME_READ,
                                       FRAME_RENEW, LEASE_READ, Outbox)
 from dengine._core.store.clock cimport Clock
-from dengine._core.store.command cimport (BATCH, DELETE, DELETE_IF, GET, KEYED, LEVEL, REVOKE, TXN,
-                                          Command, carries_time, command_decode, encode_register,
-                                          encode_tick, needs_level, stamp_time, take_change)
-from dengine._core.store.steps cimport parts_only_delete
+from dengine._core.store.command cimport (GET, KEYED, LEVEL, ORDER, RISE, TOKEN, Command,
+                                          carries_time, command_decode, encode_register,
+                                          encode_tick, level_of, only_deletes, stamp_time)
 from dengine._core.store.tree cimport bytes_unused
 
 cdef enum:
@@ -30,6 +30,8 @@ cdef enum:
     REGISTER_US = 500000        # a registration that was not applied is sent again
     READ_US = 1000000           # after a pause: all that lay in the sockets was read
     LOOK_BYTES = 1 << 20        # of the log between two looks at the memory
+    COPIES = 4                  # of a large command in memory: the log, the item, frames to peers
+    FULL_TICK_US = 10000000     # between two ticks on a full disk, while nothing expires
 
 cdef uint64_t FOREVER = 0xFFFFFFFFFFFFFFFF
 cdef uint64_t LOCAL = <uint64_t>LOCAL_SLOT << SLOT_SHIFT
@@ -41,7 +43,7 @@ cdef class Requests:
     def __cinit__(self, Core core not None):
         self.core = core
         self.renewals = Renewals()
-        self.held = []
+        self.value_bytes = MAX_VALUE
         self.levels = Levels(core)
         self.short_of_memory = True
 
@@ -67,51 +69,81 @@ cdef class Requests:
                 core.reads.add(waiter)
             else:
                 core.results.tell(waiter, OVERLOADED)
-        if unlikely(len(self.held) != 0):
-            self.look_at_held(now_us)
         if not core.writes.ready:
             self.register(now_us)
         if self.backlog.count or (core.writes.id and core.writes.next > core.writes.floor):
             self.propose_backlog(now_us)
+        if unlikely(self.backlog.count) and oldest(&self.backlog).level > core.machine.level:
+            self.ask_for_level(now_us)
         if core.reads.count:
             self.ask_reads(now_us)
         return 0
 
     cdef int take_write(self, Waiter waiter, uint64_t now_us) except -1:
-        cdef char op = PyBytes_AS_STRING(waiter.command)[0]
-        if unlikely(now_us < self.stale_us) and op & KEYED:
+        cdef int status = self.admit(waiter)
+        cdef size_t n = PyBytes_GET_SIZE(waiter.command)
+        if unlikely(status != OK):
+            return self.core.results.tell(waiter, status)
+        if unlikely(now_us < self.stale_us) and PyBytes_AS_STRING(waiter.command)[0] & KEYED:
             return self.core.results.tell(waiter, NOT_PROPOSED)
-        if unlikely(self.backlog.count + len(self.held) >= self.waiting_writes
-                    or self.backlog_bytes >= self.waiting_bytes):
+        if unlikely(self.backlog.count >= self.waiting_writes
+                    or self.backlog_bytes >= self.waiting_bytes
+                    or (n > LEVEL2_COMMAND and self.backlog_bytes      # small ones keep their room
+                        and self.backlog_bytes + n >= self.waiting_bytes - LEVEL2_COMMAND)):
             return self.core.results.tell(waiter, OVERLOADED)
-        if unlikely(self.core.machine.level < LEVEL and needs_level(op)):
-            self.held.append(waiter)
-        else:
-            push(&self.backlog, waiter)
-        self.backlog_bytes += PyBytes_GET_SIZE(waiter.command)
+        push(&self.backlog, waiter)
+        self.backlog_bytes += n
         return 0
 
-    cdef int look_at_held(self, uint64_t now_us) except -1:
-        cdef int status = self.levels.look(self.leader_slot(now_us), now_us)
-        if status == OK:
-            for waiter in self.held:
-                push(&self.backlog, waiter)
-            self.held = []
-        elif status != WAITING:
-            self.refuse_held(status)
-        return 0
+    cdef int admit(self, Waiter waiter) noexcept:
+        """Returns OK and notes the level that the write needs, or the Status that refuses it.
 
-    cdef int refuse_held(self, int status) except -1:
+        Every write passes here in its final bytes, and is checked by the decoder that apply and
+        the leader use. So no entry is appended that a node would refuse later.
+        """
+        cdef size_t n = PyBytes_GET_SIZE(waiter.command)
+        cdef Command c
+        if unlikely(command_decode(PyBytes_AS_STRING(waiter.command), n, &c)):
+            return TOO_LARGE if n > MAX_COMMAND else MALFORMED
+        if unlikely(c.value_size > self.value_bytes) and c.op != ORDER and c.op != TOKEN:
+            return TOO_LARGE
+        if unlikely(n > LEVEL2_COMMAND) and not has_more(COPIES * n):
+            return NO_MEMORY
+        waiter.level = LEVEL if unlikely(c.op == RISE) else level_of(&c, n)
+        return OK
+
+    cdef int ask_for_level(self, uint64_t now_us) except -1:
+        """The oldest write needs a higher level. Later ones wait behind it and keep their order."""
+        cdef uint8_t level = oldest(&self.backlog).level
+        cdef int status = self.levels.look(level, self.leader_slot(now_us), now_us)
+        return 0 if status == WAITING else self.refuse_level(level, status)
+
+    cdef int refuse_level(self, uint8_t level, int status) except -1:
         cdef Waiter waiter
-        for waiter in self.held:
-            self.backlog_bytes -= PyBytes_GET_SIZE(waiter.command)
-            self.core.results.tell(waiter, status)
-        self.held = []
+        cdef size_t _
+        for _ in range(self.backlog.count):
+            waiter = pop(&self.backlog)
+            if waiter.level >= level:
+                self.refuse(waiter, status)
+            else:
+                push(&self.backlog, waiter)
         return 0
+
+    cdef int refuse(self, Waiter waiter, int status) except -1:
+        """Refuses a write that was taken out of the backlog."""
+        self.backlog_bytes -= PyBytes_GET_SIZE(waiter.command)
+        return self.core.results.tell(waiter, status)
+
+    cdef bint has_next(self) noexcept:
+        """Returns whether the oldest write of the backlog may be sent to a leader."""
+        return (self.backlog.count != 0 and self.core.writes.has_room()
+                and (<Waiter>front(&self.backlog)).level <= self.core.machine.level)
 
     cdef bint has_work(self, uint64_t now_us) noexcept:
-        return (self.core.writes.has_room() and self.may_propose(now_us)
-                and self.core.supply.stalled_us == 0)
+        cdef Core core = self.core
+        return (self.has_next() and self.may_propose(now_us) and core.supply.stalled_us == 0
+                and not core.supply.full
+                and not (core.raft.role == LEADER and core.writes.has_unsent()))
 
     cdef int expire(self, uint64_t now_us) except -1:
         cdef Core core = self.core
@@ -125,18 +157,11 @@ cdef class Requests:
             core.reads.expire(now_us, UNAVAILABLE, core.results)
         for _ in range(self.backlog.count):
             waiter = pop(&self.backlog)
-            if not self.has_expired(waiter, now_us):
+            if waiter.deadline_us > now_us:
                 push(&self.backlog, waiter)
-        self.held = [waiter for waiter in self.held if not self.has_expired(waiter, now_us)]
+            else:
+                self.refuse(waiter, NOT_PROPOSED)
         return 0
-
-    cdef bint has_expired(self, Waiter waiter, uint64_t now_us) except -1:
-        """If so, it is told: no leader was sent it."""
-        if waiter.deadline_us > now_us:
-            return False
-        self.backlog_bytes -= PyBytes_GET_SIZE(waiter.command)
-        self.core.results.tell(waiter, NOT_PROPOSED)
-        return True
 
     cdef int wake_up(self, uint64_t now_us) except -1:
         """What lies in the sockets may be older than the nodes remember: a write under a key, sent
@@ -149,7 +174,7 @@ cdef class Requests:
     cdef int drain(self, int status) except -1:
         """The node has stopped: whoever waits is told."""
         cdef Core core = self.core
-        self.refuse_backlog(status)
+        self.refuse_level(0, status)
         while self.inbox.count:
             core.results.tell(pop(&self.inbox), status)
         core.writes.expire(FOREVER, UNKNOWN, core.results)
@@ -168,7 +193,16 @@ cdef class Requests:
                 or core.raft.heir):
             clock.stop()
             return 0
-        return self.append_tick(now_us) if ends and clock.is_due(now_us) else 0
+        if not ends or not clock.is_due(now_us) or self.may_skip_tick(now_us):
+            return 0
+        return self.append_tick(now_us)
+
+    cdef bint may_skip_tick(self, uint64_t now_us) noexcept:
+        """A full disk keeps its remaining room for deletes, and for ticks that expire something."""
+        cdef Core core = self.core
+        return (unlikely(core.supply.full) and self.renewals.count == 0
+                and now_us < core.machine.clock.ticked_us + FULL_TICK_US
+                and core.machine.leases.due(core.machine.clock.tell(now_us)) == NULL)
 
     cdef int append_tick(self, uint64_t now_us) except -1:
         """With all that is to be renewed. A disk that has no room for that holds time back: else
@@ -217,7 +251,6 @@ cdef class Requests:
     cdef int propose_backlog(self, uint64_t now_us) except -1:
         """What the leader of now has not been sent goes to it: first what one before it was."""
         cdef Core core = self.core
-        cdef uint64_t proposed = 0
         cdef int slot
         if not self.may_propose(now_us):
             return 0
@@ -226,35 +259,83 @@ cdef class Requests:
         if core.raft.role == LEADER:
             if core.writes.id:                  # else this node's own log keeps all
                 self.send_again(0)
-            if unlikely(core.raft.full_slots) and core.raft.no_space():
-                return self.refuse_backlog(NO_SPACE)
-            while (unlikely(core.writes.unsent != core.writes.next)
-                   and core.writes.has_unsent() and not core.supply.full):
-                self.propose(core.writes.next_unsent())
-                proposed += 1
-            while (self.backlog.count and core.writes.has_room() and not core.supply.full
-                   and has_file_for(core.log, PyBytes_GET_SIZE(oldest(&self.backlog).command))):
-                self.propose(self.number())
-                proposed += 1
-            if proposed:
-                core.raft.propose(proposed)
-        else:
-            slot = self.leader_slot(now_us)
-            self.send_again(core.contacts[slot].number)
-            while core.writes.has_unsent() or (self.backlog.count and core.writes.has_room()):
-                self.forward_some(slot)
+            return self.propose_own()
+        slot = self.leader_slot(now_us)
+        self.send_again(core.contacts[slot].number)
+        while core.writes.has_unsent() or self.has_next():
+            self.forward_some(slot)
         return 0
 
-    cdef int refuse_backlog(self, int status) except -1:
-        while self.backlog.count:
-            self.core.results.tell(pop(&self.backlog), status)
-        self.refuse_held(status)
-        self.backlog_bytes = 0
-        return 0
+    cdef int propose_own(self) except -1:
+        """Appends the writes of this leader in their order; refuses those that find no space."""
+        cdef Core core = self.core
+        cdef uint64_t proposed = 0
+        cdef int status
+        while unlikely(core.writes.unsent != core.writes.next) and core.writes.has_unsent():
+            if not self.fits((<Waiter>core.writes.waiting(core.writes.unsent)).command):
+                break                           # an earlier leader may have it: it is not refused
+            self.propose(core.writes.next_unsent())
+            proposed += 1
+        while self.has_next():
+            status = OK if likely(self.is_plain()) else self.verdict()
+            if status == OK:
+                self.propose(self.number())
+                proposed += 1
+            elif status == WAITING:
+                break
+            else:
+                self.refuse(pop(&self.backlog), status)
+        return core.raft.propose(proposed) if proposed else 0
+
+    cdef bint is_plain(self) noexcept:
+        """Returns whether no disk is full and the next write fits into the active segment."""
+        cdef PyObject *next = front(&self.backlog)
+        return (not self.core.supply.full and self.core.raft.full_slots == 0
+                and self.core.writes.unsent == self.core.writes.next
+                and goes_on(self.core.log, room_for(PyBytes_GET_SIZE((<Waiter>next).command))))
+
+    cdef int verdict(self) except -1:
+        """Returns OK, WAITING or NO_SPACE for the next write."""
+        cdef Core core = self.core
+        cdef bytes command = oldest(&self.backlog).command
+        if not self.affords(PyBytes_GET_SIZE(command)):
+            return NO_SPACE
+        if not has_file_for(core.log, PyBytes_GET_SIZE(command)):
+            return WAITING
+        if core.writes.unsent == core.writes.next and self.fits(command):
+            return OK
+        if (core.supply.full and core.writes.unsent == core.writes.next
+                and only_deletes(command, len(command), True)):
+            return self.room_for_deletes(len(command))
+        # If its disk became full just now, the leader may yet step down for a node that has room.
+        return NO_SPACE if core.raft.no_space() else WAITING
+
+    cdef bint affords(self, size_t n) noexcept:
+        return n <= LEVEL2_COMMAND or self.core.supply.affords(room_for(n),
+                                                               self.core.log.segments.active())
+
+    cdef int room_for_deletes(self, size_t n) except -1:
+        cdef Core core = self.core
+        if (core.checkpoint.writer is not None or not core.preparer.idle()
+                or not core.supply.maker.settled()):
+            return WAITING                      # space is about to come back
+        return OK if core.log.takes_urgent(room_for(n), False) else NO_SPACE
+
+    cdef bint fits(self, bytes command) except -1:
+        cdef size_t n = PyBytes_GET_SIZE(command)
+        return (self.has_space_for(PyBytes_AS_STRING(command), n)
+                and self.core.log.takes(room_for(n), False))
+
+    cdef bint has_space_for(self, const char *command, size_t n) noexcept:
+        """Full disks still take deletes, for only these give space back."""
+        cdef Core core = self.core
+        if likely(not core.supply.full and core.raft.full_slots == 0):
+            return True
+        return not (core.supply.full or core.raft.no_space()) or only_deletes(command, n, True)
 
     cdef int look_at_memory(self) noexcept:
         self.looked_bytes = self.core.log.bytes_written
-        self.short_of_memory = not (has_reserve() and (has_more() or bytes_unused() >= BESIDE))
+        self.short_of_memory = is_short_of_memory()
         return 0
 
     cdef int refuse_growth(self) except -1:
@@ -264,11 +345,10 @@ cdef class Requests:
         cdef size_t _
         for _ in range(self.backlog.count):
             waiter = pop(&self.backlog)
-            if only_deletes(waiter.command):
+            if only_deletes(waiter.command, len(waiter.command), False):
                 push(&self.backlog, waiter)
             else:
-                self.backlog_bytes -= PyBytes_GET_SIZE(waiter.command)
-                self.core.results.tell(waiter, NO_MEMORY)
+                self.refuse(waiter, NO_MEMORY)
         return 0
 
     cdef int send_again(self, uint64_t link) except -1:
@@ -305,7 +385,7 @@ cdef class Requests:
         while size < FRAME_ENTRIES:
             if core.writes.has_unsent():
                 waiter = core.writes.next_unsent()
-            elif self.backlog.count and core.writes.has_room():
+            elif self.has_next():
                 waiter = self.number()
             else:
                 break
@@ -432,19 +512,5 @@ cdef class Requests:
         return 0
 
 
-cdef bint only_deletes(bytes command) noexcept:
-    cdef Command c, change
-    cdef Reader r
-    cdef uint32_t _
-    if command_decode(PyBytes_AS_STRING(command), PyBytes_GET_SIZE(command), &c):
-        return False
-    if c.op == TXN:
-        return parts_only_delete(c.changes)
-    if c.op != BATCH:
-        return c.op == DELETE or c.op == DELETE_IF or c.op == REVOKE
-    r = c.changes
-    for _ in range(c.count):
-        take_change(&r, &change)
-        if change.op != DELETE:
-            return False
-    return True
+cdef bint is_short_of_memory() noexcept:
+    return not (has_reserve() and (has_more(BESIDE) or bytes_unused() >= BESIDE))

@@ -7,16 +7,13 @@ from dengine._core.node.core cimport Core
 from dengine._core.node.membership cimport Membership
 
 
-cdef enum:
-    USEFUL = 8                  # a snapshot frees at least this part of its own size, for room
-
-
 cdef class Snapshots:
     cdef Core core
     cdef Membership membership
     cdef uint64_t keep_bytes                # of the log that is in snapshots, for peers that lag
     cdef uint64_t unreadable                # the last entry of the log that came back damaged
     cdef uint64_t renew_us                  # no snapshot is renewed before
+    cdef uint64_t relieve_us                # likewise, for a follower whose disk is full
     # called with a Work: a thread is to step it, then to call snapshot_ended with it; or None.
     # After the turn that began it: to start a thread waits for it, and lets others run meanwhile.
     cdef public object on_snapshot
@@ -25,10 +22,12 @@ cdef class Snapshots:
     cdef uint64_t next_snapshot(self) noexcept      # bytes that one of now has at most
     cdef uint64_t segment_size(self) noexcept       # bytes, of the largest that is due here
     # Is a snapshot due because the disk is filling up? Asks the file system.
-    cdef bint needs_room(self, uint64_t now_us) noexcept
+    cdef bint needs_room(self, uint64_t now_us) except -1
+    cdef bint frees_room(self, uint64_t next) except -1
     cdef int begin_snapshot(self) except -1
     cdef int compact(self, uint64_t now_us) except -1
     cdef int pass_over(self, uint64_t to) except -1
+    cdef int relieve(self, uint64_t now_us) except -1
     cdef int renew(self, uint64_t now_us) except -1
     cdef int ask_for_newer(self) except -1
     cdef bint fetches(self, int slot, uint64_t now_us) noexcept

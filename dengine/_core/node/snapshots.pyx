@@ -5,11 +5,12 @@ from os import fsdecode
 from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memset
 
-from dengine._core.base.borders cimport MAX_MEMBERS
+from dengine._core.base.borders cimport MAX_MEMBERS, PAGE
 from dengine._core.base.fault cimport FAILPOINT
 from dengine._core.disk.budget cimport Budget
-from dengine._core.disk.log cimport SMALL
+from dengine._core.disk.log cimport SMALL, goes_on
 from dengine._core.disk.record cimport ENTRY_NOOP
+from dengine._core.disk.supply cimport Segment
 from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.wire cimport FRAME_FETCH, FRAME_OFFER, FRAME_PIECE, Outbox, PieceFields
 from dengine._core.snapshot.engine cimport engine_decode, engine_encode, format_of
@@ -28,7 +29,13 @@ cdef enum:
     SLOTS = 5                   # jobs of an install: the store, its leases, two snapshots
     AWAY_US = 60000000          # since it asked for a piece: then a transfer is not waited for
     RENEW_US = 600000000        # between two snapshots because a follower could not use one
+    RELIEVE_US = 10000000       # between two snapshots for a follower whose disk is full
+    IN_FLIGHT = 32 << 20        # bytes that a leader may append before it hears of a full disk
+    NEW_FILE = 1 << 20          # bytes that a file system may want free before it creates a file
     LEASE_SIZE = 2 * TERM_BYTES  # in a snapshot, about: some have a key
+    FIXED_SIZE = 16 << 10       # of a snapshot: its header, the configuration, rounding
+    USEFUL = 8                  # a snapshot frees at least this part of its own size, for room
+    FULL_ASK_US = 50000         # between two looks at a full disk
     SURE = 1 << 20              # bytes of a snapshot that say how small lz4 makes the next one
 
 
@@ -47,29 +54,56 @@ cdef class Snapshots:
             + sizeof(Kept) * core.machine.idempotency.count()
             + LEASE_SIZE * core.machine.leases.count
             + len(core.machine.orders.state) + core.machine.orders.size + core.machine.tokens.size
-            + SNAPSHOT_ENGINE // MAX_MEMBERS * (1 + core.machine.sessions.count))
+            + SNAPSHOT_ENGINE // MAX_MEMBERS * core.machine.sessions.count + FIXED_SIZE)
         if core.checkpoint.raw < SURE or core.checkpoint.size > core.checkpoint.raw:
             return raw
-        return <uint64_t>(<double>raw * core.checkpoint.size / core.checkpoint.raw) + raw // 8
+        return min(raw, <uint64_t>(<double>raw * core.checkpoint.size / core.checkpoint.raw)
+                   + raw // 8 + FIXED_SIZE)
 
     cdef uint64_t segment_size(self) noexcept:
         return self.core.supply.budget.segment(self.core.supply.segment_bytes)
 
-    cdef bint needs_room(self, uint64_t now_us) noexcept:
+    cdef bint needs_room(self, uint64_t now_us) except -1:
         cdef Core core = self.core
         cdef Budget budget = core.supply.budget
         cdef uint64_t next = self.next_snapshot(), segment = self.segment_size()
-        cdef uint64_t gain = next // USEFUL if core.supply.full else max(segment, next // USEFUL)
         cdef uint64_t there = 0
         if core.checkpoint.writer is not None:
             there = min(next, core.checkpoint.writer.size)
-        budget.keep(next + segment - there, core.checkpoint.writer is None and core.preparer.idle(),
-                    core.log.bytes_written, now_us)
-        return (core.checkpoint.writer is None and now_us >= core.checkpoint.again_us
-                and core.machine.applied > core.checkpoint.base.index
-                and core.machine.applied >= min(core.checkpoint.replayed, core.log.last)
-                and core.log.bytes_written - core.checkpoint.written >= gain
+        budget.floor = 0 if core.alone else <uint64_t>IN_FLIGHT
+        budget.keep(next - there, segment + core.log.segments.bytes_behind(core.machine.applied),
+                    core.checkpoint.writer is None and core.preparer.idle(),
+                    core.log.bytes_written, now_us)     # what is not applied yet will be data too
+        if core.supply.full:
+            budget.due_us = now_us + FULL_ASK_US
+        if (core.checkpoint.writer is not None or now_us < core.checkpoint.again_us
+                or core.machine.applied <= core.checkpoint.base.index
+                or core.machine.applied < min(core.checkpoint.replayed, core.log.last)):
+            return False
+        if core.supply.full or budget.lacked:
+            budget.lacked = False
+            return self.frees_room(next)
+        return (core.log.bytes_written - core.checkpoint.written >= max(segment, next // USEFUL)
                 and budget.is_short(next, segment) and budget.free >= next)
+
+    cdef bint frees_room(self, uint64_t next) except -1:
+        """Returns whether a snapshot of `next` bytes fits on the full disk and replaces more than
+        that. If only the reserve stands in its way, that is given up for it."""
+        cdef Core core = self.core
+        cdef const Segment *reserve = core.supply.reserve
+        cdef uint64_t free = core.supply.budget.free, replaced = core.checkpoint.size
+        cdef int i
+        for i in range(core.log.segments.count - 1):
+            if core.log.segments.live[i + 1].first <= core.machine.applied + 1:
+                replaced += core.log.segments.live[i].size
+        if replaced < next + min(next // USEFUL, self.segment_size()):
+            return False
+        if (core.supply.full and reserve != NULL and free < next + NEW_FILE
+                and free + reserve.size >= next
+                and (core.supply.prepared != NULL or goes_on(core.log, PAGE))):
+            core.supply.spend_reserve()
+            return False
+        return free >= next
 
     cdef int begin_snapshot(self) except -1:
         """Of what is applied now. The store is pinned: a thread writes while the node serves."""
@@ -81,7 +115,7 @@ cdef class Snapshots:
             return 0                            # nor two files of one name at once
         if core.raft.version != core.raft.saved:
             return 0                            # no snapshot of a term before the term is saved
-        if not core.preparer.idle() and self.next_snapshot() > core.supply.budget.ask():
+        if not core.preparer.idle() and self.next_snapshot() + NEW_FILE > core.supply.budget.ask():
             return 0                            # what the one before made useless is being removed
         memset(&h, 0, sizeof(h))
         h.format = format_of(core.machine)
@@ -156,6 +190,25 @@ cdef class Snapshots:
         if core.checkpoint.base.index <= self.unreadable:   # the chain goes on from a sound one
             return self.ask_for_newer()
         return core.raft.compact(core.checkpoint.base.index)
+
+    cdef int relieve(self, uint64_t now_us) except -1:
+        """A full follower cannot reach the deletes behind the entries that it left out. It gets a
+        new snapshot instead, once that is less than half of what it lacks."""
+        cdef Core core = self.core
+        cdef uint64_t lacks, match
+        cdef int i
+        if now_us < self.relieve_us or core.machine.applied < core.raft.noop:
+            return 0
+        for i in range(core.raft.config.count):
+            match = core.raft.peers[i].match
+            if not core.raft.peers[i].packed or match >= core.machine.applied:
+                continue
+            lacks = core.log.segments.bytes_behind(max(match, core.raft.peers[i].next - 1)) + (
+                core.checkpoint.size if core.raft.peers[i].compacted else 0)
+            if 2 * self.next_snapshot() < lacks:
+                self.relieve_us = now_us + RELIEVE_US
+                return self.pass_over(core.machine.applied - 1)
+        return 0
 
     cdef int renew(self, uint64_t now_us) except -1:
         """The newest snapshot does not reach a follower whole, as this disk returns it. Or as the

@@ -3,12 +3,15 @@ from typing import Any
 
 from dengine._core.node.turn import Turn
 
+HIGHEST_LEVEL: int
+
 def report(turn: Turn) -> dict[str, Any]:
     """What `/health`, `/metrics` and `dengine status` show."""
 
 def found(turn: Turn) -> str:
     """What the start found, in one line; what it cut and why is in `turn.core.notes`."""
 
+def level(turn: Turn) -> int: ...
 def has_replayed(turn: Turn) -> bool:
     """Is all applied that was known to be committed at the start? Alone: all of its log."""
 

@@ -1,6 +1,7 @@
 """What a node says of itself, and of the others in its cluster. Nothing here changes anything."""
 from libc.stdint cimport int64_t, uint64_t
 
+from dengine._core.base.borders cimport MEM_FIRST
 from dengine._core.base.histogram cimport Histogram, told
 from dengine._core.disk.jobs cimport copy_acquire, load_acquire
 from dengine._core.node.core cimport Core
@@ -12,6 +13,7 @@ from dengine._core.raft.quorum cimport is_voter
 from dengine._core.store.command cimport LEVEL
 
 ROLES = ("follower", "precandidate", "candidate", "leader")
+HIGHEST_LEVEL = LEVEL
 
 
 # --------------------------------------------------------------------------------------- the node
@@ -20,6 +22,7 @@ def report(Turn turn not None) -> dict:
     cdef Core core = turn.core
     cdef uint64_t now = core.io.now_us(core.io.ctx)
     cdef uint64_t until = core.raft.lease_until_us
+    cdef bint mapped = core.log.segments.is_mapped()
     return {
         "node_id": core.meta.state.node,
         "cluster_id": f"{core.meta.state.cluster:016x}",
@@ -35,11 +38,14 @@ def report(Turn turn not None) -> dict:
         "keys": core.kv.count,
         "recovering": core.raft.doubt,
         "disk_full": core.supply.full,
+        "log_writes": "mmap" if mapped and core.log.strategy == MEM_FIRST else "pwrite",
+        "log_reads": "mmap" if mapped else "pread",
         "formed": core.raft.config_index != 0,
         "diverged": core.raft.diverged,
         "level": core.machine.level,
         "level_kept_by": [] if core.machine.level >= LEVEL else [
-            {"id": node, "why": lack_of(why)} for node, why in turn.requests.levels.missing()],
+            {"id": node, "why": lack_of(why)}
+            for node, why in turn.requests.levels.missing(LEVEL)],
         "lease_ms": (until - now) // 1000 if core.raft.role == LEADER and until > now else 0,
         "starts": {core.members.id[i]: core.contacts[i].start for i in range(core.members.count)
                    if core.members.id[i] and core.contacts[i].start},
@@ -104,6 +110,11 @@ def found(Turn turn not None) -> str:
     if core.checkpoint.base.index:
         out.insert(0, f"a snapshot of entry {core.checkpoint.base.index}")
     return ", ".join(out)
+
+
+def level(Turn turn not None) -> int:
+    """Returns the cluster level, as far as this node has applied the log."""
+    return turn.core.machine.level
 
 
 def has_replayed(Turn turn not None) -> bool:

@@ -84,7 +84,7 @@ cdef class Turn:
     cdef int look_at_room(self, uint64_t now_us) except -1
     cdef int stop(self, object error) except -1
     cdef int distrust(self) except -1
-    cdef bint has_risen(self) except -1
+    cdef int retract(self) except -1
     cdef int notice_role(self) except -1
     cdef bint ready(self, uint64_t now_us) except -1
     cdef int begin_term(self) except -1

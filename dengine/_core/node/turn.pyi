@@ -4,6 +4,7 @@ from collections.abc import Callable
 from dengine._core.base.borders import Work
 from dengine._core.node.core import Core
 from dengine._core.node.membership import Membership
+from dengine._core.node.requests import Requests
 from dengine._core.node.snapshots import Snapshots
 
 class Turn:
@@ -20,6 +21,8 @@ class Turn:
         """From any thread: whoever held the turn up does so no more."""
     @property
     def core(self) -> Core: ...
+    @property
+    def requests(self) -> Requests: ...
     @property
     def membership(self) -> Membership: ...
     @property

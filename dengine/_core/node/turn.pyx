@@ -1,15 +1,15 @@
 """The Ready loop of one node: see turn.pxd. What a frame changes is in inbound.pyx."""
 cimport cython
 from libc.errno cimport EIO
-from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport UINT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport malloc
 from libc.string cimport strerror
 
 from os import fsdecode
 
 from dengine._core.base.borders cimport (JOB_META, JOB_READ, JOB_WRITE, JOB_ZEROS, PAGE,
-                                         ROOM_AMPLE, ROOM_RESERVE, STOPPED, DiskRoom, Link, likely,
-                                         unlikely)
+                                         NO_SPACE, ROOM_AMPLE, ROOM_NONE, ROOM_RESERVE, STOPPED,
+                                         DiskRoom, Link, likely, unlikely)
 from dengine._core.base.fault cimport FAILPOINT
 from dengine._core.base.histogram cimport count as count_time, count_at_once
 from dengine._core.base.stopwatch cimport start_stopwatch, stop_stopwatch
@@ -20,7 +20,6 @@ from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_NOOP,
 from dengine._core.disk.supply cimport FULL_AGAIN_US, is_shortage
 from dengine._core.disk.worker cimport has_news
 from dengine._core.node.queue cimport push
-from dengine._core.node.snapshots cimport USEFUL
 from dengine._core.raft.members cimport encode_members
 from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.raft cimport Raft
@@ -122,7 +121,8 @@ cdef class Turn:
                 more = self.ready(now) and self.ready(now)
                 more |= self.apply()
                 if unlikely(core.machine.level != self.seen_level):
-                    more |= self.has_risen()
+                    self.seen_level = core.machine.level
+                    self.membership.leave_behind()
                 if unlikely(core.checkpoint.due(core.machine.applied, core.log.last,
                                                 core.log.bytes_written, now)
                             or (is_due(core.supply.budget, core.log.bytes_written, now)
@@ -271,22 +271,22 @@ cdef class Turn:
         if unlikely(core.supply.full or core.raft.room != ROOM_AMPLE):
             self.look_at_room(now_us)
         core.raft.tick(now_us)
+        if unlikely(core.raft.full_slots) and core.raft.role == LEADER:
+            self.snapshots.relieve(now_us)
         self.requests.tell_time(now_us)
         return self.requests.expire(now_us)
 
     cdef int look_at_room(self, uint64_t now_us) except -1:
         """The disk is full, or was: consensus acts on it."""
         cdef Core core = self.core
-        cdef uint64_t next
         cdef DiskRoom room = core.log.look_at_room()
         if room != ROOM_AMPLE and core.raft.room == ROOM_AMPLE:
             core.supply.fulls += 1
             self.full_us = now_us
             core.checkpoint.thin()
-            next = self.snapshots.next_snapshot()
-            if (core.log.bytes_written - core.checkpoint.written >= next // USEFUL
-                    and core.supply.budget.ask() >= next):
-                core.checkpoint.asked = True    # it gives more room than it takes
+            core.supply.budget.due_us = 0       # a snapshot may make room
+        if room == ROOM_NONE and core.alone:
+            self.retract()
         # A snapshot may make room within a moment: that is none of the operator's business.
         if self.full_told != core.supply.full and len(core.notes) < NOTES and (
                 not core.supply.full or now_us > self.full_us + FULL_AGAIN_US):
@@ -300,6 +300,18 @@ cdef class Turn:
         if core.alone and room > ROOM_RESERVE:  # it leads without room too: nobody else can
             room = ROOM_RESERVE
         return core.raft.room_changed(room)
+
+    cdef int retract(self) except -1:
+        """Refuses the writes that a single node has appended and its full disk did not take. No
+        other node has seen them, so their entries can be withdrawn."""
+        cdef Core core = self.core
+        if (core.raft.role != LEADER or core.writes.id or self.requests.renewals.waiting
+                or core.machine.applied != core.log.written or not core.flusher.settled()
+                or not core.log.retract()):
+            return 0
+        core.raft.retract(core.log.last)
+        self.requests.levels.proposed_term = 0
+        return core.writes.expire(UINT64_MAX, NO_SPACE, core.results)
 
     cdef int stop(self, object error) except -1:
         """A fatal error stops the node, not the process."""
@@ -338,12 +350,6 @@ cdef class Turn:
             core.flusher.slot()
             core.flusher.submit()
         return 0
-
-    cdef bint has_risen(self) except -1:
-        """The cluster has another level. Does anybody wait for it?"""
-        self.seen_level = self.core.machine.level
-        self.membership.leave_behind()
-        return len(self.requests.held) != 0
 
     @cython.final
     cdef int notice_role(self) except -1:
@@ -421,7 +427,7 @@ cdef class Turn:
             payload = encode_members(&core.members)
             index = core.log.append(core.raft.term, ENTRY_CONFIG, payload, len(payload))
             self.membership.adopt((index, payload))
-            n = 2
+            n = 2 + self.requests.levels.form()
         payload = encode_jump(JUMP) if core.raft.by_all else b""
         core.log.append(core.raft.term, ENTRY_NOOP, payload, len(payload))
         return core.raft.begun(n)
@@ -605,6 +611,8 @@ cdef class Turn:
         assert end <= core.raft.commit, "only committed entries are applied"
         if machine.applied == end:
             return False
+        if core.raft.role != LEADER:
+            self.flush_links()                  # an acknowledgement does not wait for the apply
         if machine.applied + 1 == end:
             records = core.log.record(end)
             if is_slight(<const Record *>records):

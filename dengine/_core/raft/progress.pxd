@@ -12,6 +12,7 @@ ctypedef struct Progress:       # what the leader knows of one peer, by slot
     uint64_t match              # highest index known durable there
     uint64_t next               # first index not sent yet
     uint64_t heard              # newest round it echoed
+    uint64_t contact_us         # when a long transfer to or from it last made progress; 0: never
     uint64_t told               # commit index it was last sent
     # tell it at once when this index is committed; 0: with the next append
     uint64_t want

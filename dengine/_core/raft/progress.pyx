@@ -8,6 +8,7 @@ cdef void begin_term(Progress *p, uint64_t next) noexcept:
     p.match = 0
     p.next = next
     p.heard = 0
+    p.contact_us = 0
     p.told = 0
     p.want = 0
     p.backoff = 0

@@ -129,6 +129,9 @@ cdef class Raft:
                        uint64_t now_us) except -1
     cdef int link_up(self, uint64_t peer, uint64_t now_us) except -1
     cdef int link_down(self, uint64_t peer, uint64_t now_us) except -1
+    # A long transfer to or from this member is making progress. That defers an election and the
+    # leader's step-down; it extends no lease.
+    cdef void in_contact(self, int slot, uint64_t now_us) noexcept
     cdef int compact(self, uint64_t to) except -1           # entries up to `to` left the log
     cdef int room_changed(self, DiskRoom room) except -1    # of this node's disk
     cdef int save_again(self) except -1
@@ -136,6 +139,7 @@ cdef class Raft:
 
     # Inputs of a leader
     cdef int propose(self, uint64_t n) except -1            # n entries of this term
+    cdef int retract(self, uint64_t to) except -1           # entries above `to`, which nobody saw
     cdef int begun(self, uint64_t n) except -1              # n entries, the last is the no-op
     cdef int read(self, uint64_t ticket, bint lease, uint64_t now_us) except -1
     cdef void want(self, int slot, uint64_t index) noexcept
@@ -185,6 +189,7 @@ cdef class Raft:
     cdef void rewind(self, Progress *p) noexcept
     cdef bint heir_is_ready(self) noexcept                      # it has everything
     cdef int confirm(self, uint64_t now_us) except -1
+    cdef bint awaits_transfer(self, uint64_t now_us) noexcept
     cdef bint outdoes(self, int a, int b) noexcept
     cdef void on_diverged(self, Progress *p) noexcept
     cdef void note_room(self, const Message *m, int slot) noexcept

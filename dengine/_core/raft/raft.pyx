@@ -99,7 +99,8 @@ cdef class Raft:
             elif sole_voter(&self.config, self.opt.id):
                 if self.config.count > 1 and now_us >= self.heartbeat_due_us:
                     self.mark_due()             # there may be learners
-            elif now_us > self.confirmed_us + self.opt.timeout_us:        # D 6.2
+            elif (now_us > self.confirmed_us + self.opt.timeout_us        # D 6.2
+                  and not self.awaits_transfer(now_us)):
                 self.follow(self.term, 0, now_us)
             elif self.room != ROOM_AMPLE and self.roomy():
                 self.follow(self.term, 0, now_us)
@@ -189,6 +190,13 @@ cdef class Raft:
             due = now_us if now_us > self.promise_until_us else self.promise_until_us
             self.election_due_us = due + voters_below(&self.config, self.opt.id) * RANK_US
         return 0
+
+    cdef void in_contact(self, int slot, uint64_t now_us) noexcept:
+        if self.role == LEADER:
+            self.peers[slot].contact_us = now_us
+        elif self.role == FOLLOWER and self.config.id[slot] == self.leader:
+            self.promise_until_us = now_us + self.opt.promise_us
+            self.reset_election(now_us)
 
     # -------------------------------------------------------------------------------- elections
     cdef uint64_t draw(self, uint64_t below) noexcept:
@@ -486,6 +494,11 @@ cdef class Raft:
         self.last += n
         return 0
 
+    cdef int retract(self, uint64_t to) except -1:
+        assert self.config.count == 1 and self.durable <= to, "nobody has seen what is retracted"
+        self.last = to
+        return self.terms.cut(to)
+
     cdef int begun(self, uint64_t n) except -1:
         self.begin = False
         self.propose(n)
@@ -639,6 +652,22 @@ cdef class Raft:
             self.waiting_count -= n
             memmove(self.waiting, self.waiting + n, self.waiting_count * sizeof(Waiting))
         return 0
+
+    cdef bint awaits_transfer(self, uint64_t now_us) noexcept:
+        """Returns whether a quorum is in contact if members in a long transfer are counted."""
+        cdef const Progress *p
+        cdef uint64_t last_us
+        cdef uint32_t slots = 0
+        cdef int i
+        for i in range(self.config.count):
+            p = &self.peers[i]
+            last_us = p.contact_us
+            if p.heard and self.round - p.heard < ROUNDS:
+                last_us = max(last_us, self.round_us[p.heard % ROUNDS])
+            if self.config.id[i] == self.opt.id or (
+                    last_us and now_us <= last_us + self.opt.timeout_us):
+                slots |= <uint32_t>1 << i
+        return quorum_has(&self.config, slots)
 
     cdef int open_reads(self) except -1:
         """The no-op is committed: earlier reads get their index and a round to wait for."""

@@ -18,7 +18,7 @@
 #    REFUSED   u32 count, then u64 sequences: these were not proposed            flags NO_ROOM
 #    READ      u64 ticket                                                        flags LEASE_READ
 #    GRANTED   u64 ticket, u64 index                                             flags REJECTED
-#    PING
+#    PING      with RECEIVING: an append of the leader of `term` is still arriving
 #    BYE       text: why the connection is closed                        flags OUTDATED REMOVED
 #    OFFER     u64 index, u64 index term, u32 last crc, u32 header crc, u64 bytes: a snapshot
 #    FETCH     u64 index, u32 header crc, u64 offset
@@ -26,8 +26,8 @@
 #    TIMEOUT_NOW  u64 last index, u64 last term: campaign, I gave up my lease
 #    NAMED     u64 index of the configuration that names its directory now, as in HELLO
 #    RENEW     u64 ticket, then u64 ids of leases; the answer is GRANTED
-#    RISE      operations wait here that need a higher level
-#    HELD      u32 count, then per member that keeps the level down u64 node, u8 why
+#    RISE      writes wait here for the level in `flags` (0: level 2)
+#    HELD      (`flags` likewise) u32 count, then per member that prevents it u64 node, u8 why
 #
 # Two connections between two nodes: FETCH and PIECE go over the second one (BULK in its HELLO), all
 # else over the first.
@@ -72,6 +72,7 @@ cdef enum FrameKind:            # 2 to 6, and 16, are raft's MessageKind
 cdef enum:
     LEASE_READ = 1              # flag of FRAME_READ
     NO_ROOM = 1                 # flag of FRAME_REFUSED: for want of space, not of a leader
+    RECEIVING = 1               # flag of FRAME_PING
     BULK = 1                    # flag of FRAME_HELLO
     OUTDATED = 1                # flag of FRAME_BYE: the directory was started again after this one
     REMOVED = 2                 # flag of FRAME_BYE: no member, by the configuration that it names

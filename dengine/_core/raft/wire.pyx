@@ -9,6 +9,7 @@ from dengine._core.raft.messages cimport MSG_DURABLE, MSG_HEARD, MSG_TIMEOUT_NOW
 
 cdef enum:
     LENGTH = 4                  # bytes of the length field, not counted in it
+    KEEP = 4 << 20              # bytes of an outbox's buffer that outlive a turn
     CRC_FROM = 8                # the crc covers what follows it
 
 
@@ -57,6 +58,10 @@ cdef class Outbox:
         free(self.data)
 
     cdef void clear(self) noexcept:
+        if self.capacity > KEEP:
+            free(self.data)
+            self.data = NULL
+            self.capacity = 0
         self.size = 0
         self.total = 0
         self.splices = 0

@@ -1,7 +1,7 @@
 # Snapshots: one generation of the store, and what the engine knows beside it, in one file.
 #
-# The file snapshot/<index of the last entry in it, 16 hex digits>.snap, little-endian, in format 1
-# or 2:
+# The file snapshot/<index of the last entry in it, 16 hex digits>.snap, little-endian, in formats 1
+# to 3:
 #   header   page 0, SnapshotHeader; the rest of the page is zero
 #   frames   SnapshotFrame, then `stored` bytes. An lz4 block of `raw` bytes if the flag says so; a
 #            frame that lz4 does not make smaller is stored as it is. In this order:
@@ -19,7 +19,8 @@
 # header's: the footer's covers all of the file. A file without its footer is no snapshot.
 #
 # A cluster of level 1 has snapshots of format 1, which version 0.1 reads. Format 2 has the
-# level, and all that only a cluster of a higher level knows (engine.pxd).
+# level, and all that only a cluster of a higher level knows (engine.pxd). Format 3 is the same
+# with values above 1 MiB.
 #
 # Writer and reader work in steps of about one frame and hold the GIL only between what takes time;
 # memory is a few frames. They know no log, no sessions and no thread: one at a time calls `step`.
@@ -40,7 +41,7 @@ cdef enum:
     SNAPSHOT_RETRY_US = 10000000    # after one that the disk did not take: it may be full for long
 
 cdef enum:
-    SNAPSHOT_FORMAT = 2         # the newest
+    SNAPSHOT_FORMAT = 3         # the newest
 
 cdef enum FrameKind:
     ENGINE = 1
@@ -101,7 +102,8 @@ cdef class SnapshotWriter(Work):
     cdef Node *root                         # held until close
     cdef Cursor at
     cdef const Item *item                   # the next one, borrowed from `root`
-    cdef char *raw                          # one frame, SNAPSHOT_FRAME_MAX bytes
+    cdef char *raw                          # one frame
+    cdef size_t capacity                    # bytes of `raw`; it grows for a large value
     cdef uint32_t crc                       # of the newest frame
     cdef uint64_t synced                    # of the bytes written
     cdef SnapshotFooter counted             # so far
@@ -150,7 +152,8 @@ cdef class SnapshotReader:
     cdef uint64_t size                      # bytes of the file
     cdef uint64_t at                        # offset of the next frame
     cdef uint32_t crc                       # of the newest frame
-    cdef char *stored                       # one frame, SNAPSHOT_FRAME_MAX bytes
+    cdef char *stored                       # one frame
+    cdef size_t capacity                    # bytes of `stored`; it grows for a large value
     cdef list parts                         # of `engine`
     cdef uint64_t engine_bytes              # so far
     cdef SnapshotFooter counted             # so far

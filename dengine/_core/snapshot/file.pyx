@@ -20,9 +20,10 @@ from dengine._core.base.borders cimport MAX_KEY, PAGE, iovec, unlikely
 from dengine._core.base.crc cimport crc32c
 from dengine._core.base.fault cimport FAILPOINT, FORMAT
 from dengine._core.base.fields cimport Reader, read_from
+from dengine._core.base.memory cimport grown
 from dengine._core.disk.jobs cimport write_all
 from dengine._core.snapshot.items cimport (SNAPSHOT_FRAME, SNAPSHOT_FRAME_MAX, ItemFields,
-                                           item_take, items_check, items_encode)
+                                           encoded_size, item_take, items_check, items_encode)
 from dengine._core.snapshot.terms cimport terms_encode, terms_load
 from dengine._core.store.idempotency cimport IDEMPOTENCY_MAX, Kept
 from dengine._core.store.tree cimport tree_drop, tree_hold, tree_seek
@@ -36,6 +37,7 @@ cdef enum:
     HEADER_CRC_FROM = 16
     FRAME_CRC_FROM = 4
     MODE = 0o600
+    BUFFER = 2 * SNAPSHOT_FRAME     # bytes that a frame's buffer starts with
     UNNUMBERED = 48             # bytes of a Kept in format 1: all before its number
 
 cdef enum Stage:                # of a writer, in this order
@@ -83,7 +85,8 @@ cdef class SnapshotWriter(Work):
         self.temporary = b""
         self.old = []
         self.root = NULL
-        self.raw = <char *>malloc(SNAPSHOT_FRAME_MAX)
+        self.capacity = BUFFER
+        self.raw = <char *>malloc(BUFFER)
         if self.raw == NULL:
             raise MemoryError
 
@@ -212,8 +215,10 @@ cdef class SnapshotWriter(Work):
             piece = self.tokens[self.tokens_at:self.tokens_at + SNAPSHOT_FRAME]
             self.tokens_at += PyBytes_GET_SIZE(piece)
             return self.write_frame(TOKENS, PyBytes_AS_STRING(piece), PyBytes_GET_SIZE(piece))
+        if self.item != NULL:
+            self.raw = <char *>grown(self.raw, encoded_size(self.item), &self.capacity, 1, BUFFER)
         with nogil:
-            n = items_encode(self.raw, &self.at, &self.item, &keys)
+            n = items_encode(self.raw, self.capacity, &self.at, &self.item, &keys)
         self.counted.keys += keys
         if unlikely(n < 0):
             raise InvariantError("the store has a key or value above its limit")
@@ -320,7 +325,8 @@ cdef class SnapshotReader:
         self.states = []
         self.orders = []
         self.tokens = []
-        self.stored = <char *>malloc(SNAPSHOT_FRAME_MAX)
+        self.capacity = BUFFER
+        self.stored = <char *>malloc(BUFFER)
         self.last_key = <char *>malloc(MAX_KEY)
         if self.stored == NULL or self.last_key == NULL:
             raise MemoryError
@@ -355,8 +361,9 @@ cdef class SnapshotReader:
     cpdef bint step(self) except -1:
         cdef SnapshotFrame f
         cdef bytes unpacked
-        cdef const char *raw = self.stored
+        cdef const char *raw
         self.read_frame(&f)
+        raw = self.stored
         if f.flags & LZ4:
             unpacked = self.unpack(&f)
             raw = PyBytes_AS_STRING(unpacked)
@@ -431,6 +438,7 @@ cdef class SnapshotReader:
             self.corrupt("a frame has an impossible length")
         if f.stored > left - sizeof(SnapshotFrame):
             self.corrupt("the file ends within a frame")
+        self.stored = <char *>grown(self.stored, f.stored, &self.capacity, 1, BUFFER)
         self.read(self.stored, f.stored, self.at + sizeof(SnapshotFrame))
         with nogil:
             crc = frame_crc(f, self.stored, self.crc)

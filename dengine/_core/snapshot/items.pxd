@@ -27,9 +27,14 @@ ctypedef struct ItemFields:
     const char *key
     const char *value
 
-# Items from `next` on into the SNAPSHOT_FRAME_MAX bytes at `to`, until SNAPSHOT_FRAME of them are
-# in use: bytes, 0 at the end. `next` goes on, `count` grows. -1: one is above the limits.
-cdef int64_t items_encode(char *to, Cursor *at, const Item **next, uint64_t *count) noexcept nogil
+# Encodes items from `next` on into the `capacity` bytes at `to`, until SNAPSHOT_FRAME of them are
+# in use or the next item does not fit. Returns bytes, 0 at the end. `next` goes on, `count` grows.
+# -1: an item is above the limits.
+cdef int64_t items_encode(char *to, size_t capacity, Cursor *at, const Item **next,
+                          uint64_t *count) noexcept nogil
+
+cdef inline size_t encoded_size(const Item *item) noexcept nogil:
+    return ITEM_HEADER + <size_t>item.key_size + item.value_size
 
 # How many items n bytes hold. -1: not such as a store of this revision has, in ascending order and
 # above the last key (`first`: there is none), which the newest one replaces: MAX_KEY bytes.

@@ -10,19 +10,20 @@ from dengine._core.base.fields cimport Writer, give_bytes, give_u32, read_from
 from dengine._core.store.tree cimport tree_next
 
 
-cdef int64_t items_encode(char *to, Cursor *at, const Item **next, uint64_t *count) noexcept nogil:
+cdef int64_t items_encode(char *to, size_t capacity, Cursor *at, const Item **next,
+                          uint64_t *count) noexcept nogil:
     cdef const Item *item = next[0]
     cdef Writer w
     w.at = <uint8_t *>to
-    w.end = w.at + SNAPSHOT_FRAME_MAX
+    w.end = w.at + capacity
     w.bad = False
-    while item != NULL and w.at - <uint8_t *>to < SNAPSHOT_FRAME:
+    while (item != NULL and w.at - <uint8_t *>to < SNAPSHOT_FRAME
+           and encoded_size(item) <= <size_t>(w.end - w.at)):
         w.bad |= item.key_size > MAX_KEY or item.value_size > MAX_VALUE
         give_u32(&w, item.key_size)
         give_u32(&w, item.value_size)
         # Revisions, version, lease, key and value lie in one piece.
-        give_bytes(&w, &item.create_revision,
-                   ITEM_HEADER - 8 + <size_t>item.key_size + item.value_size)
+        give_bytes(&w, &item.create_revision, encoded_size(item) - 8)
         count[0] += 1
         item = tree_next(at)
     next[0] = item

@@ -14,6 +14,7 @@ cdef class Changes:
     cdef uint32_t count
     cdef bytes command          # `used` bytes of it; known to nobody else. None: no change yet
     cdef size_t used
+    cdef bint large             # it may exceed 1 MiB, which takes cluster level 3
     # The revision of all that it changed, once it is written; 0: nothing was written.
     cdef readonly uint64_t revision
 
@@ -22,4 +23,4 @@ cdef class Changes:
     cdef bytes end(self)
     # TooLargeError, TypeError, RuntimeError: this change was not taken, the others stay.
     cdef int add(self, uint8_t op, object key, object value) except -1
-    cdef int reserve(self, size_t n) except -1
+    cdef int reserve(self, size_t n, bint large) except -1

@@ -7,7 +7,7 @@ from cpython.bytes cimport (PyBytes_AS_STRING, PyBytes_CheckExact, PyBytes_FromS
 from cpython.unicode cimport PyUnicode_CheckExact
 from libc.string cimport memcpy, memset
 
-from dengine._core.base.borders cimport MAX_COMMAND, likely, unlikely
+from dengine._core.base.borders cimport LEVEL2_COMMAND, LEVEL2_VALUE, MAX_BATCH, likely, unlikely
 from dengine._core.base.fields cimport Writer
 from dengine._core.store.command cimport (BATCH, COMMAND_HEADER, DELETE, MAX_CHANGES, PUT, Change,
                                           bytes_of, check_size, give_change)
@@ -63,7 +63,8 @@ cdef class Changes:
             raise RuntimeError("a batch takes changes inside its `with` only: this one was not "
                                "written; make another batch for it")
         n = sizeof(Change) + key_size + value_size
-        self.reserve(n)
+        # Below level 3 a batch ends at 1 MiB, unless one of its values needs that level anyway.
+        self.reserve(n, self.large or value_size > LEVEL2_VALUE)
         w.at = <uint8_t *>PyBytes_AS_STRING(self.command) + self.used
         w.end = w.at + n
         give_change(&w, op, k, key_size, v, value_size)
@@ -71,21 +72,22 @@ cdef class Changes:
         self.count += 1
         return 0
 
-    cdef int reserve(self, size_t n) except -1:
+    cdef int reserve(self, size_t n, bint large) except -1:
         """Room for n more bytes."""
         cdef size_t needed = n + (self.used if self.count else COUNT + sizeof(self.count))
-        cdef size_t size
+        cdef size_t size, limit = MAX_BATCH if large else LEVEL2_COMMAND
         cdef bytes wider
         if likely(self.count and needed <= <size_t>PyBytes_GET_SIZE(self.command)
-                  and self.count < MAX_CHANGES):
+                  and self.count < MAX_CHANGES and large == self.large):
             return 0
-        if needed > MAX_COMMAND or self.count == MAX_CHANGES:
+        if needed > limit or self.count == MAX_CHANGES:
             raise BatchFullError(
                 f"the batch is full, {self.count} changes in {self.used} bytes (limits: "
-                f"{MAX_CHANGES}, {MAX_COMMAND}): this one was not added; write the batch as it is "
-                "and begin another")
-        size = min(max(2 * needed, <size_t>FIRST), <size_t>MAX_COMMAND)
+                f"{MAX_CHANGES}, {limit}): this one was not added; write the batch as it is "
+                "and begin another" + ("" if large else "; `dengine upgrade` raises the limit"))
+        size = min(max(2 * needed, <size_t>FIRST), limit)
         wider = PyBytes_FromStringAndSize(NULL, size)
+        self.large = large
         if self.count:
             memcpy(PyBytes_AS_STRING(wider), PyBytes_AS_STRING(self.command), self.used)
         else:

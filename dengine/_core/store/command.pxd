@@ -24,7 +24,8 @@
 from cpython.bytes cimport PyBytes_CheckExact
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
-from dengine._core.base.borders cimport MAX_KEY, MAX_VALUE, likely, unlikely
+from dengine._core.base.borders cimport (LEVEL2_COMMAND, LEVEL2_VALUE, MAX_KEY, MAX_VALUE, likely,
+                                         unlikely)
 from dengine._core.base.fields cimport Reader, Writer, give_bytes, take_bytes
 from dengine._core.store.steps cimport TIMED
 
@@ -53,13 +54,9 @@ cdef enum:
     KEYED = 64                  # bit of op
 
 cdef enum:
-    # What a node may use of the log and of snapshots: 1 is what version 0.1 knows. This is
-    # the highest that this program knows; which one its cluster has is Machine.level.
-    LEVEL = 2
-
-cdef inline bint needs_level(uint8_t op) noexcept nogil:
-    """May a command of this op be in the log of a cluster of level 2 only?"""
-    return <uint8_t>((op & ~KEYED) - (BATCH + 1)) <= RISE - (BATCH + 1)
+    # The highest cluster level that this program knows; the current one is Machine.level. Level 1
+    # is version 0.1. Level 2 (version 0.2) adds operations 6 to 15, level 3 commands above 1 MiB.
+    LEVEL = 3
 
 cdef enum Compare:
     IS_REVISION = 0             # the key's mod_revision equals `revision`; 0: it does not exist
@@ -88,7 +85,7 @@ ctypedef struct Command:
     const char *key
     uint32_t key_size
     const char *value
-    uint32_t value_size
+    uint32_t value_size         # BATCH, TXN: of the largest value in it
     uint32_t count              # BATCH: 1 to MAX_CHANGES
     Reader changes              # BATCH: all of them, each good; TXN: its Branches, likewise
 
@@ -106,6 +103,15 @@ cdef inline bytes text(object x):
 
 # 0; -1: not a command of this format; -2: an op of a newer format.
 cdef int command_decode(const char *p, size_t n, Command *out) noexcept nogil
+
+cdef inline uint8_t level_of(const Command *c, size_t n) noexcept nogil:
+    """Returns the lowest cluster level whose nodes can all apply this command of n bytes."""
+    if unlikely(n > LEVEL2_COMMAND or c.value_size > LEVEL2_VALUE):
+        return 3
+    return 2 if BATCH < c.op <= RISE else 1
+
+# Returns whether the command can only shrink the store. `reads`: a transaction may also read.
+cdef bint only_deletes(const char *p, size_t n, bint reads) noexcept nogil
 
 cdef inline int take_change(Reader *r, Command *out) noexcept nogil:
     """The next one of a batch: op, key and value. -1 or -2 as of a command."""

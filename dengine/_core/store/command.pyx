@@ -5,11 +5,11 @@ This module decides what the bytes of a command mean, and how large a key or a v
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.string cimport memcpy, memset
 
-from dengine._core.base.borders cimport MAX_COMMAND, MAX_KEY, MAX_VALUE, unlikely
+from dengine._core.base.borders cimport LEVEL2_VALUE, MAX_COMMAND, MAX_KEY, MAX_VALUE, unlikely
 from dengine._core.base.fields cimport (Reader, Writer, give_bytes, give_u8, give_u32, give_u64,
                                         read_from, take_u8, take_u32, take_u64)
 from dengine._core.store.leases cimport LEASE_TTL_MAX, may_choose
-from dengine._core.store.steps cimport TIME_BYTES, check_parts
+from dengine._core.store.steps cimport TIME_BYTES, check_parts, parts_only_delete
 from dengine._core.store.tokens cimport MAX_NAME, MAX_TOKEN, REPLACE
 
 from dengine.errors import RequestError, TooLargeError
@@ -22,6 +22,11 @@ cdef packed struct CommandHeader:
     uint64_t session
     uint64_t sequence
     uint64_t floor
+
+cdef packed struct PutHead:     # of a plain put, which most commands are; its key follows
+    CommandHeader header
+    uint64_t lease
+    uint32_t key_size
 
 
 cdef uint8_t take_hashes(Reader *r, uint8_t op, Command *out) noexcept nogil:
@@ -46,6 +51,7 @@ cdef int take_changes(Reader *r, Command *out) noexcept nogil:
         fault = take_change(r, &each)
         if unlikely(fault):
             return fault
+        out.value_size = max(out.value_size, each.value_size)
     return -1 if r.at != r.end else 0
 
 
@@ -55,7 +61,7 @@ cdef int take_txn(Reader *r, Command *out) noexcept nogil:
     r.end -= TIME_BYTES
     memcpy(&out.time_ms, r.end, TIME_BYTES)
     out.changes = r[0]
-    return check_parts(r)
+    return check_parts(r, &out.value_size)
 
 
 class RevisionError(RequestError, OverflowError):
@@ -64,21 +70,40 @@ class RevisionError(RequestError, OverflowError):
 
 cdef int command_decode(const char *p, size_t n, Command *out) noexcept nogil:
     cdef const CommandHeader *h = <const CommandHeader *>p
-    cdef Reader r
-    cdef uint8_t op
     if unlikely(n < COMMAND_HEADER or n > MAX_COMMAND):
         return -1
-    read_from(&r, p + COMMAND_HEADER, n - COMMAND_HEADER)
-    op = h.op
+    out.op = h.op
     out.session = h.session
     out.sequence = h.sequence
     out.floor = h.floor
+    out.ttl = 0
+    out.keyed = False
+    return take_put(p, n, out) if h.op == PUT else take_fields(p, n, out)
+
+
+cdef inline int take_put(const char *p, size_t n, Command *out) noexcept nogil:
+    cdef const PutHead *h = <const PutHead *>p
+    cdef size_t fixed = sizeof(PutHead) + sizeof(out.value_size)
+    if unlikely(n < fixed or h.lease or not 0 < h.key_size <= min(n - fixed, <size_t>MAX_KEY)):
+        return -1
+    out.lease = 0
+    out.key = p + sizeof(PutHead)
+    out.key_size = h.key_size
+    out.value = p + fixed + h.key_size
+    memcpy(&out.value_size, out.key + h.key_size, sizeof(out.value_size))
+    return -1 if unlikely(out.value_size != n - fixed - h.key_size
+                          or out.value_size > MAX_VALUE) else 0
+
+
+cdef int take_fields(const char *p, size_t n, Command *out) noexcept nogil:
+    """Decodes what follows the header of any command."""
+    cdef Reader r
+    cdef uint8_t op = out.op
+    read_from(&r, p + COMMAND_HEADER, n - COMMAND_HEADER)
     out.key = NULL
     out.value = NULL
     out.key_size = 0
     out.value_size = 0
-    out.ttl = 0
-    out.keyed = False
     if unlikely(op & KEYED):
         op = take_hashes(&r, op, out)
         r.bad |= op == REGISTER
@@ -132,6 +157,22 @@ cdef int command_decode(const char *p, size_t n, Command *out) noexcept nogil:
     return -1 if r.bad or r.at != r.end else 0
 
 
+cdef bint only_deletes(const char *p, size_t n, bint reads) noexcept nogil:
+    cdef Command c, change
+    cdef uint32_t _
+    if command_decode(p, n, &c):
+        return False
+    if c.op == TXN:
+        return parts_only_delete(c.changes, reads)
+    if c.op != BATCH:
+        return c.op == DELETE or c.op == DELETE_IF or c.op == REVOKE or c.op == RISE
+    for _ in range(c.count):
+        take_change(&c.changes, &change)
+        if change.op != DELETE:
+            return False
+    return True
+
+
 cdef inline bytes blank(size_t n, Writer *w):
     """An uninitialised command of n bytes and a writer behind its zeroed session fields."""
     cdef bytes out = PyBytes_FromStringAndSize(NULL, n)
@@ -164,7 +205,7 @@ cdef int refuse_size(size_t key_size, size_t value_size) except -1:
 
 
 cdef inline bytes encode(uint8_t op, uint8_t compare, uint64_t revision, bytes key, bytes value):
-    cdef bint puts = op == PUT or op == PUT_IF
+    cdef bint puts = op == PUT_IF
     if unlikely(key is None or (puts and value is None)):
         raise TypeError("keys and values are bytes")
     cdef size_t k = PyBytes_GET_SIZE(key)
@@ -190,7 +231,19 @@ cdef inline bytes encode(uint8_t op, uint8_t compare, uint64_t revision, bytes k
 
 
 cdef bytes encode_put(bytes key, bytes value):
-    return encode(PUT, 0, 0, key, value)
+    if unlikely(key is None or value is None):
+        raise TypeError("keys and values are bytes")
+    cdef size_t k = PyBytes_GET_SIZE(key), v = PyBytes_GET_SIZE(value)
+    check_size(k, v)
+    cdef uint32_t value_size = <uint32_t>v
+    cdef bytes out = PyBytes_FromStringAndSize(NULL, sizeof(PutHead) + k + sizeof(value_size) + v)
+    cdef PutHead *h = <PutHead *>PyBytes_AS_STRING(out)
+    cdef char *at = <char *>(h + 1)
+    h[0] = PutHead(CommandHeader(PUT, 0, 0, 0), 0, <uint32_t>k)
+    memcpy(at, PyBytes_AS_STRING(key), k)
+    memcpy(at + k, &value_size, sizeof(value_size))
+    memcpy(at + k + sizeof(value_size), PyBytes_AS_STRING(value), v)
+    return out
 
 
 cdef bytes encode_delete(bytes key):
@@ -239,9 +292,9 @@ cdef bytes encode_order(bytes order):
     cdef size_t n = PyBytes_GET_SIZE(order)
     cdef Writer w
     cdef bytes out
-    if n > MAX_VALUE:
-        raise TooLargeError(f"the arguments have {n} bytes, the limit is {MAX_VALUE}: nothing was "
-                            "changed; divide them over several commands")
+    if n > LEVEL2_VALUE:
+        raise TooLargeError(f"the arguments have {n} bytes, the limit is {LEVEL2_VALUE}: nothing "
+                            "was changed; divide them over several commands")
     out = blank(COMMAND_HEADER + 4 + n, &w)
     w.at[0] = ORDER
     w.at += COMMAND_HEADER

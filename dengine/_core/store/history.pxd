@@ -6,15 +6,18 @@
 #
 # Invariants (the tests check them):
 # - every change after revision `base` is here, in ascending order of the revisions;
-# - all pieces together have at most `limit` bytes;
+# - all pieces together have at most `limit` bytes. Pieces that a revision takes beyond its first
+#   LARGE bytes may exceed that by `extra_limit`, so that a watcher can follow the largest values;
 # - a piece never gets the number of another: a Spot in one that went is recognised.
 cimport cython
 from libc.stdint cimport int32_t, uint32_t, uint64_t
 
-from dengine._core.base.borders cimport Item
+from dengine._core.base.borders cimport LEVEL2_COMMAND, Item
 
 cdef enum:
-    PIECES = 64                 # at most; as much as one of them is forgotten at once
+    PARTS = 64                  # of the limit: so much is forgotten at once
+    PIECES = 128                # at most: the parts, and the extra pieces
+    LARGE = 2 * LEVEL2_COMMAND  # bytes: a value of 1 MiB and the one before it
     PIECE_LEAST = 4096          # bytes
     NONE = -1                   # as a size: there is no value
 
@@ -36,6 +39,7 @@ ctypedef struct Piece:
     size_t size                 # bytes of all of it
     size_t used                 # of `data`; of the newest piece, History.at says it
     uint64_t last               # revision of its last Edit; likewise History.last
+    size_t extra                # `size` if it counts as extra, else 0
     char data[0]
 
 ctypedef struct Spot:           # where an Edit begins, or the next one will
@@ -48,6 +52,10 @@ cdef class History:
     cdef readonly size_t limit          # bytes; 0: none is kept
     cdef readonly size_t bytes          # of all pieces
     cdef readonly uint64_t base         # the oldest revision after which nothing is missing
+    cdef size_t extra                   # bytes of the extra pieces
+    cdef size_t extra_limit
+    cdef size_t taken                   # bytes of the pieces that began with revision `taking`
+    cdef uint64_t taking
     cdef uint64_t last                  # revision of the newest Edit
     cdef char *at                       # where the next one goes, and where its piece ends
     cdef char *end
@@ -57,7 +65,7 @@ cdef class History:
 
     cdef int open(self, size_t limit, uint64_t revision) except -1
     # A change that is about to be made. `before`: the item of the key, or NULL. `value_size` NONE:
-    # the key is deleted. Where memory is out, or one revision has more than `limit`, nothing is
+    # the key is deleted. Where memory is out, or one revision exceeds the limits, nothing is
     # left: the history begins anew after that revision.
     cdef void add(self, uint64_t revision, const Item *before, const char *key, uint32_t key_size,
                   const char *value, int32_t value_size, uint64_t lease) noexcept
@@ -70,6 +78,7 @@ cdef class History:
     cdef void seek_end(self, Spot *to) noexcept
 
     cdef bint make_room(self, uint64_t revision, size_t n) noexcept
+    cdef bint fits(self, size_t size, size_t extra) noexcept
 
 
 # The item before and after the change, as scan.row_of gives it; None where there was none.

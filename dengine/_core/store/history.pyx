@@ -7,7 +7,7 @@ from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcpy, memset
 
-from dengine._core.base.borders cimport unlikely
+from dengine._core.base.borders cimport MAX_COMMAND, unlikely
 
 
 @cython.final
@@ -20,6 +20,7 @@ cdef class History:
 
     cdef int open(self, size_t limit, uint64_t revision) except -1:
         self.limit = limit
+        self.extra_limit = min(4 * limit, <size_t>(4 * MAX_COMMAND))
         self.begin_anew(revision)
         return 0
 
@@ -27,7 +28,7 @@ cdef class History:
         while self.first < self.next:
             free(self.piece[self.first % PIECES])
             self.first += 1
-        self.bytes = 0
+        self.bytes = self.extra = 0
         self.at = self.end = NULL
         self.base = self.last = revision
 
@@ -59,42 +60,54 @@ cdef class History:
 
     cdef bint make_room(self, uint64_t revision, size_t n) noexcept:
         """A new piece for so many bytes. False: nothing of this revision is kept."""
-        cdef size_t size = max(max(self.limit // PIECES, <size_t>PIECE_LEAST), sizeof(Piece) + n)
+        cdef size_t size = max(max(self.limit // PARTS, <size_t>PIECE_LEAST), sizeof(Piece) + n)
+        cdef size_t extra = 0
         cdef Piece *newest
         cdef Piece *oldest
         cdef Piece *unused = NULL
         if revision <= self.base:                   # what came before in it did not fit
             return False
+        if revision != self.taking:
+            self.taking, self.taken = revision, 0
+        if self.taken + n > LARGE:
+            extra = size = max(size, <size_t>LARGE)
+        self.taken += size
         if self.first < self.next:
             newest = self.piece[(self.next - 1) % PIECES]
             newest.used = self.at - newest.data
             newest.last = self.last
-        while self.first < self.next and self.bytes + size > self.limit:
+        while self.first < self.next and not self.fits(size, extra):
             oldest = self.piece[self.first % PIECES]
             if oldest.last == revision:             # its own first changes would go
                 break
             self.first += 1
             self.bytes -= oldest.size
+            self.extra -= oldest.extra
             self.base = oldest.last
             if oldest.size == size and unused == NULL:
                 unused = oldest
             else:
                 free(oldest)
-        if self.bytes + size <= self.limit and unused == NULL:
-            unused = <Piece *>malloc(size)
-        elif self.bytes + size > self.limit:
+        if not self.fits(size, extra):
             free(unused)
             unused = NULL
+        elif unused == NULL:
+            unused = <Piece *>malloc(size)
         if unused == NULL:
             self.begin_anew(revision)
             return False
         unused.size = size
+        unused.extra = extra
+        self.extra += extra
         self.piece[self.next % PIECES] = unused
         self.next += 1
         self.bytes += size
         self.at = unused.data
         self.end = <char *>unused + size
         return True
+
+    cdef bint fits(self, size_t size, size_t extra) noexcept:
+        return self.bytes + size <= self.limit + min(self.extra + extra, self.extra_limit)
 
     # ------------------------------------------------------------------------------------ reading
     cdef bint has(self, const Spot *at) noexcept:

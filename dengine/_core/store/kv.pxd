@@ -66,7 +66,8 @@ cdef class KV:
     cdef Bucket **directory             # 2^depth of them
     cdef uint32_t depth
     cdef uint64_t seed[2]
-    # Of a key that its caller is about to change, as `seek` left it: a hint, which `find` checks.
+    # A key that its caller is about to change, or None; and its place as `seek` left it.
+    cdef bytes coming_key
     cdef Place coming
     cdef size_t coming_size             # of key and value; 0: it has been drawn near
 
@@ -75,14 +76,19 @@ cdef class KV:
     # Both make the change at revision + 1 and advance it. MemoryError: nothing was changed.
     cdef int put(self, const char *key, uint32_t key_size, const char *value, uint32_t value_size,
                  uint64_t lease) except -1
+    # The same as `put`, for a key whose place `seek` has found.
+    cdef int put_at(self, const Place *at, const char *key, uint32_t key_size, const char *value,
+                    uint32_t value_size, uint64_t lease) except -1
     cdef int delete(self, const char *key, uint32_t key_size) except -1     # 1 deleted, 0 missing
     # For a command that comes soon: `seek` asks the memory for the key's slot and `approach`, when
     # that has arrived, for the item, of about `size` bytes. Nothing is changed, no key is read.
     cdef void seek(self, const char *key, uint32_t key_size, Place *at) noexcept
     cdef void approach(self, Place *at, size_t size) noexcept
+    cdef void expect(self, bytes key, size_t value_size) noexcept       # makes it the coming one
+    # `seek`, unless this is the coming key, whose place is known.
+    cdef void locate(self, const char *key, uint32_t key_size, Place *at) noexcept
     cdef void draw_near(self) noexcept  # `approach` for what is coming, with all lines of its item
-    # The item of the key, as `get` gives it. `at` is as `seek` and `approach` left it, or has no
-    # bucket.
+    # The item of the key, as `get` gives it. `at` is as `seek` and `approach` left it.
     cdef const Item *find(self, const Place *at, const char *key, uint32_t key_size) noexcept
     # A put where the key was found so; whatever was changed since, this is safe. False: nothing was
     # done, `put` has to.

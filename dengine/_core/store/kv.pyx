@@ -50,7 +50,8 @@ cdef class KV:
         r.root, r.directory, r.depth = self.root, self.directory, self.depth
         self.root = NULL
         self.directory = NULL
-        self.coming.bucket = NULL
+        self.coming_key = None
+        self.coming_size = 0
         return r
 
     # ---------------------------------------------------------------- for the core
@@ -61,7 +62,13 @@ cdef class KV:
 
     cdef int put(self, const char *key, uint32_t key_size, const char *value, uint32_t value_size,
                  uint64_t lease) except -1:
-        cdef uint32_t hash = hash_of(self.seed, key, key_size)
+        cdef Place at
+        at.hash = hash_of(self.seed, key, key_size)
+        return self.put_at(&at, key, key_size, value, value_size, lease)
+
+    cdef int put_at(self, const Place *at, const char *key, uint32_t key_size, const char *value,
+                    uint32_t value_size, uint64_t lease) except -1:
+        cdef uint32_t hash = at.hash
         cdef Bucket *bucket = bucket_of(self.directory, self.depth, hash)
         cdef int slot = probe(bucket, hash, key, key_size)
         cdef Item *old = bucket.slot[slot].item
@@ -117,6 +124,18 @@ cdef class KV:
             prefetch(item + size // 2)
             prefetch(item + size - 1)
 
+    cdef void expect(self, bytes key, size_t value_size) noexcept:
+        self.seek(PyBytes_AS_STRING(key), <uint32_t>PyBytes_GET_SIZE(key), &self.coming)
+        self.coming_key = key
+        self.coming_size = PyBytes_GET_SIZE(key) + value_size
+
+    cdef void locate(self, const char *key, uint32_t key_size, Place *at) noexcept:
+        if (self.coming_key is not None and PyBytes_GET_SIZE(self.coming_key) == key_size
+                and memcmp(PyBytes_AS_STRING(self.coming_key), key, key_size) == 0):
+            at[0] = self.coming
+        else:
+            self.seek(key, key_size, at)
+
     cdef void draw_near(self) noexcept:
         self.approach(&self.coming, 0)
         prefetch_all(self.coming.bucket.slot[self.coming.slot].item,
@@ -124,14 +143,10 @@ cdef class KV:
         self.coming_size = 0
 
     cdef const Item *find(self, const Place *at, const char *key, uint32_t key_size) noexcept:
-        cdef const Item *item
+        cdef const Item *item = at.bucket.slot[at.slot].item
         cdef Bucket *bucket
-        cdef const Place *hint = at if at.bucket != NULL else &self.coming
-        item = hint.bucket.slot[hint.slot].item if hint.bucket != NULL else NULL
         if item != NULL and item.key_size == key_size and memcmp(item.data, key, key_size) == 0:
             return item
-        if at.bucket == NULL:
-            return self.get(key, key_size)
         bucket = bucket_of(self.directory, self.depth, at.hash)
         return bucket.slot[probe(bucket, at.hash, key, key_size)].item
 
@@ -443,7 +458,8 @@ cdef uint64_t siphash(const uint64_t *seed, const char *p, size_t n) noexcept no
         sip_round(v)
         v[0] ^= word
     word = 0
-    memcpy(&word, p + n // 8 * 8, n % 8)
+    if n % 8:
+        memcpy(&word, p + n // 8 * 8, n % 8)
     last |= word
     v[3] ^= last
     sip_round(v)

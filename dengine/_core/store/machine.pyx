@@ -12,15 +12,16 @@ from dengine._core.base.borders cimport (CONFLICT, KEYS_FULL, MAX_KEY, MISMATCH,
 from dengine._core.base.fault cimport FAILPOINT
 from dengine._core.base.fields cimport Reader, padded
 from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_NOOP, ENTRY_RENEWAL,
-                                        ENTRY_SWITCH, ENTRY_TICK, Record)
+                                        ENTRY_TICK, Record, is_switch)
 from dengine._core.store.command cimport (BATCH, COMPACT, DELETE, DELETE_IF, EXISTS, GRANT, LEVEL,
                                           MAX_CHANGES, ORDER, PUT, PUT_IF, REGISTER, REVOKE, RISE,
-                                          TOKEN, TXN, command_decode, jump_decode, needs_level,
+                                          TOKEN, TXN, command_decode, jump_decode,
                                           renewal_decode, switch_decode, take_change, tick_decode)
 from dengine._core.store.history cimport NONE, Edit, History
 from dengine._core.store.idempotency cimport Kept
 from dengine._core.store.leases cimport id_of, keys_of
 from dengine._core.store.sessions cimport Applied, Registered
+from dengine._core.store.txn cimport LEVEL2_GIVEN, LEVEL3_GIVEN
 
 from dengine.errors import FormatError, InvariantError
 
@@ -30,9 +31,6 @@ cdef extern from "native.h" nogil:
 cdef enum:
     AHEAD = 16                  # entries between asking the memory for something and using it
     DROPPED = 1000              # results that go with one tick at most: 10,000 a second
-
-
-cdef Place NOWHERE                              # nobody looked for the key; its bucket is NULL
 
 
 @cython.final
@@ -53,6 +51,8 @@ cdef class Machine:
     cdef int apply(self, const char *record, Results to) except -1:
         cdef Entry e
         decode(record, &e)
+        if e.fault == 0 and e.command.key != NULL:
+            self.kv.locate(e.command.key, e.command.key_size, &e.place)
         return self.apply_entry(&e, to)
 
     cdef void look_ahead(self) noexcept:
@@ -141,7 +141,7 @@ cdef class Machine:
             changes = self.tick(payload, r.length - RECORD_HEADER, r.index)
         elif r.kind == ENTRY_RENEWAL:
             changes = self.renew(payload, r.length - RECORD_HEADER, r.index)
-        elif r.kind == ENTRY_SWITCH:
+        elif is_switch(r.kind):
             self.rise(payload, r.length - RECORD_HEADER, r.index)
         self.applied = r.index
         return changes
@@ -241,8 +241,7 @@ cdef class Machine:
 
     cdef int execute(self, const Command *c, const Place *at, Outcome *out) except -1:
         if unlikely(c.op >= BATCH):
-            assert self.level >= LEVEL or not needs_level(c.op), (
-                "a new operation stands behind the switch")
+            assert self.level > 1 or c.op == BATCH, "a new operation stands behind the switch"
             return self.execute_more(c, out)
         if (c.op == PUT_IF or c.op == DELETE_IF) and not self.holds(c, out):
             return 0
@@ -256,6 +255,7 @@ cdef class Machine:
             return self.execute_all(c, out)
         if c.op == TXN:
             self.clock.advance(c.time_ms)
+            self.txn.most_given = LEVEL3_GIVEN if self.level >= 3 else LEVEL2_GIVEN
             return self.txn.run(self, change_one, has_lease, self.kv, c,
                                 self.writes.awaits(c.session, c.sequence), out)
         if c.op == GRANT:
@@ -385,10 +385,9 @@ cdef inline int set_item(Machine self, const Command *c, const Place *at,
                          <int32_t>c.value_size, lease)
         if before != NULL and self.kv.rewrite(<Item *>before, c.value, c.value_size, lease):
             return 0
-    elif at.bucket != NULL and self.kv.overwrite(
-            at, c.key, c.key_size, c.value, c.value_size, lease):
+    elif self.kv.overwrite(at, c.key, c.key_size, c.value, c.value_size, lease):
         return 0
-    return self.kv.put(c.key, c.key_size, c.value, c.value_size, lease)
+    return self.kv.put_at(at, c.key, c.key_size, c.value, c.value_size, lease)
 
 
 cdef bint remove(Machine self, const Command *c, const Place *at) except -1:
@@ -404,10 +403,10 @@ cdef bint remove(Machine self, const Command *c, const Place *at) except -1:
     return True
 
 
-cdef bint put_for(Machine self, const Command *c) except -1:
+cdef bint put_for(Machine self, const Command *c, const Place *at) except -1:
     """A put with a time of its own, which a lease of this one key has."""
     cdef uint64_t lease = self.leases.make(0, c.ttl, self.clock.now_ms, c.key, c.key_size)
-    set_item(self, c, &NOWHERE, lease)
+    set_item(self, c, at, lease)
     if self.kv.left:
         self.leases.detach(self.kv.left, c.key, c.key_size)
     return True
@@ -424,9 +423,11 @@ cdef int move(Machine self, const Command *c, uint64_t lease) except -1:
 
 cdef bint change_one(object machine, const Command *c) except -1:
     """One that a transaction makes."""
+    cdef Place at
+    (<Machine>machine).kv.seek(c.key, c.key_size, &at)
     if c.ttl != 0:
-        return put_for(<Machine>machine, c)
-    return change(<Machine>machine, c, &NOWHERE)
+        return put_for(<Machine>machine, c, &at)
+    return change(<Machine>machine, c, &at)
 
 
 cdef bint has_lease(object machine, uint64_t id, uint64_t keys) noexcept:

@@ -12,8 +12,9 @@ from dengine._core.base.borders cimport MAX_COMMAND, MAX_KEY, unlikely
 from dengine._core.base.digest cimport digest
 from dengine._core.base.fields cimport Reader
 from dengine._core.base.memory cimport grown
-from dengine._core.store.command cimport (COMMAND_HEADER, PUT, TXN, Command, check_size,
-                                          command_decode, encode_keyed, take_change, text)
+from dengine._core.store.command cimport (COMMAND_HEADER, KEYED_BYTES, PUT, TXN, Command,
+                                          check_size, command_decode, encode_keyed, take_change,
+                                          text)
 from dengine._core.store.scan cimport after, lower_of
 from dengine._core.store.steps cimport (ABOVE, ADD, BELOW, CHANGED, CLEAR, COUNT, CREATED, EQUAL,
                                         LEASED, LIST, MAX_STEPS, NEST, NEWEST, OLDEST, ONLY_COUNT,
@@ -23,6 +24,7 @@ from dengine._core.store.steps cimport (ABOVE, ADD, BELOW, CHANGED, CLEAR, COUNT
 from dengine.errors import InvariantError, RequestError, TooLargeError
 
 cdef enum:
+    MAX_SCRIPT = MAX_COMMAND - KEYED_BYTES      # the same with and without an Idempotency-Key
     FIRST = 512                 # bytes of the buffer; doubled as it fills
     EXISTENCE = 100             # in WHATS: it is asked for as a VERSION
 
@@ -46,10 +48,9 @@ cdef class Script:
         free(self.data)
 
     cdef int reserve(self, size_t n) except -1:
-        if unlikely(self.size + n > MAX_COMMAND):
+        if unlikely(self.size + n > MAX_SCRIPT):
             raise TooLargeError(
-                f"the transaction has more than {MAX_COMMAND} bytes: nothing was changed; divide "
-                "it")
+                f"the transaction has more than {MAX_SCRIPT} bytes: nothing was changed; divide it")
         if self.size + n > self.capacity:
             self.data = <char *>grown(self.data, self.size + n, &self.capacity, 1, FIRST)
         return 0

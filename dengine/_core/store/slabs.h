@@ -141,6 +141,7 @@ static void *slab_take(size_t n) {
         else {
             p = (char *)s + s->fresh;
             s->fresh += s->size;
+            prefetch_all((char *)s + s->fresh, s->size);    /* for the next one */
         }
         s->used++;
         slab_used += s->size;

@@ -140,7 +140,8 @@ cdef inline bint take_step(Reader *r, Step *out) noexcept nogil:
     return not r.bad
 
 # Is this what a transaction may hold? It is looked at whole: nothing may turn out bad once the
-# first change is made. 0; -1: it is none; -2: it is of a newer format.
-cdef int check_parts(Reader *r) noexcept nogil
-# Can it be done where there is no memory for more data?
-cdef bint parts_only_delete(Reader r) noexcept nogil
+# first change is made. 0; -1: it is none; -2: it is of a newer format. `largest`: bytes of its
+# largest value.
+cdef int check_parts(Reader *r, uint32_t *largest) noexcept nogil
+# Returns whether its steps only delete. `reads`: it may also read, if it deletes something.
+cdef bint parts_only_delete(Reader r, bint reads) noexcept nogil

@@ -3,15 +3,21 @@ from libc.string cimport memcmp
 
 from dengine._core.base.fields cimport read_from
 
-
-cdef int check_parts(Reader *r) noexcept nogil:
-    cdef uint32_t count = 0
-    cdef bint timed = False, marked = r.at != r.end and r.at[0] & TIMED
-    cdef int fault = check_all(r, &count, &timed, False)
-    return -1 if fault == 0 and timed != marked else fault
+cdef struct Tally:              # of a transaction, nested ones included
+    uint32_t count              # comparisons and steps
+    uint32_t largest            # bytes of a value
+    bint timed                  # a step has a TTL
 
 
-cdef int check_all(Reader *r, uint32_t *count, bint *timed, bint nested) noexcept nogil:
+cdef int check_parts(Reader *r, uint32_t *largest) noexcept nogil:
+    cdef Tally tally = Tally(0, 0, False)
+    cdef bint marked = r.at != r.end and r.at[0] & TIMED
+    cdef int fault = check_all(r, &tally, False)
+    largest[0] = tally.largest
+    return -1 if fault == 0 and tally.timed != marked else fault
+
+
+cdef int check_all(Reader *r, Tally *tally, bint nested) noexcept nogil:
     cdef Parts parts
     cdef int fault
     take_parts(r, &parts)
@@ -19,46 +25,47 @@ cdef int check_all(Reader *r, uint32_t *count, bint *timed, bint nested) noexcep
         return -2
     if r.bad or r.at != r.end:
         return -1
-    fault = check_comparisons(&parts.compares, count)
+    fault = check_comparisons(&parts.compares, tally)
     if fault == 0:
-        fault = check_steps(&parts.then, count, timed, nested)
+        fault = check_steps(&parts.then, tally, nested)
     if fault == 0:
-        fault = check_steps(&parts.otherwise, count, timed, nested)
+        fault = check_steps(&parts.otherwise, tally, nested)
     return fault
 
 
-cdef int check_comparisons(Reader *r, uint32_t *count) noexcept nogil:
+cdef int check_comparisons(Reader *r, Tally *tally) noexcept nogil:
     cdef Comparison c
     while take_comparison(r, &c):
-        count[0] += 1
+        tally.count += 1
         if c.head.what >= WHATS or c.head.relation >= RELATIONS or c.head.ranged > 1 or c.head.zero:
             return -2
         if (not fits(c.key, c.head.key_size, c.end, c.head.end_size, c.head.ranged)
                 or c.head.value_size > (MAX_VALUE if c.head.what == VALUE else 0)
                 or (c.head.what == VALUE and c.head.number)
-                or (c.head.what >= COUNT and not c.head.ranged) or count[0] > MAX_STEPS):
+                or (c.head.what >= COUNT and not c.head.ranged) or tally.count > MAX_STEPS):
             return -1
+        tally.largest = max(tally.largest, c.head.value_size)
     return -1 if r.bad else 0
 
 
-cdef int check_steps(Reader *r, uint32_t *count, bint *timed, bint nested) noexcept nogil:
+cdef int check_steps(Reader *r, Tally *tally, bint nested) noexcept nogil:
     cdef Step s
     cdef Reader inner
     cdef uint8_t deed
     cdef int fault
     while take_step(r, &s):
-        count[0] += 1
+        tally.count += 1
         deed = s.head.deed
         if deed == 0 or deed >= DEEDS or s.head.zero or s.head.flags & ~allowed(deed):
             return -2
-        if count[0] > MAX_STEPS:
+        if tally.count > MAX_STEPS:
             return -1
-        timed[0] |= s.head.flags & TTL          # a flag of no other step
+        tally.timed |= s.head.flags & TTL          # a flag of no other step
         if deed == NEST:
             if nested or s.head.key_size or s.head.end_size or s.head.number:
                 return -1
             read_from(&inner, s.value, s.head.value_size)
-            fault = check_all(&inner, count, timed, True)
+            fault = check_all(&inner, tally, True)
             if fault:
                 return fault
             continue
@@ -67,6 +74,8 @@ cdef int check_steps(Reader *r, uint32_t *count, bint *timed, bint nested) noexc
                 or (deed != ADD and s.head.value_size > (MAX_VALUE if deed == SET else 0))
                 or not counts(&s)):
             return -1
+        if deed == SET:
+            tally.largest = max(tally.largest, s.head.value_size)
     return -1 if r.bad else 0
 
 
@@ -99,15 +108,20 @@ cdef inline uint8_t allowed(uint8_t deed) noexcept nogil:
     return 0
 
 
-cdef bint parts_only_delete(Reader r) noexcept nogil:
+cdef bint parts_only_delete(Reader r, bint reads) noexcept nogil:
     cdef Parts parts
+    cdef unsigned int deeds, allowed = 1 << REMOVE | 1 << CLEAR
     take_parts(&r, &parts)
-    return steps_only_delete(parts.then) and steps_only_delete(parts.otherwise)
+    deeds = deeds_of(parts.then) | deeds_of(parts.otherwise)
+    if reads and deeds & allowed:
+        allowed |= 1 << READ | 1 << LIST
+    return deeds & ~allowed == 0
 
 
-cdef bint steps_only_delete(Reader r) noexcept nogil:
+cdef unsigned int deeds_of(Reader r) noexcept nogil:
+    """Returns one bit for each kind of step that occurs."""
     cdef Step s
+    cdef unsigned int deeds = 0
     while take_step(&r, &s):
-        if s.head.deed != REMOVE and s.head.deed != CLEAR:
-            return False
-    return True
+        deeds |= 1 << s.head.deed
+    return deeds

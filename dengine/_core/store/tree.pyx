@@ -328,8 +328,9 @@ cdef void absorb(Node *parent, int slot, int other_slot) noexcept nogil:
 cdef void put_entry(Node *node, int slot, Item *item, Node *child) noexcept nogil:
     """Opens a slot in a node that has room."""
     cdef size_t n = node.count - slot
-    memmove(&node.prefix[slot + 1], &node.prefix[slot], n * sizeof(uint64_t))
-    memmove(&node.item[slot + 1], &node.item[slot], n * sizeof(Item *))
+    if n:
+        memmove(&node.prefix[slot + 1], &node.prefix[slot], n * sizeof(uint64_t))
+        memmove(&node.item[slot + 1], &node.item[slot], n * sizeof(Item *))
     node.prefix[slot] = prefix_of(item.data, item.key_size) if item != NULL else 0
     node.item[slot] = item
     if node.height > 0:
@@ -368,6 +369,8 @@ cdef int search(const Node *node, uint64_t prefix,
     cdef int low = inner        # the first child of an inner node has no bound
     cdef int high = node.count
     cdef int middle
+    if low < high and node.prefix[high - 1] < prefix:       # ascending keys need no search
+        return high - inner
     while low < high:
         middle = (low + high) >> 1
         # An equal bound belongs to its child; an equal item is the one looked for.
@@ -395,7 +398,10 @@ cdef int order(const Item *item, const char *key, uint32_t key_size) noexcept no
 
 cdef inline uint64_t prefix_of(const char *key, uint32_t key_size) noexcept nogil:
     cdef uint64_t prefix = 0
-    memcpy(&prefix, key, min(key_size, <uint32_t>sizeof(prefix)))
+    if key_size >= sizeof(prefix):              # a constant size needs no call
+        memcpy(&prefix, key, sizeof(prefix))
+    else:
+        memcpy(&prefix, key, key_size)
     return be64toh(prefix)
 
 

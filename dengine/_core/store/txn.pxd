@@ -7,7 +7,7 @@
 cimport cython
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
-from dengine._core.base.borders cimport Outcome, Waiter
+from dengine._core.base.borders cimport MAX_COMMAND, Outcome, Waiter
 from dengine._core.base.fields cimport Reader
 from dengine._core.store.command cimport Command
 from dengine._core.store.kv cimport KV
@@ -16,7 +16,8 @@ from dengine._core.store.steps cimport MAX_STEPS, Comparison, Step
 cdef enum:                      # of one transaction: every node applies it at the same moment
     MOST_CHANGED = 10000        # keys
     MOST_WALKED = 100000        # keys of ranges that it reads
-    MOST_GIVEN = 16 << 20       # bytes of what it reads
+    LEVEL2_GIVEN = 16 << 20     # bytes of what it reads, below cluster level 3
+    LEVEL3_GIVEN = 2 * MAX_COMMAND      # the largest value, before and after it is replaced
 
 # Makes one change of a key; False: there was nothing to delete.
 ctypedef bint (*Change)(object state, const Command *c) except -1
@@ -37,6 +38,7 @@ cdef class Txn:
     cdef uint64_t changes       # keys that it may change
     cdef uint64_t written       # bytes of values in them
     cdef uint64_t given         # bytes that it may give
+    cdef uint64_t most_given    # the limit for that, by the cluster level; set before `run`
     cdef uint64_t found         # by the comparison that failed
     cdef uint64_t number        # its place or, where all hold, what the last step counted
     cdef uint64_t before        # the revision

@@ -172,7 +172,7 @@ cdef class Txn:
             else:
                 self.weigh_range(&s)
             if (self.changes > MOST_CHANGED or self.walked > MOST_WALKED
-                    or self.given > MOST_GIVEN):
+                    or self.given > self.most_given):
                 return TOO_MUCH
         return 0
 

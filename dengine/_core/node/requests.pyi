@@ -1,0 +1,3 @@
+class Requests:
+    value_bytes: int
+    """The largest value that a write may have."""

@@ -1,0 +1,137 @@
+"""Values of 16 MiB through every class and every file, and the refusal of one byte more."""
+import asyncio
+import json
+import random
+import subprocess
+import sys
+
+import pytest
+
+import dengine
+from dengine.errors import BatchFullError, TooLargeError
+from tests.cluster import Cluster, eventually, free_ports, request
+from tests.test_released import Load
+
+MIB = 1 << 20
+LARGEST = random.Random(1).randbytes(16 * MIB)
+TOO_LARGE = LARGEST + b"!"
+LONGEST_KEY = b"k" * 4096
+
+
+def command(*words):
+    subprocess.run([sys.executable, "-m", "dengine", *map(str, words)], check=True, timeout=60,
+                   stdout=subprocess.DEVNULL)
+
+
+def test_store_snapshot_backup_and_restart(tmp_path, strategy):
+    with dengine.open(tmp_path / "db", strategy=strategy) as store:
+        store[LONGEST_KEY] = LARGEST
+        with pytest.raises(TooLargeError, match="16777217 bytes"):
+            store["more"] = TOO_LARGE
+        store.snapshot()
+        with store.batch() as batch:
+            batch["batch"] = LARGEST
+            with pytest.raises(BatchFullError):
+                batch["second"] = LARGEST[:MIB]
+        store.put("ttl", LARGEST, ttl=3600)
+    command("check", tmp_path / "db")
+    command("backup", tmp_path / "db", tmp_path / "saved")
+    command("restore", tmp_path / "saved", tmp_path / "restored")
+    for name in ("db", "restored"):
+        with dengine.open(tmp_path / name) as store:
+            assert {key: value == LARGEST for key, value in store.items()} == {
+                LONGEST_KEY: True, b"batch": True, b"ttl": True}
+
+
+def test_engine_with_a_watch_and_a_transaction(tmp_path):
+    async def main():
+        async with dengine.Engine.open(tmp_path) as engine:
+            revision = await engine.put("k", LARGEST)
+            with pytest.raises(TooLargeError):
+                await engine.put("k", TOO_LARGE)
+            other = LARGEST[::-1]
+            outcome = await engine.txn(then=[{"get": {"key": "k"}},
+                                             {"put": {"key": "k", "value": other}}])
+            assert outcome.succeeded
+            assert await engine.get("k") == other
+            async with engine.watch("k", since=revision - 1) as watch:
+                assert [(await anext(watch)).changes[0].value == value
+                        for value in (LARGEST, other)] == [True, True]
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize(("settings", "limit"), [
+    ({}, MIB), ({"limits.value_bytes": 3 * MIB}, 3 * MIB), ({"etcd.port": 0}, 3 * MIB // 2)])
+def test_the_limit_of_a_served_node(tmp_path, settings, limit):
+    if "etcd.port" in settings:
+        settings = {"etcd.port": free_ports(1)[0]}
+    with Cluster(tmp_path, 1, settings=settings) as cluster:
+        port = cluster.nodes[1].http
+        assert request(port, "GET", "/limits").json["value_bytes"] == limit
+        with dengine.Client(f"http://127.0.0.1:{port}") as client:
+            for more in ({}, {"ttl": 60}):
+                client.put("k", LARGEST[:limit], **more)
+                with pytest.raises(TooLargeError):
+                    client.put("k", LARGEST[:limit + 1], **more)
+            with client.batch() as batch:
+                batch["b"] = LARGEST[:limit]
+            assert client.get("k") == client.get("b") == LARGEST[:limit]
+
+
+def test_a_transaction_at_the_limit_is_applied_or_refused(tmp_path):
+    """An Idempotency-Key makes its command longer, and must not push it over the limit unseen."""
+    def send(size, headers):
+        steps = [{"put": {"key": "a", "value": "x" * 16 * MIB}},
+                 {"put": {"key": "b", "value": "y" * size}}]
+        return request(port, "POST", "/txn", json.dumps({"then": steps}).encode(), headers).status
+
+    with Cluster(tmp_path, 1, settings={"limits.value_bytes": 16 * MIB}) as cluster:
+        port = cluster.nodes[1].http
+        near = (512 << 10) - 100
+        statuses = [send(near + more, {"Idempotency-Key": str(more)})
+                    for more in range(-96, 97, 16)]
+        assert statuses == sorted(statuses)
+        assert set(statuses) == {200, 413}
+        cluster.kill(1)
+        cluster.start(1)
+        cluster.wait_leader()
+        assert cluster.get(1, "b").status == 200
+
+
+@pytest.mark.long
+def test_a_cluster_under_load(tmp_path):
+    """Through a follower, and in a snapshot to the node that was away; the term stays."""
+    settings = {"limits.value_bytes": 16 * MIB, "raft.snapshot.keep_bytes": 0,
+                "raft.election.election_timeout_min_ms": 2000,
+                "raft.election.election_timeout_max_ms": 3000}
+    with Cluster(tmp_path, settings=settings) as cluster:
+        leader = cluster.wait_leader()
+        follower, away = (node for node in cluster.nodes if node != leader)
+        urls = {i: f"http://127.0.0.1:{node.http}" for i, node in cluster.nodes.items()}
+        term = cluster.health(leader)["term"]
+        load = Load(cluster)
+        cluster.kill(away)
+        with dengine.Client(urls[follower], timeout=30) as client:
+            client.put("blocking", LARGEST)
+            with pytest.raises(TooLargeError):
+                client.put("blocking", TOO_LARGE)
+
+        async def put():
+            async with dengine.AsyncClient(urls[leader], timeout=30) as client:
+                await client.put("async", LARGEST)
+                with pytest.raises(TooLargeError):
+                    await client.put("async", TOO_LARGE)
+                assert await client.get("blocking") == LARGEST
+
+        asyncio.run(put())
+        for _ in range(2):          # the log before the older snapshot is removed
+            assert request(cluster.nodes[leader].health, "POST", "/admin/snapshot").status == 200
+            assert cluster.put(leader, "between", "v").status == 200
+        cluster.start(away)
+        with dengine.Client(urls[away], timeout=30) as client:
+            eventually("it has both", lambda: all(client.get(key, consistency="eventual") == LARGEST
+                                                  for key in ("blocking", "async")), 30)
+        assert cluster.metrics(away)["snapshots_installed"]
+        load.stop()
+        assert {cluster.health(node)["term"] for node in cluster.nodes} == {term}

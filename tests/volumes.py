@@ -1,0 +1,34 @@
+"""Runs a Python program on a small file system of its own."""
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.chaos.ground import missing
+from tests.cluster import ROOT
+
+WHY_NOT = missing()
+RUN_S = 120.0
+needs_mounts = pytest.mark.skipif(bool(WHY_NOT) and not os.environ.get("DENGINE_CI"),
+                                  reason=WHY_NOT)
+
+
+def run_on_volume(folder: Path, kind: str, megabytes: int, program: str, *arguments: str) -> str:
+    """Returns what the program prints. Its first argument is the volume, whose mount ends with
+    the program's namespace."""
+    volume, image = folder / "volume", folder / "image"
+    volume.mkdir()
+    if kind == "tmpfs":
+        mount = f"mount -t tmpfs -o size={megabytes}m none {volume}"
+    else:
+        image.touch()
+        os.truncate(image, megabytes << 20)
+        mount = f"mkfs.{kind} -q {image} && mount -o loop {image} {volume}"
+    done = subprocess.run(
+        ["unshare", "--mount", "--propagation", "private", "sh", "-ec",
+         f'exec 3>&1 >&2; {mount}; exec "$@" >&3', "sh", sys.executable, "-c", program, str(volume),
+         *arguments], cwd=ROOT, text=True, capture_output=True, timeout=RUN_S)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
