@@ -2,9 +2,9 @@
 
 Each floor and ours are measured in turns, A B A B. A lone put of three embedded nodes is at least a
 message there and back between two processes (both with uvloop); one that is synced at least an
-`fdatasync`, of three nodes on one disk three at once. A put of a Store is at least a copy, a
-checksum and a `pwrite` of its record. An HTTP request is at least what a bare uvloop and httptools
-server needs (bare.py), in plain Python: a compiled node can be faster than that.
+`fdatasync`, of three nodes on one disk three at once. A put of a Store is compared with a copy, a
+checksum and the `pwrite` that its mapped log saves. An HTTP request is at least what a bare uvloop
+and httptools server needs (bare.py), in plain Python: a compiled node can be faster than that.
 
 What limits it: a sync takes what the disk takes, and in a virtual machine that is another's; a lone
 message is as slow as the wake-up of a process. On two cores the generator of HTTP is busier than a

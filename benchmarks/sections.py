@@ -221,6 +221,7 @@ TITLES = {
     "failover": "How long writes stop when the leader is killed",
     "machines": "State machines",
     "features": "Ranges, transactions and watches",
+    "footprint": "A quiet Store on its disk",
     "forwarded": "A put that a follower forwards",
     "idle": "Three idle nodes",
     "install": "A follower that gets a snapshot",

@@ -18,7 +18,7 @@ from pathlib import Path
 if not __package__:
     sys.path[0] = str(Path(__file__).resolve().parent.parent)
 from benchmarks import builds, trees, way
-from benchmarks.common import arguments, console, machine, report, table
+from benchmarks.common import arguments, console, cpu_s, machine, report, scratch, table
 from benchmarks.goals import number
 
 CALLER, BESIDE = "the caller's thread", "other threads"
@@ -46,10 +46,17 @@ def outside(symbol: str) -> str:
 
 def measured(options: Namespace, work: str, tree: Path) -> dict[str, float]:
     """The ns of processor time that each step takes of a call."""
-    load = trees.load_of(work, options.seconds)
-    with trees.started(options, work, tree) as processes:
-        (_, spent), said = way.sampled(processes.directory, lambda: trees.measure(processes, load),
-                                       [processes.children[processes.leader].pid])
+    chosen = trees.WORKS[work]
+    with scratch(options) as directory, trees.children(chosen, directory, tree) as processes:
+        processes.measure(chosen.load(trees.WARM_S))
+        pid = processes.children[processes.leader].pid
+
+        def processor_ns() -> float:
+            before = cpu_s(pid)
+            calls = processes.measure(chosen.load(options.seconds)).requests
+            return 1e9 * (cpu_s(pid) - before) / calls
+
+        spent, said = way.sampled(directory, processor_ns, [pid])
     seen = Counter(f"{CALLER if pid == tid else BESIDE}: {step(stack, functions=options.functions)}"
                    for pid, tid, stack in way.samples(said))
     if not seen:
@@ -60,7 +67,8 @@ def measured(options: Namespace, work: str, tree: Path) -> dict[str, float]:
 def main() -> None:
     parser = arguments(__doc__)
     builds.add_option(parser)
-    parser.add_argument("--only", choices=list(trees.WORKS))
+    parser.add_argument("--only", choices=[
+        key for key, work in trees.WORKS.items() if work.through != "http"])
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=2.0, help="of each measurement")
     parser.add_argument("--functions", action="store_true", help="rows are functions, not modules")
@@ -71,7 +79,7 @@ def main() -> None:
         return
     named = builds.named(options.before)
     found: dict[tuple[str, str], dict[str, float]] = {
-        side: {} for side in product([options.only] if options.only else trees.WORKS, named)}
+        side: {} for side in product([options.only] if options.only else ["reads", "put"], named)}
     for work, tree in builds.in_turns(found, options.rounds):
         with console.status(f"{work}, {tree}"):
             for name, ns in measured(options, work, named[tree]).items():
