@@ -219,6 +219,10 @@ cdef int64_t much_room(void *ctx, const char *path) noexcept nogil:
     return <int64_t>1 << 40
 
 
+cdef int64_t any_size(void *ctx, int fd) noexcept nogil:
+    return <int64_t>1 << 40
+
+
 cdef int own_blocks(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogil:
     return 0
 
@@ -248,6 +252,7 @@ cdef class Logging:
         self.io.unlink = no_path
         self.io.sync_dir = no_path
         self.io.room = much_room
+        self.io.size = any_size
         self.io.own = own_blocks
         self.io.now_us = no_time
         self.log = Log()
