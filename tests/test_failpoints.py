@@ -64,14 +64,14 @@ def kept(directory: Path) -> int:
     ("MemFirst", "turn.apply:9", 1), ("DiskFirst", "turn.tell:99", 1),
     ("DiskFirst", "meta.slot:1", 0), ("DiskFirst", "meta.slot:2", 0),
     ("DiskFirst", "flush.name:1", 0), ("MemFirst", "flush.name:1", 0),
-    ("DiskFirst", "prepare.renamed:1", 0), ("MemFirst", "prepare.renamed:4", 100),
+    ("DiskFirst", "prepare.renamed:1", 0), ("MemFirst", "prepare.renamed:8", 100),
     ("MemFirst", "recovery.tidy:1", 0),
     ("DiskFirst", "prepare.write:2", 0), ("MemFirst", "prepare.write:90", 0),
     *((strategy, f"{point}:{nth}", least) for strategy in ("DiskFirst", "MemFirst")
       for point, nth, least in (
           ("snapshot.create", 2, 30), ("snapshot.write", 5, 20), ("snapshot.sync", 2, 30),
           ("snapshot.read", 2, 30), ("snapshot.rename", 2, 30), ("snapshot.renamed", 2, 30),
-          ("snapshot.named", 3, 50), ("log.remove", 1, 100)))])
+          ("snapshot.named", 3, 50), ("log.remove", 5, 100)))])
 def test_a_process_that_is_killed_loses_nothing_acknowledged(
         tmp_path: Path, strategy: str, failpoint: str, least: int) -> None:
     status, acknowledged, said = write(tmp_path / "s", strategy, 1200, failpoint + ":kill")

@@ -72,7 +72,7 @@ def test_up_and_not_down(tmp_path: Path) -> None:
     of_this_version(directory)
     assert run("-m", "dengine", "backup", directory, tmp_path / "old", following=False)[0] == "0"
     before = formats(directory)
-    assert set(before.values()) == {1}
+    assert all(n == (3 if name.endswith(".snap") else 1) for name, n in before.items())
 
     assert run("-c", PROGRAM, directory, 101, 0, 0)[0] == "0"       # opened, nothing written
     assert formats(directory)["meta"] == 2
@@ -82,7 +82,7 @@ def test_up_and_not_down(tmp_path: Path) -> None:
         name: n for name, n in before.items() if name != "meta"}    # what is old stays as it is
     assert {n for name, n in after.items() if name not in before} == {2}
     assert run("-c", PROGRAM, directory, 151, 0, 1)[0] == "0"
-    assert 3 in {n for name, n in formats(directory).items() if name.endswith(".snap")}
+    assert 4 in {n for name, n in formats(directory).items() if name.endswith(".snap")}
     assert "whole" in run("-m", "dengine", "check", directory)
     assert run("-c", PROGRAM, directory, 151, 0, 0)[0] == "0"
 

@@ -85,10 +85,7 @@ cdef class SnapshotWriter(Work):
         self.temporary = b""
         self.old = []
         self.root = NULL
-        self.capacity = BUFFER
-        self.raw = <char *>malloc(BUFFER)
-        if self.raw == NULL:
-            raise MemoryError
+        self.raw = <char *>grown(NULL, BUFFER, &self.capacity, 1, BUFFER)
 
     def __dealloc__(self):
         tree_drop(self.root)
@@ -325,8 +322,7 @@ cdef class SnapshotReader:
         self.states = []
         self.orders = []
         self.tokens = []
-        self.capacity = BUFFER
-        self.stored = <char *>malloc(BUFFER)
+        self.stored = <char *>grown(NULL, BUFFER, &self.capacity, 1, BUFFER)
         self.last_key = <char *>malloc(MAX_KEY)
         if self.stored == NULL or self.last_key == NULL:
             raise MemoryError
