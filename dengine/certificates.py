@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
@@ -26,10 +27,11 @@ BOTH = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
 
 
 class Wanted(NamedTuple):
-    """A certificate. A client has no hosts."""
+    """A certificate. A client has no hosts; a server that is no `peer` cannot dial nodes."""
 
     name: str
     hosts: tuple[str, ...] = ()
+    peer: bool = True
 
 
 class Signer(NamedTuple):
@@ -44,21 +46,52 @@ def make(folder: Path, wanted: list[Wanted], days: int, *, force: bool = False) 
     if there:
         raise ConfigError(f"{there[0]} exists: nothing was written; name another folder, or write "
                           "--force to replace it")
+    texts = issue(folder, wanted, days)
     folder.mkdir(mode=0o755, parents=True, exist_ok=True)
-    written: list[Path] = []
-    signer = authority(folder, written)
+    for name, text in texts.items():
+        put(folder / name, text.encode(), 0o600 if name.endswith(".key") else 0o644)
+    return [folder / name for name in texts]
+
+
+def issue(folder: Path, wanted: list[Wanted], days: int) -> dict[str, str]:
+    """The PEM files by name, with those of an authority if the folder has none. Writes nothing."""
+    texts: dict[str, str] = {}
+    signer = authority(folder, texts)
     for each in wanted:
         key = ec.generate_private_key(ec.SECP256R1())
-        written += write(folder, each.name, signed(each, key, signer, days), key)
-    return written
+        texts |= encoded(each.name, signed(each, key, signer, days), key)
+    return texts
+
+
+def is_usable(folder: Path, wanted: Wanted) -> bool:
+    """Does the folder have it: with its key, unexpired, for these hosts, from its authority?"""
+    path, key_path = files(folder, wanted.name)
+    try:
+        own = x509.load_pem_x509_certificate(path.read_bytes())
+        key = serialization.load_pem_private_key(key_path.read_bytes(), None)
+        issuers = x509.load_pem_x509_certificates(files(folder, AUTHORITY)[0].read_bytes())
+        hosts = own.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except (OSError, TypeError, ValueError, x509.ExtensionNotFound):
+        return False
+    return (own.public_key() == key.public_key() and now() < own.not_valid_after_utc
+            and all(host(each) in hosts for each in wanted.hosts)
+            and any(is_issued_by(own, issuer) for issuer in issuers))
+
+
+def is_issued_by(certificate: x509.Certificate, issuer: x509.Certificate) -> bool:
+    try:
+        certificate.verify_directly_issued_by(issuer)
+    except (InvalidSignature, UnsupportedAlgorithm, TypeError, ValueError):
+        return False
+    return True
 
 
 def files(folder: Path, name: str) -> tuple[Path, Path]:
     return folder / f"{name}.crt", folder / f"{name}.key"
 
 
-def authority(folder: Path, written: list[Path]) -> Signer:
-    """The one of this folder, or a new one."""
+def authority(folder: Path, texts: dict[str, str]) -> Signer:
+    """The one of this folder, or a new one, whose files are added to `texts`."""
     path, key_path = files(folder, AUTHORITY)
     if path.exists() != key_path.exists():
         missing = key_path if path.exists() else path
@@ -68,16 +101,23 @@ def authority(folder: Path, written: list[Path]) -> Signer:
         try:
             known = serialization.load_pem_private_key(key_path.read_bytes(), None)
             assert isinstance(known, ec.EllipticCurvePrivateKey)
-            return Signer(x509.load_pem_x509_certificate(path.read_bytes()), known)
+            signer = Signer(x509.load_pem_x509_certificate(path.read_bytes()), known)
         except (AssertionError, TypeError, ValueError) as error:
             raise ConfigError(f"{path} and {key_path} are no authority that `dengine certificates` "
                               f"made ({error}): nothing was written; name another folder") from None
+        if signer.certificate.public_key() != known.public_key():
+            raise ConfigError(f"{key_path} is not the key of {path}: nothing was written; put the "
+                              "right one back, or name another folder")
+        if signer.certificate.not_valid_after_utc < now():
+            raise ConfigError(f"{path} has expired: nothing was written; name another folder to "
+                              "make a new authority")
+        return signer
     key = ec.generate_private_key(ec.SECP256R1())
     name = named("dengine authority")
     certificate = begun(name, name, key.public_key(), AUTHORITY_DAYS).add_extension(
         x509.BasicConstraints(ca=True, path_length=0), critical=True).add_extension(
         usage(signs=True), critical=True).sign(key, hashes.SHA256())
-    written += write(folder, AUTHORITY, certificate, key)
+    texts |= encoded(AUTHORITY, certificate, key)
     return Signer(certificate, key)
 
 
@@ -86,8 +126,8 @@ def signed(wanted: Wanted, key: ec.EllipticCurvePrivateKey, signer: Signer,
     made = begun(named(wanted.name), signer.certificate.subject, key.public_key(), days)
     made = made.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
     made = made.add_extension(usage(signs=False), critical=True)
-    made = made.add_extension(x509.ExtendedKeyUsage(BOTH if wanted.hosts else BOTH[1:]),
-                              critical=False)
+    purposes = BOTH[1:] if not wanted.hosts else BOTH if wanted.peer else BOTH[:1]
+    made = made.add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
     made = made.add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(
         signer.key.public_key()), critical=False)
     if wanted.hosts:
@@ -118,7 +158,7 @@ def host(text: str) -> x509.GeneralName:
     try:
         return x509.IPAddress(ip_address(text))
     except ValueError:
-        return x509.DNSName(text)
+        return x509.DNSName(text.removesuffix("."))
 
 
 def usage(*, signs: bool) -> x509.KeyUsage:
@@ -128,15 +168,13 @@ def usage(*, signs: bool) -> x509.KeyUsage:
         decipher_only=False)
 
 
-def write(folder: Path, name: str, certificate: x509.Certificate,
-          key: ec.EllipticCurvePrivateKey) -> tuple[Path, Path]:
+def encoded(name: str, certificate: x509.Certificate,
+            key: ec.EllipticCurvePrivateKey) -> dict[str, str]:
     """The key first: a node that sees the new certificate finds the key to it."""
-    path, key_path = files(folder, name)
-    put(key_path, key.private_bytes(
-        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8,
-        serialization.NoEncryption()), 0o600)
-    put(path, certificate.public_bytes(serialization.Encoding.PEM), 0o644)
-    return path, key_path
+    pem = serialization.Encoding.PEM
+    return {f"{name}.key": key.private_bytes(pem, serialization.PrivateFormat.PKCS8,
+                                             serialization.NoEncryption()).decode(),
+            f"{name}.crt": certificate.public_bytes(pem).decode()}
 
 
 def put(path: Path, data: bytes, mode: int) -> None:

@@ -131,8 +131,8 @@ def _check(name: str, table: Mapping[str, object], overrides: Mapping[str, objec
     for path, setting in _from_table(table, name):
         if path in settings:
             odd = next(w for w in (setting.written, settings[path].written) if w != path)
-            raise ConfigError(f"{name}: {odd}: did you mean {path}? That is given as well; remove "
-                              "one of the two")
+            raise _error(f"{name}: {odd}: did you mean {path}? That is given as well; remove one "
+                         "of the two")
         settings[path] = setting
     settings |= _from_environment(environ)
     settings |= _from_overrides(overrides)
@@ -157,7 +157,7 @@ def _check(name: str, table: Mapping[str, object], overrides: Mapping[str, objec
             origins = [settings[k].origin for k in (rule.key, rule.other) if k in settings]
             origin = next((o for o in origins if o != name), name)
             than = f" {rule.than} = {show(other)}" if rule.other else ""
-            raise ConfigError(
+            raise _error(
                 f"{origin}: {rule.key} = {show(value)}: must be {rule.law}{than}; {rule.fix}")
     return config
 
@@ -181,7 +181,7 @@ def _from_table(table: Mapping[str, object], origin: str,
         elif isinstance(value, dict):
             yield from _from_table(value, origin, written + ".")
         else:
-            raise ConfigError(f"{origin}: {path} = {show(value)}: is a section; write [{path}]")
+            raise _error(f"{origin}: {path} = {show(value)}: is a section; write [{path}]")
 
 
 def _from_environment(environ: Mapping[str, str]) -> Iterator[tuple[str, Setting]]:
@@ -189,8 +189,7 @@ def _from_environment(environ: Mapping[str, str]) -> Iterator[tuple[str, Setting
     for name in sorted(n for n in environ if n.startswith("DENGINE_") and environ[n].strip()):
         if not name.startswith(ENVIRONMENT):
             if (path := ONE_LINE.get(name)) is not None:
-                log.warning("$%s is not read: the variable of %s is %s%s", name, path, ENVIRONMENT,
-                            path.upper().replace(".", "__"))
+                log.warning("$%s is not read: the variable of %s is %s", name, path, variable(path))
             continue
         path = key_of(name.removeprefix(ENVIRONMENT).replace("__", "."))
         value: object = environ[name].strip()
@@ -227,15 +226,34 @@ def _check_type(path: str, setting: Setting) -> None:
             fix = "".join(f"did you mean {n}? " for n in near) + fix
         key = path + inside.removesuffix("`")
         message = f"{setting.origin}: {key} = {show(value)}: {in_words(what, value)}; {fix}"
-        raise ConfigError(message.replace("`", "")) from None
+        raise _error(message.replace("`", "")) from None
+
+
+def variable(path: str) -> str:
+    """The environment variable of a key."""
+    return ENVIRONMENT + path.upper().replace(".", "__")
+
+
+def _error(message: str) -> ConfigError:
+    """Control characters from the user's text are escaped as in TOML."""
+    return ConfigError("".join(
+        c if c.isprintable() else f"\\u{ord(c):04X}" if ord(c) <= 0xFFFF else f"\\U{ord(c):08X}"
+        for c in message))
 
 
 def _unknown(origin: str, path: str, value: object) -> ConfigError:
+    spelled = variable if origin.startswith("$") else str
+    if path in SECTIONS:
+        first = next(key for key in FIELDS if key.startswith(f"{path}."))
+        return _error(f"{origin}: {path} = {show(value)}: is a section; set one of its keys, such "
+                      f"as {spelled(first)}")
     leaves = {p.rpartition(".")[2]: p for p in KEYS}
     near = difflib.get_close_matches(path, KEYS, 1, 0.8) or [
         leaves[k] for k in difflib.get_close_matches(path.rpartition(".")[2], leaves, 1)]
     fix = f"did you mean {near[0]}?" if near else "remove it: this version has no such key"
-    return ConfigError(f"{origin}: {path} = {show(value)}: unknown key; {fix}")
+    if near and origin.startswith("$") and near[0] in FIELDS:
+        fix += f" Its variable is {variable(near[0])}"
+    return _error(f"{origin}: {path} = {show(value)}: unknown key; {fix}")
 
 
 # -------------------------------------------------------------------------------- words
@@ -307,9 +325,13 @@ overrides the file, `DENGINE__SECTION__KEY` with a value as TOML or JSON has it,
 variable is none. Capital and small letters make no difference in keys and in words like `MemFirst`.
 A `Config` can be [made in code](python.md#config) as well.
 
-`dengine config check FILE` says what is wrong. An unknown key, a value outside its range and a
-broken rule are refused at the start, with exit status 2 and one message: source, key, value and the
-fix.
+An unknown key, a value outside its range and a broken rule are refused at the start, with exit
+status 2 and one message: source, key, value and the fix.
+
+`dengine config check FILE` reports the same without starting the node. It also loads the TLS files,
+the state machines and the tracing modules, so run it where the node runs. Addresses, ports and the
+data directory depend on the moment and the user: problems with those are warnings. For a file that
+all nodes share, add `--node-id`.
 """
 
 

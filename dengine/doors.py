@@ -199,7 +199,7 @@ async def dial(identity: Identity | None, host: str, port: int,
         return await _begun(begin, await connect(host, port), how)
     except ssl.SSLError as error:
         if not identity.mixed or isinstance(error, ssl.SSLCertVerificationError):
-            raise ConnectionError(meant(error)) from None
+            raise ConnectionError(meant(error, "tls.authority")) from None
     except ConnectionResetError:
         if not identity.mixed:
             raise

@@ -34,8 +34,8 @@ async def cluster_to_join(config: Config) -> int:
     if cluster.me.role != LEARNER or has_node(cluster.db_root_dir):
         return 0
     seldom = Seldom()
-    identity = identity_of(config.tls)
-    while True:
+    identity = identity_of(config)
+    while not has_node(cluster.db_root_dir):  # `dengine restore` may fill it meanwhile
         refused = []
         for member in cluster.peers:
             why = "it closed the connection"
@@ -52,6 +52,7 @@ async def cluster_to_join(config: Config) -> int:
                 f"none of them answers ({'; '.join(refused)}); start one, or correct its address",
                 times))
         await asyncio.sleep(AGAIN_S)
+    return 0
 
 
 async def _ask(identity: Identity | None, own: int, node: int, address: str) -> int:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
@@ -64,21 +64,39 @@ class Login(NamedTuple):
         """Raises ConfigError for a file that is none."""
         import ssl
 
-        try:
-            folder = os.path.isdir(self.ca)
-            context = ssl.create_default_context(cafile=None if folder else self.ca or None,
+        folder = os.path.isdir(self.ca)
+        ca = "" if folder else self.ca
+        with loading("authority", ca):
+            context = ssl.create_default_context(cafile=ca or None,
                                                  capath=self.ca if folder else None)
-            if self.certificate:
-                context.load_cert_chain(self.certificate, self.key or None)
-        except OSError as error:  # SSLError is one
-            if isinstance(error, ssl.SSLError):
-                files = ", ".join(filter(None, (self.ca, self.certificate, self.key)))
-                why = str(error.reason or error).replace("_", " ").lower()
-                raise ConfigError(f"{files}: no certificate, or not with its key ({why}): nothing "
-                                  "was asked; name PEM files") from None
-            raise ConfigError(f"{error.filename or self.ca or self.certificate}: {error.strerror}: "
-                              "nothing was asked; name the file of a certificate") from None
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # an intermediate needs no root
+        if self.certificate:
+            with loading("certificate, or not with its key", self.certificate, self.key):
+                context.load_cert_chain(self.certificate, self.key or None,
+                                        password=None if os.isatty(0) else self.no_password)
         return context
+
+    def no_password(self) -> str:
+        raise ConfigError(f"{self.key or self.certificate}: the key has a password, and there is no"
+                          " terminal to ask for it: nothing was asked; use an unencrypted key")
+
+
+@contextmanager
+def loading(what: str, *files: str) -> Iterator[None]:
+    """Around a call of OpenSSL, whose errors name no file. Raises ConfigError."""
+    named = [file for file in files if file]
+    try:
+        yield
+    except OSError as error:  # SSLError is one
+        for file in named:
+            try:
+                Path(file).open("rb").close()
+            except OSError as unreadable:
+                raise ConfigError(f"{file}: {unreadable.strerror}: nothing was asked; name a PEM "
+                                  "file that this user may read") from None
+        why = str(getattr(error, "reason", None) or error).replace("_", " ").lower()
+        raise ConfigError(f"{', '.join(named)}: no {what} ({why}): nothing was asked; name PEM "
+                          "files") from None
 
 
 @lru_cache(32)

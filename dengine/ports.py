@@ -16,7 +16,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from dengine.config import ENVIRONMENT
+from dengine.config import variable
 from dengine.errors import ConfigError
 from dengine.names import addresses_of, reason
 from dengine.schema import split_address
@@ -35,6 +35,10 @@ HOST = re.compile("[0-9A-Za-z._-]+|[0-9A-Fa-f.]*:[0-9A-Fa-f.:]*:[0-9A-Fa-f.:]*")
 NOT_HERE = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
 
 
+class NoAddressError(ConfigError):
+    """This machine lacks an address or a name. It may get it later, so a restart can succeed."""
+
+
 @dataclass(frozen=True)
 class Port:
     """One that the configuration of a node names."""
@@ -50,8 +54,8 @@ class Port:
     def change(self, *, host: bool = False) -> str:
         """Where a person changes it."""
         key, flag = (self.host_key, self.host_flag) if host else (self.key, self.flag)
-        variable = ENVIRONMENT + key.upper().replace(".", "__")
-        return f"{key} of node {self.node}: in its file{flag and f', by {flag}'} or ${variable}"
+        return (f"{key} of node {self.node}: in its file{flag and f', by {flag}'} or "
+                f"${variable(key)}")
 
 
 @dataclass(frozen=True)
@@ -98,7 +102,7 @@ def check(config: Config) -> None:
     """Raises ConfigError for a port that cannot be had now. Names are left to the start, which
     waits for them."""
     for port in [*http_ports(config), *([raft_port(config)] if config.cluster.peers else [])]:
-        with suppress(socket.gaierror):
+        with suppress(socket.gaierror, UnicodeError):
             socket.getaddrinfo(port.host, None, flags=socket.AI_NUMERICHOST)
             for held in bind(port, [port.host]):
                 held.close()
@@ -116,9 +120,9 @@ async def hold(port: Port, *, one: bool = False) -> list[socket.socket]:
         except (OSError, UnicodeError) as error:
             why = f"{port.host_key} = {port.host}: {reason(error)}"
             if isinstance(error, UnicodeError) or time.monotonic() > end:
-                raise ConfigError(f"{why}: nothing was started; correct the name, or let a name "
-                                  f"server or /etc/hosts know it; it is {port.change(host=True)}"
-                                  ) from None
+                kind = ConfigError if isinstance(error, UnicodeError) else NoAddressError
+                raise kind(f"{why}: nothing was started; correct the name, or let a name server or "
+                           f"/etc/hosts know it; it is {port.change(host=True)}") from None
         if not told:
             log.warning("%s: this node waits up to %d s for the name; if it is wrong, change %s",
                         why, NAME_S, port.change(host=True))
@@ -226,7 +230,7 @@ def _refusal(port: Port, number: str, error: OSError) -> ConfigError:
             f"{where} is already in use by another program, perhaps another dengine: nothing was "
             f"started; stop that program (`ss -ltnp` lists them), or change {port.change()}")
     if error.errno in NOT_HERE:
-        return ConfigError(
+        return NoAddressError(
             f"{port.host_key} = {port.host}: this machine has no address {number}: nothing was "
             "started; use one that `ip address` shows, or 0.0.0.0 for all of them; change "
             f"{port.change(host=True)}")

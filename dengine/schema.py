@@ -6,6 +6,8 @@ Knows nothing of files, environment or flags (`dengine.config`), nor of how a va
 
 import re
 from collections.abc import Callable, Iterator
+from contextlib import suppress
+from ipaddress import ip_address
 from typing import Annotated, Any, Literal, NamedTuple, get_args
 
 import msgspec
@@ -64,6 +66,10 @@ class Cluster(Section, frozen=True, kw_only=True):
         description="The nodes that form the cluster, and this one: role 1 is a follower, 4 a "
         "learner, which waits to be taken in; status 3 is active (2 is read as 3)",
         extra={"range": '1 to 14 of `{ id = 1, address = "host:port", role = 1, status = 3 }`'})]
+    join: Annotated[bool, _text(
+        "Never form a new cluster: with an empty directory, wait for `dengine member` or "
+        "`dengine restore`. The same as role 4 in this node's own line, for a file that all nodes "
+        "share", range="`true`, `false`")] = False
     db_root_dir: Annotated[str, _text(
         "Directory of the data, relative to where the node is started; `~` is the home directory",
         "^[^\0]+$", range="path", flag="--db-root-dir")]
@@ -75,6 +81,10 @@ class Cluster(Section, frozen=True, kw_only=True):
         own = [m.address for m in self.initial_cluster if m.id == self.node_id]
         if own and not self.listen_address:
             force_setattr(self, "listen_address", own[0])
+        if self.join:
+            force_setattr(self, "initial_cluster", tuple(
+                replace(m, role=LEARNER) if m.id == self.node_id else m
+                for m in self.initial_cluster))
 
     @property
     def me(self) -> Member:
@@ -273,10 +283,16 @@ class Tls(Section, frozen=True, kw_only=True):
         range="path", default="none: no TLS")] = ""
     key: Annotated[str, _text("PEM file of its key", "^[^\0]*$", range="path",
                               default="`certificate` has it too")] = ""
+    peer_certificate: Annotated[str, _text(
+        "A separate certificate for connections between nodes; `certificate` is then shown to "
+        "clients only, and may come from any authority", "^[^\0]*$", range="path",
+        default="`certificate`")] = ""
+    peer_key: Annotated[str, _text("PEM file of its key", "^[^\0]*$", range="path",
+                                   default="`peer_certificate` has it too")] = ""
     authority: Annotated[str, _text(
-        "PEM file of the authority that signed the certificates of the nodes: each node shows the "
-        "others one for the host in its address", "^[^\0]*$", range="path", default="required")
-    ] = ""
+        "PEM file of the authorities, root or intermediate, that signed the certificates which "
+        "nodes show each other, each for the host in its address", "^[^\0]*$", range="path",
+        default="required")] = ""
     client_authority: Annotated[str, _text(
         "The same for certificates of clients", "^[^\0]*$", range="path",
         default="`authority`")] = ""
@@ -340,7 +356,8 @@ class Config(Section, frozen=True, kw_only=True):
 
 # -------------------------------------------------------------------------------- rules
 class Rule(NamedTuple):
-    """A sentence: `key` must be `law` `other`, else `fix`; `holds` is given both values."""
+    """A sentence: `key` must be `law` `other`, else `fix`; `holds` is given both values.
+    Without `other`, its second argument is the whole configuration."""
 
     key: str
     law: str
@@ -367,6 +384,27 @@ def is_address(text: str) -> bool:
     return re.fullmatch(ADDRESS, text) is not None and 0 < split_address(text)[1] < 65536
 
 
+def is_host(text: str) -> bool:
+    """A DNS name or an IP address, without port, brackets or zone."""
+    with suppress(ValueError):
+        return ip_address(text) is not None and "%" not in text
+    labels = text.removesuffix(".").split(".")
+    return not labels[-1].isdecimal() and all(
+        re.fullmatch(r"\w[\w-]{0,62}", label, re.ASCII) for label in labels)
+
+
+def _only_with(key: str, other: str, fix: str) -> Rule:
+    return Rule(key, "unset without", other, fix, lambda value, needed: bool(needed or not value))
+
+
+def _schemes_fit(urls: tuple[str, ...], config: Config) -> bool:
+    """Only a URL of this node's own port is judged: any other may be that of a proxy."""
+    wrong = "http" if config.tls.certificate else "https"
+    hosts = config.cluster.me.address.rpartition(":")[0], config.http.host
+    return config.tls.mixed or not any(
+        f"{wrong}://{host}:{config.etcd.port}" in urls for host in hosts)
+
+
 def _distinct(values: list[object]) -> bool:
     return len(set(values)) == len(values)
 
@@ -375,6 +413,7 @@ PROMISE, LEASE, BEAT = ("raft.election.election_timeout_min_ms",
                         "raft.read_consistency.lease_duration_ms", "raft.replication.heartbeat_ms")
 MEMBERS, LISTEN, FLUSH = ("cluster.initial_cluster", "cluster.listen_address",
                           "raft.persistence.flush_policy")
+NO_TLS = "without a certificate the node serves plain HTTP: set tls.certificate, or remove this"
 RULES = (
     Rule("cluster.node_id", "the id of a member of", MEMBERS, "add this node there",
          lambda me, members: me in [m.id for m in members]),
@@ -384,6 +423,8 @@ RULES = (
          lambda members, _: _distinct([m.address for m in members])),
     Rule(MEMBERS, "without a port above 65535 or of 0", "", "correct the port",
          lambda members, _: all(0 < split_address(m.address)[1] < 65536 for m in members)),
+    Rule("cluster.join", "false without", "cluster.peers", "a single node has no cluster to join",
+         lambda join, peers: bool(peers) or not join),
     Rule(MEMBERS, "with a node of role 1", "", "name the nodes of the cluster, or form one",
          lambda members, _: any(m.role == FOLLOWER for m in members)),
     Rule(LISTEN, "on a port from 1 to 65535", "", "correct the port",
@@ -435,6 +476,18 @@ RULES = (
     Rule("tls.certificate", "set, with", "tls.authority",
          "name the file of this node's own certificate, or remove both",
          lambda certificate, authority: bool(certificate) or not authority),
+    Rule("tls.client_certificates", '"Optional" without', "tls.certificate", NO_TLS,
+         lambda clients, certificate: clients == "Optional" or bool(certificate)),
+    *(_only_with(f"tls.{key}", "tls.certificate", NO_TLS)
+      for key in ("key", "peer_certificate", "client_authority", "mixed")),
+    _only_with("tls.peer_key", "tls.peer_certificate", "set both, or remove this"),
+    Rule("tls.client_certificates", '"Optional" with', "tls.mixed",
+         "plain connections have no certificate: remove tls.mixed first",
+         lambda clients, mixed: clients == "Optional" or not mixed),
+    Rule("etcd.client_urls", "https:// for this node if it has tls.certificate, else http://", "",
+         "correct the scheme", _schemes_fit),
+    Rule("machines", "without control characters", "", "remove them",
+         lambda machines, _: "".join([*machines, *machines.values()]).isprintable()),
     Rule("limits.waiting_bytes", "at least twice", "limits.value_bytes", "raise it",
          lambda waiting, value: waiting >= 2 * value),
     Rule("log.segment_bytes", "a power of two", "", "the default is 64 MiB: 67108864",

@@ -32,6 +32,7 @@ from dengine.node import Node
 from dengine.storage import allow_files
 from dengine.streams import has_terminal
 from dengine.systemd import Systemd
+from dengine.tls import identity_of
 
 if TYPE_CHECKING:
     from dengine.async_runner import AsyncRunner
@@ -66,10 +67,22 @@ async def serve(config: Config) -> int:
         logger.warning("%s", error)             # as its operator wanted: no supervisor restarts
     except (Error, OSError) as error:
         logger.error("%s", error)
-        return 2 if isinstance(error, ConfigError) else 1
+        final = isinstance(error, ConfigError) and not isinstance(error, ports.NoAddressError)
+        return 2 if final else 1
     finally:
         await logs.delivered()
     return 0
+
+
+def check(config: Config) -> None:
+    """Loads all that the configuration names, as a start does. Raises ConfigError."""
+    with contextlib.ExitStack() as held:
+        if config.tracing.enabled:
+            spans_of(config, held)
+        if config.machines:
+            runner_of(config, held)
+        if identity := identity_of(config):
+            identity.look()
 
 
 class Service:
@@ -113,11 +126,7 @@ class Service:
             if self.config.tracing.enabled:
                 self.spans = spans_of(self.config, held)
             if self.config.machines:
-                from dengine.workshop import Workshop, named  # few nodes have one
-
-                workshop = await asyncio.to_thread(Workshop, named(self.config.machines))
-                held.callback(workshop.close)
-                self.runner = workshop.runner
+                self.runner = runner_of(self.config, held)
             opening = self.loop.create_task(self.open(held))
             await first(opening, self.stop)
             if not opening.done():
@@ -261,6 +270,15 @@ def patient(port: socket.socket, idle_timeout_ms: int) -> None:
         port.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, UNSENT)
         # Else a watch of a machine that is gone lasts until the kernel notices: 15 minutes.
         port.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 2 * idle_timeout_ms)
+
+
+def runner_of(config: Config, held: contextlib.ExitStack) -> "AsyncRunner":
+    """Raises ConfigError."""
+    from dengine.workshop import Workshop, named  # few nodes have one
+
+    workshop = Workshop(named(config.machines))
+    held.callback(workshop.close)
+    return workshop.runner
 
 
 def spans_of(config: Config, held: contextlib.ExitStack) -> "Spans":

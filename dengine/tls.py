@@ -18,11 +18,14 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dengine.errors import ConfigError
 from dengine.logs import Seldom, counted
+from dengine.schema import split_address
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterable, Iterator, Mapping
 
-    from dengine.config import Tls
+    from cryptography.x509 import Certificate
+
+    from dengine.config import Config, Tls
 
 log = logging.getLogger("dengine.tls")
 
@@ -63,10 +66,14 @@ class Contexts(NamedTuple):
 
 
 class Identity:
-    """Of one node. Raises ConfigError for files that cannot be used at its start."""
+    """Of one node. Raises ConfigError for files that cannot be used at its start.
 
-    def __init__(self, settings: Tls) -> None:
+    `host`: by which other nodes dial it; "" for a node without peers.
+    """
+
+    def __init__(self, settings: Tls, host: str = "") -> None:
         self.settings = settings
+        self.host = host
         self.mixed = settings.mixed
         self._seldom = Seldom()
         self._print = self._look_at_files()
@@ -74,7 +81,8 @@ class Identity:
 
     def files(self) -> dict[str, str]:
         """By the setting that names them."""
-        names = ("certificate", "key", "authority", "client_authority")
+        names = ("certificate", "key", "peer_certificate", "peer_key", "authority",
+                 "client_authority")
         return {name: path for name in names if (path := getattr(self.settings, name))}
 
     def look(self) -> None:
@@ -117,48 +125,73 @@ class Identity:
                 raise ConfigError(f"tls.{name} = {path}: {error.strerror}: name a PEM file, which "
                                   "`dengine certificates` makes") from None
         try:
-            return self._contexts()
-        except (OSError, ValueError) as error:  # a file has gone meanwhile, or is another format
-            raise ConfigError(f"tls.certificate = {said.certificate}: {error}: name a PEM file, "
-                              "which `dengine certificates` makes") from None
+            now = self._contexts()
+        except OSError as error:  # a file has gone meanwhile
+            raise ConfigError(f"{error.filename or 'a file of [tls]'}: {error.strerror}") from None
+        if self.host and (why := peer_refusal(now, self.host)):
+            name = "peer_certificate" if said.peer_certificate else "certificate"
+            log.warning("nodes that trust tls.authority = %s will refuse tls.%s = %s at %s: %s",
+                        said.authority, name, getattr(said, name), self.host, why)
+        return now
 
     def _contexts(self) -> Contexts:
         said = self.settings
-        clients = self._server(said.client_authority or said.authority,
-                               required=said.client_certificates == "Required")
+        peer = "peer_" if said.peer_certificate else ""
+        clients = self._context(ssl.PROTOCOL_TLS_SERVER, "",
+                                "client_authority" if said.client_authority else "authority")
+        if said.client_certificates == "Optional":
+            clients.verify_mode = ssl.CERT_OPTIONAL
         clients.set_alpn_protocols(["http/1.1"])
-        dialling = self._own(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
-        trust(dialling, said.authority, "authority")
-        check_purposes(said.certificate)
-        return Contexts(clients, self._server(said.authority, required=True), dialling,
-                        {path: expiry_of(path) for path in dict.fromkeys(
-                            [said.certificate, said.authority, said.client_authority]) if path})
+        peers = self._context(ssl.PROTOCOL_TLS_SERVER, peer, "authority")
+        dialling = self._context(ssl.PROTOCOL_TLS_CLIENT, peer, "authority")
+        found = {name: certificates_in(path, name) for name, path in self.files().items()
+                 if not name.endswith("key")}
+        for name in {"certificate", f"{peer}certificate"}:
+            check_purposes(found[name][0], f"tls.{name} = {getattr(said, name)}",
+                           dials=bool(self.host) and name == f"{peer}certificate")
+        expires: dict[str, float] = {}
+        for name, at in expiries(found).items():
+            path = getattr(said, name)
+            expires[path] = min(at, expires.get(path, at))
+        return Contexts(clients, peers, dialling, expires)
 
-    def _server(self, authority: str, *, required: bool) -> ssl.SSLContext:
-        context = self._own(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER))
-        context.verify_mode = ssl.CERT_REQUIRED if required else ssl.CERT_OPTIONAL
-        context.sslobject_class = Telling
-        trust(context, authority, "authority")
-        return context
-
-    def _own(self, context: ssl.SSLContext) -> ssl.SSLContext:
-        said = self.settings
+    def _context(self, side: ssl._SSLMethod, prefix: str, authority: str) -> ssl.SSLContext:
+        """Shows the settings `prefix`certificate and `prefix`key; trusts that of `authority`."""
+        certificate, key, trusted = (getattr(self.settings, name) for name in (
+            f"{prefix}certificate", f"{prefix}key", authority))
+        context = ssl.SSLContext(side)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
+        context.verify_mode = ssl.CERT_REQUIRED
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # an intermediate needs no root
+        if side == ssl.PROTOCOL_TLS_SERVER:
+            context.sslobject_class = Telling
         try:
-            context.load_cert_chain(said.certificate, said.key or None, password=no_password)
+            context.load_cert_chain(certificate, key or None, password=no_password)
         except (ssl.SSLError, ValueError) as error:
-            key = f" with tls.key = {said.key}" if said.key else ""
-            raise ConfigError(f"tls.certificate = {said.certificate}{key}: {words(error)}: name the"
-                              " PEM files of a certificate and of its own key") from None
+            also = f" with tls.{prefix}key = {key}" if key else f" without tls.{prefix}key"
+            raise ConfigError(f"tls.{prefix}certificate = {certificate}{also}: {words(error)}: name"
+                              " the PEM files of a certificate and of its own key") from None
+        try:
+            context.load_verify_locations(trusted)
+        except ssl.SSLError as error:
+            raise ConfigError(f"tls.{authority} = {trusted}: {words(error)}: name the PEM file of "
+                              "an authority") from None
         return context
 
 
-def trust(context: ssl.SSLContext, file: str, name: str) -> None:
+def peer_refusal(contexts: Contexts, host: str) -> str:
+    """Why a node with the same authority would refuse this one: a handshake with itself, in
+    memory. "" if it succeeds."""
+    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
     try:
-        context.load_verify_locations(file)
-    except ssl.SSLError as error:
-        raise ConfigError(f"tls.{name} = {file}: {words(error)}: name the PEM file of an authority"
-                          ) from None
+        sides = (contexts.dialling.wrap_bio(back, there, server_hostname=host),
+                 contexts.peers.wrap_bio(there, back, server_side=True))
+        for side in sides * 3:  # TLS 1.2 takes two round trips
+            with suppress(ssl.SSLWantReadError):
+                side.do_handshake()
+    except (ssl.SSLError, ValueError) as error:
+        return getattr(error, "verify_message", "") or words(error)
+    return ""
 
 
 def no_password() -> str:
@@ -170,17 +203,27 @@ def words(error: Exception) -> str:
     return str(reason or error).replace("_", " ").lower()
 
 
-def check_purposes(file: str) -> None:
-    """A node is a server to some of the others, and a client to the rest. Raises ConfigError."""
-    from cryptography.x509 import ExtendedKeyUsage, load_pem_x509_certificates
+def certificates_in(file: str, name: str) -> list[Certificate]:
+    from cryptography.x509 import load_pem_x509_certificates
+
+    try:
+        return load_pem_x509_certificates(Path(file).read_bytes())
+    except ValueError as error:
+        raise ConfigError(f"tls.{name} = {file}: {error}: name a PEM file, which `dengine "
+                          "certificates` makes") from None
+
+
+def check_purposes(own: Certificate, setting: str, *, dials: bool) -> None:
+    """A node is a server, and a client of the nodes that it dials. Raises ConfigError."""
+    from cryptography.x509 import ExtendedKeyUsage
     from cryptography.x509.oid import ExtendedKeyUsageOID as Purpose
 
-    own = load_pem_x509_certificates(Path(file).read_bytes())[0]
-    for extension in own.extensions:
-        if isinstance(extension.value, ExtendedKeyUsage) and not {
-                Purpose.SERVER_AUTH, Purpose.CLIENT_AUTH} <= {*extension.value}:
-            raise ConfigError(f"tls.certificate = {file}: it is not for servers and clients both, "
-                              "as a node has to be to the others: make one with both purposes")
+    for purposes in (e.value for e in own.extensions if isinstance(e.value, ExtendedKeyUsage)):
+        if Purpose.SERVER_AUTH not in purposes:
+            raise ConfigError(f"{setting}: it is not for servers: use a certificate of a node")
+        if dials and Purpose.CLIENT_AUTH not in purposes:
+            raise ConfigError(f"{setting}: it is for servers only, but nodes are also clients of "
+                              "each other: set tls.peer_certificate to one with both purposes")
 
 
 def is_of_node(der: bytes) -> bool:
@@ -197,12 +240,35 @@ def is_of_node(der: bytes) -> bool:
         isinstance(value, ExtendedKeyUsage) and Purpose.SERVER_AUTH in value for value in found)
 
 
-def expiry_of(file: str) -> float:
-    """Of the certificate in it that expires first, as time.time()."""
-    from cryptography.x509 import load_pem_x509_certificates
+def expiries(found: Mapping[str, list[Certificate]]) -> dict[str, float]:
+    """When each file stops working, by its setting, as time.time().
 
-    found = load_pem_x509_certificates(Path(file).read_bytes())
-    return min(each.not_valid_after_utc.timestamp() for each in found)
+    Only the chains of this node's own certificates count, so a bundle may hold retired authorities.
+    Of a file outside those chains, the next certificate to expire counts.
+    """
+    used = {each for name, own in found.items() if name.endswith("certificate")
+            for each in chain(own[0], [*own[1:], *found["authority"]])}
+    now, expires = time.time(), {}
+    for name, certificates in found.items():
+        ends = sorted(map(end_of, certificates))
+        in_use = [end_of(each) for each in certificates
+                  if each in used and name != "client_authority"]
+        expires[name] = min(in_use or [at for at in ends if at > now] or ends[-1:])
+    return expires
+
+
+def chain(own: Certificate, pool: Iterable[Certificate]) -> list[Certificate]:
+    """It and its issuers. Of an issuer that was renewed, the one that lasts longest."""
+    from dengine.certificates import is_issued_by
+
+    found, pool = [own], sorted(pool, key=end_of, reverse=True)
+    while (issuer := next((c for c in pool if is_issued_by(found[-1], c)), own)) not in found:
+        found.append(issuer)
+    return found
+
+
+def end_of(certificate: Certificate) -> float:
+    return certificate.not_valid_after_utc.timestamp()
 
 
 # ----------------------------------------------------------------------------------- other nodes
@@ -226,13 +292,15 @@ def plain(known: str) -> str:
     return known.lower()
 
 
-def identity_of(settings: Tls) -> Identity | None:
+def identity_of(config: Config) -> Identity | None:
     """None: the node speaks no TLS."""
+    settings, cluster = config.tls, config.cluster
     if not settings.certificate:
         return None
-    identity = Identity(settings)
-    key = settings.key or settings.certificate
-    if os.stat(key).st_mode & 0o004:
-        log.warning("%s has the key of this node, and every user of this machine may read it: "
-                    "chmod o-r %s", key, key)
+    identity = Identity(settings, split_address(cluster.me.address)[0] if cluster.peers else "")
+    for key in {settings.key or settings.certificate,
+                settings.peer_key or settings.peer_certificate} - {""}:
+        if os.stat(key).st_mode & 0o004:
+            log.warning("%s has the key of this node, and every user of this machine may read it: "
+                        "chmod o-r %s", key, key)
     return identity

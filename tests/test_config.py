@@ -316,3 +316,47 @@ def test_every_key_has_a_meaning_and_a_valid_default():
 def test_addresses():
     assert config.split_address("a-b.c:1") == ("a-b.c", 1)
     assert config.split_address("[::1]:9081") == ("::1", 9081)
+
+
+TLS = '[tls]\ncertificate = "n.crt"\nauthority = "ca.crt"\n'
+
+
+@pytest.mark.parametrize(("text", "key"), [
+    ('[tls]\nclient_certificates = "Required"', "tls.client_certificates"),
+    ('[tls]\nclient_authority = "ca.crt"', "tls.client_authority"),
+    ('[tls]\nkey = "n.key"', "tls.key"),
+    ('[tls]\npeer_certificate = "n.crt"', "tls.peer_certificate"),
+    ("[tls]\nmixed = true", "tls.mixed"),
+    (TLS + 'peer_key = "n.key"', "tls.peer_key"),
+    (TLS + 'mixed = true\nclient_certificates = "Required"', "tls.client_certificates"),
+    (TLS + '[etcd]\nport = 2379\nclient_urls = ["http://127.0.0.1:2379"]', "etcd.client_urls"),
+    ('[etcd]\nport = 2379\nclient_urls = ["https://127.0.0.1:2379"]', "etcd.client_urls"),
+])
+def test_security_settings_that_contradict_each_other(text, key):
+    assert refusal(text).startswith(f"n1.toml: {key} = ")
+
+
+def test_the_url_of_a_proxy_may_have_another_scheme():
+    config.loads(FILE + '[etcd]\nport = 2379\nclient_urls = ["https://proxy:2379"]', "n1.toml")
+
+
+def test_a_variable_that_names_a_section():
+    assert "is a section; set one of its keys, such as DENGINE__HTTP__HOST" in refusal(
+        environ={"DENGINE__HTTP": "x"})
+
+
+@pytest.mark.parametrize("text", [
+    r'name = "a\u0000b"', r'"a\u0000b" = 1', '[tls]\nkey = "a\\u0000b"',
+    '[machines]\nm = "a\\u0000b:C"'])
+def test_control_characters_are_escaped(text):
+    message = refusal(text)
+    assert message.isprintable()
+    assert r"a\u0000b" in message
+
+
+def test_join_gives_each_node_of_a_shared_file_role_4():
+    for node, roles in ((1, [4, 1]), (2, [1, 4])):
+        c = config.loads(FILE + "join = true", "node.toml", {"cluster.node_id": node})
+        assert [m.role for m in config.checked(c).cluster.initial_cluster] == roles
+    with pytest.raises(ConfigError, match="no cluster to join"):
+        config.single("db", overrides={"cluster.join": True})

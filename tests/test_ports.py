@@ -3,16 +3,20 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import os
 import socket
+import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from pathlib import Path
 
 import pytest
 
 from dengine import names, ports
 from dengine.config import Config, loads
 from dengine.errors import ConfigError
-from tests.cluster import free_ports
+from tests.cluster import ROOT, free_ports
 from tests.engines import run
 
 HERE = "127.0.0.1"
@@ -103,6 +107,16 @@ def test_an_address_of_another_machine_is_said_to_be_one() -> None:
         assert f"{key} = 192.0.2.7: this machine has no address 192.0.2.7" in said
         assert "0.0.0.0" in said
         assert "in use" not in said
+
+
+def test_a_missing_address_ends_with_a_status_that_allows_restarts(tmp_path: Path) -> None:
+    (tmp_path / "n.toml").write_text(
+        'cluster = { node_id = 1, db_root_dir = "db", initial_cluster = [{ id = 1, address = '
+        '"a:1" }] }\nhttp.host = "192.0.2.7"')
+    done = subprocess.run([sys.executable, "-m", "dengine", "serve", "n.toml"], cwd=tmp_path,
+                          capture_output=True, text=True, timeout=20,
+                          env={**os.environ, "PYTHONPATH": str(ROOT)})
+    assert (done.returncode, "no address 192.0.2.7" in done.stderr) == (1, True)
 
 
 def test_a_port_without_the_right_to_it(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -7,6 +7,7 @@ that shows no more (Ctrl-S) holds up nobody.
 
 import asyncio
 import os
+import shlex
 import signal
 import ssl
 import sys
@@ -136,13 +137,16 @@ class Node:
             return b""
 
     def context(self) -> ssl.SSLContext | None:
-        """Its own certificate is good for whoever starts it."""
+        """For health checks of our own child. They carry no secret, so it is not verified."""
         tls = self.config.tls
         if not tls.certificate:
             return None
-        context = ssl.create_default_context(cafile=tls.authority)
-        context.check_hostname = False
-        context.load_cert_chain(tls.certificate, tls.key or None)
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        if tls.client_certificates == "Required":
+            certificate, key = ((tls.peer_certificate, tls.peer_key) if tls.peer_certificate
+                                else (tls.certificate, tls.key))
+            context.load_cert_chain(certificate, key or None, password="")
         return context
 
     def url(self) -> str:
@@ -155,9 +159,9 @@ class Node:
     def login(self) -> str:
         """The options by which the commands of this machine are let in."""
         config = self.config
-        return (f" --ca {config.tls.authority}" if config.tls.certificate else "") + (
-            f" --token-file {Path(config.cluster.db_root_dir, OWN_FILE)}"
-            if config.access.required else "")
+        token = str(Path(config.cluster.db_root_dir, OWN_FILE))
+        return (f" --ca {shlex.quote(config.tls.authority)}" if config.tls.certificate else "") + (
+            f" --token-file {shlex.quote(token)}" if config.access.required else "")
 
     def signal(self, number: int) -> None:
         if self.process and self.process.returncode is None:

@@ -1,9 +1,16 @@
 """`dengine config`: what a configuration may say, and whether a file is right, as `dengine serve`
 would read it now."""
 
+import os
+
 import click
 
-from dengine.config import load, reference
+from dengine import ports
+from dengine.cli.serve import node_id_option
+from dengine.config import Config, load, reference
+from dengine.errors import ConfigError
+from dengine.examine import holder
+from dengine.lock import ancestors
 
 
 @click.group()
@@ -13,16 +20,40 @@ def config() -> None:
 
 @config.command()
 @click.argument("file", type=click.Path())
-def check(file: str) -> None:
-    """Say whether FILE and the environment are a good configuration, or what is wrong."""
-    c = load(file)
+@node_id_option
+def check(file: str, node_id: int | None) -> None:
+    """Say whether a node would start with FILE and the environment, or what is wrong."""
+    from dengine import server
+
+    c = load(file, {"cluster.node_id": node_id})
+    server.check(c)
+    for warning in obstacles(c):
+        click.echo(f"warning: {warning}", err=True)
     host = f"[{c.http.host}]" if ":" in c.http.host else c.http.host
     click.echo(
         f"{file}: ok: node {c.cluster.node_id} of {len(c.cluster.initial_cluster)}, "
         f"{c.raft.persistence.strategy}, {c.raft.read_consistency.default_policy}, "
-        f"http://{host}:{c.http.port}, health port {c.http.health_port}, "
-        f"Raft {c.cluster.listen_address}"
+        f"{'https' if c.tls.certificate else 'http'}://{host}:{c.http.port}, "
+        f"health port {c.http.health_port}, Raft {c.cluster.listen_address}"
     )
+
+
+def obstacles(c: Config) -> list[str]:
+    """What would stop this user from starting the node now. Another user, or the same one on
+    another machine or later, may succeed with the same file."""
+    found = []
+    directory = os.path.abspath(c.cluster.db_root_dir)
+    nearest = next(path for path in ancestors(directory) if os.path.lexists(path))
+    if not os.path.isdir(nearest):
+        found.append(f"cluster.db_root_dir = {directory}: {nearest} is not a directory")
+    elif not os.access(nearest, os.W_OK | os.X_OK):
+        found.append(f"cluster.db_root_dir = {directory}: this user may not write to {nearest}")
+    try:
+        ports.check(c)
+    except ConfigError as error:
+        if isinstance(error, ports.NoAddressError) or not holder(directory):  # else it is running
+            found.append(str(error))
+    return found
 
 
 @config.command()

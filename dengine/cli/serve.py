@@ -6,6 +6,7 @@ Decides the configuration and that its ports are free. All else is `dengine.serv
 import os
 import re
 import socket
+from contextlib import suppress
 
 import click
 
@@ -29,11 +30,15 @@ def number_of(ctx: click.Context, param: click.Parameter, value: str | None) -> 
         "since version 1.27), or give the number")
 
 
+node_id_option = click.option(
+    "--node-id", callback=number_of, metavar="NUMBER|hostname",
+    help="This node; `hostname`: the number at the end of this machine's name.")
+
+
 @click.command()
 @click.argument("file", required=False)
 @click.option("--config-path", metavar="FILE", help="The same as FILE.")
-@click.option("--node-id", callback=number_of, metavar="NUMBER|hostname",
-              help="This node; `hostname`: the number at the end of this machine's name.")
+@node_id_option
 @click.option("--host", help="Where the HTTP and health ports bind.")
 @click.option("--port", type=int, help="HTTP port.")
 @click.option("--health-port", type=int, help="Port of health checks and metrics.")
@@ -59,7 +64,8 @@ def serve(file: str | None, config_path: str | None, node_id: int | None, host: 
         "cluster.db_root_dir": db_root_dir,
     })  # fmt: skip
     logs.setup(level, settings.cluster.node_id)
-    ports.check(settings)
+    with suppress(ports.NoAddressError):  # reported by the server, with exit status 1
+        ports.check(settings)
     from dengine import server
 
     click.get_current_context().exit(server.run(settings, level))

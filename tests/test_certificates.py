@@ -1,0 +1,186 @@
+"""Certificates of other authorities, separate ones for peers, and what the commands say of them."""
+from __future__ import annotations
+
+import socket
+import ssl
+import sys
+import time
+from pathlib import Path
+from typing import Any
+
+import pytest
+from click.testing import CliRunner, Result
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from dengine import Client, certificates, config, errors
+from dengine.certificates import Signer, Wanted, make
+from dengine.cli import root
+from dengine.login import Login
+from dengine.secure import meant
+from dengine.tls import Identity, peer_refusal
+from tests.cluster import CONTEXTS, Cluster, free_ports, request
+
+HOST = "127.0.0.1"
+OWN = {"certificate": "n1.crt", "key": "n1.key", "authority": "ca.crt"}
+
+
+@pytest.fixture(autouse=True)
+def inside(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+def dengine(*words: str) -> Result:
+    return CliRunner().invoke(root, words)
+
+
+def authority(name: str, days: float, by: Signer | None = None) -> Signer:
+    key, subject = ec.generate_private_key(ec.SECP256R1()), certificates.named(name)
+    begun = certificates.begun(subject, by.certificate.subject if by else subject,
+                               key.public_key(), days)
+    return Signer(begun.add_extension(x509.BasicConstraints(True, None), True).add_extension(
+        certificates.usage(signs=True), True).sign(by.key if by else key, hashes.SHA256()), key)
+
+
+def pem(*signers: Signer) -> bytes:
+    return b"".join(each.certificate.public_bytes(serialization.Encoding.PEM) for each in signers)
+
+
+def sign_with(signer: Signer) -> None:
+    for name, text in certificates.encoded("ca", *signer).items():
+        Path(name).write_text(text)
+    make(Path(), [Wanted("n1", (HOST,))], 90)
+
+
+def days_left(identity: Identity) -> dict[str, int]:
+    return {file: round((at - time.time()) / 86400) for file, at in identity.now.expires.items()}
+
+
+def test_an_intermediate_is_trusted_without_its_root() -> None:
+    sign_with(authority("team", 100, authority("company", 100)))
+    contexts = Identity(config.Tls(**OWN), HOST).now
+    assert peer_refusal(contexts, HOST) == ""
+    assert peer_refusal(contexts._replace(dialling=Login(
+        ca="ca.crt", certificate="n1.crt", key="n1.key").context()), HOST) == ""
+
+
+def test_only_authorities_in_use_count_for_expiry() -> None:
+    top = authority("company", 50)
+    team = authority("team", 100, top)
+    sign_with(team)
+    retired, other = authority("team", -0.5), authority("other", 3)
+    Path("ca.crt").write_bytes(pem(retired, other, team, top))
+    Path("clients.crt").write_bytes(pem(retired, other, top))
+    assert days_left(Identity(config.Tls(**OWN, client_authority="clients.crt"))) == {
+        "n1.crt": 90, "ca.crt": 50, "clients.crt": 3}
+
+
+def test_a_certificate_for_servers_only() -> None:
+    make(Path(), [Wanted("n1", (HOST,), peer=False), Wanted("web")], 30)
+    Identity(config.Tls(**OWN))
+    with pytest.raises(errors.ConfigError, match=r"set tls\.peer_certificate"):
+        Identity(config.Tls(**OWN), HOST)
+    with pytest.raises(errors.ConfigError, match=r"web\.crt: it is not for servers"):
+        Identity(config.Tls(**OWN, peer_certificate="web.crt", peer_key="web.key"), HOST)
+
+
+def test_the_peer_certificate_is_reloaded_and_watched(caplog: pytest.LogCaptureFixture) -> None:
+    make(Path(), [Wanted("n1", (HOST,)), Wanted("peer", (HOST,))], 30)
+    identity = Identity(config.Tls(**OWN, peer_certificate="peer.crt", peer_key="peer.key"), HOST)
+    make(Path(), [Wanted("peer", (HOST,))], 2, force=True)
+    identity.look()
+    assert days_left(identity) == {"n1.crt": 30, "peer.crt": 2, "ca.crt": 3650}
+    assert "peer.crt expires in 2.0 days" in caplog.text
+
+
+def test_clients_and_peers_see_different_certificates(tmp_path: Path) -> None:
+    assert dengine("certificates", "--out", "peers", "n1", "n2", "n3").exit_code == 0
+    assert dengine("certificates", "--out", "public", "--server", "db", "--client", "web"
+                   ).exit_code == 0
+    nodes = Cluster(tmp_path, n=3)
+    nodes.encrypt(tmp_path / "peers")
+    for node in nodes.nodes.values():
+        node.config.write_text(node.config.read_text().replace("{ certificate = ", (
+            f'{{ certificate = "{tmp_path}/public/db.crt", key = "{tmp_path}/public/db.key", '
+            f'client_authority = "{tmp_path}/public/ca.crt", peer_certificate = ')).replace(
+            f'key = "{tmp_path}/peers', f'peer_key = "{tmp_path}/peers'))
+        CONTEXTS[node.http] = CONTEXTS[node.health] = ssl.create_default_context(
+            cafile="public/ca.crt")
+    with nodes:
+        one = nodes.nodes[1]
+        with Client(f"https://{HOST}:{one.http}", ca="public/ca.crt",
+                    certificate=("public/web.crt", "public/web.key")) as client:
+            assert client.put("k", "v")
+        assert b"peers/n1.crt" in request(one.health, "GET", "/metrics").body
+        for port, other in ((one.http, "peers"), (one.raft, "public")):
+            with (socket.create_connection((HOST, port), 5) as plain,
+                  pytest.raises(ssl.SSLCertVerificationError)):
+                ssl.create_default_context(cafile=f"{other}/ca.crt").wrap_socket(
+                    plain, server_hostname=HOST)
+        with (socket.create_connection((HOST, one.http), 5) as plain,
+              pytest.raises(ssl.SSLCertVerificationError) as refused):
+            CONTEXTS[one.http].wrap_socket(plain, server_hostname="elsewhere")
+        assert meant(refused.value).endswith("or issue one for this host")
+
+
+# ------------------------------------------------------------------------------------ clients
+@pytest.mark.parametrize("wrong", ["ca", "certificate", "key"])
+@pytest.mark.parametrize("file", ["missing", "junk"])
+def test_a_client_names_the_file_at_fault(wrong: str, file: str) -> None:
+    make(Path(), [Wanted("web")], 30)
+    Path("junk").write_text("junk")
+    with pytest.raises(errors.ConfigError, match=file) as refused:
+        Login(**{"ca": "ca.crt", "certificate": "web.crt", "key": "web.key", wrong: file}).context()
+    assert "ca.crt" not in str(refused.value)
+
+
+def test_a_key_with_a_password(monkeypatch: pytest.MonkeyPatch) -> None:
+    make(Path(), [Wanted("web")], 30)
+    Path("web.key").write_bytes(
+        serialization.load_pem_private_key(Path("web.key").read_bytes(), None).private_bytes(
+            serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8,
+            serialization.BestAvailableEncryption(b"secret")))
+    monkeypatch.setattr("os.isatty", lambda _: False)
+    with pytest.raises(errors.ConfigError, match=r"web\.key: the key has a password"):
+        Login(ca="ca.crt", certificate="web.crt", key="web.key").context()
+
+
+# ------------------------------------------------------------------------------------ commands
+@pytest.mark.parametrize("words", ["n1=10.0.0.1:9081", "n1=cafe:80", "n1=[::1]:80", "n1=a..b",
+                                   "n1=10.0.0.256", "n1=a,", "n1 --client n1"])
+def test_certificates_that_nobody_could_use_are_refused(words: str) -> None:
+    assert dengine("certificates", *words.split()).exit_code == 2
+    assert not Path("certs").exists()
+
+
+def test_the_authority_of_init_signs_later_certificates() -> None:
+    dengine("init", "--secure", "--hosts", "a,b,c")
+    assert "Signed by ca.crt" in dengine("certificates", "--client", "web").stderr
+    Path("ca.key").unlink()
+    assert "ca.key is missing" in dengine("certificates", "--client", "shop").stderr
+    assert "is a new authority" in dengine("certificates", "--client", "shop", "--out", "x").stderr
+
+
+@pytest.mark.parametrize(("settings", "status", "says"), [
+    ({}, 0, "https://"),
+    ({"TLS__KEY": "n2.key"}, 2, "key values mismatch"),
+    ({"TLS__CLIENT_AUTHORITY": "n1.key"}, 2, "tls.client_authority = n1.key"),
+    ({"TLS__PEER_CERTIFICATE": "nowhere"}, 2, "tls.peer_certificate = nowhere"),
+    ({"TLS__CERTIFICATE": "n2.crt", "TLS__KEY": "n2.key"}, 0, "not valid for 'a'"),
+    ({"MACHINES": '{ m = "nowhere:Ledger" }'}, 2, "No module named 'nowhere'"),
+    ({"CLUSTER__DB_ROOT_DIR": "n1.toml/db"}, 0, "is not a directory"),
+    ({"HTTP__HOST": "192.0.2.7"}, 0, "no address 192.0.2.7"),
+])
+def test_config_check_finds_what_a_start_would(
+        settings: dict[str, Any], status: int, says: str, monkeypatch: pytest.MonkeyPatch,
+        caplog: pytest.LogCaptureFixture) -> None:
+    monkeypatch.setattr("sys.path", [*sys.path])
+    dengine("init", "--secure", "--hosts", "a,b,c", "--for", "local")
+    http, health = free_ports(2)
+    for key, value in ({"HTTP__PORT": http, "HTTP__HEALTH_PORT": health} | settings).items():
+        monkeypatch.setenv(f"DENGINE__{key}", str(value))
+    done = dengine("config", "check", "n1.toml", "--node-id", "1")
+    assert done.exit_code == status
+    assert says in done.output + caplog.text
+    assert not Path("db").exists()
