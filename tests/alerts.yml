@@ -47,6 +47,20 @@ tests:
                 names those that are missing."
               runbook: docs/trouble.md#denginenoleader
 
+  - name: no node answers, or none is a target any more; not a job of something else
+    interval: 15s
+    input_series:
+      - {series: 'up{job="a", instance="1"}', values: '1x4 0x20'}
+      - {series: 'dengine_build_info{job="a", instance="1"}', values: '1x4 stale'}
+      - {series: 'dengine_role{job="a", instance="1", role="leader"}', values: '1x4 stale'}
+      - {series: 'up{job="gone", instance="1"}', values: '1x4 stale'}
+      - {series: 'dengine_build_info{job="gone", instance="1"}', values: '1x4 stale'}
+      - {series: 'up{job="other", instance="1"}', values: '0x25'}
+    promql_expr_test:
+      - expr: 'count by (job) (ALERTS{alertstate="firing", severity="critical"})'
+        eval_time: 3m
+        exp_samples: [{labels: '{job="a"}', value: 1}, {labels: '{job="gone"}', value: 1}]
+
   - name: a node that does not answer, also where it never did; not one of something else
     interval: 15s
     input_series:

@@ -65,7 +65,7 @@ def test_prometheus_finds_no_fault_in_the_names(metrics: str) -> None:
 
 def test_alerts_fire_when_they_should() -> None:
     for command in (("check", "rules", str(FILES / "alerts.yml")),
-                    ("test", "rules", "tests/alerts.yml")):
+                    ("test", "rules", "tests/alerts.yml", "tests/alerts_slow.yml")):
         done = promtool(*command)
         assert done.returncode == 0, done.stdout + done.stderr
 

@@ -4,7 +4,12 @@ groups:
   - name: dengine
     rules:
       - alert: DengineNoLeader
+        # When no node answers there are no roles either. A job is a cluster if one of its nodes
+        # said so within a day, or for as long as it has targets and this alert fires.
         expr: max by (job) (dengine_role{role="leader"}) == 0
+          or (group by (job) (last_over_time(dengine_build_info[1d])
+                              or ALERTS{alertname="DengineNoLeader"} and on (job) up)
+              unless on (job) up == 1)
         for: 30s
         labels: {severity: critical}
         annotations:
