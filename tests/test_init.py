@@ -27,7 +27,7 @@ import yaml
 from click.testing import CliRunner, Result
 
 from dengine.cli import root
-from dengine.config import load
+from dengine.config import load, loads
 from dengine.deploy import program, writing
 from dengine.errors import ConfigError
 from tests.cluster import ROOT, eventually, free_ports, request
@@ -314,7 +314,12 @@ def test_its_page_has_the_commands_that_it_prints(
     ("--for systemd --program 'my dengine'", "--program = my dengine: a service needs"),
     ("--for systemd --data db", "--data = db: a service needs an absolute path"),
     ("--for kubernetes --proxy nginx", "a Service does that"),
-    ("--for compose --secure", "do not mount certificates"),
+    ("--nodes 0", "--nodes = 0"),
+    ("--hosts a,b,-oProxyCommand", "neither a host name nor an IP address"),
+    ("--hosts a,b,10.0.0.256 --secure", "neither a host name nor an IP address"),
+    ("--hosts a,b,unix --proxy nginx", "reads that as a socket"),
+    ("--names shop:443 --secure", "without ports"),
+    ("--for systemd --program /home/ann/bin/dengine", "install dengine elsewhere"),
     ("--strategy none", "is not one of 'diskfirst', 'memfirst'"),
 ])
 def test_a_mistake_is_named_before_anything_is_written(
@@ -383,3 +388,76 @@ def test_ports_for_clients_of_etcd(tmp_path: Path) -> None:
     assert (etcd.port, etcd.client_urls) == (2379, ())
     assert "it is also" in init(tmp_path, "--etcd-port", 8082).stderr
     assert "containers" in init(tmp_path, "--etcd-port", 2379, "--for", "compose").stderr
+
+
+@pytest.mark.parametrize("name", ["no", "null", "y"])
+def test_names_stay_text_in_yaml(name: str, tmp_path: Path) -> None:
+    written(tmp_path, "--for", "kubernetes", "--for", "compose", "--name", name, "--image", "1.10",
+            "--secure", "--force")
+    project = yaml.safe_load((tmp_path / "compose.yaml").read_text())
+    assert project["name"] == name
+    assert {service["image"] for service in project["services"].values()} == {"1.10"}
+    parts = list(yaml.safe_load_all((tmp_path / "kubernetes.yaml").read_text()))
+    assert {part["metadata"]["name"] for part in parts} == {name, f"{name}-nodes"}
+    assert {part["metadata"]["labels"]["app.kubernetes.io/instance"] for part in parts} == {name}
+    pod = parts[-1]["spec"]["template"]["spec"]
+    assert (pod["containers"][0]["image"], pod["volumes"][0]["configMap"]) == (
+        "1.10", {"name": name})
+
+
+@pytest.mark.parametrize(("kind", "file"), [("nginx", "nginx.conf"), ("haproxy", "haproxy.cfg")])
+def test_a_proxy_keeps_host_names_and_avoids_ports(kind: str, file: str, tmp_path: Path) -> None:
+    hosts = ["n1.east", "any1.n2.west", "LISTEN"]
+    written(tmp_path, "--hosts", ",".join(hosts), "--proxy", kind, "--port", 8080, "--health-port",
+            8090, "--etcd-port", 2379)
+    text = (tmp_path / file).read_text()
+    for port in (8080, 2379):
+        assert {*re.findall(rf"(\S+):{port} ", text)} == {*hosts}
+    fronts = {*map(int, re.findall(r"0\.0\.0\.0:(\d+)", text))}
+    assert len(fronts - {8080, 8090, 2379}) == 2
+
+
+def test_containers_get_the_chosen_ports(tmp_path: Path) -> None:
+    written(tmp_path, "--for", "kubernetes", "--port", 443, "--health-port", 444,
+            "--raft-port", 445)
+    settings, service, _, _, pods = yaml.safe_load_all((tmp_path / "kubernetes.yaml").read_text())
+    node = loads(settings["data"]["node.toml"], "node.toml", {"cluster.node_id": 3})
+    assert (node.http.port, node.http.health_port, node.cluster.listen_address) == (
+        443, 444, "[::]:445")
+    pod = pods["spec"]["template"]["spec"]
+    assert [port["containerPort"] for port in pod["containers"][0]["ports"]] == [443, 445, 444]
+    assert service["spec"]["ports"][0]["port"] == 443
+    assert pod["securityContext"]["sysctls"]
+    said = init(tmp_path, "--for", "compose", "--raft-port", 7000, "--program", "/x", "--force")
+    assert '"n3:7000"' in (tmp_path / "node.toml").read_text()
+    assert "--program has no effect" in said.stderr
+
+
+@pytest.mark.parametrize(("flags", "lines"), [
+    ("--data /home/ann/db", ["ProtectHome=tmpfs", "BindPaths=/home/ann/db"]),
+    ("--data /srv/../root/db", ["ProtectHome=tmpfs", "BindPaths=/root/db"]),
+    ("--data /var/tmp/db", ["ProtectHome=yes", "BindPaths=/var/tmp/db"]),
+    ("--data /homes", ["ProtectHome=yes", "RequiresMountsFor=/homes", "CapabilityBoundingSet="]),
+    ("--port 443", ["AmbientCapabilities=CAP_NET_BIND_SERVICE"]),
+])
+def test_the_unit_allows_what_was_chosen(flags: str, lines: list[str], tmp_path: Path) -> None:
+    written(tmp_path, "--hosts", "a,b,c", *flags.split())
+    assert {*lines} <= {*(tmp_path / "dengine@.service").read_text().splitlines()}
+
+
+def test_only_certificates_that_do_not_fit_are_replaced(tmp_path: Path) -> None:
+    def contents() -> dict[str, bytes]:
+        return {path.name: path.read_bytes() for path in tmp_path.iterdir()}
+
+    written(tmp_path, "--hosts", "a,typo,c")
+    before = contents()
+    assert init(tmp_path, "--hosts", "a,typo,c", "--secure").exit_code == 2
+    assert contents() == before
+    written(tmp_path, "--hosts", "a,typo,c", "--secure", "--force")
+    assert {path.stat().st_mode & 0o777 for path in tmp_path.glob("*.key")} == {0o600}
+    (tmp_path / "n3.key").unlink()
+    before = contents()
+    written(tmp_path, "--hosts", "a,b,c", "--secure", "--force")
+    assert {name for name, text in contents().items()
+            if text != before.get(name) and not name.endswith(".toml")} == {
+        "n2.crt", "n2.key", "n3.crt", "n3.key"}

@@ -18,6 +18,7 @@ from dengine import config
 from dengine.deploy import program
 from dengine.deploy.plan import (
     COMPOSE,
+    CONTAINERS,
     FRONT,
     HEALTH,
     HTTP,
@@ -36,6 +37,7 @@ from dengine.schema import Strategy
 CERTIFICATE_DAYS = 825
 STRATEGIES = get_args(Strategy)
 DEFAULT = Plan()
+ONLY_FOR = {"image": ("--image", CONTAINERS), "binary": ("--program", (SYSTEMD,))}
 HOW = {
     LOCAL: "processes in this terminal", SYSTEMD: "services of systemd",
     COMPOSE: "containers on this machine", KUBERNETES: "pods in a cluster",
@@ -70,6 +72,9 @@ HOW = {
                    f"{program.FOR_ALL} where services may not read it]")
 @click.option("--secure", is_flag=True, help="TLS on all ports, with certificates of a private "
               "authority, and access only with a token.")
+@click.option("--names", default="", metavar="HOST[,HOST...]",
+              help="More names by which clients reach the nodes, such as that of a proxy: for the "
+                   "certificates, and for http.names.")
 @click.option("--yes", is_flag=True, help="Ask nothing: take the defaults.")
 @click.option("--force", is_flag=True,
               help="Replace files that are there, and take ports that are in use.")
@@ -90,9 +95,13 @@ def init(folder: str, *, yes: bool, force: bool, **chosen: Any) -> None:
     for name, text in texts.items():
         if name.endswith(".toml"):
             config.loads(text, name, {} if "node_id" in text else {"cluster.node_id": 1})
-    if plan.secure:  # those that are there stay: other nodes trust them
-        sign(plan, folder)
+    if plan.secure:
+        texts |= certificates(plan, made)
     write(folder, texts, force=force)
+    for name, (flag, users) in ONLY_FOR.items():
+        if name in flags and not {*users} & {*plan.ways}:
+            click.echo(f"warning: {flag} has no effect without --for {' or '.join(users)}",
+                       err=True)
     say(folder, plan, made, [*texts])
 
 
@@ -118,22 +127,35 @@ def asked() -> dict[str, Any]:
 
 def planned(folder: str, *, way: tuple[str, ...], nodes: int | None, hosts: str, data: str,
             proxy: tuple[str, ...], port: int, health_port: int, raft_port: int, binary: str,
-            **same: Any) -> Plan:
-    machines = tuple(host.strip() for host in hosts.split(",") if host.strip())
+            names: str, **same: Any) -> Plan:
+    machines = listed(hosts)
     way = tuple(dict.fromkeys(way)) or ((SYSTEMD,) if machines else (LOCAL,))
     if nodes is not None and machines and nodes != len(machines):
         raise click.UsageError(f"--nodes = {nodes}, and --hosts names {len(machines)}: leave "
                                "--nodes out.")
-    return Plan(count=len(machines) or nodes or DEFAULT.count, hosts=machines, ways=way,
+    count = len(machines) or (DEFAULT.count if nodes is None else nodes)
+    return Plan(count=count, hosts=machines, ways=way, names=listed(names),
                 proxies=tuple(dict.fromkeys(proxy)), http=port, health=health_port, raft=raft_port,
                 program=binary, data=os.path.expanduser(data), folder=folder, **same)
 
 
-def sign(plan: Plan, folder: str) -> None:
-    from dengine.certificates import Wanted, files, make  # few need them
+def listed(text: str) -> tuple[str, ...]:
+    return tuple(each.strip() for each in text.split(",") if each.strip())
 
-    make(Path(folder), [Wanted(f"n{node.id}", (node.host.strip("[]"),)) for node in plan.nodes()
-                        if not files(Path(folder), f"n{node.id}")[0].exists()], CERTIFICATE_DAYS)
+
+def certificates(plan: Plan, made: list[Way]) -> dict[str, str]:
+    """The files to write. The folder's authority stays, and so does each certificate that fits."""
+    from dengine.certificates import Wanted, is_usable, issue  # few need them
+
+    hosts: dict[str, tuple[str, ...]] = {}
+    for way in made:
+        for name, own in way.hosts.items():
+            hosts[name] = hosts.get(name, ()) + own
+    wanted = [Wanted(name, own + plan.names) for name, own in hosts.items()]
+    if plan.proxies:
+        wanted.append(Wanted("proxy", plan.proxy_hosts, peer=False))
+    missing = [each for each in wanted if not is_usable(Path(plan.folder), each)]
+    return issue(Path(plan.folder), missing, CERTIFICATE_DAYS) if missing else {}
 
 
 def looking(plan: Plan) -> dict[str, list[str]]:
@@ -148,6 +170,24 @@ def looking(plan: Plan) -> dict[str, list[str]]:
         f"{program.typed()} status"]}
 
 
+def trying(plan: Plan) -> tuple[str, str] | None:
+    """What stands before and behind `put KEY VALUE` in a command that reaches the new nodes."""
+    first = plan.nodes()[0]
+    if not plan.here:
+        return None
+    if {*plan.ways} <= {*CONTAINERS} and (plan.secure or COMPOSE not in plan.ways):
+        return ("docker compose exec n1 dengine" if COMPOSE in plan.ways
+                else f"kubectl exec {plan.name}-1 -- dengine"), ""
+    if plan.secure:  # the token of a node's operator counts on that node
+        there = os.path.abspath(plan.folder)
+        data = os.path.abspath(plan.data or (f"{there}/db" if LOCAL in plan.ways else STATE))
+        return program.typed(), " " + shlex.join([
+            "--endpoint", first.url, "--ca", f"{there}/ca.crt", "--token-file",
+            f"{data}/n1/{OWN_FILE}"])
+    urls = shlex.quote(",".join(node.url for node in plan.nodes()))
+    return program.typed(), f" --endpoint {urls}" * (first.url != DEFAULT.nodes()[0].url)
+
+
 def say(folder: str, plan: Plan, made: list[Way], names: list[str]) -> None:
     steps = {what: commands for way in made for what, commands in way.steps.items()}
     inside = os.path.normpath(folder)
@@ -156,20 +196,15 @@ def say(folder: str, plan: Plan, made: list[Way], names: list[str]) -> None:
     else:
         click.echo(f"Wrote {', '.join(names)} into {inside}.")
         steps = {"Go there": [f"cd {shlex.quote(inside)}"], **steps}
-    if plan.here and {*plan.ways} - {KUBERNETES}:
-        urls = ",".join(node.url for node in plan.nodes())
-        where = f" --endpoint {urls}" if plan.nodes()[0].url != DEFAULT.nodes()[0].url else ""
-        if plan.secure:  # the token of a node's operator counts on that node
-            there = os.path.abspath(folder)
-            data = plan.data or (f"{there}/db" if LOCAL in plan.ways else STATE)
-            where = shlex.join(["", "--endpoint", plan.nodes()[0].url, "--ca", f"{there}/ca.crt",
-                                "--token-file", f"{data}/n1/{OWN_FILE}"]).removeprefix("''")
-        steps["Try it, in another terminal"] = [
-            f"{program.typed()} {command}{where}" for command in ("put greeting hello",
-                                                                  "get greeting")]
+    if command := trying(plan):
+        steps["Try it, in another terminal"] = [command[0] + words + command[1] for words in (
+            " put greeting hello", " get greeting")]
     if plan.hosts:
         steps |= looking(plan)
     for what, commands in steps.items():
         click.echo(f"\n{what}:\n")
         for command in commands:
             click.echo(f"    {command}")
+    if "ca.key" in names:
+        click.echo("\nKeep ca.key away from the nodes and out of version control: it can sign for "
+                   "any of them.")

@@ -4,12 +4,19 @@
 #
 # Programs on this machine use <<urls>>.
 # Programs in other containers of this project use <<inner>>.
+# They need ca.crt and a token: docker compose exec n1 dengine token new NAME --read  #if secure
 
-name: <<name>>
+name: "<<name>>"
 
 x-node: &node
-  image: <<image>>
+  image: "<<image>>"
   command: [serve, --config-path, /etc/dengine/node.toml, --node-id, hostname]
+  environment:                      # for `docker compose exec n1 dengine ...`
+    DENGINE_ENDPOINT: <<scheme>>://127.0.0.1:8081
+    DENGINE_HEALTH: <<scheme>>://127.0.0.1:10001
+    DENGINE_CA: /etc/dengine-tls/ca.crt  #if secure
+    DENGINE_TOKEN_FILE: /var/lib/dengine/admin.token  #if secure
+  depends_on: {certificates: {condition: service_completed_successfully}}  #if secure
   restart: unless-stopped           # on-failure would not start it after a reboot
   stop_grace_period: 20s            # to answer what is under way and hand over the lead
   read_only: true                   # but for the volume with the data
@@ -17,7 +24,7 @@ x-node: &node
   security_opt: ["no-new-privileges:true"]
   ulimits: {nofile: 65536}
   healthcheck:
-    test: [CMD, dengine, status, --health, "http://127.0.0.1:10001"]
+    test: [CMD, dengine, status, --health, "<<scheme>>://127.0.0.1:10001"]
     interval: 10s
 
 services:

@@ -7,13 +7,15 @@ from __future__ import annotations
 
 import os
 import re
+import socket
 from dataclasses import dataclass
+from itertools import count
 
 from dengine import ports
 from dengine.config import slip_in_address, slip_in_text
-from dengine.deploy.program import PLAIN
+from dengine.deploy.program import PLAIN, is_hidden
 from dengine.errors import ConfigError
-from dengine.schema import ADDRESS, FIELDS, Strategy, split_address
+from dengine.schema import ADDRESS, FIELDS, Strategy, is_host, split_address
 from dengine.version import VERSION
 
 LOCAL, SYSTEMD, COMPOSE, KUBERNETES = WAYS = ("local", "systemd", "compose", "kubernetes")
@@ -21,6 +23,8 @@ CONTAINERS = (COMPOSE, KUBERNETES)
 COUNTS = (1, 3, 5)
 HTTP, HEALTH, RAFT = 8081, 10001, 9081  # of the first node on a machine
 FRONT = {"nginx": 8080, "haproxy": 8090}
+ETCD_FRONT = {"nginx": 2379, "haproxy": 2389}
+PRIVILEGED = 1024  # ports below need a capability
 LOOPBACK = re.compile(r"localhost|127\.[0-9.]+|\[::1\]")
 LABEL = re.compile("[a-z]([a-z0-9-]{0,38}[a-z0-9])?")
 STEP, TRIES = 100, 50  # between port numbers that are proposed instead of those in use
@@ -74,6 +78,7 @@ class Plan:
     program: str = ""
     secure: bool = False  # TLS on all ports, and access only with a token
     etcd: int = 0  # the port for clients of etcd; 0: none
+    names: tuple[str, ...] = ()  # more hosts by which clients reach the nodes or their proxy
 
     @property
     def here(self) -> bool:
@@ -89,6 +94,29 @@ class Plan:
             found.append(Node(i + 1, name, raft, self.http + before, self.health + before,
                               self.secure, self.etcd and self.etcd + before))
         return found
+
+    def fronts(self, proxy: str) -> tuple[int, int]:
+        """Its ports for clients and for clients of etcd (0: none). It may share a machine with any
+        node and with the other proxy, so they are the usual ones or the next that are unused."""
+        used = {port for node in self.nodes() for port in node.ports().values()}
+        found = {}
+        for kind in FRONT:
+            ports = []
+            for usual in (FRONT[kind], ETCD_FRONT[kind]):
+                ports.append(next(port for port in count(usual) if port not in used))
+                used.add(ports[-1])
+            found[kind] = ports[0], self.etcd and ports[1]
+        return found[proxy]
+
+    @property
+    def proxy_hosts(self) -> tuple[str, ...]:
+        """By which clients reach a proxy; it runs on this machine unless `names` says otherwise."""
+        own = socket.gethostname()
+        return self.names or (own if not self.here and is_host(own) else "localhost",)
+
+    @property
+    def privileged(self) -> bool:
+        return any(port < PRIVILEGED for node in self.nodes() for port in node.ports().values())
 
     def _split(self, host: str) -> tuple[str, int]:
         """0: without a port."""
@@ -120,9 +148,6 @@ class Plan:
                     "--data", self.data)
                 raise refusal(flag, value, f"with --for {way} the containers have names and volumes"
                               f" of their own; leave {flag} out")
-        if self.secure and (other := [*({*self.ways} & {*CONTAINERS}), *self.proxies]):
-            raise refusal("--secure", "true", f"the files for {other[0]} do not mount certificates;"
-                          " leave it out, and see docs/security.md")
         if self.etcd and {*self.ways} & {*CONTAINERS}:
             raise refusal("--etcd-port", self.etcd, "the files for containers do not publish that "
                           "port; leave it out, and see docs/etcd.md")
@@ -142,6 +167,13 @@ class Plan:
             if SYSTEMD in self.ways and path and not PLAIN.fullmatch(path):
                 raise refusal(flag, path, "a service needs an absolute path of letters, digits, "
                               ". _ + -, such as /srv/dengine")
+        if SYSTEMD in self.ways and self.program and is_hidden(self.program):
+            raise refusal("--program", self.program, "the service sees neither home nor temporary "
+                          "directories; install dengine elsewhere, such as in /opt/dengine")
+        for other in self.names:
+            if not is_host(other):
+                raise refusal("--names", repr(other), "write names or addresses without ports, "
+                              "with commas between them")
         if not re.fullmatch(r"[\w./:@-]+", self.image):
             raise refusal("--image", self.image, "name an image, such as dengine:0.3.0")
         for flag, path in (("--data", self.data), ("FOLDER", os.path.abspath(self.folder))):
@@ -155,6 +187,10 @@ class Plan:
             if not re.fullmatch(ADDRESS, address):
                 raise refusal("--hosts", host, f"{slip_in_address(address)}; write names or "
                               "addresses of machines, with commas between them")
+            if not is_host(name.strip("[]")) or (name.startswith("[") and ":" not in name):
+                raise refusal("--hosts", host, "is neither a host name nor an IP address")
+            if name.lower() == "unix" and "nginx" in self.proxies:
+                raise refusal("--hosts", host, "Nginx reads that as a socket; use the full name")
         addresses = [node.address for node in self.nodes()] if self.hosts else []
         for address in addresses:
             if addresses.count(address) > 1:
@@ -169,7 +205,7 @@ class Plan:
 
     def _check_ports(self) -> None:
         owners: dict[tuple[str, int], str] = {}
-        for node in self.nodes():
+        for node in self.nodes()[:1 if self.ways == (KUBERNETES,) else None]:  # pods are alike
             for flag, port in node.ports().items():
                 if not 0 < port < 65536:
                     raise refusal(flag, port, "use a port from 1 to 65535 for each node")

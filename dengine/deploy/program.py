@@ -19,6 +19,7 @@ FOR_ALL = "/opt/dengine"  # where a service finds it that may not read the homes
 PLAIN = re.compile(r"(/[\w.+-]+)+")  # a path that a unit has as it is
 INSTALLED = f"{FOR_ALL}/bin/dengine"
 HOMES = ("/home", "/root", "/run/user")  # as ProtectHome= has them
+TEMPORARY = ("/tmp", "/var/tmp")  # as PrivateTmp= has them
 
 
 def typed() -> str:
@@ -42,13 +43,18 @@ def for_service() -> str:
 def is_open(path: str) -> bool:
     """May every user read it? Each folder on the way decides that."""
     real = os.path.realpath(path)
-    if real.startswith(tuple(f"{home}/" for home in HOMES)) or not os.path.exists(real):
+    if is_hidden(real) or not os.path.exists(real):
         return False
     while real != "/":
         if not os.stat(real).st_mode & 0o001:
             return False
         real = os.path.dirname(real)
     return True
+
+
+def is_hidden(path: str, places: tuple[str, ...] = HOMES + TEMPORARY) -> bool:
+    """Does the unit keep a service from seeing it?"""
+    return f"{os.path.normpath(path)}/".startswith(tuple(f"{place}/" for place in places))
 
 
 def to_install(program: str, *, here: bool) -> str:

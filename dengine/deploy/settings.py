@@ -27,10 +27,11 @@ def settings(plan: Plan, nodes: Sequence[Node], data: str, me: Node | None = Non
     """The text. Without `me` it is for all nodes alike, and each is told its id at its start.
     `outside`: others than this machine are to reach it. `certs`: the folder of the certificates, if
     the doors are to be closed."""
+    own = f"n{me.id}" if me else "node"
     return "\n".join([title(nodes, me), cluster(plan, nodes, data, me, outside=outside),
-                      http(me or nodes[0], outside=outside, closed=plan.secure), persistence(plan),
+                      http(plan, me or nodes[0], outside=outside), persistence(plan),
                       *([etcd(nodes, me)] if me and me.etcd else []),
-                      *([closed(f"{certs}/n{me.id}", certs)] if plan.secure and me else [])])
+                      *([closed(f"{certs}/{own}", certs)] if plan.secure else [])])
 
 
 def title(nodes: Sequence[Node], me: Node | None) -> str:
@@ -56,12 +57,13 @@ def cluster(plan: Plan, nodes: Sequence[Node], data: str, me: Node | None, *,
     return "\n".join(lines)
 
 
-def http(me: Node, *, outside: bool, closed: bool) -> str:
+def http(plan: Plan, me: Node, *, outside: bool) -> str:
     host = quoted("127.0.0.1" if me.host == "localhost" else me.host.strip("[]"))
     if outside:
-        private = "" if closed else ": keep the ports on a private network"
+        private = "" if plan.secure else ": keep the ports on a private network"
         host = f'"::"  # all addresses, IPv4 too{private}'
-    return f"[http]\nhost = {host}\nport = {me.http}\nhealth_port = {me.health}\n"
+    names = f"names = [{', '.join(map(quoted, plan.names))}]\n" if plan.names else ""
+    return f"[http]\nhost = {host}\nport = {me.http}\nhealth_port = {me.health}\n{names}"
 
 
 def etcd(nodes: Sequence[Node], me: Node) -> str:
@@ -86,5 +88,5 @@ def closed(own: str, certs: str) -> str:
 
 
 def quoted(text: str) -> str:
-    """What JSON escapes, TOML reads."""
+    """What JSON escapes, TOML and YAML read."""
     return json.dumps(text, ensure_ascii=False)

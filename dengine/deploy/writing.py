@@ -1,12 +1,14 @@
-"""Several files at once: all of them are written, or none.
+"""Fills in templates, and writes several files at once: all of them, or none.
 
 It knows nothing of what stands in them.
 """
 from __future__ import annotations
 
 import os
+import re
 import tempfile
 from contextlib import suppress
+from importlib.resources import files
 from typing import TYPE_CHECKING
 
 from dengine.errors import ConfigError
@@ -15,6 +17,15 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 MODE = 0o644  # other users read them too: that of a service, that of a container
+KEY_MODE = 0o600
+
+
+def filled(file: str, /, **values: object) -> str:
+    """A file of this folder, with a value for each <<word>> in it. A line that ends in `#if word`
+    is kept only if that value is true. Values are never read as templates."""
+    text = (files("dengine.deploy") / file).read_text()
+    text = re.sub(r"(?m)^(.*)  #if (\w+)\n", lambda m: f"{m[1]}\n" if values[m[2]] else "", text)
+    return re.sub(r"<<(\w+)>>", lambda word: str(values[word[1]]), text)
 
 
 def write(folder: str, texts: Mapping[str, str], *, force: bool) -> None:
@@ -31,7 +42,7 @@ def write(folder: str, texts: Mapping[str, str], *, force: bool) -> None:
     try:
         os.makedirs(folder, exist_ok=True)
         for name, text in texts.items():
-            ready[name] = prepared(folder, text)
+            ready[name] = prepared(folder, text, KEY_MODE if name.endswith(".key") else MODE)
         for name in texts:
             os.replace(ready[name], os.path.join(folder, name))
             done.append(name)
@@ -47,13 +58,13 @@ def write(folder: str, texts: Mapping[str, str], *, force: bool) -> None:
                 os.unlink(path)
 
 
-def prepared(folder: str, text: str) -> str:
+def prepared(folder: str, text: str, mode: int) -> str:
     """The path of a new file with this text, beside the place where it is to be."""
     number, path = tempfile.mkstemp(prefix=".dengine-", dir=folder)
     try:
         with open(number, "w", encoding="utf-8") as file:
             file.write(text)
-            os.fchmod(number, MODE)
+            os.fchmod(number, mode)
     except BaseException:
         os.unlink(path)
         raise
