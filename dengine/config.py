@@ -330,8 +330,9 @@ status 2 and one message: source, key, value and the fix.
 
 `dengine config check FILE` reports the same without starting the node. It also loads the TLS files,
 the state machines and the tracing modules, so run it where the node runs. Addresses, ports and the
-data directory depend on the moment and the user: problems with those are warnings. For a file that
-all nodes share, add `--node-id`.
+permissions of the data directory depend on the moment and the user: problems with those are
+warnings. It does not read the log, as `dengine check DIR` does. For a file that all nodes share,
+add `--node-id`.
 """
 
 

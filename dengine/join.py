@@ -49,8 +49,9 @@ async def cluster_to_join(config: Config) -> int:
         if times := seldom.due("waits"):
             log.warning("%s", counted(
                 "this node waits to join the cluster of the nodes in cluster.initial_cluster, and "
-                f"none of them answers ({'; '.join(refused)}); start one, or correct its address",
-                times))
+                f"none of them answers ({'; '.join(refused)}); start one, or correct its address"
+                if refused else "cluster.join is set and the directory is empty: this node waits "
+                "for `dengine restore`", times))
         await asyncio.sleep(AGAIN_S)
     return 0
 

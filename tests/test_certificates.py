@@ -15,6 +15,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from dengine import Client, certificates, config, errors
+from dengine import open as open_store
 from dengine.certificates import Signer, Wanted, make
 from dengine.cli import root
 from dengine.login import Login
@@ -74,6 +75,21 @@ def test_only_authorities_in_use_count_for_expiry() -> None:
     Path("clients.crt").write_bytes(pem(retired, other, top))
     assert days_left(Identity(config.Tls(**OWN, client_authority="clients.crt"))) == {
         "n1.crt": 90, "ca.crt": 50, "clients.crt": 3}
+
+
+def test_the_authority_is_replaced_without_a_restart() -> None:
+    """Both have the same name, as all of `dengine certificates` do."""
+    for folder in ("old", "new"):
+        make(Path(folder), [Wanted("n1", (HOST,))], 30)
+    old, new = (Identity(config.Tls(**{key: f"{folder}/{file}" for key, file in OWN.items()}), HOST)
+                for folder in ("old", "new"))
+    assert peer_refusal(old.now._replace(dialling=new.now.dialling), HOST)
+    both = Path("old/ca.crt").read_bytes() + Path("new/ca.crt").read_bytes()
+    for identity in (old, new):
+        Path(identity.settings.authority).write_bytes(both)
+        identity.look()
+    for one, other in ((old, new), (new, old)):
+        assert peer_refusal(one.now._replace(dialling=other.now.dialling), HOST) == ""
 
 
 def test_a_certificate_for_servers_only() -> None:
@@ -184,3 +200,10 @@ def test_config_check_finds_what_a_start_would(
     assert done.exit_code == status
     assert says in done.output + caplog.text
     assert not Path("db").exists()
+
+
+def test_config_check_finds_the_directory_of_another_node() -> None:
+    dengine("init", "--hosts", "a,b,c", "--for", "local")
+    open_store("db/n2").close()                 # a store is node 1
+    done = dengine("config", "check", "n2.toml")
+    assert (done.exit_code, "belongs to node 1, not to node 2" in done.stderr) == (2, True)

@@ -358,5 +358,4 @@ def test_join_gives_each_node_of_a_shared_file_role_4():
     for node, roles in ((1, [4, 1]), (2, [1, 4])):
         c = config.loads(FILE + "join = true", "node.toml", {"cluster.node_id": node})
         assert [m.role for m in config.checked(c).cluster.initial_cluster] == roles
-    with pytest.raises(ConfigError, match="no cluster to join"):
-        config.single("db", overrides={"cluster.join": True})
+    assert config.single("db", overrides={"cluster.join": True}).cluster.me.role == 4

@@ -2,10 +2,12 @@
 would read it now."""
 
 import os
+from contextlib import suppress
 
 import click
 
 from dengine import ports
+from dengine._core.inspect.reader import PAGE, slot
 from dengine.cli.serve import node_id_option
 from dengine.config import Config, load, reference
 from dengine.errors import ConfigError
@@ -27,6 +29,9 @@ def check(file: str, node_id: int | None) -> None:
 
     c = load(file, {"cluster.node_id": node_id})
     server.check(c)
+    if (owner := owner_of(c.cluster.db_root_dir)) not in (0, c.cluster.node_id):
+        raise ConfigError(f"cluster.db_root_dir = {c.cluster.db_root_dir}: belongs to node {owner},"
+                          f" not to node {c.cluster.node_id}; name the directory of this node")
     for warning in obstacles(c):
         click.echo(f"warning: {warning}", err=True)
     host = f"[{c.http.host}]" if ":" in c.http.host else c.http.host
@@ -36,6 +41,16 @@ def check(file: str, node_id: int | None) -> None:
         f"{'https' if c.tls.certificate else 'http'}://{host}:{c.http.port}, "
         f"health port {c.http.health_port}, Raft {c.cluster.listen_address}"
     )
+
+
+def owner_of(directory: str) -> int:
+    """The node whose data it holds; 0: none, or it cannot be read."""
+    with suppress(OSError, ValueError), open(os.path.join(directory, "meta"), "rb") as meta:
+        for _ in range(2):  # copies
+            fault, said = slot(meta.read(PAGE))
+            if not fault:
+                return int(said["node"])
+    return 0
 
 
 def obstacles(c: Config) -> list[str]:

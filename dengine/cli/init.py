@@ -196,8 +196,8 @@ def say(folder: str, plan: Plan, made: list[Way], names: list[str]) -> None:
     else:
         click.echo(f"Wrote {', '.join(names)} into {inside}.")
         steps = {"Go there": [f"cd {shlex.quote(inside)}"], **steps}
-    if command := trying(plan):
-        steps["Try it, in another terminal"] = [command[0] + words + command[1] for words in (
+    if around := trying(plan):
+        steps["Try it, in another terminal"] = [around[0] + words + around[1] for words in (
             " put greeting hello", " get greeting")]
     if plan.hosts:
         steps |= looking(plan)
