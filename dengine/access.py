@@ -13,7 +13,7 @@ import os
 import re
 import secrets
 import time
-from base64 import b64decode, urlsafe_b64encode
+from base64 import b64decode, b64encode, urlsafe_b64encode
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from functools import lru_cache
@@ -25,7 +25,9 @@ from dengine.errors import RequestError
 from dengine.login import OWN_FILE
 
 NAME = re.compile("[A-Za-z0-9_-]{1,64}")
-RIGHTS = {"read": Right.READ, "write": Right.WRITE, "watch": Right.WATCH, "admin": Right.ADMIN}
+TOKEN = re.compile(rf"({NAME.pattern})\.[A-Za-z0-9_-]{{36}}")
+RIGHTS = {"read": Right.READ, "write": Right.WRITE, "watch": Right.WATCH, "admin": Right.ADMIN,
+          "backup": Right.BACKUP}
 SECRET_BYTES = 24
 CHECK_BYTES = 3  # of the secret, by which one that was cut off or mistyped is recognised
 MOST = 10_000  # tokens of a cluster
@@ -57,9 +59,10 @@ def record_of(rights: Collection[str], prefixes: Collection[bytes], token: str =
     if b"" in prefixes:
         raise RequestError("a prefix is empty, and would stand for all keys: nothing was changed; "
                            "leave it out if that is meant")
-    if "admin" in rights and prefixes:
-        raise RequestError("the right admin is for everything, and has no prefix: nothing was "
-                           "changed; leave one of them out")
+    for right in ("admin", "backup"):
+        if right in rights and prefixes:
+            raise RequestError(f"the right {right} is for all keys, and has no prefix: nothing was "
+                               "changed; leave one of them out")
     return Record(rights=tuple(name for name in RIGHTS if name in rights),
                   prefixes=tuple(sorted({*prefixes})), hash=hashed(token) if token else b"",
                   certificate=certificate, made=int(time.time()))
@@ -69,9 +72,16 @@ def record_of(rights: Collection[str], prefixes: Collection[bytes], token: str =
 def check_name(name: str) -> str:
     """Raises RequestError."""
     if not NAME.fullmatch(name):
-        raise RequestError(f"{name!r} is no name of a token: nothing was changed; use 1 to 64 "
-                           "letters, digits, - and _")
+        head, dot, _ = name.partition(".")  # a secret may follow the dot
+        raise RequestError(f"{head + '.…' * len(dot)!r} is no name of a token: nothing was "
+                           "changed; use 1 to 64 letters, digits, - and _")
     return name
+
+
+def redacted(text: str) -> str:
+    """Returns the text without the secrets of tokens, and without the passwords of URLs."""
+    text = re.sub(r"://[^/\s]+@", "://…@", text)
+    return TOKEN.sub(lambda found: found[0] if fault_in(found[0]) else f"{found[1]}.…", text)
 
 
 def new_token(name: str) -> str:
@@ -155,11 +165,15 @@ _owners: tuple[Mapping[bytes, bytes], dict[str, str]] = {}, {}
 
 
 def owners(records: Mapping[bytes, bytes]) -> dict[str, str]:
-    """The name of the token for each certificate. Another dict after each change of the tokens."""
+    """The name of the token for each certificate. Another dict after each change of the tokens.
+
+    Of several tokens for one certificate, which version 0.2 allowed, the last name counts: so all
+    nodes agree, in whichever order they learned of them.
+    """
     global _owners
     if _owners[0] is not records:
-        _owners = records, {said.certificate: name.decode() for name, record in records.items()
-                            if (said := decoded(record)).certificate}
+        _owners = records, {said.certificate: name.decode() for name in sorted(records)
+                            if (said := decoded(records[name])).certificate}
     return _owners[1]
 
 
@@ -186,4 +200,5 @@ def shown(name: str, record: bytes) -> dict[str, object]:
     said = decoded(record)
     return {"name": name, "rights": said.rights,
             "prefixes": [prefix.decode("utf-8", "backslashreplace") for prefix in said.prefixes],
+            "prefixes_base64": [b64encode(prefix).decode() for prefix in said.prefixes],
             "certificate": said.certificate, "made": said.made}

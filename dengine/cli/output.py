@@ -8,12 +8,16 @@ import errno
 import os
 import sys
 from contextlib import suppress
-from typing import BinaryIO
+from typing import TYPE_CHECKING, BinaryIO
 
 import click
 
 from dengine import streams
 
+if TYPE_CHECKING:
+    from rich.console import Console
+
+PIPE_COLUMNS = 1_000_000
 LOST = 5  # the exit status where the command did its work and could not say so
 # What a write to a file or pipe fails with. Where a command opens a file, the error has its name.
 FAILED = (errno.EPIPE, errno.ENOSPC, errno.EIO, errno.EDQUOT, errno.EFBIG, errno.EBADF)
@@ -24,6 +28,17 @@ def standard_output() -> BinaryIO:
     if "stdout" in streams.closed:
         raise OSError(errno.EBADF, "standard output is closed")
     return sys.stdout.buffer
+
+
+def console(*, wide: bool = False) -> Console:
+    """Returns a console that prints text as it is: `[prod]` is no style, and `:id:` no emoji.
+    `wide`: a row stays one line, however long, where a program reads it."""
+    from rich.console import Console  # a node draws no tables
+
+    made = Console(markup=False, emoji=False)
+    if wide and not made.is_terminal:
+        made.width = PIPE_COLUMNS
+    return made
 
 
 def complain(text: str) -> None:

@@ -12,14 +12,15 @@ from collections.abc import Callable
 from typing import Any
 
 import click
-from rich.console import Console
-from rich.table import Table
+from rich.table import Column, Table
 
 from dengine import errors
-from dengine.access import RIGHTS, check_name, hashed, new_token
+from dengine.access import OWN, RIGHTS, check_name, hashed, new_token
 from dengine.cli.admin import opened, url_of
 from dengine.cli.arguments import SECONDS, Group, bytes_of
+from dengine.cli.output import console
 from dengine.cli.status import HEALTH
+from dengine.login import login
 
 PATH = "/admin/tokens"
 
@@ -40,7 +41,8 @@ def shared(command: Callable[..., None]) -> Callable[..., None]:
 def rights(command: Callable[..., None]) -> Callable[..., None]:
     helps = {"read": "It may read values.", "write": "It may write and delete.",
              "watch": "It may watch changes.",
-             "admin": "It may do everything: change members and tokens, take backups."}
+             "admin": "It may do everything: change members and tokens, take backups.",
+             "backup": "It may take backups, which hold all keys."}
     command = click.option("--prefix", "prefixes", multiple=True, metavar="TEXT",
                            help="For keys that begin so, only. Several may be given.")(command)
     for name in reversed(RIGHTS):
@@ -82,11 +84,26 @@ def new(name: str, prefixes: tuple[str, ...], certificate: str | None, health: s
 @token.command()
 @click.argument("name", metavar="NAME")
 @rights
+@click.option("--all-keys", is_flag=True, help="Remove its prefixes.")
 @shared
-def change(name: str, prefixes: tuple[str, ...], health: str, timeout: float,
+def change(name: str, prefixes: tuple[str, ...], health: str, timeout: float, *, all_keys: bool,
            **chosen: bool) -> None:
-    """Give the token NAME these rights, and no others."""
-    ask("POST", f"/{check_name(name)}", health, timeout, wanted(prefixes, chosen))
+    """Give the token NAME these rights, and no others.
+
+    It keeps its prefixes, unless --prefix, --all-keys or --admin is given.
+    """
+    check_name(name)
+    if all_keys and prefixes:
+        raise click.UsageError("--all-keys and --prefix exclude each other.")
+    said = wanted(prefixes, chosen)
+    if all_keys:
+        said["prefixes"] = []
+    elif not (prefixes or chosen["admin"]):  # a node of version 0.2 would drop the prefixes
+        for each in ask("GET", "", health, timeout)["tokens"]:
+            if each["name"] == name and each["prefixes"]:
+                field = "prefixes_base64" if "prefixes_base64" in each else "prefixes"
+                said[field] = each[field]
+    ask("POST", f"/{name}", health, timeout, said)
     click.echo(f"{name} is changed")
 
 
@@ -108,15 +125,19 @@ def list_tokens(health: str, timeout: float, *, as_json: bool) -> None:
     if as_json:
         click.echo(json.dumps(found))
         return
-    table = Table("name", "rights", "prefixes", "certificate", "made", box=None)
+    table = Table(*(Column(heading, overflow="fold") for heading in (
+        "name", "rights", "prefixes", "certificate", "made")), box=None)
     for each in found:
         table.add_row(each["name"], " ".join(each["rights"]) or "-",
-                      " ".join(each["prefixes"]) or "all keys", each["certificate"] or "-",
+                      " ".join(map(as_word, each["prefixes"])) or "all keys",
+                      as_word(each["certificate"]) or "-",
                       time.strftime("%Y-%m-%d", time.gmtime(each["made"])))
-    console = Console()
-    if not console.is_terminal:
-        console.width = 1000
-    console.print(table)
+    console(wide=True).print(table)
+
+
+def as_word(text: str) -> str:
+    """Quotes a text that has spaces or control characters."""
+    return text if text.isprintable() and " " not in text else repr(text)
 
 
 def wanted(prefixes: tuple[str, ...], chosen: dict[str, bool]) -> dict[str, Any]:
@@ -126,7 +147,7 @@ def wanted(prefixes: tuple[str, ...], chosen: dict[str, bool]) -> dict[str, Any]
 
 def ask(method: str, path: str, health: str, timeout: float, said: Any = None) -> dict[str, Any]:
     """Of the first node that answers. The same change may be asked of several."""
-    lost: errors.UnavailableError | None = None
+    lost: errors.Error | None = None
     for url in [url_of(text) for text in health.split(",") if text.strip()]:
         request = urllib.request.Request(
             f"{url}{PATH}{path}", None if said is None else json.dumps(said).encode(),
@@ -136,5 +157,9 @@ def ask(method: str, path: str, health: str, timeout: float, said: Any = None) -
                 found: dict[str, Any] = json.load(answer)
                 return found
         except errors.UnavailableError as error:
+            lost = lost or error
+        except errors.AccessError as error:
+            if not login().token.startswith(f"{OWN}."):  # else it may be that of the next node
+                raise
             lost = lost or error
     raise lost or errors.ConfigError("--health names no node: nothing was changed")

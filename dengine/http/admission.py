@@ -12,11 +12,11 @@ from dataclasses import replace
 from inspect import isawaitable
 from typing import TYPE_CHECKING, Any
 
-from dengine._core.http.access import Guard, Holder, Right, behind
+from dengine._core.http.access import Guard, Holder, Right, behind, quoted
 from dengine._core.http.answer import Problem
-from dengine.access import OPERATOR, fault_in, hashed, holder_of, token_in
+from dengine.access import OPERATOR, OWN, fault_in, hashed, holder_of, token_in
 from dengine.errors import AccessError, Error
-from dengine.http.handler import Answer, Handler, Request, refusal
+from dengine.http.handler import Answer, Handler, Request, refusal, refused
 from dengine.http.respond import respond
 from dengine.outcome import OUTCOMES, failure
 
@@ -31,7 +31,7 @@ NEEDS = {
     "/primary": ANYBODY, "/replica": ANYBODY, "/ready": ANYBODY, "/health": ANYBODY,
     "/openapi.json": ANYBODY, "/version": ANYBODY, "/v3/auth/authenticate": ANYBODY,
     "/": KNOWN, "/page/": KNOWN, "/metrics": KNOWN, "/admin/members": KNOWN, "/admin/status": KNOWN,
-    "/limits": KNOWN,
+    "/limits": KNOWN, "/admin/snapshot": Right.BACKUP,
 }  # fmt: skip
 BARRIER_S = 1.0  # for a token that this node may not know yet
 WRITES = ("put", "delete", "delete_range", "add")  # steps of a transaction; the others read
@@ -64,14 +64,16 @@ class Admission:
 
         async def admit(request: Request) -> Answer | Problem:
             if needed != ANYBODY:
-                if not (self.guard.sure or self.reads_old(request) or await self.confirm()
-                        or otherwise == Right.ADMIN):       # an operator has to see a node alone
+                # On the health port an operator has to see a node that has no leader.
+                holder = await self.identify(
+                    request, stale=otherwise == Right.ADMIN or self.reads_old(request))
+                if holder is None:
                     return no_leader(request)
-                request = replace(request, holder=request.who())
-                if not request.holder.name:
-                    return await self.unknown(request)
+                if not holder.name:
+                    return unknown(request)
+                request = replace(request, holder=holder)
             if needed > 0 and not request.holder.may_all(needed, b"", None):
-                return Problem.FORBIDDEN
+                return refused(forbidden(request.holder, needed), "forbidden")
             answer = handler(request)
             if isawaitable(answer):
                 answer = await answer
@@ -79,12 +81,24 @@ class Admission:
 
         return admit
 
+    async def identify(self, request: Request, *, stale: bool) -> Holder | None:
+        """Returns who asks, for any port: a Holder without a name if the cluster does not know him,
+        and None if this node cannot tell, as it has no leader. `stale`: the request may be answered
+        by the tokens that this node knows, even if some were revoked since."""
+        if not (self.guard.sure or stale or await self.confirm()):
+            return None
+        holder = request.who()
+        token = token_of(request)
+        if holder.name or token is None or fault_in(token) or is_operator(token):
+            return holder
+        return request.who() if await self.confirm() else None      # the token may be a new one
+
     def reads_old(self, request: Request) -> bool:
         """What this node has, whatever the others know by now."""
         if request.method not in ("GET", "HEAD"):
             return False
-        return "consistency=eventual" in request.query or (
-            self.eventual and "consistency=" not in request.query)
+        said = [part for part in request.query.split("&") if part.startswith("consistency=")]
+        return said == ["consistency=eventual"] if said else self.eventual
 
     async def confirm(self) -> bool:
         """Has this node heard of all changes of tokens? It may have been cut off."""
@@ -97,26 +111,42 @@ class Admission:
         self.guard.confirm(doubts)
         return True
 
-    async def unknown(self, request: Request) -> Answer | Problem:
-        """What somebody is told whom this node does not know. It may not have heard yet of a token
-        that is new."""
-        said = request.headers.get("authorization")
-        if said is None:
-            return Problem.NO_TOKEN
-        if fault := fault_in(token := token_in(said.encode("latin-1"))):
-            return unauthorized(fault)
-        if not await self.confirm():
-            return no_leader(request)
-        if request.who().name:
-            return heard_late(request)
-        return unauthorized(f"the nodes do not know the token {token.partition('.')[0]}, or not "
-                            "with this secret: it was revoked, or belongs to another cluster")
-
     async def refuse(self, reply: Reply) -> None:
-        """Answers a request for a key."""
+        """Answers a request for a key whose token this node did not know when it came."""
+        async def answer(request: Request) -> Answer | Problem:
+            holder = await self.identify(request, stale=True)
+            if holder is None:
+                return no_leader(request)
+            return heard_late(request) if holder.name else unknown(request)
+
         said = {} if reply.authorization is None else {
             "authorization": reply.authorization.decode("latin-1")}
-        await respond(self.unknown, Request("", "", "", said, b"", reply.holder, reply.who), reply)
+        await respond(answer, Request("", "", "", said, b"", reply.holder, reply.who), reply)
+
+
+def token_of(request: Request) -> str | None:
+    said = request.headers.get("authorization")
+    return None if said is None else token_in(said.encode("latin-1"))
+
+
+def is_operator(token: str) -> bool:
+    """Returns whether it is from the admin.token of a node, and so unknown to all others."""
+    return token.startswith(f"{OWN}.")
+
+
+def unknown(request: Request) -> Answer | Problem:
+    """Returns the 401 for somebody whom the cluster does not know."""
+    token = token_of(request)
+    if token is None:
+        return Problem.NO_TOKEN
+    if fault := fault_in(token):
+        return unauthorized(fault)
+    if is_operator(token):
+        return unauthorized(
+            "this is the admin.token of another node, or from before a restart: such a token is "
+            "valid only on its own node. `dengine token new NAME --admin` makes one for all nodes")
+    return unauthorized(f"the nodes do not know the token {token.partition('.')[0]}, or not with "
+                        "this secret: it was revoked, or belongs to another cluster")
 
 
 def no_leader(request: Request) -> Problem:
@@ -154,7 +184,8 @@ def permit(holder: Holder, right: int, prefix: bytes = b"", start: bytes = b"",
     if end and (high is None or end < high):
         high = end
     if not holder.may_all(right, low, high):
-        raise forbidden(holder, f"the keys from {shown(low)} to {shown(high)}"
+        end_text = "the end" if high is None else quoted(high)
+        raise forbidden(holder, right, f"the keys from {quoted(low)} to {end_text}"
                         if low or high else "all keys")
 
 
@@ -162,13 +193,29 @@ def permit_keys(holder: Holder, right: int, keys: Iterable[bytes]) -> None:
     """Raises AccessError, unless he may do this to each of them."""
     for key in keys:
         if not holder.may(right, key):
-            raise forbidden(holder, shown(key))
+            raise forbidden(holder, right, quoted(key))
 
 
 def permit_some(holder: Holder, right: int) -> None:
     """Raises AccessError, unless he may do this to any key."""
     if not holder.rights & (right | Right.ADMIN):
-        raise forbidden(holder, "any key")
+        raise forbidden(holder, right)
+
+
+def permit_lease(holder: Holder, right: int, id: int) -> None:
+    """Raises AccessError, unless he may do this to every key on the lease. To renew a lease, to end
+    it and to put a key on it take WRITE."""
+    permit_some(holder, right)
+    if 0 < id < 2**63 and not holder.may_lease(right, id):
+        raise forbidden_lease(holder, right, id)
+
+
+async def permit_lease_now(gate: Gate, holder: Holder, right: int, id: int) -> None:
+    """Like `permit_lease`, but first waits for the keys that other nodes have put on the lease."""
+    permit_some(holder, right)
+    if not holder.may_all(right, b"", None):
+        await gate.pin(consistency="linearizable")
+        permit_lease(holder, right, id)
 
 
 def permit_steps(holder: Holder, compare: Any, then: Any, otherwise: Any) -> None:
@@ -186,6 +233,8 @@ def permit_steps(holder: Holder, compare: Any, then: Any, otherwise: Any) -> Non
             permit_step(holder, Right.WRITE if name in WRITES else Right.READ, fields)
             if name == "add":  # it gives the number
                 permit_step(holder, Right.READ, fields)
+            if fields.get("lease") is not None:
+                permit_lease(holder, Right.WRITE, fields["lease"])
 
 
 def permit_step(holder: Holder, right: int, fields: Mapping[str, Any]) -> None:
@@ -198,13 +247,12 @@ def permit_step(holder: Holder, right: int, fields: Mapping[str, Any]) -> None:
         permit(holder, right, **said)
 
 
-def forbidden(holder: Holder, what: str) -> AccessError:
-    error = failure("FORBIDDEN", what=f"the token {holder.name} has not the right to do this to "
-                                      f"{what}")
+def forbidden_lease(holder: Holder, right: int, id: int) -> AccessError:
+    """Does not name the keys of the lease: the caller may not know them."""
+    return forbidden(holder, right, f"the keys of lease {id}")
+
+
+def forbidden(holder: Holder, right: int, what: str = "") -> AccessError:
+    error = failure("FORBIDDEN", what=holder.lacks(right, what))
     assert isinstance(error, AccessError)
     return error
-
-
-def shown(key: bytes | None) -> str:
-    text = "the end" if key is None else key.decode("utf-8", "backslashreplace")
-    return text if len(text) < 60 else f"{text[:60]}…"

@@ -14,10 +14,16 @@ import msgspec
 
 from dengine._core.calls import leases
 from dengine._core.calls.engine import Gate
-from dengine._core.http.access import EVERYBODY, Right
+from dengine._core.http.access import Right
 from dengine._core.http.answer import Problem
 from dengine.errors import Error, RequestError
-from dengine.http.admission import permit, permit_keys, permit_some
+from dengine.http.admission import (
+    forbidden_lease,
+    permit,
+    permit_keys,
+    permit_lease_now,
+    permit_some,
+)
 from dengine.http.handler import Answer, Request, once, refusal, refused
 from dengine.http.ranges import consistency, number, shown, text_of
 from dengine.leases import check_ttl
@@ -62,7 +68,16 @@ class Leases:
                 type(id) is int and 0 < id < 2**63 for id in ids):
             raise RequestError("ids is no list of ids of leases: none was renewed; send "
                                '{"ids": [N, …]}, with the numbers that POST /leases gave')
-        gone = await leases.renew(self.gate, ids)
+        # A client renews all its leases at once: one that it may not renew must not cost the rest.
+        own = ids
+        foreign: list[int] = []
+        if not request.holder.may_all(Right.WRITE, b"", None):
+            own = []
+            for id in ids:
+                (own if request.holder.may_lease(Right.WRITE, id) else foreign).append(id)
+        if foreign and not own:
+            raise forbidden_lease(request.holder, Right.WRITE, foreign[0])
+        gone = await leases.renew(self.gate, own) + foreign
         return self.told({"renewed": len(ids) - len(gone), "gone": gone})
 
     async def look(self, request: Request) -> Answer:
@@ -72,15 +87,14 @@ class Leases:
         if found is None:
             return missing("lease", self.gate)
         id, ttl, left, keys = found
-        permit_keys(request.holder, Right.READ, keys)
+        if not all(request.holder.may(Right.READ, key) for key in keys):
+            raise forbidden_lease(request.holder, Right.READ, id)
         return self.told({"id": id, "ttl": seconds(ttl), "remaining": seconds(left),
                           "keys": [text(key) for key in keys]})
 
     async def end(self, request: Request) -> Answer:
         request.parameters()
-        permit_some(request.holder, Right.WRITE)
-        if request.holder is not EVERYBODY:     # its keys go with it
-            permit_keys(request.holder, Right.WRITE, await held(self.gate, id_of(request)))
+        await permit_lease_now(self.gate, request.holder, Right.WRITE, id_of(request))
         ended = await leases.revoke(self.gate, id_of(request), once=once(request))
         return self.told({"ended": ended})
 
@@ -138,12 +152,6 @@ def answered(handle: Handle) -> Handle:
             return refused(error, "bad_lease")
 
     return run  # type: ignore[return-value]
-
-
-async def held(gate: Gate, id: int) -> list[bytes]:
-    """The keys of a lease, as they are now on all nodes."""
-    found = await leases.lease(gate, id, consistency="linearizable")
-    return [] if found is None else found[3]
 
 
 def id_of(request: Request) -> int:

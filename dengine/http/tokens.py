@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 import msgspec
 
 from dengine._core.calls import tokens
+from dengine._core.calls.engine import rise
+from dengine._core.node.status import level
 from dengine.access import (
     MOST,
     OWN,
@@ -18,6 +20,7 @@ from dengine.access import (
     check_name,
     decoded,
     new_token,
+    owners,
     record_of,
     shown,
 )
@@ -30,6 +33,8 @@ if TYPE_CHECKING:
 
 PATH = "/admin/tokens"
 HASH_BYTES = 32
+NEW_LEVEL = 3  # has the right backup, and changes that compare the record which they replace
+ATTEMPTS = 8  # of a change that others overtake
 EXAMPLE = '{"rights": ["read"], "prefixes": ["app/"]}'
 
 
@@ -37,7 +42,7 @@ class Said(msgspec.Struct, forbid_unknown_fields=True):
     """What a request may say of a token."""
 
     rights: tuple[str, ...] = ()
-    prefixes: tuple[str, ...] = ()
+    prefixes: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
     prefixes_base64: tuple[bytes, ...] = ()
     hash: str = ""  # hexadecimal digits
     certificate: str = ""
@@ -73,26 +78,53 @@ class Tokens:
         record = wanted(said, token)
         if len(self.records) >= MOST:
             raise RequestError(f"there are {MOST} tokens: nothing was changed; revoke some")
+        if record.certificate:
+            await self.gate.pin(consistency="linearizable")
+        if taken := self.other_owner(name, record.certificate):
+            return taken
+        await self.prepare(record)
         if await tokens.make(self.gate, name.encode(), record.encode()):
             return refusal(f"There is a token {name} already. Nothing was changed. Choose another "
                            "name, or revoke that one.", "token_exists", 409)
         return as_json({**shown(name, record.encode()), **({"token": token} if token else {})})
 
     async def change(self, request: Request) -> Answer:
-        """Its rights; the secret stays."""
+        """Sets its rights. The secret stays, and so do the prefixes unless others are given."""
         name = name_in(request)
         said = read(request)
-        await self.gate.pin(consistency="linearizable")
-        before = self.records.get(name.encode())
-        if before is None:
-            return missing(name)
-        old = decoded(before)
-        record = msgspec.structs.replace(
-            wanted(said, ""), hash=old.hash, made=old.made,
-            certificate=said.certificate or old.certificate)
-        if await tokens.replace(self.gate, name.encode(), record.encode()):
-            return missing(name)
-        return as_json(shown(name, record.encode()))
+        for _ in range(ATTEMPTS):
+            await self.gate.pin(consistency="linearizable")
+            before = self.records.get(name.encode())
+            if before is None:
+                return missing(name)
+            old = decoded(before)
+            if said.certificate != old.certificate and (
+                    taken := self.other_owner(name, said.certificate)):
+                return taken
+            record = msgspec.structs.replace(
+                wanted(said, "", () if "admin" in said.rights else old.prefixes), hash=old.hash,
+                made=old.made, certificate=said.certificate or old.certificate)
+            await self.prepare(record)
+            if level(self.gate.turn) >= NEW_LEVEL:
+                failed = await tokens.swap(self.gate, name.encode(), before, record.encode())
+            else:
+                failed = await tokens.replace(self.gate, name.encode(), record.encode())
+            if not failed:
+                return as_json(shown(name, record.encode()))
+        return refusal(f"Others keep changing the token {name}. Nothing was changed. Try again.",
+                       "token_changed", 409)
+
+    def other_owner(self, name: str, certificate: str) -> Answer | None:
+        """Returns the refusal if the certificate belongs to another token."""
+        owner = owners(self.records).get(certificate, name)
+        return None if owner == name else refusal(
+            f"The certificate {certificate} has the token {owner} already. Nothing was changed. "
+            "Change that token, or revoke it.", "token_exists", 409)
+
+    async def prepare(self, record: Record) -> None:
+        """Raises the cluster level if nodes of an older version would not honour the record."""
+        if "backup" in record.rights and level(self.gate.turn) < NEW_LEVEL:
+            await rise(self.gate)
 
     async def revoke(self, request: Request) -> Answer:
         name = name_in(request)
@@ -134,8 +166,8 @@ def read(request: Request) -> Said:
                            f"changed; send an object such as {EXAMPLE}") from None
 
 
-def wanted(said: Said, token: str) -> Record:
-    """Raises RequestError."""
+def wanted(said: Said, token: str, kept: tuple[bytes, ...] = ()) -> Record:
+    """`kept`: the prefixes if the request names none. Raises RequestError."""
     try:
         hash = bytes.fromhex(said.hash)
     except ValueError:
@@ -143,7 +175,9 @@ def wanted(said: Said, token: str) -> Record:
     if len(hash) not in (0, HASH_BYTES):
         raise RequestError(f"hash is not {2 * HASH_BYTES} hexadecimal digits: nothing was changed; "
                            "send the SHA-256 of the token")
-    record = record_of(said.rights, [*(text.encode() for text in said.prefixes),
-                                     *said.prefixes_base64], token, said.certificate)
+    prefixes = said.prefixes_base64 or kept
+    if said.prefixes is not msgspec.UNSET:
+        prefixes = (*(text.encode() for text in said.prefixes), *said.prefixes_base64)
+    record = record_of(said.rights, prefixes, token, said.certificate)
     return msgspec.structs.replace(record, hash=hash or record.hash,
                                    made=said.made or record.made)

@@ -12,5 +12,9 @@ def make(gate: Gate, name: bytes, record: bytes, *, timeout: float | None = None
 def replace(gate: Gate, name: bytes, record: bytes, *, timeout: float | None = None) -> Future[int]:
     """A future of 0, or of NOT_THERE. Without a record the token goes."""
 
+def swap(gate: Gate, name: bytes, before: bytes, record: bytes, *,
+         timeout: float | None = None) -> Future[int]:
+    """A future of 0, of NOT_THERE, or of THERE: its record is no longer `before`. Needs level 3."""
+
 def records(turn: Turn) -> dict[bytes, bytes]:
     """Of all tokens, by name, as this node knows them: another dict after each change."""

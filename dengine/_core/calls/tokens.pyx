@@ -4,7 +4,7 @@ from dengine._core.calls.engine cimport Gate
 from dengine._core.calls.orders cimport Numbered
 from dengine._core.node.turn cimport Turn
 from dengine._core.store.command cimport TOKEN, encode_token
-from dengine._core.store.tokens cimport MAKE, REPLACE
+from dengine._core.store.tokens cimport MAKE, REPLACE, SWAP, digest_of
 
 THERE, NOT_THERE = <int>CONFLICT, <int>MISSING
 
@@ -17,6 +17,12 @@ def make(Gate gate not None, bytes name not None, bytes record not None, *, time
 def replace(Gate gate not None, bytes name not None, bytes record not None, *, timeout=None):
     """A future of 0, or of NOT_THERE. Without a record the token goes."""
     return change(gate, REPLACE, name, record, timeout)
+
+
+def swap(Gate gate not None, bytes name not None, bytes before not None, bytes record not None, *,
+         timeout=None):
+    """A future of 0, of NOT_THERE, or of THERE: its record is no longer `before`. Needs level 3."""
+    return change(gate, SWAP, name, digest_of(before) + record, timeout)
 
 
 cdef object change(Gate gate, int way, bytes name, bytes record, object timeout):

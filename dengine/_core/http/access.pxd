@@ -1,7 +1,7 @@
 # Who may ask, and for what: one place decides for every request of all HTTP ports. Knows no paths
 # and no connection.
 cimport cython
-from libc.stdint cimport uint8_t, uint32_t
+from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 from dengine._core.base.borders cimport likely
 from dengine._core.http.answer cimport NONE
@@ -12,6 +12,7 @@ cpdef enum Right:
     WRITE = 2                   # and delete
     WATCH = 4                   # changes
     ADMIN = 8                   # all of it, members, tokens and backups too
+    BACKUP = 16                 # take and download snapshots
 
 
 @cython.final
@@ -20,11 +21,18 @@ cdef class Holder:
     cdef readonly str name      # of the token; "": nobody knows him
     cdef readonly uint8_t rights
     cdef readonly tuple prefixes        # of the keys that they are for
+    cdef Turn turn              # has the leases; set by Guard.ask
 
     cpdef bint may(self, uint8_t right, bytes key) except -1
     cdef bint equals(self, Holder other) except -1
     # For all keys from `low` on and below `high`; None: to the end.
     cpdef bint may_all(self, uint8_t right, bytes low, bytes high) except -1
+    # For every key on the lease, as this node has applied the log. The cost does not depend on the
+    # number of keys.
+    cpdef bint may_lease(self, uint8_t right, uint64_t id) except -1
+    # Why a request for one key is refused, as the detail of a 403; None: it is allowed. `lock` is
+    # the name of its fence and `lease` the lease that the key is to join, or None.
+    cdef str denial(self, uint8_t right, bytes key, bytes lock, object lease)
 
 
 @cython.final

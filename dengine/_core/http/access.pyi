@@ -12,6 +12,7 @@ class Right(IntFlag):
     WRITE = ...
     WATCH = ...
     ADMIN = ...
+    BACKUP = ...
 
 class Holder:
     """Somebody who asks, as the cluster knows him: by the name of his token, "" where it does not.
@@ -27,6 +28,15 @@ class Holder:
 
     def may_all(self, right: int, low: bytes, high: bytes | None) -> bool:
         """The same for all keys from `low` on and below `high`."""
+
+    def may_lease(self, right: int, id: int) -> bool:
+        """The same for every key on the lease, as this node has applied the log."""
+
+    def lacks(self, right: int, what: str) -> str:
+        """Returns the words of every 403. `what` may quote only what the request itself named."""
+
+def quoted(key: bytes) -> str:
+    """Returns the key as a message shows it."""
 
 EVERYBODY: Holder
 """Whoever reaches a port without access control."""

@@ -17,12 +17,17 @@ from ipaddress import ip_address
 
 cimport cython
 
+from dengine._core.base.borders cimport MAX_KEY
 from dengine._core.http.answer cimport BAD_HOST, BAD_ORIGIN, NONE
+
+from dengine.outcome import OUTCOMES
 
 port = re.compile(r":[0-9]*$")
 # No stranger can own a name below these, or one without a dot.
 LOCAL = (".localhost", ".local", ".internal", ".intranet", ".lan", ".home", ".home.arpa", ".corp",
          ".private", ".test", ".svc")
+WAITERS = b"/lock@"             # follows the name of a lock in its keys: see dengine/locks.py
+QUOTED = 60                     # characters of a key in a message
 
 
 # ------------------------------------------------------------------------------------ tokens
@@ -60,6 +65,44 @@ cdef class Holder:
                 return True
         return False
 
+    cpdef bint may_lease(self, uint8_t right, uint64_t id) except -1:
+        cdef bytes prefix, above = b""
+        cdef list keys
+        if self.may_all(right, b"", None):
+            return True
+        if not self.rights & right or self.turn is None:
+            return False
+        while keys := self.turn.core.machine.leases.some_keys(id, above, 1):
+            for prefix in self.prefixes:
+                if keys[0].startswith(prefix):
+                    above = prefix.ljust(MAX_KEY, b"\xff")      # skips all keys with this prefix
+                    break
+            else:
+                return False
+        return True
+
+    cdef str denial(self, uint8_t right, bytes key, bytes lock, object lease):
+        if not self.may(right, key):
+            what = self.lacks(right, quoted(key))
+        elif lock is not None and not self.may(READ | WRITE, lock + WAITERS):
+            what = self.lacks(WRITE, f"the lock {quoted(lock)}")
+        elif type(lease) is int and 0 < lease < 2**63 and not self.may_lease(WRITE, lease):
+            what = self.lacks(WRITE, f"the keys of lease {lease}")
+        else:
+            return None
+        return OUTCOMES["FORBIDDEN"].detail(what)
+
+    def lacks(self, uint8_t right, str what not None) -> str:
+        """Returns the words of every 403. `what` may quote only what the request itself named."""
+        return (f"permission denied: token '{self.name}' lacks '{Right(right).name.lower()}'"
+                + (f" on {what}" if what else ""))
+
+
+def quoted(bytes key not None) -> str:
+    """Returns the key as a message shows it."""
+    cdef str text = key.decode("utf-8", "backslashreplace")
+    return f"'{text}'" if len(text) <= QUOTED else f"'{text[:QUOTED]}…'"
+
 
 def behind(bytes prefix not None) -> bytes | None:
     """The first key behind all those that begin so; None: there is none."""
@@ -90,7 +133,11 @@ cdef class Guard:
 
     def ask(self, bytes authorization, tuple certificate not None) -> Holder:
         """Who says this, and shows a certificate with these names."""
-        return self.find(self.turn.core.machine.tokens.records, authorization, certificate)
+        cdef Holder found = self.find(self.turn.core.machine.tokens.records, authorization,
+                                      certificate)
+        found = Holder(found.name, found.rights, found.prefixes)    # nodes may share the original
+        found.turn = self.turn
+        return found
 
 
 @cython.final
@@ -103,7 +150,7 @@ cdef class Asker:
     cdef Holder who(self):
         cdef dict records = self.guard.turn.core.machine.tokens.records
         if self.records is not records or self.said != self.authorization:
-            self.holder = self.guard.find(records, self.authorization, self.certificate)
+            self.holder = self.guard.ask(self.authorization, self.certificate)
             self.said = self.authorization
             self.records = records
         return self.holder

@@ -6,10 +6,12 @@ from libc.stdint cimport uint8_t, uint64_t
 cdef enum Way:                  # of a change; the record of one that goes is empty
     MAKE = 0                    # there must be no such token, or this very one
     REPLACE = 1                 # there must be one
+    SWAP = 2                    # level 3: the record follows the digest of the one that it replaces
 
 cdef enum:
     MAX_NAME = 64               # bytes
     MAX_TOKEN = 4096            # bytes of a record
+    TOKEN_DIGEST = 16           # bytes
 
 
 @cython.final
@@ -23,5 +25,7 @@ cdef class Tokens:
     cdef bytes encode(self)
 
 
+# Identifies a record in a SWAP.
+cdef bytes digest_of(bytes record)
 # What the pieces of a snapshot say. FormatError.
 cdef Tokens tokens_from(list pieces)

@@ -6,6 +6,7 @@ from libc.stdint cimport uint32_t
 from dengine._core.base.borders cimport CONFLICT, MISSING, OK
 from dengine._core.base.fields cimport Reader, read_from, take_bytes, take_u32
 
+from dengine._core.base.digest import hashed
 from dengine.errors import FormatError
 
 
@@ -17,6 +18,12 @@ cdef class Tokens:
     cdef int change(self, uint8_t way, bytes name, bytes record) except -1:
         cdef bytes before = self.records.get(name)
         cdef dict records
+        if way == SWAP:
+            if before is None:
+                return MISSING
+            if record[:TOKEN_DIGEST] != digest_of(before):
+                return CONFLICT
+            record = record[TOKEN_DIGEST:]
         if before is None and (way == REPLACE or not record):
             return MISSING
         if before is not None and way == MAKE and record and record != before:
@@ -38,6 +45,10 @@ cdef class Tokens:
                 parts.append(len(part).to_bytes(4, "little"))
                 parts.append(part)
         return b"".join(parts)
+
+
+cdef bytes digest_of(bytes record):
+    return hashed(record, TOKEN_DIGEST)
 
 
 cdef Tokens tokens_from(list pieces):
