@@ -20,10 +20,11 @@ from dengine.etcd.gateway import Gateway
 from dengine.http import application
 from dengine.http.admission import NEEDS
 from dengine.http.health import Health
+from dengine.http.openapi import description
 from examples.ledger import Ledger
 from tests.cluster import ROOT, Answer, Cluster, free_ports, request
 
-RIGHTS = ("read", "write", "watch", "admin")
+RIGHTS = ("read", "write", "watch", "admin", "backup")
 PORTS = {"HTTP": "http", "health": "health", "etcd": "etcd"}
 KEY, PREFIX = "app/a", "app/"
 REFUSED = (401, 403)
@@ -150,8 +151,8 @@ def test_a_line_of_the_table(line: Line, closed: Side, opened: Side) -> None:
     else:
         assert line.needs in RIGHTS
         good = [f"{line.needs}{whole}", "admin", "local"]
-        bad = [None, "none", *(right for right in RIGHTS[:3] if right != line.needs)]
-        bad += [f"{line.needs}-b"] * (line.needs != "admin" and "ID" not in line.asked
+        bad = [None, "none", *(right for right in RIGHTS if right not in (line.needs, "admin"))]
+        bad += [f"{line.needs}-b"] * (line.needs in RIGHTS[:3] and "ID" not in line.asked
                                       and "lease" not in line.asked)
     for who in good:
         assert closed.ask(line, who) not in REFUSED, who
@@ -174,6 +175,8 @@ def test_the_table_has_every_route(tmp_path: Path) -> None:
                     assert any(line.port == port and plain(line) == path for line in lines()), path
                     assert {*methods} - {"*"} <= {line.asked.split(" ")[0] for line in lines()
                                                   if line.port == port and plain(line) == path}
+            described = {re.sub("{.*", "", path) for path in json.loads(description())["paths"]}
+            assert {*routes["HTTP"]} <= described
             gateway = Gateway(engine, node, engine.config, 1)
             assert {f"/v3/{path}" for path in gateway.calls} <= {plain(line) for line in lines()}
 

@@ -40,6 +40,7 @@ def description() -> bytes:
         "paths": {"/kv/{key}": one_key(), "/kv": ranges(), "/txn": transactions(),
                   "/leases": leases(), "/leases/renew": renewal(), "/leases/{id}": lease(),
                   "/item/{key}": item(), "/watch": watch(), "/limits": limits(),
+                  "/machines": machines(), "/machines/{machine}/{method}": machine_call(),
                   "/openapi.json": itself()},
         "components": {"schemas": {"Problem": PROBLEM, "Item": ITEM, "Outcome": OUTCOME}},
     })
@@ -76,8 +77,8 @@ def problems(write: bool, *more: int) -> Spec:
     """What any request may come to."""
     found: dict[int, list[str]] = {}
     for row in OUTCOMES.values():
-        if row.error is not None and (row.http >= 500 or row.http in (400, 403, 405, 408, 413, 414,
-                                                                      431, *more)):
+        if row.error is not None and (row.http >= 500 or row.http in (400, 401, 403, 405, 408, 413,
+                                                                      414, 431, *more)):
             found.setdefault(row.http, []).append(row.code)
     return {str(status): {
         "description": ", ".join(dict.fromkeys(codes)),
@@ -209,6 +210,29 @@ def watch() -> Spec:
                             previous=FLAG),
         "responses": {**answer(200, "an event for each revision", TEXT, "text/event-stream"),
                       **problems(False)}}}
+
+
+NO_MACHINES = answer(404, "this node has no state machines", to("Problem"),
+                     "application/problem+json")
+
+
+def machines() -> Spec:
+    methods = {"type": "object", "additionalProperties": fields("takes changes", changes=BOOL)}
+    return {"get": {"summary": "List the state machines", "responses": {
+        **answer(200, "the commands and queries of each machine, by name",
+                 {"type": "object", "additionalProperties": methods}),
+        **NO_MACHINES, **problems(False)}}}
+
+
+def machine_call() -> Spec:
+    names = [{**KEY, "name": name} for name in ("machine", "method")]
+    arguments = {"type": ["object", "array"], "description": "the arguments, by name or position"}
+    return {"post": {
+        "summary": "Call a command or a query of a state machine",
+        "parameters": [*names, ONCE, *query(consistency=POLICY)],
+        "requestBody": {**body(arguments), "required": False},
+        "responses": {**answer(200, "what it returned", fields("result", result={})),
+                      **NO_MACHINES, **problems(True, 406, 409, 422)}}}
 
 
 def limits() -> Spec:

@@ -81,8 +81,10 @@ class Spans:
             ended_ns: int, status: int, code: str, waited_us: int, peer: object,
             secure: bool) -> None:
         """See _core/http/server.pyi. The parent is the span that the headers name, if they do."""
-        headers = {name.decode("latin-1").lower(): value.decode("latin-1").strip()
-                   for name, value in fields}
+        headers: dict[str, str] = {}
+        for field, value in fields:             # tracestate and baggage may come in several
+            key, text = field.decode("latin-1").lower(), value.decode("latin-1").strip()
+            headers[key] = f"{headers[key]},{text}" if key in headers else text
         url = urlsplit(target.decode("latin-1"))
         verb, route = method.decode(), route_of(url.path)
         name = f"{verb if verb in METHODS else 'HTTP'} {route}".rstrip()

@@ -26,7 +26,7 @@ OPERATIONS = {f"{o.ok().method.upper()} {o.ok().path}": o.ok()
 @pytest.fixture(scope="module")
 def url(tmp_path_factory: Any) -> Iterator[str]:
     directory: Path = tmp_path_factory.mktemp("openapi")
-    with Cluster(directory, 1) as cluster:
+    with Cluster(directory, 1, settings={"machines": {"n": "examples.ledger:Ledger"}}) as cluster:
         cluster.wait_leader()
         yield f"http://127.0.0.1:{cluster.nodes[1].http}"
 

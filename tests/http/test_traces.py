@@ -131,3 +131,14 @@ def test_every_path_has_a_route_and_no_route_has_a_key() -> None:
                                         "/", "", "kv")] == [
         "/kv/{key}", "/kv/{key}", "/leases/renew", "/leases/{id}", "", "", "", ""]
     serving(test)
+
+
+def test_a_tracestate_in_several_fields_is_combined() -> None:
+    traced = Traced()
+    fields = [tuple(line.split(b": ")) for line in (
+        TRACEPARENT, b"tracestate: a=1", b"Tracestate: b=2,c=3")]
+    traced.spans.add(1, b"GET", b"/kv/a", [(name, value) for name, value in fields], 2, 200, "ok",
+                     0, None, False)
+    (span,) = traced.take()
+    assert span.context is not None
+    assert span.context.trace_state.to_header() == "a=1,b=2,c=3"
