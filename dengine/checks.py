@@ -19,6 +19,7 @@ from dengine.config import Config, split_address
 from dengine.doors import open_door
 from dengine.http.admission import Admission
 from dengine.http.health import STALLED_MS, Health
+from dengine.http.page.shown import SAMPLE_S
 from dengine.ports import let_go
 
 if TYPE_CHECKING:
@@ -44,9 +45,11 @@ class Checks:
             gate = gate_to(node, config)
             admission = admission_to(gate, node, config, host)
         self.health = Health(node, http, host_names(config, host), gate, admission,
-                             Audit(config.cluster.node_id, config.access.audit_file))
+                             Audit(config.cluster.node_id, config.access.audit_file),
+                             config.cluster.name)
         self.node = node
         self.listener: Door | asyncio.Server | None = None
+        self.timer: asyncio.TimerHandle | None = None
 
     async def listen(self, port: socket.socket) -> None:
         """Answers from now on, until `close`, or until the node fails: a supervisor shall see that,
@@ -56,6 +59,12 @@ class Checks:
             port.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, STALLED_MS)
         self.listener = await open_door(port, self.health, self.node.identity, backlog=BACKLOG)
         self.node.failed.add_done_callback(lambda _: self.close())
+        self.sample()
+
+    def sample(self) -> None:
+        """Keeps the history that the page shows. It reads counters that the node has anyway."""
+        self.timer = asyncio.get_running_loop().call_later(SAMPLE_S, self.sample)
+        self.health.page.past.add(self.node.status())
 
     def refuse(self) -> None:
         """The node stops soon: nobody is to send it anything more."""
@@ -63,6 +72,8 @@ class Checks:
 
     def close(self) -> None:
         """May be called again."""
+        if self.timer is not None:
+            self.timer.cancel()
         if self.listener is not None:
             self.listener.close()
         self.health.close()

@@ -18,7 +18,7 @@ import pytest
 from dengine import Engine
 from dengine.http import page
 from dengine.http.health import CONNECTIONS
-from dengine.http.page.shown import Past, quantile, shown
+from dengine.http.page.shown import HISTORY_S, SAMPLE_S, Past, quantile, shown
 from tests.cluster import Answer, free_ports, request
 from tests.engines import run, until
 from tests.page.browser import PROGRAM, Browser
@@ -28,6 +28,7 @@ STATE: dict[str, Any] = {
     "node_id": 2, "cluster_id": "c0ffee", "term": 7, "leader": 1, "commit": 1000, "applied": 990,
     "revision": 900, "keys": 12, "formed": True, "diverged": False, "disk_full": False,
     "recovering": False, "ready": True, "version": "1.2.3", "level": 2, "level_kept_by": [],
+    "cluster_name": "shop", "tls": None, "access_required": False,
     "unreached": [], "events": [{"at": 0.0, "what": ODD}],
     "members": [{"id": n, "address": f"10.0.0.{n}:9081", "role": "voter", "promoting": False,
                  "connected": True, "match": None} for n in (1, 2, 3)],
@@ -35,6 +36,7 @@ STATE: dict[str, Any] = {
     "counters": {"syncs": 10, "sync_us": 5000, "longest_sync_us": 1_500_000, "watches": 0,
                  "writes_in_flight": 0, "writes_waiting": 0, "reads_waiting": 0, "leases": 0}}
 AWAY = {"id": 3, "address": "10.0.0.3:9081", "why": "Connection refused", "for_s": 12.0}
+TLS = {"mixed": False, "expires_in_s": 90 * 86400, "expiring": []}
 
 
 def says(**changes: object) -> dict[str, Any]:
@@ -58,6 +60,10 @@ def test_a_follower_names_the_leader() -> None:
     ({"recovering": True}, "Node 1 leads", "warn", "its vote does not count"),
     ({"disk": {**STATE["disk"], "busy_s": 3.0}}, "Node 1 leads", "warn", "takes 3 s so far"),
     ({"diverged": True}, "Node 2 has to be replaced", "bad", "does not vote"),
+    ({"tls": {**TLS, "expiring": [{"file": "n2.crt", "in_s": 86400}]}}, "Node 1 leads", "warn",
+     "The certificate in n2.crt expires in 24 h."),
+    ({"tls": {**TLS, "expiring": [{"file": "ca.crt", "in_s": -5}]}}, "Node 1 leads", "warn",
+     "The certificate in ca.crt has expired."),
     ({"level": 1, "level_kept_by": [{"id": 3, "why": "runs an older version"}]}, "Node 1 leads",
      "warn", "stays at level 1: node 3 runs an older version."),
 ])
@@ -82,28 +88,47 @@ def test_before_the_cluster_begins_and_while_the_node_stops() -> None:
     assert shown(STATE, Past(), stopping=True)["verdict"] == "Node 2 is stopping"
 
 
-def test_rates_and_latencies_are_those_since_an_earlier_look(
-        monkeypatch: pytest.MonkeyPatch) -> None:
+def test_it_names_the_cluster_and_its_security() -> None:
+    assert (says()["name"], says()["security"]) == ("shop", "TLS off, no tokens required")
+    assert says(tls=TLS, access_required=True)["security"] == (
+        "TLS on, valid for 90 days, tokens required")
+    assert says(tls={**TLS, "mixed": True})["security"].startswith("TLS optional")
+
+
+def test_the_first_look_has_the_last_five_minutes(monkeypatch: pytest.MonkeyPatch) -> None:
     now = 100.0
     monkeypatch.setattr("time.monotonic", lambda: now)
     past = Past()
 
-    def look(commit: int, syncs: int, counts: list[int]) -> dict[str, Any]:
-        times = {"put": {"bounds_s": [0.001, 0.002], "counts": counts, "sum_s": 1.0}}
-        counters = {**STATE["counters"], "syncs": syncs, "sync_us": syncs * 2000}
-        return shown({**STATE, "commit": commit, "counters": counters, "latency": times}, past)
+    def state(writes: int, key: str = "put") -> dict[str, Any]:
+        times = {key: {"bounds_s": [0.001, 0.002], "counts": [50, writes, 9], "sum_s": 1.0}}
+        counters = {**STATE["counters"], "syncs": writes // 40, "sync_us": writes // 40 * 2000}
+        return {**STATE, "commit": writes, "counters": counters, "latency": times}
 
-    assert look(1000, 10, [50, 0, 9])["latencies"] == [
-        {"name": "write", "median": "–", "most": "–"}]          # nothing to compare it with
-    now += 5
-    said = look(3000, 60, [50, 100, 9])
-    assert (said["rate"], said["rate_now"], said["write_median"]) == ("400", 400.0, "1.5 ms")
+    for step in range(1000):
+        past.add(state(800 * step))
+        now += SAMPLE_S
+    assert len(past.looks) <= HISTORY_S / SAMPLE_S + 1
+    said = shown(state(800_000), past)
+    assert (said["rate"], said["rate_top"], said["median"]) == ("400", "400", "1.5 ms")
     assert {"name": "syncs", "value": "10 a second"} in said["disk"]
     assert {"name": "mean of a sync", "value": "2 ms"} in said["disk"]
-    now += 5                                    # it is compared with the second look
-    assert look(3000, 60, [50, 100, 9])["rate"] == "0"
-    now += 1000                                 # nobody looked for long
-    assert look(9000, 60, [50, 100, 9])["rate"] == "–"
+    for name in ("rate_line", "median_line", "most_line"):
+        assert re.fullmatch(r"M0\.0,[^M]*L300\.0,[0-9.]+", said[name]), name
+    for writes in (800_000, 800_000, 800_000, 800_800):         # a pause is a gap
+        past.add(state(writes))
+        now += SAMPLE_S
+    said = shown(state(800_800), past)
+    assert (said["median_line"].count("M"), said["rate_line"].count("M")) == (2, 1)
+    for _ in range(200):
+        past.add(state(800_800))
+        now += SAMPLE_S
+    said = shown(state(800_800), past)
+    assert (said["rate"], said["latencies"], said["idle"]) == ("0", [], "no writes")
+    past = Past()
+    past.add(state(0, "sync"))
+    now += SAMPLE_S
+    assert shown(state(40, "sync"), past)["latency_of"] == "Log sync latency"
 
 
 def test_a_quantile() -> None:
@@ -136,6 +161,8 @@ def test_the_first_state_is_in_the_page_and_nothing_else_runs_in_it(tmp_path: Pa
             answer = await get(port, "/")
             text = answer.body.decode()
             assert '<h1 id="verdict" data-text="verdict">Node 1 leads</h1>' in text
+            assert len(re.findall(r'<path [^>]* d="M[0-9]', text)) == 3
+            assert "TLS off, no tokens required" in text
             assert "&lt;script&gt;alert(1)&lt;/script&gt; &amp; &lt;b data-text=&#x27;x" in text
             assert not re.search(r"<script>|<style|\son\w+=|\sstyle=|https?:", text)
             assert "default-src 'none'; script-src 'self'" in answer.headers[
@@ -190,6 +217,7 @@ def test_a_stream_ends_with_its_node(tmp_path: Path) -> None:
 # ----------------------------------------------------------------------- what a browser makes of it
 LINK = "document.getElementById('link').textContent"
 TEXT = "document.querySelector('main').innerText"
+DRAWN = "[...document.querySelectorAll('.plot path')].every((path) => path.getTotalLength() > 0)"
 
 
 @pytest.mark.skipif(not PROGRAM and os.environ.get("DENGINE_CI") != "1",
@@ -199,15 +227,16 @@ def test_a_page_is_live_until_the_node_is_gone_and_again_when_it_is_back(tmp_pat
         still = browser.open(f"http://127.0.0.1:{port}/", script=False)
         assert "Without JavaScript this page shows one moment." in still.run(TEXT)
         assert re.search(r"keys\s+1\b", still.run(TEXT))
+        assert still.run(DRAWN)
         tab = browser.open(f"http://127.0.0.1:{port}/", width=390)
         first = tab.run("document.querySelector('.verdict').outerHTML")
-        tab.until(f"{LINK} == 'Live' && rates.length > 1")
+        tab.until(f"{LINK} == 'Live' && {DRAWN}")
         assert tab.run("document.querySelector('.verdict').outerHTML") == first
         assert ODD in tab.run(TEXT)
         assert tab.run("document.documentElement.scrollWidth") == 390
         assert tab.errors() == []
         quiet = browser.open(f"http://127.0.0.1:{port}/", still=True)
-        quiet.until("rates.length > 1")
+        quiet.until(DRAWN)
         assert quiet.run("document.querySelector('.plot svg').getClientRects().length") == 0
         assert tab.run("document.querySelector('.plot svg').getClientRects().length") == 1
         return tab

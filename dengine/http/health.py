@@ -6,6 +6,7 @@ quick, so that nobody can keep it busy; but whoever reaches this port may take a
 import asyncio
 import os
 import re
+import time
 from collections.abc import AsyncGenerator, Callable, Set
 from inspect import isawaitable
 from typing import Protocol
@@ -14,6 +15,7 @@ from dengine._core.calls.engine import Gate, rise
 from dengine._core.http.access import Right
 from dengine._core.http.answer import Problem, title
 from dengine._core.http.server import Connection, HttpServer
+from dengine.access import redacted
 from dengine.audit import Audit
 from dengine.errors import Error, OutcomeUnknownError, RequestError
 from dengine.http.admission import Admission
@@ -22,6 +24,7 @@ from dengine.http.metrics import CONTENT_TYPE, Metrics, Requests, Status
 from dengine.http.page import Page
 from dengine.http.routes import Routes, Table
 from dengine.http.tokens import Tokens
+from dengine.tls import SOON_S
 
 REQUEST_BYTES = 8192        # a whole request; checks are far smaller
 CONNECTIONS = 128           # a few checkers, each one connection at a time
@@ -59,14 +62,15 @@ class Health:
 
     def __init__(self, node: Node, http: Requests | None, names: Set[str] = frozenset(),
                  gate: Gate | None = None, admission: Admission | None = None,
-                 audit: Audit | None = None) -> None:
+                 audit: Audit | None = None, cluster: str = "") -> None:
         self.node = node
+        self.cluster = cluster          # its name
         self.gate = gate or Gate()      # for what is a write
         self.audit = audit or Audit(0)
         self.closed = admission is not None
         self.metrics = Metrics(node, http)
         self.stopping = False           # no new requests, please: only /health is still 200
-        self.page = Page(node.overview, lambda: self.stopping)
+        self.page = Page(self.overview, lambda: self.stopping)
         self.server = HttpServer(
             None, find=Routes(self.routes(), Problem.NO_CHECK, admission, Right.ADMIN,
                               self.noted).find,
@@ -94,7 +98,7 @@ class Health:
             "/health": {"GET": lambda _: as_json(self.state("latency"))},
             "/metrics": {"GET": lambda _: Answer(self.metrics.text(), CONTENT_TYPE)},
             "/admin/members": {"GET": lambda _: as_json(node.overview()["members"])},
-            "/admin/status": {"GET": lambda _: as_json(node.overview())},
+            "/admin/status": {"GET": lambda _: as_json(self.overview())},
             "/admin/snapshot": {"GET": self.send_snapshot, "POST": self.take_snapshot},
             "/admin/transfer": {"POST": self.transfer},
             "/admin/upgrade": {"POST": self.upgrade},
@@ -116,20 +120,35 @@ class Health:
                 status = answer.status if isinstance(answer, Answer) else title(answer)[0]
                 return answer
             finally:
-                what = f"{path}{request.query and f'?{request.query}'}"
+                what = redacted(f"{path}{request.query and f'?{request.query}'}")
                 await self.audit.note(request.who().name, request.peer, method, what, status)
 
         return run
+
+    def overview(self) -> dict[str, object]:
+        """Returns what /admin/status and the page show."""
+        return self.node.overview() | {"cluster_name": self.cluster, "tls": self.tls(),
+                                       "access_required": self.closed}
+
+    def tls(self) -> dict[str, object] | None:
+        """Returns the state of TLS; None: it is off."""
+        identity = self.node.identity
+        if identity is None:
+            return None
+        left = {file: round(at - time.time()) for file, at in identity.now.expires.items()}
+        return {"mixed": identity.mixed, "expires_in_s": min(left.values()),
+                "expiring": [{"file": file, "in_s": seconds} for file, seconds in left.items()
+                             if seconds < SOON_S]}
 
     def verdict(self, asked: Callable[[], bool]) -> Answer:
         """200 or 503, with the state in the body either way."""
         return as_json(self.state(), 200 if not self.stopping and asked() else 503)
 
-    def state(self, *without: str) -> dict[str, object]:
+    def state(self, *without: str, public: bool = True) -> dict[str, object]:
         """What is asked often is short: /admin/status has all. Where a token is needed for that,
-        these answers say only what a load balancer has to know."""
+        `public` answers say only what a load balancer has to know."""
         said = self.node.status()
-        if self.closed:
+        if self.closed and public:
             return {name: said[name] for name in PUBLIC if name in said}
         return {name: value for name, value in said.items()
                 if name not in (without or ("counters", "latency"))}
@@ -151,7 +170,7 @@ class Health:
             return Problem.NO_CHECK
         try:
             await rise(self.gate)
-            return as_json(self.state())
+            return as_json(self.state(public=False))
         except RequestError as error:
             return refusal(str(error), "not_upgraded", 501)
         except Error as error:
@@ -180,7 +199,7 @@ class Health:
             return Problem.NO_CHECK
         try:
             await self.node.take_snapshot()
-            return as_json(self.state())
+            return as_json(self.state(public=False))
         except (Error, OSError) as error:
             return refusal(str(error), "no_snapshot", 503)
 

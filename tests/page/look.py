@@ -31,7 +31,8 @@ axe.run({runOnly: ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa", "best
     undecided: found.incomplete.map((rule) => rule.id),
   }))"""
 DESK, PHONE = {"width": 1120}, {"width": 390, "height": 844}
-SECONDS = 60                    # of writes before the first picture, for its plot
+SECONDS = 280                   # of writes before the first picture, for its charts
+PLOTTED = "document.querySelector('.plot path').getBBox().width"        # seconds
 PAUSE_S = 0.003                 # between two of them
 SMALLER = shutil.which("pngquant")      # a third of the bytes, where it is installed
 GONE = "net::ERR_"              # what the browser says of a node that it cannot reach
@@ -70,7 +71,7 @@ class Looks:
         alone = both(browser, cluster.nodes[one].health, DESK)
         with written(cluster.nodes[leader].http):
             for tab in (*healthy, *phone):
-                tab.until(f"rates.length >= {seconds}", seconds + WAIT_S)
+                tab.until(f"{PLOTTED} >= {seconds}", seconds + WAIT_S)
             self.at("healthy", healthy)
             self.at("phone", phone)
         cluster.kill(leader)

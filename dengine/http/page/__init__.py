@@ -1,7 +1,7 @@
 """The page of a node, for people: `/` on its health port, and how the page stays up to date.
 
 It decides what is served where, and how many may look at once. What the page says is decided in
-`shown`, how it looks in page.html and page.css. Nothing is computed while nobody looks.
+`shown`, how it looks in page.html and page.css. While nobody looks only samples are kept.
 """
 from __future__ import annotations
 

@@ -2,7 +2,6 @@
 // node; it is put there as text. template.py says what the attributes mean.
 "use strict";
 
-const KEPT = 120;               // values of the plot: two minutes
 const AGAIN_MS = 5000;          // after an answer that this page can do nothing with
 const $ = (id) => document.getElementById(id);
 
@@ -11,15 +10,15 @@ let pace = 1;                   // seconds between two states
 let asked = 0;                  // when the stream was asked for
 let heard = 0;                  // when the last state came by it
 let asOf = $("heard").textContent;
-const rates = [];
 
 function put(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
 function fill(element, shown) {
-  const { text, mark, show } = element.dataset;
+  const { text, mark, show, path } = element.dataset;
   if (mark) element.dataset.is = shown[mark];
+  if (path) element.setAttribute("d", shown[path]);
   if (show) element.hidden = !shown[show].length;
   if (text) {
     put(element, shown[text]);
@@ -41,20 +40,6 @@ function repeat(list, template, rows) {
   rows.forEach((row, i) => fill(list.children[i + 1], row));
 }
 
-function plot(rate) {
-  if (rate === null) return;
-  rates.push(rate);
-  if (rates.length > KEPT) rates.shift();
-  const highest = Math.max(...rates);
-  const points = rates.map((value, i) => [
-    (KEPT * i) / Math.max(1, rates.length - 1), 29 - (28 * value) / Math.max(1, highest),
-  ].map((at) => at.toFixed(1)).join());
-  const place = document.querySelector(".plot");
-  place.querySelector("polyline").setAttribute("points", points.join(" "));
-  place.hidden = rates.length < 2;
-  put($("highest"), `up to ${Math.round(highest).toLocaleString("en")} in ${rates.length} s`);
-}
-
 function take(event) {
   const shown = JSON.parse(event.data);
   if (shown.version !== $("version").textContent) {     // its page has other places, perhaps
@@ -65,7 +50,6 @@ function take(event) {
   heard = Date.now();
   asOf = shown.at;
   fill(document.documentElement, shown);
-  plot(shown.rate_now);
   tell();
 }
 

@@ -1,23 +1,25 @@
 """What the page of a node says: the state of the node in the words and numbers that people read.
 
-It decides the wording, the order of troubles, and what is computed from two states: rates and
-latencies. It knows neither HTML nor who looks.
+It decides the wording, the order of troubles, and what is computed from earlier states: rates,
+latencies and their charts. It knows neither HTML nor who looks.
 """
 from __future__ import annotations
 
 import time
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import Any, NamedTuple
 
 State = dict[str, Any]          # what Node.overview gives
 # What stands in each place of the page, by its name: a text; the rows of a list, each with places
-# of its own; or a number to be drawn.
+# of its own; or the path of a line to be drawn.
 Shown = dict[str, Any]
 
-WINDOW_S = 5.0          # of which rates and latencies are told
-OLDEST_S = 60.0         # an earlier look than that says nothing of now
+SAMPLE_S = 2.0          # between two looks that are kept
+HISTORY_S = 300.0       # of the charts, and of the latencies
+WINDOW_S = 4.0          # of the current rate, at least
+WIDTH, HEIGHT = 300, 60         # of a chart: its viewBox in page.html
 SLOW_S = 1.0            # a sync that takes longer is a trouble
 EVENTS = 12             # the newest; a node keeps more in /admin/status
 UNKNOWN = "–"
@@ -34,43 +36,42 @@ class Look(NamedTuple):
 
 
 class Past:
-    """The last looks at a node."""
+    """The looks at a node of the last HISTORY_S, one every SAMPLE_S."""
 
     def __init__(self) -> None:
-        self.looks: deque[Look] = deque()
+        self.looks: deque[Look] = deque(maxlen=int(HISTORY_S / SAMPLE_S) + 1)
 
-    def since(self, state: State) -> tuple[Look, Look | None]:
-        """This look, and the one that it is compared with: from WINDOW_S ago, if somebody looked
-        then."""
-        now = Look(time.monotonic(), state["commit"], state["counters"], state.get("latency", {}))
-        looks = self.looks
-        while looks and (now.at - looks[0].at > OLDEST_S
-                         or (len(looks) > 1 and now.at - looks[1].at >= WINDOW_S)):
-            looks.popleft()
-        before = looks[0] if looks and now.at - looks[0].at >= WINDOW_S / 10 else None
-        if not looks or now.at - looks[-1].at >= WINDOW_S / 10:
-            looks.append(now)
-        return now, before
+    def add(self, state: State) -> None:
+        self.looks.append(look_at(state))
+
+    def until(self, state: State) -> list[Look]:
+        """Returns the looks to be shown, the oldest first. The last one is at this state."""
+        now = look_at(state)
+        looks = [look for look in self.looks if 0 < now.at - look.at <= HISTORY_S]
+        if len(looks) > 1 and now.at - looks[-1].at < SAMPLE_S / 2:     # too short for a rate
+            looks.pop()
+        return [*looks, now]
+
+
+def look_at(state: State) -> Look:
+    return Look(time.monotonic(), state["commit"], state["counters"], state.get("latency", {}))
 
 
 def shown(state: State, past: Past, *, stopping: bool = False) -> Shown:
     """All that the page says of this state."""
-    now, before = past.since(state)
-    rate = None if before is None else (now.commit - before.commit) / (now.at - before.at)
+    looks = past.until(state)
     verdict, mark = verdict_of(state, stopping)
     troubles = list(troubles_of(state))
-    latencies = list(latencies_of(now, before))
-    writes = next((row for row in latencies if row["name"] == LATENCIES["put"]), {})
     return {
-        "title": f"{verdict} – node {state['node_id']}",
+        "title": f"{verdict} – node {state['node_id']} of {state['cluster_name']}",
+        "name": state["cluster_name"], "security": security_of(state),
         "node": f"node {state['node_id']}", "verdict": verdict, "standing": standing(state),
         "mark": "warn" if mark == "good" and troubles else mark,
         "troubles": [{"trouble": trouble} for trouble in troubles],
-        "rate": UNKNOWN if rate is None else number(rate), "rate_now": rate,
         "lag": number(state["commit"] - state["applied"]),
-        "latencies": latencies, "write_median": writes.get("median", ""),
-        "write_most": writes.get("most", ""),
-        **disk_of(state, now, before),
+        **throughput_of(looks),
+        **latencies_of(looks),
+        **disk_of(state, looks[-1], looks[0] if len(looks) > 1 else None),
         **members_of(state),
         "facts": [{"name": name, "value": value} for name, value in facts_of(state)],
         "events": [{"time": clock(event["at"]), "what": event["what"]}
@@ -132,6 +133,9 @@ def troubles_of(state: State) -> Iterator[str]:
     if state["recovering"]:
         yield ("This node is recovering: it may have forgotten what it acknowledged, and its vote "
                "does not count until it has caught up.")
+    for each in state["tls"]["expiring"] if state["tls"] else ():
+        when = f"expires in {span(each['in_s'])}" if each["in_s"] > 0 else "has expired"
+        yield f"The certificate in {each['file']} {when}. Renew it; no restart is needed."
     for other in state["unreached"]:
         yield (f"Node {other['id']} at {other['address']} has not been reached for "
                f"{span(other['for_s'])}: {other['why']}.")
@@ -139,6 +143,15 @@ def troubles_of(state: State) -> Iterator[str]:
         if "version" in other["why"]:           # one that is down is named above
             yield (f"The cluster stays at level {state['level']}: node {other['id']} "
                    f"{other['why']}.")
+
+
+def security_of(state: State) -> str:
+    tls = state["tls"]
+    tokens = "tokens required" if state["access_required"] else "no tokens required"
+    if not tls:
+        return f"TLS off, {tokens}"
+    valid = f"valid for {span(tls['expires_in_s'])}" if tls["expires_in_s"] > 0 else "expired"
+    return f"TLS {'optional (tls.mixed)' if tls['mixed'] else 'on'}, {valid}, {tokens}"
 
 
 def members_of(state: State) -> Shown:
@@ -171,35 +184,87 @@ def disk_of(state: State, now: Look, before: Look | None) -> Shown:
             ("newest snapshot", size(disk["snapshot_bytes"]) if disk["snapshot_bytes"] else "none"),
             ("syncs", UNKNOWN if before is None else
              f"{number(syncs / (now.at - before.at))} a second"),
-            ("mean of a sync", duration(took / syncs / 1e6) if syncs else UNKNOWN),
+            ("mean of a sync", duration(took / syncs / 1e6) if syncs else "no syncs"),
             ("longest sync", duration(now.counters["longest_sync_us"] / 1e6))]
     return {"free": size(disk["free_bytes"]),
             "taken": size(disk["log_bytes"] + disk["snapshot_bytes"]),
             "disk": [{"name": name, "value": value} for name, value in rows]}
 
 
-def latencies_of(now: Look, before: Look | None) -> Iterator[dict[str, str]]:
-    """Of all that a node times: the median, and what 99 of 100 do not exceed."""
-    for key, name in LATENCIES.items():
-        if key not in now.latency:
-            continue
-        bounds, counts = now.latency[key]["bounds_s"], now.latency[key]["counts"]
-        earlier = counts if before is None else before.latency[key]["counts"]
-        new = [count - then for count, then in zip(counts, earlier, strict=True)]
-        yield {"name": name, "median": quantile(bounds, new, 0.5),
-               "most": quantile(bounds, new, 0.99)}
+def throughput_of(looks: list[Look]) -> Shown:
+    """The rate of the last seconds, and the chart of all."""
+    now = looks[-1]
+    rates = [rate(*pair) for pair in pairwise(looks)]
+    before = next((look for look in reversed(looks) if now.at - look.at >= WINDOW_S), looks[0])
+    top = max(rates, default=0)
+    return {"rate": number(rate(before, now)) if rates else UNKNOWN,
+            "rate_line": line(looks, rates, top), "rate_top": number(top)}
+
+
+def rate(before: Look, after: Look) -> float:
+    return max(0, after.commit - before.commit) / (after.at - before.at)
+
+
+def latencies_of(looks: list[Look]) -> Shown:
+    """Of all that a node has timed: the median, and what 99 of 100 do not exceed. The chart is of
+    writes or, on a node through which nobody writes, of the syncs of its log."""
+    first, now = looks[0], looks[-1]
+    rows = {key: {"name": name, "median": quantile(*found, 0.5), "most": quantile(*found, 0.99)}
+            for key, name in LATENCIES.items()
+            if key in now.latency and any((found := timed(first, now, key))[1])}
+    key = "sync" if "sync" in rows and "put" not in rows else "put"
+    steps = [timed(*pair, key) for pair in pairwise(looks)] if key in rows else []
+    medians, most = ([seconds_of(*step, part) for step in steps] for part in (0.5, 0.99))
+    top = max(filter(None, most), default=0)
+    row = rows.get(key, {})
+    return {"latencies": [*rows.values()],
+            "latency_of": "Write latency" if key == "put" else "Log sync latency",
+            "median": row.get("median", ""), "most": row.get("most", ""),
+            "idle": "" if row else "no writes",
+            "median_line": line(looks, medians, top), "most_line": line(looks, most, top),
+            "latency_top": duration(top) if top else ""}
+
+
+def timed(before: Look, after: Look, key: str) -> tuple[list[float], list[int]]:
+    """Returns the histogram of what was timed between two looks: its bounds and its counts."""
+    earlier, later = before.latency[key]["counts"], after.latency[key]["counts"]
+    return after.latency[key]["bounds_s"], [b - a for a, b in zip(earlier, later, strict=True)]
+
+
+def seconds_of(bounds: list[float], counts: list[int], part: float) -> float | None:
+    """The time that this part of all did not exceed, as if each span were filled evenly. It is the
+    last bound at most; None: nothing was timed."""
+    left = part * sum(counts)
+    if not left:
+        return None
+    for (low, high), count in zip(pairwise([0.0, *bounds]), counts, strict=False):
+        if count and left <= count:
+            return low + (high - low) * left / count
+        left -= count
+    return bounds[-1]
 
 
 def quantile(bounds: list[float], counts: list[int], part: float) -> str:
-    """The time that this part of all did not exceed, as if each span were filled evenly."""
-    left = part * sum(counts)
-    if not left:
+    """The same in words."""
+    seconds = seconds_of(bounds, counts, part)
+    if seconds is None:
         return UNKNOWN
-    for (low, high), count in zip(pairwise([0.0, *bounds]), counts, strict=False):
-        if count and left <= count:
-            return duration(low + (high - low) * left / count)
-        left -= count
-    return f"over {duration(bounds[-1])}"
+    return f"{'over ' * (part * sum(counts) > sum(counts[:-1]))}{duration(seconds)}"
+
+
+def line(looks: list[Look], values: Sequence[float | None], top: float) -> str:
+    """Returns an SVG path of the value between each two looks, with a gap where that is None. The
+    right edge is now, the left one HISTORY_S ago."""
+    def x(look: Look) -> str:
+        return f"{WIDTH * (1 - (looks[-1].at - look.at) / HISTORY_S):.1f}"
+
+    parts, drawing = [], False
+    for (before, after), value in zip(pairwise(looks), values, strict=False):
+        if value is not None:
+            y = f"{HEIGHT - 1 - (HEIGHT - 2) * value / (top or 1):.1f}"
+            parts.append(f"L{x(after)},{y}" if drawing else f"M{x(before)},{y}H{x(after)}")
+        drawing = value is not None
+    return "".join(parts)
 
 
 def facts_of(state: State) -> Iterator[tuple[str, str]]:
@@ -243,7 +308,9 @@ def span(seconds: float) -> str:
     """How long something has lasted."""
     if seconds < 120:
         return f"{seconds:.0f} s"
-    return f"{seconds / 60:.0f} min" if seconds < 7200 else f"{seconds / 3600:.0f} h"
+    if seconds < 7200:
+        return f"{seconds / 60:.0f} min"
+    return f"{seconds / 3600:.0f} h" if seconds < 172_800 else f"{seconds / 86400:.0f} days"
 
 
 def clock(at: float) -> str:
