@@ -19,6 +19,7 @@ from dengine._core.base.borders import Work
 from dengine._core.node import status
 from dengine.cli import backup, root
 from dengine.errors import CorruptionError, StorageError
+from examples.ledger import Ledger
 from tests.cluster import ROOT, Cluster
 from tests.kv_peer import Handler, Peer, drop
 
@@ -267,3 +268,68 @@ def test_a_snapshot_does_not_take_the_room_of_the_log(
         assert len(stepped) == 1
         monkeypatch.undo()
         assert store.snapshot()
+
+
+def test_a_store_with_a_state_machine(tmp_path: Path) -> None:
+    """The commands do not have its class. One part of its state was saved, the other was not."""
+    names = [str(n) * 900_000 for n in range(7)]
+    with dengine.open(tmp_path / "data", machines={"ledger": Ledger()}) as store:
+        for name in (*names, "ann", "ann"):
+            store.machine("ledger").pay_in(name, 2)
+    for words in (("upgrade", "data"), ("backup", "data", "file"), ("restore", "file", "new")):
+        done = run(words[0], *(tmp_path / name for name in words[1:]))
+        assert done.exit_code == 0, done.output
+    for where in ("data", "new"):
+        with dengine.open(tmp_path / where, machines={"ledger": Ledger()}) as store:
+            assert [*map(store.machine("ledger").balance, (*names, "ann"))] == [2] * 7 + [4]
+
+
+def test_a_refused_command_leaves_nothing(directory: Path, tmp_path: Path,
+                                          monkeypatch: pytest.MonkeyPatch) -> None:
+    assert run("backup", directory, tmp_path / "file").exit_code == 0
+    (tmp_path / "cut").write_bytes((tmp_path / "file").read_bytes()[:-9])
+    (here := tmp_path / "here").mkdir()
+    monkeypatch.chdir(here)
+    for words in (("restore", "../file", ""), ("restore", "../file", " "), ("restore", "-", "a"),
+                  ("restore", "../cut", "a/b"), ("restore", "../cut", "."), ("repair", ""),
+                  ("recover", directory, "", "--yes"), ("recover", directory, "a"), ("upgrade", ""),
+                  ("backup", directory, ""), ("backup", "", "a"), ("backup", ".", "a")):
+        assert run(*words).exit_code != 0, words
+        assert not [*here.iterdir()], words
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["cut", "data", "file", "here"]
+
+
+def test_a_restore_from_a_pipe_writes_only_in_its_directory(directory: Path,
+                                                            tmp_path: Path) -> None:
+    assert run("backup", directory, tmp_path / "file").exit_code == 0
+    (volume := tmp_path / "root" / "volume").mkdir(parents=True)
+    (volume / backup.COPY).write_text("of an attempt that was killed")
+    os.utime(volume.parent, (0, 0))
+    done = CliRunner().invoke(root, ["restore", "-", str(volume)], (tmp_path / "file").read_bytes())
+    assert (done.exit_code, volume.parent.stat().st_mtime) == (0, 0), done.output
+    assert not (volume / backup.COPY).exists()
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
+def test_what_root_writes_belongs_to_the_user_of_the_directory(directory: Path,
+                                                               tmp_path: Path) -> None:
+    def owners(folder: Path) -> set[tuple[int, int]]:
+        return {(path.lstat().st_uid, path.lstat().st_gid) for path in (folder, *folder.rglob("*"))}
+
+    (directory / "lock").unlink()
+    (state := tmp_path / "state").mkdir()
+    for path in (state, directory, *directory.rglob("*")):
+        os.chown(path, 10001, 10002)
+    for words in (("recover", directory), ("upgrade", directory),
+                  ("backup", directory, tmp_path / "file"),
+                  ("restore", tmp_path / "file", state / "db" / "n1"),
+                  ("recover", directory, tmp_path / "recovered", "--yes")):
+        assert run(*words).exit_code == 0, words
+        assert owners(directory) == {(10001, 10002)}, words
+    (directory / "meta").unlink()
+    assert run("repair", directory, "--yes").exit_code == 0
+    assert owners(directory) | owners(state) | owners(tmp_path / "recovered") == {(10001, 10002)}
+    (directory / "meta.hard").hardlink_to(tmp_path / "file")
+    (directory / "meta.soft").symlink_to(tmp_path / "file")
+    assert run("upgrade", directory).exit_code == 0
+    assert (tmp_path / "file").stat().st_uid == 0

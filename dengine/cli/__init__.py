@@ -49,8 +49,11 @@ class Root(Group):
         try:
             return super().invoke(ctx)
         except errors.Error as e:
-            complain(str(e))
+            complain(without_secrets(str(e)))
             ctx.exit(next((code for kind, code in EXIT if isinstance(e, kind)), 1))
+        except click.ClickException as e:
+            e.message = without_secrets(e.message)  # type: ignore[misc]
+            raise
         except OSError as e:
             ctx.exit(status_of(e))
         except KeyboardInterrupt:  # as a shell has it; 1 would say that there is no such key
@@ -63,6 +66,13 @@ class Root(Group):
             return super().make_context(*arguments, **more)
         except OSError as e:
             sys.exit(status_of(e))
+
+
+def without_secrets(message: str) -> str:
+    """Messages quote arguments, and a token may have been given in place of a file or a name."""
+    from dengine.access import redacted  # loads the core
+
+    return redacted(message)
 
 
 def say_version(ctx: click.Context, _: click.Parameter, asked: bool) -> None:

@@ -25,11 +25,21 @@ ELSE = "; nothing was changed; name the health port of a node that runs, as http
 
 def url_of(health: str) -> str:
     """The first of those that are named, to which the path of a request can be added."""
+    refuse_password(health)
     url = health.split(",")[0].strip().rstrip("/")
     url = url if "//" in url else "http://" + url
     for path in PATHS:
         url = url.removesuffix(path)
     return url
+
+
+def refuse_password(url: str) -> None:
+    """Raises ConfigError, which does not quote the password."""
+    if "@" in url:
+        raise errors.ConfigError(
+            f"…@{url.rpartition('@')[2]}: the URL has a password, which would stand in logs: "
+            "nothing was changed; leave it out, and give the token with --token-file or in "
+            "$DENGINE_ACCESS_TOKEN")
 
 
 def ask(request: urllib.request.Request | str, timeout: float) -> HTTPResponse:

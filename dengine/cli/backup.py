@@ -8,30 +8,37 @@ import json
 import os
 import re
 import shutil
-import signal
 import sys
 import tempfile
+import time
 import urllib.request
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 
 import click
 
-import dengine
 from dengine import config as configuration
 from dengine import errors, streams
+from dengine._core.calls.orders import orders, serve
+from dengine._core.calls.store import LocalStore
 from dengine._core.inspect.reader import Reader
+from dengine._core.node import control
 from dengine._core.node.restore import restore as make_from
-from dengine.cli.admin import opened, url_of
+from dengine.cli.admin import opened, refuse_password, url_of
 from dengine.cli.arguments import SECONDS
+from dengine.cli.directory import signals_raise, writable
 from dengine.cli.folder import mistaken
+from dengine.cli.output import complain
 from dengine.cli.progress import Bar
 from dengine.examine import holder
-from dengine.lock import sync_directory
-from dengine.storage import Directory, setup_of
+from dengine.lock import FILE_MODE, sync_directory
+from dengine.paths import typed
+from dengine.storage import Directory, Saving, Setup, setup_of
 
 HEALTH = "http://127.0.0.1:10001"
 PIECE = 1 << 20  # bytes
+SAVING_S = 0.005  # between two looks at a snapshot under way
+COPY = "restore.new"  # of a backup from standard input, in the new directory
 OTHER = "the header is not that of a snapshot"  # so the core says it
 PACKED = {b"\x1f\x8b": "gunzip", b"BZh": "bunzip2", b"\xfd7zX": "unxz", b"(\xb5/\xfd": "unzstd"}
 URL = re.compile(r"\w+://.*|(\[[^/]+\]|[^/:]*):[0-9]+(/.*)?")
@@ -47,8 +54,10 @@ def snapshot(health: str, timeout: float) -> None:
     The snapshot stays in the directory of the node; `dengine backup` saves one to a file.
     """
     said = ask(health, timeout)
-    click.echo(f"node {said['node_id']} has a snapshot of entry {said['snapshot']}, revision "
-               f"{said['revision']} or later")
+    which = ""
+    if "revision" in said:  # a node of version 0.2 with access control does not say it
+        which = f" of entry {said['snapshot']}, revision {said['revision']} or later"
+    click.echo(f"node {said['node_id']} has a snapshot{which}")
 
 
 def ask(health: str, timeout: float) -> dict[str, int]:
@@ -56,7 +65,7 @@ def ask(health: str, timeout: float) -> dict[str, int]:
     try:
         with opened(request, timeout) as answer:
             said: dict[str, int] = json.load(answer)
-            return {name: int(said[name]) for name in ("node_id", "snapshot", "revision")}
+            return {**said, "node_id": int(said["node_id"])}
     except errors.OutcomeUnknownError as error:
         raise errors.UnavailableError(
             f"{error.args[0].partition(';')[0]}; no data was changed, and the node may still be "
@@ -78,6 +87,7 @@ def backup(source: str, file: str, timeout: float) -> None:
     if file == "-":
         to_output(source, timeout)
         return
+    file = typed(file, "backup")
     if os.path.isdir(file):
         raise errors.StorageError(f"{file} is a folder: nothing was changed; name a new file in "
                                   f"it, {os.path.join(file, 'dengine.backup')} say")
@@ -91,6 +101,8 @@ def require_source(source: str) -> None:
     """It is a folder, or has the form of a URL."""
     if os.path.isdir(source) or (URL.fullmatch(source) and not os.path.lexists(source)):
         return
+    if not os.path.lexists(source) and re.match("[^/]*:[^/]*@", source):
+        refuse_password(source)
     what = "is a file" if os.path.lexists(source) else "does not exist: there is no such folder"
     raise errors.StorageError(f"{source} {what}; nothing was changed; name the data directory of a "
                               "node, or the health port of one that runs, as http://HOST:PORT")
@@ -110,23 +122,6 @@ def to_output(source: str, timeout: float) -> None:
                                       f"could not be written: {error.strerror}") from None
         total += len(piece)
     click.echo(f"standard output: {total} bytes", err=True)
-
-
-@contextmanager
-def signals_raise() -> Iterator[None]:
-    """So that nothing half done is left behind, as with Ctrl-C."""
-    def leave(number: int, _: object) -> None:
-        sys.exit(128 + number)
-
-    numbers = [number for number in (signal.SIGTERM, signal.SIGHUP)
-               if signal.getsignal(number) == signal.SIG_DFL]  # under nohup one is ignored
-    for number in numbers:
-        signal.signal(number, leave)
-    try:
-        yield
-    finally:
-        for number in numbers:
-            signal.signal(number, signal.SIG_DFL)
 
 
 def save(source: str, file: str, timeout: float) -> None:
@@ -177,12 +172,21 @@ def from_directory(directory: str, new: str) -> None:
 @contextmanager
 def snapshot_of(directory: str) -> Iterator[str]:
     """The path of one that was taken now; the directory is open until it was used."""
-    with stored(directory) as store:
-        yield store.snapshot()
+    with stored(directory) as (place, store):
+        saving = Saving(store.turn)
+        while not saving.done():
+            store.turn.run()
+            time.sleep(SAVING_S)
+        yield place.newest_snapshot(store.turn)
 
 
-def stored(directory: str) -> dengine.Store:
-    """Opens the store that exists in this directory. Raises LockedError, StorageError."""
+@contextmanager
+def stored(directory: str) -> Iterator[tuple[Directory, LocalStore]]:
+    """Opens the store that exists in this directory. Raises LockedError, StorageError.
+
+    The commands of its state machines are not run, which only their program can do. They stay in
+    the store, and a snapshot holds them behind the state that the program saved last.
+    """
     if running := holder(directory):
         raise errors.LockedError(f"{directory} is open in process {running}: nothing was changed; "
                                  "name the node's health port instead, or close its Store (for a "
@@ -192,7 +196,17 @@ def stored(directory: str) -> dengine.Store:
     if not os.path.lexists(os.path.join(directory, "meta")):
         raise errors.StorageError(f"{directory} holds no node: nothing was changed; name the "
                                   "folder that has `meta` and `log` in it")
-    return dengine.open(directory)
+    with writable(directory) as place:
+        turn = place.open_turn(setup_of(configuration.single(directory), from_directory=True))
+        try:
+            for note in turn.core.notes:
+                complain(note)
+            # No more of the log is applied while many commands wait to be taken.
+            serve(turn, lambda: orders(turn).take(orders(turn).count))
+            control.start(turn, -1)
+            yield place, LocalStore(turn)
+        finally:
+            control.close(turn)
 
 
 def from_node(url: str, new: str, timeout: float) -> None:
@@ -253,59 +267,63 @@ def restore(file: str, directory: str, promise_ms: int | None) -> None:
     with `role = 4` in its own line of cluster.initial_cluster, and take the others in with `dengine
     member add ID HOST:PORT --promote`.
     """
+    directory = typed(directory, "data directory")
     if os.path.isfile(directory):
         raise errors.StorageError(f"{directory} is a file: nothing was changed; name the backup "
                                   "first, then the new directory")
     require_empty(directory)
     if file == "-":
-        with signals_raise(), standard_input(directory) as copy:
-            make_new(copy, directory, promise_ms)
-        return
-    if not os.path.isfile(file):
+        if "stdin" in streams.closed or sys.stdin.isatty():
+            raise click.UsageError("-: no backup comes from standard input; write < FILE behind "
+                                   "the command.")
+    elif not os.path.isfile(file):
         what = "is no file" if os.path.lexists(file) else "does not exist"
         raise errors.StorageError(f"{file} {what}: nothing was changed; name a file that `dengine "
                                   "backup` has made, then the new directory")
-    make_new(file, directory, promise_ms)
+    setup = setup_of(configuration.single(directory), from_directory=True)
+    setup.promise_ms = promise_ms or setup.promise_ms
+    with writable(directory) as place:
+        require_empty(directory)  # still, now that nobody else can open it
+        with standard_input(place.path) if file == "-" else nullcontext(file) as source:
+            said = make_new(source, "standard input" if file == "-" else file, place, setup)
+    click.echo(f"{directory}: {said['keys']} keys, revision {said['revision']}, node 1 of cluster "
+               f"{said['cluster']:016x}")
 
 
 @contextmanager
 def standard_input(directory: str) -> Iterator[str]:
-    """A copy of it beside the directory that is to be, for as long as it is read."""
-    where, name = os.path.split(os.path.abspath(directory))
-    if "stdin" in streams.closed or sys.stdin.isatty():
-        raise click.UsageError("-: no backup comes from standard input; write < FILE behind the "
-                               "command.")
+    """A copy of it in the new directory, which in a container may be the only writable place."""
+    copy = os.path.join(directory, COPY)
     try:
-        with tempfile.NamedTemporaryFile(dir=where, prefix=name + ".", suffix=".new") as copy:
-            shutil.copyfileobj(sys.stdin.buffer, copy, PIECE)
-            copy.flush()
-            yield copy.name
-    except OSError as error:
-        raise errors.StorageError(f"the backup could not be copied to {where}: {error.strerror}; "
-                                  "nothing was changed; check path and space") from None
+        try:
+            with suppress(FileNotFoundError):
+                os.unlink(copy)
+            with open(os.open(copy, os.O_WRONLY | os.O_CREAT | os.O_EXCL, FILE_MODE), "wb") as out:
+                shutil.copyfileobj(sys.stdin.buffer, out, PIECE)
+        except OSError as error:
+            raise errors.StorageError(f"the backup could not be copied to {directory}: "
+                                      f"{error.strerror}; nothing was changed; it needs room for "
+                                      "twice the size of the backup") from None
+        yield copy
+    finally:
+        with suppress(OSError):
+            os.unlink(copy)
 
 
-def make_new(file: str, directory: str, promise_ms: int | None) -> None:
-    opened_directory = Directory(directory)
+def make_new(file: str, name: str, place: Directory, setup: Setup) -> dict[str, int]:
+    """`name`: what messages call the file."""
     try:
-        require_empty(directory)  # still, now that nobody else can open it
         with Bar("restore", os.path.getsize(file)) as bar:
-            setup = setup_of(configuration.single(directory), from_directory=True)
-            setup.promise_ms = promise_ms or setup.promise_ms
-            said = make_from(os.fsencode(os.path.realpath(file)),
-                             os.fsencode(opened_directory.path), setup, bar)
+            return make_from(os.fsencode(os.path.realpath(file)), os.fsencode(place.path), setup,
+                             bar)
     except errors.CorruptionError as error:
         if unpack := unpacker_of(file):
             raise errors.StorageError("the backup is compressed: nothing was changed; run "
                                       f"`{unpack} < FILE | dengine restore - DIR`") from None
         if OTHER not in str(error):
             raise
-        raise errors.StorageError(f"{file} is no backup of dengine: nothing was changed; name a "
+        raise errors.StorageError(f"{name} is no backup of dengine: nothing was changed; name a "
                                   "file that `dengine backup` has made") from None
-    finally:
-        opened_directory.close()
-    click.echo(f"{directory}: {said['keys']} keys, revision {said['revision']}, node 1 of cluster "
-               f"{said['cluster']:016x}")
 
 
 def unpacker_of(file: str) -> str:
@@ -316,9 +334,9 @@ def unpacker_of(file: str) -> str:
 
 
 def require_empty(directory: str) -> None:
-    """It holds nothing, or only what an attempt made that found no backup in its file."""
+    """It holds nothing, or only what an attempt left that was killed before it began."""
     places = (directory, *(os.path.join(directory, name) for name in ("log", "snapshot")))
     files = [name for place in places for _, _, names in os.walk(place) for name in names]
-    if os.path.lexists(directory) and not (os.path.isdir(directory) and files in ([], ["lock"])):
+    if os.path.lexists(directory) and not (os.path.isdir(directory) and {*files} <= {"lock", COPY}):
         raise errors.StorageError(f"{directory} is not empty: nothing was changed; name a new "
                                   "directory")

@@ -8,14 +8,13 @@ import json
 from typing import Any
 
 import click
-from rich.console import Console
 from rich.table import Table
 
 from dengine import grants
 from dengine.cli.arguments import Group, Seconds
 from dengine.cli.kv import asking, connection
 from dengine.cli.listing import shown
-from dengine.cli.output import complain
+from dengine.cli.output import complain, console
 from dengine.leases import LONGEST_S, SHORTEST_S
 
 
@@ -95,7 +94,7 @@ def list_leases(endpoint: str, timeout: float, *, as_json: bool) -> None:
     for row in rows:
         table.add_row(str(row["id"]), f"{row['ttl']:g} s", f"{row['remaining']:g} s",
                       str(row["count"]))
-    Console().print(table)
+    console().print(table)
 
 
 def refuse(*gone: int) -> None:

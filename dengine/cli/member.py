@@ -13,17 +13,16 @@ from typing import Any
 from urllib.parse import urlencode
 
 import click
-from rich.console import Console
 from rich.table import Column, Table
 
 from dengine import errors
 from dengine.cli.admin import opened
 from dengine.cli.arguments import SECONDS, Group
+from dengine.cli.output import console
 from dengine.cli.status import HEALTH
 from dengine.cli.transfer import leader
 
 AGAIN_S = 0.2
-PIPE_COLUMNS = 1000
 
 
 def shared(command: Callable[..., None]) -> Callable[..., None]:
@@ -66,10 +65,7 @@ def list_members(health: str, timeout: float, *, as_json: bool) -> None:
         table.add_row(str(row["id"]), row["address"],
                       row["role"] + (", to vote" if row["promoting"] else ""),
                       "yes" if row["connected"] else "no", str(row["match"]))
-    console = Console()
-    if not console.is_terminal:  # then a program reads it: a member is one line, however long
-        console.width = PIPE_COLUMNS
-    console.print(table)
+    console(wide=True).print(table)
 
 
 @member.command()

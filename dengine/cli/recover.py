@@ -8,10 +8,12 @@ import click
 from dengine import config as configuration
 from dengine import errors
 from dengine.cli.backup import promise, require_empty
+from dengine.cli.directory import writable
 from dengine.cli.folder import mistaken
 from dengine.cli.progress import Bar
 from dengine.examine import bytes_in, examine, holder
-from dengine.storage import Directory, Setup, setup_of
+from dengine.paths import typed
+from dengine.storage import Setup, setup_of
 
 
 @click.command()
@@ -31,10 +33,10 @@ def recover(directory: str, new: str | None, yes: bool, promise_ms: int | None) 
         raise errors.LockedError(f"{directory} is open in process {running}: nothing was changed; "
                                  "stop it first")
     if new is not None:
+        new = typed(new, "new data directory")
         require_empty(new)
     setup = setup_to_read(directory)
-    old = Directory(directory)
-    try:
+    with writable(directory) as old:  # for its lock
         holds = old.holds(setup)
         for note in holds["notes"]:
             click.echo(note)
@@ -47,15 +49,10 @@ def recover(directory: str, new: str | None, yes: bool, promise_ms: int | None) 
         fresh = setup_of(configuration.single(new), from_directory=True)
         fresh.node = setup.node
         fresh.promise_ms = promise_ms or fresh.promise_ms
-        to = Directory(new)
-        try:
+        with writable(new, like=directory) as to:
             require_empty(new)  # still, now that nobody else can open it
             with Bar("recover", holds["last"]) as bar:
                 said = old.recover(setup, to, fresh, bar)
-        finally:
-            to.close()
-    finally:
-        old.close()
     click.echo(f"{new}: {said['keys']} keys, revision {said['revision']}, node {setup.node} of "
                f"cluster {said['cluster']:016x}")
 

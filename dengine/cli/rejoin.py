@@ -13,12 +13,13 @@ from dengine import config as configuration
 from dengine import errors
 from dengine._core.node.restore import rejoin as make_meta
 from dengine.cli.admin import opened, url_of
+from dengine.cli.directory import writable
 from dengine.cli.folder import mistaken
 from dengine.cli.progress import Bar
 from dengine.examine import bytes_in, examine, holder
 from dengine.findings import Severity
 from dengine.judge import Examination
-from dengine.storage import Directory, Setup, setup_of
+from dengine.storage import Setup, setup_of
 
 HEALTH_S = 5.0
 
@@ -57,11 +58,8 @@ def rejoin(directory: str, config_path: str, health: str) -> None:
             f"nodes {sorted(terms)} answered, the other voters of this cluster are "
             f"{sorted(voters)}: nothing was changed; name the health ports of all of them")
     term = max([found.term, *terms.values()])
-    lock = Directory(directory)
-    try:
+    with writable(directory) as lock:
         make_meta(os.fsencode(lock.path), setup, term, max(start for _, _, start, _ in said))
-    finally:
-        lock.close()
     click.echo(f"node {setup.node} is in term {term} again; start it: it recovers what it may have "
                "forgotten from the leader")
 

@@ -17,11 +17,13 @@ from dengine import errors
 from dengine._core.node import control, restore
 from dengine.cli.backup import synced
 from dengine.cli.check import line
+from dengine.cli.directory import writable
 from dengine.cli.progress import Bar
 from dengine.examine import bytes_in, examine, holder
 from dengine.findings import END, Severity
 from dengine.judge import Examination
-from dengine.storage import Directory, Setup, setup_of
+from dengine.paths import typed
+from dengine.storage import Setup, setup_of
 
 
 @click.command()
@@ -35,6 +37,7 @@ def repair(directory: str, yes: bool) -> None:
     1,000,000,000 at the next start. A node of a cluster needs no repair: the others have what it
     lost.
     """
+    directory = typed(directory, "data directory")
     if running := holder(directory):
         raise errors.LockedError(f"{directory} is open in process {running}: nothing was changed; "
                                  "stop it first")
@@ -48,8 +51,7 @@ def repair(directory: str, yes: bool) -> None:
     if found.verdict < Severity.CORRUPT:
         click.echo(f"{directory} needs no repair: a start opens it")
         return
-    opened = Directory(directory)
-    try:
+    with writable(directory) as opened:
         setup = setup_of(configuration.single(directory), from_directory=True)
         setup.repair = True
         left = opened.left(setup) if found.meta else identify(directory, found, setup)
@@ -60,8 +62,6 @@ def repair(directory: str, yes: bool) -> None:
         if found.meta is None:
             restore.rejoin(os.fsencode(opened.path), setup, newest_term(found), 0)
         control.close(opened.open_turn(setup))
-    finally:
-        opened.close()
     click.echo(f"{directory} is repaired: open it as ever; `dengine check {directory}` says what "
                "is there")
 

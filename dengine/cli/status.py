@@ -16,7 +16,7 @@ from typing import Any
 
 import click
 from rich.box import MINIMAL
-from rich.console import Console, Group
+from rich.console import Group
 from rich.live import Live
 from rich.table import Table
 from rich.text import Text
@@ -24,6 +24,7 @@ from rich.text import Text
 from dengine.cli import admin
 from dengine.cli.admin import why
 from dengine.cli.arguments import SECONDS, Seconds
+from dengine.cli.output import console
 from dengine.exchange import RAFT
 
 HEALTH = "http://127.0.0.1:10001,http://127.0.0.1:10002,http://127.0.0.1:10003"
@@ -51,6 +52,7 @@ def status(health: str, timeout: float, as_json: bool, watch: bool, interval: fl
     yet applied. With --watch and --json: one line of JSON for each look.
     """
     urls = [url.strip().rstrip("/") for url in health.split(",") if url.strip()]
+    admin.refuse_password(health)
     if watch:
         follow(looks(urls, timeout, interval), as_json)
         return
@@ -58,7 +60,7 @@ def status(health: str, timeout: float, as_json: bool, watch: bool, interval: fl
     if as_json:
         click.echo(json.dumps(nodes, indent=2))
     else:
-        Console().print(table(nodes, COLUMNS))
+        console().print(table(nodes, COLUMNS))
     click.get_current_context().exit(0 if any("term" in n for n in nodes) else 3)
 
 
@@ -76,7 +78,7 @@ def follow(all_looks: Iterator[list[dict[str, Any]]], as_json: bool) -> None:
             for nodes in all_looks:
                 print(json.dumps(nodes), flush=True)
             return
-        with Live(console=Console(), auto_refresh=False, screen=sys.stdout.isatty()) as live:
+        with Live(console=console(), auto_refresh=False, screen=sys.stdout.isatty()) as live:
             for nodes in all_looks:
                 live.update(past.picture(nodes), refresh=True)
     except KeyboardInterrupt:
@@ -135,6 +137,12 @@ def troubles(node: dict[str, Any]) -> Iterator[str]:
     """Why it is down, or does not reach others, a line for each."""
     if ":" in node["health"]:
         yield f"{node['url']} is {node['health']}"
+    if "denied" in node:
+        yield f"{name(node)} shows only its public state: {node['denied']}"
+    for each in (node.get("tls") or {}).get("expiring", ()):
+        left = each["in_s"]
+        when = f"expires in {left / 86400:.1f} days" if left > 0 else "has expired"
+        yield f"{name(node)}: the certificate in {each['file']} {when}"
     for other in node.get("unreached", ()):
         yield (f"{name(node)} has not reached node {other['id']} at {other['address']} for "
                f"{other['for_s']:.0f} s: {other['why']}")
@@ -189,9 +197,11 @@ def ask(url: str, timeout: float) -> dict[str, Any]:
     try:
         try:
             node = read(f"{where}/admin/status", timeout)
-        except urllib.error.HTTPError:          # one that says less
+        except Refusal as refusal:              # one that says less
             node = read(f"{where}/health", timeout)
-    except (OSError, ValueError, HTTPException) as e:
+            if refusal.status in (401, 403):
+                node["denied"] = str(refusal)
+    except (OSError, ValueError, HTTPException, Refusal) as e:
         return {"url": url, "health": f"down: {why_down(e)}"}
     words = ("recovering", "disk_full", "ready")
     state = next((word for word in words if node.get(word)), "not ready")
@@ -203,9 +213,20 @@ def why_down(error: Exception) -> str:
     """Another port of a node that runs is easily named instead."""
     if RAFT.decode() in str(error):
         return "this is the Raft port of a node; name its http.health_port"
-    if isinstance(error, urllib.error.HTTPError) and error.code == 404:
+    if isinstance(error, Refusal) and error.status == 404:
         return "it answers, but is no health port; name the http.health_port of a node"
     return why(error)
+
+
+class Refusal(Exception):
+    """An answer that is no success, in the words of the node if it is from one."""
+
+    def __init__(self, error: urllib.error.HTTPError) -> None:
+        try:
+            super().__init__(json.load(error)["detail"])
+        except (ValueError, KeyError, TypeError, OSError, HTTPException):
+            super().__init__(error.reason)
+        self.status = error.code
 
 
 def read(url: str, timeout: float) -> dict[str, Any]:
@@ -213,6 +234,6 @@ def read(url: str, timeout: float) -> dict[str, Any]:
         with admin.ask(url, timeout) as answer:
             said: dict[str, Any] = json.load(answer)
     except urllib.error.HTTPError as error:
-        error.close()
-        raise
+        with error:
+            raise Refusal(error) from None
     return said

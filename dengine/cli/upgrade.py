@@ -34,7 +34,7 @@ def upgrade(directory: str | None, health: str, timeout: float) -> None:
     With DIRECTORY it upgrades that embedded store, which must be closed.
     """
     if directory is not None:
-        with stored(directory) as store:
+        with stored(directory) as (_, store):
             rise(store)
             click.echo(f"the store has level {level(store.turn)}")
         return

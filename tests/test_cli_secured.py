@@ -1,0 +1,255 @@
+"""Every command of the CLI, against three nodes that `dengine init --secure` made.
+
+The cluster has TLS and tokens, and holds a lease, a lock and a state machine. The test goes through
+the life of such a cluster, and fails at its end if a command was left out.
+"""
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import ssl
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import click
+import pytest
+from click.testing import CliRunner
+
+import dengine
+from dengine.cli import root
+from examples.ledger import Ledger
+from tests.cluster import CONTEXTS, ROOT, START_S, Cluster, eventually
+from tests.test_init import three_ports
+
+TTL_S = 600
+
+
+def commands(group: click.Group = root, above: str = "") -> Iterator[str]:
+    context = click.Context(group)
+    for name in group.list_commands(context):
+        command = group.get_command(context, name)
+        if isinstance(command, click.Group):
+            yield from commands(command, f"{above}{name} ")
+        else:
+            yield above + name
+
+
+class Secured(Cluster):
+    """The nodes, and their operator, who notes each command that he has used."""
+
+    lease = ""
+
+    def __init__(self, folder: Path, environment: pytest.MonkeyPatch) -> None:
+        super().__init__(folder / "logs")
+        self.folder, self.environment = folder, environment
+        self.used: set[str] = set()
+        flags = three_ports()
+        self.do("init", folder, "--secure", "--yes", *flags)
+        for i, node in self.nodes.items():
+            node.http, node.health, node.raft = (int(str(port)) + i - 1 for port in flags[1::2])
+            with self.file(i).open("a") as file:
+                file.write('\n[machines]\nledger = "examples.ledger:Ledger"\n')
+        environment.setenv("DENGINE_CA", str(folder / "ca.crt"))
+        self.name_nodes()
+
+    def name_nodes(self) -> None:
+        for variable, port in (("DENGINE_ENDPOINT", "http"), ("DENGINE_HEALTH", "health")):
+            ports = [getattr(node, port) for node in self.nodes.values()]
+            self.environment.setenv(variable, ",".join(f"https://127.0.0.1:{p}" for p in ports))
+            for each in ports:
+                self.environment.setitem(
+                    CONTEXTS, each, ssl.create_default_context(cafile=self.folder / "ca.crt"))
+
+    def file(self, i: int) -> Path:
+        return self.folder / f"n{i}.toml"
+
+    def data(self, i: int) -> Path:
+        return self.folder / "db" / f"n{i}"
+
+    def url(self, i: int) -> str:
+        return f"https://127.0.0.1:{self.nodes[i].health}"
+
+    def do(self, command: str, *words: object, status: int = 0, token: str = "") -> str:
+        done = CliRunner().invoke(root, [*command.split(), *map(str, words)],
+                                  env={"DENGINE_ACCESS_TOKEN": token} if token else {})
+        assert done.exit_code == status, (command, done.output, done.exception)
+        if not status:
+            self.used.add(command)
+        return done.output.strip()
+
+    def process(self, log: Path, command: str, *words: object) -> subprocess.Popen[bytes]:
+        self.used.add(command)
+        with log.open("ab") as out:
+            return subprocess.Popen(
+                [sys.executable, "-m", "dengine", command, *map(str, words)], stdout=out,
+                stderr=out, stdin=subprocess.DEVNULL, env={**os.environ, "PYTHONPATH": str(ROOT)})
+
+    def spawn(self, i: int) -> subprocess.Popen[bytes]:
+        return self.process(self.nodes[i].log, "serve", self.file(i))
+
+    def client(self) -> dengine.Client:
+        return dengine.Client(os.environ["DENGINE_ENDPOINT"], timeout=START_S)
+
+
+@pytest.mark.long
+def test_every_command(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in [name for name in os.environ if name.startswith("DENGINE_")]:
+        monkeypatch.delenv(name)
+    with Secured(tmp_path, monkeypatch) as nodes:
+        make_tokens(nodes)
+        with nodes.client() as client, client.lock("app/lock", TTL_S):
+            client.machine("ledger").pay_in("ann", 7)
+            use_keys(nodes)
+            use_leases(nodes)
+            operate(nodes)
+            back_up(nodes)
+        change_members(nodes)
+        nodes.stop()
+        work_on_directories(nodes)
+        start_all_at_once(nodes)
+    assert nodes.used == {*commands()}, "a command has no place in this test"
+
+
+def make_tokens(nodes: Secured) -> None:
+    own = (nodes.data(2) / "admin.token").read_text().strip()       # the first node refuses it
+    admin = nodes.do("token new", "admin", "--admin", token=own)
+    nodes.environment.setenv("DENGINE_ACCESS_TOKEN", admin)
+    assert "only on its own node" in nodes.do("snapshot", token=own, status=1)
+    nodes.do("token new", "old", "--read", "--write", "--prefix", "user:id:", "--prefix", "[a]")
+    nodes.do("token change", "old", "--read")
+    assert ["old", "read", "[a]", "user:id:"] in [
+        line.split()[:4] for line in nodes.do("token list").splitlines()]
+    nodes.do("token revoke", "old")
+    for words in (("token revoke", admin), ("status", "--token-file", admin),
+                  ("status", "--health", f"https://admin:{admin}@127.0.0.1:1"),
+                  ("transfer", "--health", f"https://admin:{admin}@127.0.0.1:1"),
+                  ("get", "k", "--endpoint", f"https://admin:{admin}@127.0.0.1:99999")):
+        said = nodes.do(*words, status=1 if words[0] == "token revoke" else 2)
+        assert admin.partition(".")[2] not in said
+
+
+def use_keys(nodes: Secured) -> None:
+    web = nodes.do("token new", "web", "--read", "--write", "--watch", "--prefix", "app/")
+    revision = int(nodes.do("put", "app/a", "1", token=web))
+    nodes.do("put", "app/b", "2", "--ttl", TTL_S, token=web)
+    assert nodes.do("get", "app/a", token=web) == "1"
+    assert "app/b\t2" in nodes.do("list", "app/", token=web)
+    assert "put\tapp/b\t2" in nodes.do("watch", "app/", "--since", revision, "--limit", 1,
+                                       token=web)
+    nodes.do("delete", "app/b", token=web)
+    assert "lacks 'write' on 'b'" in nodes.do("put", "b", "1", token=web, status=1)
+    assert "lacks 'admin'" in nodes.do("transfer", token=web, status=1)
+    log = nodes.folder / "run.log"
+    with nodes.process(log, "run", "--lead", "app/job", "--", "sh", "-c",
+                       "echo $DENGINE_LOCK; exit 9") as job:
+        assert (job.wait(START_S), "app/job" in log.read_text().splitlines()) == (9, True)
+
+
+def use_leases(nodes: Secured) -> None:
+    nodes.lease, other = nodes.do("lease grant", TTL_S), nodes.do("lease grant", TTL_S)
+    nodes.do("put", "leased", "1", "--lease", nodes.lease)
+    nodes.do("lease renew", nodes.lease, other)
+    nodes.do("lease end", other)
+    assert nodes.do("lease keys", nodes.lease) == "leased"
+    assert nodes.lease in nodes.do("lease list")
+
+
+def operate(nodes: Secured) -> None:
+    assert nodes.do("version").startswith("dengine")
+    assert "access" in nodes.do("config keys")
+    nodes.do("config check", nodes.file(1))
+    state = json.loads(nodes.do("status", "--json"))
+    assert [(node["cluster_name"], node["tls"]["mixed"]) for node in state] == [
+        ("dengine", False)] * 3
+    assert "only its public state" in nodes.do("status", token="a.b")
+    assert "has level" in nodes.do("upgrade")
+    heir = nodes.wait_leader() % 3 + 1
+    assert nodes.do("transfer", "--to", heir) == f"node {heir} leads"
+    nodes.do("certificates", "--out", nodes.folder, "--client", "shop", "--days", 1)
+    nodes.do("token new", "shop", "--read", "--for-certificate", "shop")
+    with pytest.MonkeyPatch.context() as environment:
+        environment.delenv("DENGINE_ACCESS_TOKEN")
+        environment.setenv("DENGINE_CERTIFICATE", str(nodes.folder / "shop.crt"))
+        environment.setenv("DENGINE_KEY", str(nodes.folder / "shop.key"))
+        assert nodes.do("get", "app/a") == "1"
+
+
+def assert_whole(nodes: Secured, directory: Path) -> None:
+    with dengine.open(directory, machines={"ledger": Ledger()}) as store:
+        item = store.item("leased")
+        assert item is not None
+        assert (store["app/a"], item.lease) == (b"1", int(nodes.lease))
+        assert store.machine("ledger").balance("ann") == 7
+
+
+def back_up(nodes: Secured) -> None:
+    nightly = nodes.do("token new", "nightly", "--backup")
+    leader, folder = nodes.url(nodes.wait_leader()), nodes.folder
+    assert "revision" in nodes.do("snapshot", "--health", leader, token=nightly)
+    nodes.do("backup", leader, folder / "first", token=nightly)
+    assert "lacks 'read'" in nodes.do("get", "app/a", token=nightly, status=1)
+    nodes.do("restore", folder / "first", folder / "alone")
+    assert "has level" in nodes.do("upgrade", folder / "alone")
+    nodes.do("backup", folder / "alone", folder / "second")
+    nodes.do("restore", folder / "second", folder / "again")
+    assert_whole(nodes, folder / "again")
+    (folder / "alone" / "meta").unlink()
+    nodes.do("repair", folder / "alone", "--yes")
+    assert_whole(nodes, folder / "alone")
+    with dengine.open(folder / "again", machines={"ledger": Ledger()}) as store:
+        assert store.count("app/lock/") == 1
+
+
+def change_members(nodes: Secured) -> None:
+    """A follower loses its vote; then a fourth node comes, loses its directory, and goes."""
+    lost = nodes.wait_leader() % 3 + 1
+    nodes.terminate(lost)
+    (nodes.data(lost) / "meta").unlink()
+    nodes.do("rejoin", nodes.data(lost), "--config-path", nodes.file(lost), "--health",
+             ",".join(nodes.url(i) for i in nodes.alive()))
+    nodes.start(lost)
+    nodes.do("certificates", "--out", nodes.folder, "n4=127.0.0.1")
+    first, new = nodes.nodes[1], nodes.join(4)
+    text = nodes.file(1).read_text()
+    for old, changed in (
+            ("/n1", "/n4"), ("node_id = 1", "node_id = 4"),
+            (f"port = {first.http}\n", f"port = {new.http}\n"),
+            (f"port = {first.health}\n", f"port = {new.health}\n"),
+            ("},\n]", f'}},\n{{ id = 4, address = "127.0.0.1:{new.raft}", role = 4 }}]')):
+        text = text.replace(old, changed)
+    nodes.file(4).write_text(text)
+    nodes.name_nodes()
+    nodes.start(4)
+    nodes.do("member add", 4, f"127.0.0.1:{new.raft}")
+    assert nodes.do("member promote", 4) == "node 4 votes"
+    nodes.kill(4)
+    shutil.rmtree(nodes.data(4))
+    nodes.start(4)
+    assert nodes.do("member replace", 4) == "node 4 votes"
+    nodes.do("member remove", 4)
+    assert [row["id"] for row in json.loads(nodes.do("member list", "--json"))] == [1, 2, 3]
+
+
+def work_on_directories(nodes: Secured) -> None:
+    nodes.do("check", nodes.data(1))
+    dump = nodes.do("log dump", nodes.data(1))
+    assert "app/a" in dump
+    assert os.environ["DENGINE_ACCESS_TOKEN"] not in dump
+    nodes.do("recover", nodes.data(1), nodes.folder / "recovered", "--yes")
+    assert_whole(nodes, nodes.folder / "recovered")
+
+
+def start_all_at_once(nodes: Secured) -> None:
+    log = nodes.folder / "cluster.log"
+    with nodes.process(log, "cluster", *map(nodes.file, (1, 2, 3))) as all_nodes:
+        try:
+            eventually("it says how to use it", lambda: "https://" in "".join(
+                line for line in log.read_text().splitlines() if "[Node" not in line), START_S)
+            with nodes.client() as client:
+                assert client.machine("ledger").balance("ann") == 7
+        finally:
+            all_nodes.terminate()
+    assert all_nodes.returncode == 0, log.read_text()
