@@ -139,6 +139,11 @@ def parts_of(text: str, what: str = "endpoint") -> tuple[str, str, int]:
     if url.startswith((".", "~", "/")) and not url.startswith("//"):
         raise errors.ConfigError(f"{wrong}: is a path, and clients ask nodes that run; {example}; "
                                  "dengine.open opens a directory")
+    if "@" in url:  # before the messages that quote it
+        scheme = next((each for each in ("http://", "https://") if url.startswith(each)), "")
+        raise errors.ConfigError(f"{what} {scheme}…@{url.rpartition('@')[2]}: has a password, which"
+                                 " would stand in logs; leave it out, and give the token with "
+                                 "token= or in $DENGINE_ACCESS_TOKEN")
     bare = url.lower().removeprefix("http://").removeprefix("https://").rstrip("/")
     if is_ipv6(bare) or is_ipv6(bare.rpartition(":")[0]) or ("[" in url) != ("]" in url):
         raise errors.ConfigError(f"{wrong}: an IPv6 address stands in brackets; write "
@@ -154,10 +159,6 @@ def parts_of(text: str, what: str = "endpoint") -> tuple[str, str, int]:
     if not host or host.isdigit():
         raise errors.ConfigError(f"{wrong}: names no host; write http://127.0.0.1:"
                                  f"{port or host or 'PORT'} for a node on this machine")
-    if "@" in parts.netloc:
-        raise errors.ConfigError(f"{what} {parts.scheme}://…@{parts.netloc.rpartition('@')[2]}: "
-                                 "has a password, which would stand in logs; leave it out, and give"
-                                 " the token with token= or in $DENGINE_ACCESS_TOKEN")
     if parts.path.strip("/") or parts.query or parts.fragment:
         raise errors.ConfigError(f"{wrong}: has a path, where only the node is named; write "
                                  f"{parts.scheme}://{parts.netloc}")

@@ -89,7 +89,7 @@ class Node:
         self._promise_s = config.raft.election.election_timeout_min_ms / 1000
         self._lost: dict[Peer, asyncio.Event] = {}  # a dialled connection ended
         self._refused: set[Peer] = set()  # and that was said
-        self.identity = identity_of(config.tls)
+        self.identity = identity_of(config)
         with opening(config.cluster.db_root_dir):
             self.directory = Directory(config.cluster.db_root_dir)
             try:

@@ -43,8 +43,7 @@ class Workshop:
 
     def __init__(self, machines: Mapping[str, Machine]) -> None:
         self.loop = asyncio.new_event_loop()
-        self.thread = threading.Thread(target=self.loop.run_forever, daemon=True,
-                                       name="dengine-machines")
+        self.thread = threading.Thread(target=self.run, daemon=True, name="dengine-machines")
         self.thread.start()
 
         async def make() -> AsyncRunner:
@@ -55,6 +54,10 @@ class Workshop:
         except BaseException:
             self.close()
             raise
+
+    def run(self) -> None:
+        self.loop.run_forever()
+        self.loop.close()
 
     def close(self) -> None:
         self.loop.call_soon_threadsafe(self.loop.stop)

@@ -29,12 +29,12 @@ LAYERS = """
     logs machines mirrors outcome paths ranges spelling ticking watches
     access async_leases cli.certificates cli.folder cli.identity config endpoint http.handler
     judge reply runner systemd troubles views walks
-    cli cli.config comparing etcd.cluster etcd.refusals examine http.openapi http.page
+    cli comparing etcd.cluster etcd.refusals examine http.openapi http.page
     http.respond ports request storage thread_runner tls
     __main__ call cli.check cli.cluster deploy.plan doors etcd.leases etcd.locks etcd.messages
     etcd.rows feed grants http.admission http.limits http.metrics remote transact
     cli.log deploy.proxies deploy.settings etcd.kv etcd.watching http.ranges http.routes join
-    locks node pinned rows spans
+    cli.directory locks node pinned rows spans
     async_locks deploy.ways http.leases http.tokens http.tracing http.txn http.watching nodes
     store txn
     batches cli.init etcd.rights http.health
@@ -45,6 +45,7 @@ LAYERS = """
     __init__ cli.member http.application
     cli.backup server
     cli.recover cli.repair cli.serve cli.upgrade
+    cli.config
 """
 HEIGHT = {name: height for height, line in enumerate(LAYERS.strip().splitlines())
           for name in line.split()}

@@ -264,8 +264,8 @@ def restore(file: str, directory: str, promise_ms: int | None) -> None:
     goes on 1,000,000,000 further. DIR must not exist, or be empty.
 
     For a cluster, restore only the directory of node 1, and leave the others empty. Start each node
-    with `role = 4` in its own line of cluster.initial_cluster, and take the others in with `dengine
-    member add ID HOST:PORT --promote`.
+    with `join = true` in [cluster], or `role = 4` in its own line of cluster.initial_cluster, and
+    take the others in with `dengine member add ID HOST:PORT --promote`.
     """
     directory = typed(directory, "data directory")
     if os.path.isfile(directory):

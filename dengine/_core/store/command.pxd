@@ -28,6 +28,7 @@ from dengine._core.base.borders cimport (LEVEL2_COMMAND, LEVEL2_VALUE, MAX_KEY, 
                                          unlikely)
 from dengine._core.base.fields cimport Reader, Writer, give_bytes, take_bytes
 from dengine._core.store.steps cimport TIMED
+from dengine._core.store.tokens cimport SWAP
 
 cdef enum:
     MAX_CHANGES = 10000         # of one batch: a turn applies it whole, in up to 20 ms
@@ -107,6 +108,8 @@ cdef int command_decode(const char *p, size_t n, Command *out) noexcept nogil
 cdef inline uint8_t level_of(const Command *c, size_t n) noexcept nogil:
     """Returns the lowest cluster level whose nodes can all apply this command of n bytes."""
     if unlikely(n > LEVEL2_COMMAND or c.value_size > LEVEL2_VALUE):
+        return 3
+    if unlikely(c.op == TOKEN) and c.compare == SWAP:
         return 3
     return 2 if BATCH < c.op <= RISE else 1
 

@@ -10,7 +10,7 @@ from dengine._core.base.fields cimport (Reader, Writer, give_bytes, give_u8, giv
                                         read_from, take_u8, take_u32, take_u64)
 from dengine._core.store.leases cimport LEASE_TTL_MAX, may_choose
 from dengine._core.store.steps cimport TIME_BYTES, check_parts, parts_only_delete
-from dengine._core.store.tokens cimport MAX_NAME, MAX_TOKEN, REPLACE
+from dengine._core.store.tokens cimport MAX_NAME, MAX_TOKEN, TOKEN_DIGEST
 
 from dengine.errors import RequestError, TooLargeError
 
@@ -140,8 +140,8 @@ cdef int take_fields(const char *p, size_t n, Command *out) noexcept nogil:
         out.key = take_bytes(&r, out.key_size)
         out.value_size = take_u32(&r)
         out.value = take_bytes(&r, out.value_size)
-        r.bad |= (out.compare > REPLACE or out.key_size == 0 or out.key_size > MAX_NAME
-                  or out.value_size > MAX_TOKEN)
+        r.bad |= (out.compare > SWAP or out.key_size == 0 or out.key_size > MAX_NAME
+                  or out.value_size > MAX_TOKEN + TOKEN_DIGEST * (out.compare == SWAP))
     elif op == REGISTER:
         out.node = take_u64(&r)
         out.incarnation = take_u64(&r)
@@ -307,7 +307,7 @@ cdef bytes encode_token(uint8_t way, bytes name, bytes record):
     cdef size_t k = PyBytes_GET_SIZE(name), n = PyBytes_GET_SIZE(record)
     cdef Writer w
     cdef bytes out
-    if k == 0 or k > MAX_NAME or n > MAX_TOKEN:
+    if k == 0 or k > MAX_NAME or n > MAX_TOKEN + TOKEN_DIGEST * (way == SWAP):
         raise TooLargeError(f"the token has a name of {k} bytes and {n} bytes of rights, and may "
                             f"have 1 to {MAX_NAME} and {MAX_TOKEN}: nothing was changed; give it a "
                             "shorter name, or fewer prefixes")
