@@ -27,7 +27,7 @@ def routes(gate: Gate, config: Config, watches: int = 1024,
     """`gate` has the calls of the node; so many `watches` may be open; `runner` has machines."""
     return {
         "/kv": {"GET": Ranges(gate), "DELETE": Deletions(gate), "*": lambda _: Problem.METHOD_KV},
-        "/txn": {"POST": Transactions(gate)},
+        "/txn": {"POST": Transactions(gate, config.limits)},
         "/limits": {"GET": Limits(gate, config)},
         "/openapi.json": {"GET": describe},
         "/watch": {"GET": Watching(gate, watches)},

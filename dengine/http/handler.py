@@ -18,20 +18,26 @@ has gone, the handler is cancelled where it waits (`asyncio.CancelledError`), an
 answer when the server stops; it may still give a last piece then. Nothing else limits the time that
 a handler takes: it has deadlines of its own.
 """
+import asyncio
 import re
+from binascii import a2b_base64
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
+from typing import Any, TypeVar
 from urllib.parse import parse_qs
 
 import msgspec
 
 from dengine._core.http.access import EVERYBODY, Holder
 from dengine._core.http.answer import REASONS, Problem
-from dengine.errors import Error, RequestError
+from dengine.errors import Error, RequestError, TooLargeError
 from dengine.outcome import OUTCOMES, sentence
 
 KEY = re.compile(r"[!-~]{1,255}")
 BAD_ESCAPE = re.compile("%(?![0-9A-Fa-f]{2}).{0,2}")
+MAX_JSON_VALUES = 250_000       # in one body: 25 for each step of the largest transaction
+INLINE_BYTES = 64 << 10         # of JSON that is processed on the node's loop, in a few ms
+T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,6 +98,32 @@ def once(request: Request) -> bytes | None:
         raise RequestError("Idempotency-Key is not one value of 1 to 255 visible characters: "
                            "nothing was changed; send a random one, a new one for each request")
     return None if key is None else key.encode()
+
+
+def check_json_size(body: bytes) -> None:
+    """Raises TooLargeError for JSON with too many values, before a decoder makes an object of each.
+    """
+    if len(body) <= MAX_JSON_VALUES:
+        return
+    if b"\\" in body:
+        body = body.replace(b"\\\\", b"").replace(b'\\"', b"")
+    parts = body.split(b'"', 4 * MAX_JSON_VALUES)        # a field has up to two strings
+    structure = b"".join(parts[::2])
+    if len(parts) > 4 * MAX_JSON_VALUES or sum(map(structure.count, b",[{")) > MAX_JSON_VALUES:
+        raise TooLargeError(f"the JSON has more than {MAX_JSON_VALUES} values: nothing was "
+                            "changed; divide the request")
+
+
+def from_base64(text: str) -> bytes:
+    """Ignores line breaks, which many encoders add. Raises ValueError for other characters."""
+    return a2b_base64(text.replace("\r", "").replace("\n", ""), strict_mode=True)
+
+
+async def offload(size: int, work: Callable[..., T], *arguments: Any) -> T:
+    """Runs work on `size` bytes of JSON: in a thread, if it would hold up the node's loop."""
+    if size > INLINE_BYTES:
+        return await asyncio.to_thread(work, *arguments)
+    return work(*arguments)
 
 
 def as_json(value: object, status: int = 200) -> Answer:

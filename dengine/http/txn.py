@@ -5,10 +5,8 @@ its bytes are made.
 """
 from __future__ import annotations
 
-from binascii import Error as NoBase64
-from binascii import a2b_base64
 from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -16,41 +14,60 @@ from dengine._core.calls import writes
 from dengine._core.calls.engine import Gate
 from dengine._core.calls.writes import Told, Write
 from dengine._core.http.access import Right
-from dengine._core.store.script import under
+from dengine._core.store.script import check_puts, under
 from dengine.errors import Error, RequestError, TooLargeError
 from dengine.http.admission import permit, permit_steps
-from dengine.http.handler import Answer, Request, once, refusal, refused
+from dengine.http.handler import (
+    Answer,
+    Request,
+    check_json_size,
+    from_base64,
+    offload,
+    once,
+    refusal,
+    refused,
+)
 from dengine.http.ranges import LARGE, number, text_of
 from dengine.outcome import OUTCOMES, partly, sentence
+
+if TYPE_CHECKING:
+    from dengine.schema import Limits
 
 MARKS = {b"\xef\xbb\xbf": "utf-8-sig", b"\xff\xfe": "utf-16", b"\xfe\xff": "utf-16"}
 EXAMPLE = '{"compare": [{"key": "a", "revision": 5}], "then": [{"delete": {"key": "a"}}]}'
 BOUNDS = ("prefix", "start", "end", "limit")
+DEPTH = 7                       # of lists and objects, down to a comparison of a nested transaction
+ITEM_BYTES = 80                 # of an item in JSON, without its key and value
 
 
 class Transactions:
     """The handler of POST /txn. `gate` has the writes of the node."""
 
-    def __init__(self, gate: Gate) -> None:
+    def __init__(self, gate: Gate, limits: Limits) -> None:
         self.gate = gate
+        self.limits = limits
 
     async def __call__(self, request: Request) -> Answer:
         try:
             check_conditions(request, "write it into `compare`, without the header")
-            said = read(request.body)
-            steps = [said.get(name) or () for name in ("compare", "then", "otherwise")]
-            write = writes.txn(*steps)
-            permit_steps(request.holder, *steps)
+            steps, write = await offload(len(request.body), self.parse, request)
             told = await commit(self.gate, request, write)
         except Error as error:
             if (isinstance(error, TooLargeError) and error.outcome not in OUTCOMES
                     and len(request.body) > LARGE):  # an empty key is a TooLargeError too
                 return refusal(f"{sentence(str(error))}.", "transaction_too_large", 413)
             return refused(error, "bad_json")
-        answer = {"succeeded": told.held, "revision": told.revision,
-                  "number": writes.signed(told.number),
-                  "results": None if told.results is None else shown(steps[2 - told.held], told)}
-        return Answer(msgspec.json.encode(answer), headers={"Dengine-Revision": str(told.revision)})
+        body = await offload(ITEM_BYTES * count_items(told.results), encoded, steps, told)
+        return Answer(body, headers={"Dengine-Revision": str(told.revision)})
+
+    def parse(self, request: Request) -> tuple[list[Any], Write[Any]]:
+        """Returns the three lists of the transaction and its command, if it may be proposed."""
+        said = read(request.body)
+        steps = [said.get(name) or () for name in ("compare", "then", "otherwise")]
+        write = writes.txn(*steps)
+        permit_steps(request.holder, *steps)
+        check_puts(write.command, self.limits.key_bytes, self.limits.value_bytes)
+        return steps, write
 
 
 class Deletions:
@@ -101,6 +118,7 @@ def read(body: bytes) -> dict[str, Any]:
     for mark, name in MARKS.items():
         if body.startswith(mark):
             body = body.decode(name, "replace").encode()
+    check_json_size(body)
     try:
         said = msgspec.json.decode(body)
     except (ValueError, RecursionError) as error:
@@ -112,23 +130,38 @@ def read(body: bytes) -> dict[str, Any]:
     return {name: plain(value) for name, value in said.items()}
 
 
-def plain(said: Any) -> Any:
-    """The same with bytes instead of fields in base64."""
-    if isinstance(said, list):
-        return [plain(each) for each in said]
-    if not isinstance(said, dict):
+def plain(said: Any, depth: int = 1) -> Any:
+    """The same with bytes instead of fields in base64. What is too deep is refused later."""
+    if depth > DEPTH or not isinstance(said, (list, dict)):
         return said
+    if isinstance(said, list):
+        return [plain(each, depth + 1) for each in said]
     found = {}
     for name, value in said.items():
         short = name.removesuffix("_base64")
-        found[short] = plain(value)
+        found[short] = plain(value, depth + 1)
         if short != name:
             try:
-                found[short] = a2b_base64(value, strict_mode=True)
-            except (NoBase64, TypeError, ValueError):
-                raise RequestError(f"{name} is not in base64: nothing was changed; encode it, or "
-                                   f"send {short} as text") from None
+                found[short] = from_base64(value)
+            except (AttributeError, ValueError):
+                raise RequestError(f"{name[:60]} is not in base64: nothing was changed; encode it, "
+                                   f"or send {short[:60]} as text") from None
     return found
+
+
+def count_items(results: list[Any] | None) -> int:
+    """Counts the results of steps and the items of their ranges."""
+    count = 0
+    for raw in results or ():
+        nested = isinstance(raw, tuple) and isinstance(raw[1], list)
+        count += count_items(raw[1]) if nested else len(raw) if isinstance(raw, list) else 1
+    return count
+
+
+def encoded(steps: list[Any], told: Told) -> bytes:
+    return msgspec.json.encode({
+        "succeeded": told.held, "revision": told.revision, "number": writes.signed(told.number),
+        "results": None if told.results is None else shown(steps[2 - told.held], told)})
 
 
 def shown(steps: Any, told: Told) -> list[Any]:

@@ -218,8 +218,8 @@ def test_steps_cannot_make_ranges_longer_than_they_may_be(many: Store) -> None:
     """Otherwise 5,000 counts of 5,000 new keys would take a second."""
     steps = [{"put": {"key": f"new{i}", "value": ""}} for i in range(1000)]
     count = {"count": {"prefix": "new"}}
-    refused(many, TooLargeError, [*steps, *[count] * 100])
-    assert many.txn(then=[*steps, *[count] * 99]).results[-1] == 1000     # type: ignore[index]
+    refused(many, TooLargeError, [*steps, *[count] * 101])
+    assert many.txn(then=[*steps, *[count] * 100]).results[-1] == 1000    # type: ignore[index]
     many.delete_range("new")
 
 

@@ -118,6 +118,8 @@ cdef int put_outcome(Out *out, Shape shape, uint8_t op, int status, uint64_t rev
 cdef int put_problem(Out *out, Shape shape, int problem, uint64_t revision) except -1
 # The same with a detail of its own: what happened and what to do, without a full stop at the end.
 cdef int put_detailed(Out *out, Shape shape, int problem, str detail) except -1
+# The same in another protocol: reword(status, detail) returns its status and its JSON body.
+cdef int put_reworded(Out *out, Shape shape, int problem, str detail, object reword) except -1
 # To a Waiter that is told this, with what happened in the words of its node; returns the Problem.
 cdef int put_told(Out *out, Shape shape, int status, str what) except -1
 # To a read with If-None-Match: the client has this version, of this representation.

@@ -163,7 +163,9 @@ cdef class Large:
 cdef int put_tag(Out *out, Shape shape, const Item *item, uint64_t revision) except -1:
     """The tag is the revision, of bytes with a 0 before it: each representation has its own, and
     whoever reads a number gets the same."""
-    put_c(out, b"Vary: Accept\r\nETag: \"0" if shape.raw else b"Vary: Accept\r\nETag: \"")
+    put_c(out, b"Cache-Control: no-store\r\nVary: Accept\r\nETag: \"")
+    if shape.raw:
+        put_c(out, b"0")
     put_number(out, item.mod_revision)
     put_c(out, b"\"\r\nDengine-Revision: ")
     return put_number(out, revision)
@@ -218,6 +220,17 @@ cdef int put_detailed(Out *out, Shape shape, int problem, str detail) except -1:
     put_head(out, line, shape)
     put(out, headers, len(headers))
     put_length(out, b"Content-Type: application/problem+json", len(body))
+    return 0 if shape.bare else put(out, body, len(body))
+
+
+cdef int put_reworded(Out *out, Shape shape, int problem, str detail, object reword) except -1:
+    cdef bytes line, headers = PROBLEM_BYTES[problem][1], body
+    row = ROWS[problem]
+    status, body = reword(row.http, detail or row.detail())
+    line = f"HTTP/1.1 {status} {REASONS[status]}\r\nDate: ".encode()
+    put_head(out, line, shape)
+    put(out, headers, len(headers))
+    put_length(out, b"Content-Type: application/json", len(body))
     return 0 if shape.bare else put(out, body, len(body))
 
 
@@ -363,7 +376,8 @@ cdef int build_tables() except -1:
         detail = row.detail().replace('"', '\\"')
         body = (f'{{"type":"urn:dengine:problem:{row.code}","title":"{reason}","status":{row.http},'
                 f'"detail":"{detail}.","code":"{row.code}"')
-        headers = row.headers + (f"Retry-After: {row.wait_s}\r\n" if row.wait_s else "")
+        headers = "Cache-Control: no-store\r\n" + row.headers + (
+            f"Retry-After: {row.wait_s}\r\n" if row.wait_s else "")
         PROBLEM_BYTES[i] = (f"HTTP/1.1 {row.http} {reason}\r\nDate: ".encode(), headers.encode(),
                             body.encode())
     for i, name in told_by(Status.__members__).items():

@@ -7,9 +7,15 @@ has the revision, as dengine's client does.
 import re
 
 from libc.stdint cimport uint8_t
-from libc.string cimport memchr
+from libc.string cimport memchr, memcpy
 
 from dengine._core.http.answer cimport CONFLICTED, NONE, NOT_CHANGED
+
+cdef extern from "<arpa/inet.h>" nogil:
+    enum:
+        AF_INET6
+        INET6_ADDRSTRLEN
+    int inet_pton(int family, const char *text, void *address)
 
 TAG = rb'(W/)?"([\x21\x23-\x7e\x80-\xff]*)"'
 one_tag = re.compile(TAG)
@@ -29,7 +35,7 @@ cdef bint is_host(const char *p, size_t n) noexcept nogil:
     cdef const char *end
     if n and p[0] == c'[':
         end = <const char *>memchr(p, c']', n)
-        if end == NULL or end == p + 1:
+        if end == NULL or not is_ipv6(p + 1, end - p - 1):
             return False
         for i in range(1, <size_t>(end - p)):
             if in_name[<uint8_t>p[i]] == 0 and p[i] != c':':
@@ -43,6 +49,20 @@ cdef bint is_host(const char *p, size_t n) noexcept nogil:
         while i < n and c'0' <= p[i] <= c'9':
             i += 1
     return i == n
+
+
+cdef bint is_ipv6(const char *p, size_t n) noexcept nogil:
+    """The address may be followed by % and a zone."""
+    cdef char text[INET6_ADDRSTRLEN]
+    cdef uint8_t address[16]
+    cdef const char *zone = <const char *>memchr(p, c'%', n)
+    if zone != NULL:
+        n = zone - p
+    if n >= sizeof(text):
+        return False
+    memcpy(text, p, n)
+    text[n] = 0
+    return inet_pton(AF_INET6, text, address) == 1
 
 
 # ------------------------------------------------------------------------------------- Accept

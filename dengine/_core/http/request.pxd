@@ -119,7 +119,7 @@ cdef class RequestReader:
     cdef int stay(self) except -1
     cdef void forget_body(self) noexcept
     # No more requests: what was begun is forgotten, the answer given now closes the connection.
-    cdef int end(self) except -1
+    cdef int end(self, int problem) except -1
     # The command that the write just read asks for; None: request.problem says why not.
     cdef bytes command(self)
     cdef bytes script(self, bytes key, bytes value, object post)
@@ -128,6 +128,8 @@ cdef class RequestReader:
     cdef int look_at_rights(self) except -1
     cdef int take_more(self, bytes query) except -1
     cdef int explain(self, int problem, object error) except -1
+    cdef int check_sizes(self, size_t key_size, size_t value_size) except -1
+    cdef str exceeded(self, int problem)
     cdef int weigh_head(self) except -1
     cdef int look_up(self, bytes method, uint8_t expectation) except -1
     cdef int forget_head(self) except -1

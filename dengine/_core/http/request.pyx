@@ -29,8 +29,9 @@ from dengine._core.http.headers cimport is_host, prefers_bytes, revision_of
 from dengine._core.store.command cimport (EXISTS, IS_REVISION, encode_delete, encode_delete_if,
                                           encode_keyed, encode_put, encode_put_if)
 
-from dengine._core.store.script import delete_script, put_script
-from dengine.errors import RequestError
+from dengine._core.store.script import check_put, delete_script, put_script
+from dengine.errors import RequestError, TooLargeError
+from dengine.outcome import OUTCOMES
 
 cdef extern from "<strings.h>" nogil:
     int strncasecmp(const char *a, const char *b, size_t n)
@@ -76,7 +77,8 @@ cdef class RequestReader:
         self.forget_body()
         return 0
 
-    cdef int end(self) except -1:
+    cdef int end(self, int problem) except -1:
+        cdef str detail = self.exceeded(problem)
         cdef bint bare = self.phase == HEAD and self.get_method() == b"HEAD"
         memset(&self.request, 0, sizeof(Request))
         self.request.shape.persistence = CLOSE
@@ -85,7 +87,24 @@ cdef class RequestReader:
         self.target = self.key = self.idempotency = None
         self.forget_head()
         self.forget_body()
+        self.detail = detail
         return 0
+
+    cdef str exceeded(self, int problem):
+        """Returns the detail of a problem that ends the connection, with the limit's numbers."""
+        cdef const Limits *most = self.limits
+        if problem == BODY_TOO_LARGE:
+            size = (f"{self.request.length}" if self.request.length_said
+                    and self.request.length != UINT64_MAX else f"more than {most.body_bytes}")
+            return OUTCOMES["BODY_TOO_LARGE"].detail(
+                f"the body has {size} bytes, and http.max_body_bytes is {most.body_bytes}")
+        if problem == LINE_TOO_LONG and most.keys:
+            row = OUTCOMES["LINE_TOO_LONG"]
+            return row.detail(f"{row.what}, which is {most.line_bytes}")
+        if problem == HEADERS_TOO_LARGE and most.keys:
+            row = OUTCOMES["HEADERS_TOO_LARGE"]
+            return row.detail(f"{row.what}, which are {most.headers} and {most.header_bytes}")
+        return self.detail if problem == self.request.problem else None
 
     cdef void forget_body(self) noexcept:
         self.arriving[0] -= self.body_bytes
@@ -253,7 +272,7 @@ cdef class RequestReader:
                       and (r.keyed > 1 or not is_key(self.idempotency))):
             r.problem = BAD_IDEMPOTENCY
         elif self.key is not None and <size_t>PyBytes_GET_SIZE(self.key) > self.limits.key_bytes:
-            r.problem = KEY_TOO_LARGE
+            self.check_sizes(PyBytes_GET_SIZE(self.key), 0)
         if unlikely(r.expects):
             if r.problem:                   # it sends no body before it hears
                 self.fault = r.problem
@@ -291,6 +310,14 @@ cdef class RequestReader:
     cdef int explain(self, int problem, object error) except -1:
         self.request.problem = problem
         self.detail = f"{str(error)[:1].upper()}{str(error)[1:]}"
+        return 0
+
+    cdef int check_sizes(self, size_t key_size, size_t value_size) except -1:
+        try:
+            check_put(key_size, value_size, self.limits.key_bytes, self.limits.value_bytes)
+        except TooLargeError as error:
+            self.explain(KEY_TOO_LARGE if error.outcome == "KEY_TOO_LARGE" else VALUE_TOO_LARGE,
+                         error)
         return 0
 
     cdef int weigh_head(self) except -1:
@@ -410,10 +437,9 @@ cdef class RequestReader:
             self.key = key
             if not self.asker.who().may(WRITE, key):
                 r.problem = FORBIDDEN
-        elif <size_t>PyBytes_GET_SIZE(key) > self.limits.key_bytes:
-            r.problem = KEY_TOO_LARGE
-        elif <size_t>PyBytes_GET_SIZE(value) > self.limits.value_bytes:
-            r.problem = VALUE_TOO_LARGE
+        if unlikely(<size_t>PyBytes_GET_SIZE(key) > self.limits.key_bytes
+                    or <size_t>PyBytes_GET_SIZE(value) > self.limits.value_bytes) and not r.problem:
+            self.check_sizes(PyBytes_GET_SIZE(key), PyBytes_GET_SIZE(value))
         if r.problem:
             return None
         if unlikely(self.more is not None or (

@@ -193,6 +193,7 @@ cdef class HttpServer:
     cdef uint64_t counts[KINDS][PROBLEMS]       # answers
     cdef object handled         # Counter: answers of handlers by (status, code)
     cdef object find            # see RequestReader
+    cdef public object reword   # see put_reworded; None: problems are sent as in RFC 9457
     cdef object names           # of this node's machines, for browsers
     cdef Guard guard            # None: no access control
     cdef Probe probe            # under way; None
@@ -200,6 +201,7 @@ cdef class HttpServer:
     cdef object trace           # is told of answered requests, many at once; None: nobody asks
     cdef list traces            # for the next call of it
 
+    cdef int put_refusal(self, Shape shape, int problem, str detail) except -1
     cdef size_t taken(self) except? 0           # of max_connections
     cdef int look_at_the_clock(self) noexcept
     cdef int make_room(self) except -1

@@ -84,6 +84,10 @@ class HttpServer:
     told of the requests that were answered, many at once.
     """
 
+    reword: Callable[[int, str], tuple[int, bytes]] | None
+    """For a port of another protocol: turns the status and the detail of a problem into the status
+    and the JSON body that its clients expect."""
+
     def __init__(
         self,
         turn: Turn | None,

@@ -28,7 +28,7 @@ from dengine._core.http.answer cimport (CLOSE, CONFLICTED, FORBIDDEN, HAS_STOPPE
                                         HEADERS_TOO_LARGE, LARGE, NONE, NOT_CHANGED, NO_TOKEN,
                                         TIMED_OUT, TOO_MANY_CONNECTIONS, cut, large, put,
                                         put_detailed, put_not_changed, put_outcome, put_problem,
-                                        put_told, refresh_date)
+                                        put_reworded, put_told, refresh_date)
 from dengine._core.http.headers cimport weigh
 from dengine._core.http.request cimport (BODY, DELETE_KEY, ENDED, GET_KEY, HEAD, IDLE, LEAVING,
                                          Limits, Request)
@@ -142,7 +142,7 @@ cdef class Reply:
         if slot is not None:
             server = slot.connection.server
             before = server.out.size
-            put_problem(&server.out, slot.shape, problem, 0)
+            server.put_refusal(slot.shape, problem, None)
             server.counts[slot.kind][problem] += 1
             slot.connection.answered(slot, cut(&server.out, before))
             if unlikely(slot.head is not None):
@@ -514,10 +514,7 @@ cdef class Connection(Listener):
         """Answers the request being read with a problem."""
         cdef HttpServer server = self.server
         cdef size_t before = server.out.size
-        if unlikely(self.reader.detail is not None):
-            put_detailed(&server.out, self.reader.request.shape, problem, self.reader.detail)
-        else:
-            put_problem(&server.out, self.reader.request.shape, problem, 0)
+        server.put_refusal(self.reader.request.shape, problem, self.reader.detail)
         server.counts[self.reader.request.kind][problem] += 1
         if unlikely(self.reader.head is not None):
             self.ended(self.reader.head, title(problem), 0)
@@ -527,7 +524,7 @@ cdef class Connection(Listener):
 
     cdef int refuse(self, int problem) except -1:
         """The last answer: what follows is not parsed."""
-        self.reader.end()
+        self.reader.end(problem)
         self.lingers = True
         self.tail = None
         return self.give_problem(problem)
@@ -947,6 +944,14 @@ cdef class HttpServer:
         self.over = True
         for connection in list(self.open):
             connection.transport.abort()
+
+    cdef int put_refusal(self, Shape shape, int problem, str detail) except -1:
+        """`detail`: None is that of the table of outcomes."""
+        if self.reword is not None:
+            return put_reworded(&self.out, shape, problem, detail, self.reword)
+        if detail is not None:
+            return put_detailed(&self.out, shape, problem, detail)
+        return put_problem(&self.out, shape, problem, 0)
 
     cdef int make_room(self) except -1:
         """For a new connection, by dropping the oldest one that has asked nothing yet."""

@@ -26,3 +26,10 @@ def txn_script(compare: _Steps, then: _Steps, otherwise: _Steps) -> bytes:
     """The command of a transaction; its comparisons and steps are dicts, as in the JSON of /txn."""
 def under(command: bytes, idempotency: bytes) -> bytes:
     """The command under an Idempotency-Key: what is equal but for the key is the same request."""
+
+def check_put(key_size: int, value_size: int, key_bytes: int, value_bytes: int) -> None:
+    """Raises TooLargeError if a key or a value exceeds the configured limit."""
+
+def check_puts(command: bytes, key_bytes: int, value_bytes: int) -> None:
+    """Checks every key and value that a transaction may write. It may still read and delete longer
+    keys, which were written under another limit."""

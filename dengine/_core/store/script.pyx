@@ -2,6 +2,8 @@
 
 It decides what an argument may be, and how large a transaction may become.
 """
+from reprlib import Repr
+
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.long cimport PyLong_AsLongLongAndOverflow, PyLong_CheckExact
 from libc.stdint cimport uint16_t
@@ -10,7 +12,7 @@ from libc.string cimport memcpy, memset
 
 from dengine._core.base.borders cimport MAX_COMMAND, MAX_KEY, unlikely
 from dengine._core.base.digest cimport digest
-from dengine._core.base.fields cimport Reader
+from dengine._core.base.fields cimport Reader, read_from
 from dengine._core.base.memory cimport grown
 from dengine._core.store.command cimport (COMMAND_HEADER, KEYED_BYTES, PUT, TXN, Command,
                                           check_size, command_decode, encode_keyed, take_change,
@@ -19,9 +21,11 @@ from dengine._core.store.scan cimport after, lower_of
 from dengine._core.store.steps cimport (ABOVE, ADD, BELOW, CHANGED, CLEAR, COUNT, CREATED, EQUAL,
                                         LEASED, LIST, MAX_STEPS, NEST, NEWEST, OLDEST, ONLY_COUNT,
                                         ONLY_KEYS, READ, REMOVE, REVERSE, SET, TIMED, TIME_BYTES,
-                                        TTL, UNEQUAL, VALUE, VERSION, Against, Branches, Move)
+                                        TTL, UNEQUAL, VALUE, VERSION, Against, Branches, Move,
+                                        Parts, Step, take_parts, take_step)
 
 from dengine.errors import InvariantError, RequestError, TooLargeError
+from dengine.outcome import failure
 
 cdef enum:
     MAX_SCRIPT = MAX_COMMAND - KEYED_BYTES      # the same with and without an Idempotency-Key
@@ -32,6 +36,8 @@ cdef uint64_t LONGEST_MS = 100 * 366 * <uint64_t>86400000       # of a TTL
 cdef dict WHATS = {"value": VALUE, "version": VERSION, "created": CREATED, "revision": CHANGED,
                    "lease": LEASED, "exists": EXISTENCE, "count": COUNT, "newest": NEWEST,
                    "oldest": OLDEST}
+cdef object BRIEF = Repr()
+BRIEF.maxstring = BRIEF.maxother = 200      # then `shown` cuts off the end
 cdef dict RELATIONS = {"=": EQUAL, "!=": UNEQUAL, ">": ABOVE, "<": BELOW}
 WAITERS = b"/lock@"             # between the name of a lock and the lease of who asked for it
 cdef frozenset BOUNDS = frozenset(("prefix", "start", "end"))
@@ -242,6 +248,38 @@ def under(bytes command not None, bytes idempotency not None) -> bytes:
     return encode_keyed(command, digest(idempotency, 16) + digest(command, 8))
 
 
+# ------------------------------------------------------------------------- limits of a served node
+def check_put(size_t key_size, size_t value_size, size_t key_bytes, size_t value_bytes):
+    if key_size > key_bytes:
+        raise failure("KEY_TOO_LARGE",
+                      what=f"the key has {key_size} bytes, and limits.key_bytes is {key_bytes}")
+    if value_size > value_bytes:
+        raise failure("VALUE_TOO_LARGE", what=(
+            f"the value has {value_size} bytes, and limits.value_bytes is {value_bytes}"))
+
+
+def check_puts(bytes command not None, size_t key_bytes, size_t value_bytes):
+    cdef Command c
+    if command_decode(PyBytes_AS_STRING(command), PyBytes_GET_SIZE(command), &c) or c.op != TXN:
+        raise InvariantError("the command is no transaction")
+    check_branches(c.changes, key_bytes, value_bytes)
+
+
+cdef int check_branches(Reader r, size_t key_bytes, size_t value_bytes) except -1:
+    cdef Parts parts
+    cdef Reader inner
+    cdef Step s
+    take_parts(&r, &parts)
+    while take_step(&parts.then, &s) or take_step(&parts.otherwise, &s):
+        if s.head.deed == NEST:
+            read_from(&inner, s.value, s.head.value_size)
+            check_branches(inner, key_bytes, value_bytes)
+        elif s.head.deed == SET or s.head.deed == ADD:
+            check_put(s.head.key_size, s.head.value_size if s.head.deed == SET else 0, key_bytes,
+                      value_bytes)
+    return 0
+
+
 # ---------------------------------------------------------------------------------- from dicts
 def txn_script(compare, then, otherwise) -> bytes:
     """The command of a transaction; its comparisons and steps are dicts, as in the JSON of /txn."""
@@ -320,8 +358,8 @@ cdef int read_comparison(Script s, object each) except -1:
         elif name in BOUNDS:
             bounded = True
         else:
-            raise RequestError(f"{name!r} cannot be compared: use key, or prefix, start and end, "
-                               f"and one of {', '.join(WHATS)}")
+            raise RequestError(f"{shown(name)} cannot be compared: use key, or prefix, start and "
+                               f"end, and one of {', '.join(WHATS)}")
     if field is None:
         raise RequestError("nothing is compared: add one of " + ", ".join(WHATS))
     if ranged:
@@ -379,13 +417,14 @@ cdef int read_named(Script s, str name, object given, bint nested) except -1:
         if key is not None and value is not None:
             return set_key(s, key, value, None, None)
     if name not in FIELDS:
-        raise RequestError(f"{name!r} is no step: use one of {', '.join(FIELDS)}")
+        raise RequestError(f"{shown(name)} is no step: use one of {', '.join(FIELDS)}")
     if not isinstance(given, dict):
         raise RequestError(f"{name} is {shown(given)}: give a dict with {', '.join(FIELDS[name])}")
     d = <dict>given
     for field in d:
         if field not in <frozenset>FIELDS[name]:
-            raise RequestError(f"{name} has no field {field!r}: use {', '.join(FIELDS[name])}")
+            raise RequestError(f"{name} has no field {shown(field)}: use "
+                               f"{', '.join(FIELDS[name])}")
     if name == "put":
         return set_key(s, d.get("key"), d.get("value"), d.get("ttl"), d.get("lease"))
     if name == "add":
@@ -532,14 +571,19 @@ cdef object whole(object x, str name, object least, object most):
 
 cdef uint64_t milliseconds(object ttl) except? 0:
     try:
-        if not isinstance(ttl, bool) and 1 <= ttl * 1000 <= LONGEST_MS:
+        # Compared first: multiplying a text or a list would repeat it.
+        if not isinstance(ttl, bool) and ttl > 0 and 1 <= ttl * 1000 <= LONGEST_MS:
             return <uint64_t>(ttl * 1000)
-    except TypeError:
+    except (TypeError, ArithmeticError):
         pass
     raise RequestError(f"ttl is {shown(ttl)}: nothing was changed; give a number of seconds from "
                        "0.001 to 100 years")
 
 
 cdef str shown(object x):
-    cdef str said = repr(x)
+    cdef str said
+    try:
+        said = BRIEF.repr(x[:60] if isinstance(x, (str, bytes)) else x)
+    except ValueError:          # Python does not print numbers with thousands of digits
+        return "too long to show"
     return said if len(said) <= 60 else f"{said[:60]}..."

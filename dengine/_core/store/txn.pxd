@@ -4,14 +4,18 @@
 # Everything is decided on the state before it: comparisons, those of nested ones too, and limits.
 # So it is refused whole or done whole. It knows the store and what steps.pxd says; how one key is
 # changed, and what belongs to that, is given to it.
+#
+# Limits are first checked on a cheap estimate, which is final below cluster level 3. From level 3
+# on, where the estimate refuses or may be too low, a dry run on a private copy of the tree decides.
 cimport cython
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
-from dengine._core.base.borders cimport MAX_COMMAND, Outcome, Waiter
+from dengine._core.base.borders cimport MAX_COMMAND, Item, Outcome, Waiter
 from dengine._core.base.fields cimport Reader
 from dengine._core.store.command cimport Command
 from dengine._core.store.kv cimport KV
 from dengine._core.store.steps cimport MAX_STEPS, Comparison, Step
+from dengine._core.store.tree cimport Node
 
 cdef enum:                      # of one transaction: every node applies it at the same moment
     MOST_CHANGED = 10000        # keys
@@ -43,6 +47,10 @@ cdef class Txn:
     cdef uint64_t number        # its place or, where all hold, what the last step counted
     cdef uint64_t before        # the revision
     cdef bint adds              # to some number
+    cdef bint removes           # a step so far may have deleted a key
+    cdef bint uncertain         # `given` may be too low: deletions moved a range that has a limit
+    cdef bint exact             # a dry run is under way
+    cdef Node *root             # that is weighed: the store's, or the dry run's own reference
     cdef bint changed
     cdef uint32_t nests
     cdef uint8_t chosen[MAX_STEPS]      # of each nested one: do its comparisons hold?
@@ -57,9 +65,12 @@ cdef class Txn:
     cdef bint holds(self, const Comparison *c) noexcept
     cdef bint holds_for_all(self, const Comparison *c) noexcept
     cdef int refusal(self, Reader steps) except -1
-    cdef int weigh(self, Reader r) noexcept
+    cdef int dry_run(self, Reader steps, uint64_t walked) except -1
+    cdef int weigh(self, Reader r) except -1
+    cdef int weigh_put(self, const Step *s) except -1
+    cdef const Item *find(self, const Step *s) noexcept
     cdef bint can_join(self, const Step *s) noexcept
-    cdef int weigh_range(self, const Step *s) noexcept
+    cdef int weigh_range(self, const Step *s) except -1
     cdef int perform(self, Reader r, list results) except -1
     cdef object do_step(self, const Step *s, bint wanted)
     cdef object add(self, const Step *s)

@@ -6,18 +6,23 @@ from libc.stdint cimport int64_t, uint64_t
 from libc.stdio cimport snprintf
 from libc.string cimport memcmp, memcpy, memset
 
-from dengine._core.base.borders cimport CONFLICT, LEASE_GONE, MAX_KEY, OK, TOO_MUCH, Item
+from dengine._core.base.borders cimport (CONFLICT, LEASE_GONE, MAX_KEY, NO_NUMBER, OK, TOO_MUCH,
+                                         Item, unlikely)
 from dengine._core.base.fields cimport read_from
-from dengine._core.store.command cimport DELETE, PUT
+from dengine._core.store.command cimport DELETE, PUT, TXN, command_decode
 from dengine._core.store.numbers cimport DIGITS, Foresight, add_up
 from dengine._core.store.steps cimport (ABOVE, ADD, CLEAR, COUNT, CREATED, EQUAL, LEASED, LIST,
                                         NEST, NEWEST, ONLY_COUNT, ONLY_KEYS, READ, REMOVE, REVERSE,
                                         SET, TELLS_FOUND, TTL, UNEQUAL, VALUE, VERSION, Parts,
                                         take_comparison, take_parts, take_step)
-from dengine._core.store.tree cimport (Cursor, tree_next, tree_previous, tree_seek,
+from dengine._core.store.tree cimport (Cursor, item_drop, item_new, tree_drop, tree_hold, tree_insert,
+                                       tree_next, tree_previous, tree_remove, tree_seek,
                                        tree_seek_below)
 
 from dengine.errors import InvariantError
+from dengine.outcome import failure
+
+MAX_READ_KEYS, MAX_READ_BYTES = MOST_WALKED, LEVEL3_GIVEN
 
 cdef struct Span:               # items of a range that are still to come, in either order
     Cursor at
@@ -33,15 +38,16 @@ cdef class Txn:
         cdef Reader r = c.changes
         cdef Reader steps
         cdef Parts parts
-        cdef uint64_t failed, found
+        cdef uint64_t failed, found, walked
         cdef bint held
         take_parts(&r, &parts)
         self.results = None
         self.walked = self.puts = self.changes = self.written = self.given = self.nests = 0
         self.joining = 0
         self.number = self.found = 0
-        self.adds = self.changed = False
+        self.adds = self.changed = self.removes = self.uncertain = False
         self.kv = kv
+        self.root = kv.root
         self.has_lease = has_lease
         self.change = change
         self.state = state
@@ -50,7 +56,13 @@ cdef class Txn:
         steps = parts.then if held else parts.otherwise
         failed, found = self.number, self.found         # what is nested, and steps, change them
         out.number = 0
+        walked = self.walked
         out.status = self.refusal(steps)
+        if unlikely(out.status == TOO_MUCH or self.uncertain):
+            if self.most_given == LEVEL3_GIVEN:
+                out.status = self.dry_run(steps, walked)
+            elif out.status == OK and wanted:   # it must be applied, but need not fill the memory
+                wanted = self.dry_run(steps, walked) == OK
         if out.status == OK:
             self.number = 0
             self.nests = 0
@@ -102,7 +114,7 @@ cdef class Txn:
         cdef Span span
         cdef const Item *item
         cdef uint64_t count = 0, newest = 0, oldest = 0
-        begin_span(self.kv, &span, c.key, c.head.key_size, c.end, c.head.end_size, False)
+        begin_span(self.kv.root, &span, c.key, c.head.key_size, c.end, c.head.end_size, False)
         while span.item != span.stop and self.walked <= MOST_WALKED:
             item = next_item(&span)
             self.walked += 1
@@ -136,9 +148,23 @@ cdef class Txn:
         ahead.left = MOST_WALKED
         return ahead.look(steps)
 
-    cdef int weigh(self, Reader r) noexcept:
-        """May all of these be done? 0, or the Status that refuses them. What steps before may have
-        added to a range is counted as if it all lay there."""
+    cdef int dry_run(self, Reader steps, uint64_t walked) except -1:
+        """Like `refusal`, but each step sees the changes of those before it. `walked`: keys that
+        the comparisons have read."""
+        self.puts = self.changes = self.written = self.given = self.nests = self.joining = 0
+        self.walked = walked
+        self.most_given = LEVEL3_GIVEN
+        self.exact = True
+        tree_hold(self.root)                    # so a change copies the nodes that it touches
+        try:
+            return self.weigh(steps) if walked <= MOST_WALKED else TOO_MUCH
+        finally:
+            tree_drop(self.root)
+            self.exact = False
+
+    cdef int weigh(self, Reader r) except -1:
+        """May all of these be done? 0, or the Status that refuses them. The estimate counts what
+        earlier steps have put as if it all lay in every range."""
         cdef Step s
         cdef const Item *item
         cdef Reader inner
@@ -146,19 +172,16 @@ cdef class Txn:
         cdef int fault
         while take_step(&r, &s):
             if s.head.deed == SET or s.head.deed == ADD:
-                self.puts += 1
-                self.changes += 1
-                if s.head.deed == ADD:
-                    self.adds = True
-                    self.written += s.head.key_size + DIGITS
-                else:
-                    self.written += s.head.key_size + s.head.value_size
-                    if s.head.number and not s.head.flags & TTL and not self.can_join(&s):
-                        return LEASE_GONE
+                fault = self.weigh_put(&s)
+                if fault:
+                    return fault
             elif s.head.deed == REMOVE:
                 self.changes += 1
+                self.removes = True
+                if self.exact and tree_remove(&self.root, s.key, s.head.key_size) < 0:
+                    raise MemoryError
             elif s.head.deed == READ:
-                item = self.kv.get(s.key, s.head.key_size)
+                item = self.find(&s)
                 self.given += self.written + (0 if item == NULL else item.value_size)
             elif s.head.deed == NEST:
                 read_from(&inner, s.value, s.head.value_size)
@@ -176,22 +199,59 @@ cdef class Txn:
                 return TOO_MUCH
         return 0
 
+    cdef int weigh_put(self, const Step *s) except -1:
+        """Weighs a SET or an ADD."""
+        cdef bint adds = s.head.deed == ADD
+        cdef const Item *old
+        cdef char digits[DIGITS]
+        cdef int64_t n = 0
+        self.changes += 1
+        if not adds and s.head.number and not s.head.flags & TTL and not self.can_join(s):
+            return LEASE_GONE
+        if not self.exact:
+            self.puts += 1
+            self.adds |= adds
+            self.written += s.head.key_size + (DIGITS if adds else s.head.value_size)
+            return 0
+        if not adds:
+            return insert(&self.root, s, s.value, s.head.value_size)
+        old = self.find(s)
+        if not (add_up(NULL, 0, s, &n) if old == NULL else add_up(
+                old.data + old.key_size, old.value_size, s, &n)):
+            return NO_NUMBER
+        return insert(&self.root, s, digits, snprintf(digits, DIGITS, "%lld", <long long>n))
+
+    cdef const Item *find(self, const Step *s) noexcept:
+        """Returns the item of the step's key in the state that is weighed, or NULL."""
+        cdef Cursor at
+        cdef const Item *item
+        if not self.exact:
+            return self.kv.get(s.key, s.head.key_size)
+        item = tree_seek(self.root, &at, s.key, s.head.key_size)
+        if item == NULL or compared(item.data, item.key_size, s.key, s.head.key_size):
+            return NULL
+        return item
+
     cdef bint can_join(self, const Step *s) noexcept:
         """Does the lease have room for this key? One that it has already needs none."""
         cdef const Item *item = self.kv.get(s.key, s.head.key_size)
         self.joining += item == NULL or item.lease != s.head.number
         return self.has_lease(self.state, s.head.number, self.joining)
 
-    cdef int weigh_range(self, const Step *s) noexcept:
+    cdef int weigh_range(self, const Step *s) except -1:
         cdef Span span
         cdef const Item *item
         cdef uint64_t most = s.head.number or <uint64_t>-1, count = 0
         cdef bint gives = s.head.deed == LIST and not s.head.flags & ONLY_COUNT
-        begin_span(self.kv, &span, s.key, s.head.key_size, s.end, s.head.end_size,
+        cdef list cleared = [] if self.exact and s.head.deed == CLEAR else None
+        cdef bytes key
+        begin_span(self.root, &span, s.key, s.head.key_size, s.end, s.head.end_size,
                    s.head.flags & REVERSE)
         while span.item != span.stop and count < most and self.walked + count <= MOST_WALKED:
             item = next_item(&span)
             count += 1
+            if cleared is not None:
+                cleared.append(item.data[:item.key_size])
             if gives:
                 self.given += item.key_size
                 if not s.head.flags & ONLY_KEYS:
@@ -200,8 +260,14 @@ cdef class Txn:
         self.walked += count
         if s.head.deed == CLEAR:
             self.changes += count
+            self.removes = True
         elif gives:
             self.given += self.written
+            self.uncertain |= self.removes and span.item != span.stop
+        if cleared is not None:
+            for key in cleared:
+                if tree_remove(&self.root, key, len(key)) < 0:
+                    raise MemoryError
         return 0
 
     # ------------------------------------------------------------------------------------- steps
@@ -297,6 +363,44 @@ cdef class Txn:
         return count
 
 
+def evaluate(KV kv not None, bytes command not None):
+    cdef Txn txn = Txn.__new__(Txn)
+    cdef Command c
+    cdef Outcome out
+    cdef Reader r
+    cdef Parts parts
+    if command_decode(command, len(command), &c) or c.op != TXN:
+        raise InvariantError("the command is no transaction")
+    r = c.changes
+    take_parts(&r, &parts)
+    if not (only_reads(parts.then) and only_reads(parts.otherwise)):
+        raise InvariantError("a transaction that may write has to go through the log")
+    txn.most_given = LEVEL3_GIVEN
+    txn.run(None, NULL, NULL, kv, &c, True, &out)
+    if out.status == TOO_MUCH:
+        raise failure("TOO_MUCH_AT_ONCE")
+    return out.status == OK, kv.revision, out.number, txn.results
+
+
+cdef bint only_reads(Reader r) noexcept:
+    cdef Step s
+    while take_step(&r, &s):
+        if s.head.deed != READ and s.head.deed != LIST:
+            return False
+    return True
+
+
+cdef int insert(Node **root, const Step *s, const char *value, uint32_t size) except -1:
+    """Gives the step's key this value in the tree of a dry run."""
+    cdef Item *item = item_new(s.key, s.head.key_size, value, size)
+    if item == NULL:
+        raise MemoryError
+    if tree_insert(root, item) < 0:
+        item_drop(item)
+        raise MemoryError
+    return 0
+
+
 # --------------------------------------------------------------------------------------- numbers
 cdef uint64_t number_of(int what, const Item *item) noexcept:
     if item == NULL:
@@ -348,7 +452,8 @@ cdef object listed(KV kv, const Step *s):
     cdef uint64_t most = s.head.number or <uint64_t>-1, count = 0
     cdef list found = []
     cdef const Item *item
-    begin_span(kv, &span, s.key, s.head.key_size, s.end, s.head.end_size, s.head.flags & REVERSE)
+    begin_span(kv.root, &span, s.key, s.head.key_size, s.end, s.head.end_size,
+               s.head.flags & REVERSE)
     while span.item != span.stop and count < most:
         item = next_item(&span)
         count += 1
@@ -358,17 +463,17 @@ cdef object listed(KV kv, const Step *s):
 
 
 # ---------------------------------------------------------------------------------------- ranges
-cdef void begin_span(KV kv, Span *span, const char *key, size_t key_size, const char *end,
-                     size_t end_size, bint reverse) noexcept:
+cdef void begin_span(const Node *root, Span *span, const char *key, size_t key_size,
+                     const char *end, size_t end_size, bint reverse) noexcept:
     """From `key` on up to `end`, which is left out; an empty one is none."""
     cdef Cursor beyond
     span.reverse = reverse
     if reverse:
-        span.item = tree_seek_below(kv.root, &span.at, end if end_size else NULL, end_size)
-        span.stop = tree_seek_below(kv.root, &beyond, key, key_size)
+        span.item = tree_seek_below(root, &span.at, end if end_size else NULL, end_size)
+        span.stop = tree_seek_below(root, &beyond, key, key_size)
     else:
-        span.item = tree_seek(kv.root, &span.at, key, key_size)
-        span.stop = tree_seek(kv.root, &beyond, end, end_size) if end_size else NULL
+        span.item = tree_seek(root, &span.at, key, key_size)
+        span.stop = tree_seek(root, &beyond, end, end_size) if end_size else NULL
 
 
 cdef inline const Item *next_item(Span *span) noexcept:
