@@ -1,14 +1,21 @@
-"""Who the members are, and what a node says of itself, as etcd does."""
+"""The members, the status of a node as etcd reports it, and whether the node has a quorum."""
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
+from dengine._core.node import status
+from dengine.errors import Error, OverloadedError
 from dengine.schema import split_address
 
 if TYPE_CHECKING:
+    from dengine._core.calls.engine import Gate
     from dengine.config import Config
 
 SERVER, CLUSTER = "3.5.0", "3.5.0"      # what clients choose their paths by: three numbers
+PROBE_S = 1.0                           # between two checks of the quorum
 
 
 class Members:
@@ -40,6 +47,50 @@ class Members:
 
     async def status(self, _: Any) -> dict[str, Any]:
         state = self.node.status()
-        return {"version": SERVER, "dbSize": state["counters"].get("log_bytes_written", 0),
+        size = status.next_snapshot(self.node.turn)
+        return {"version": SERVER, "dbSize": size, "dbSizeInUse": size,
                 "leader": state["leader"], "raftIndex": state["commit"], "raftTerm": state["term"],
                 "raftAppliedIndex": state["applied"]}
+
+
+class Quorum:
+    """Fails watches and lock waits when this node can no longer confirm that it is current.
+
+    While any of them waits, one linearizable read per second serves them all. An election that ends
+    within the gate's timeout goes unnoticed."""
+
+    def __init__(self, gate: Gate) -> None:
+        self.gate = gate
+        self.waiting: set[asyncio.Future[Any]] = set()
+        self.probing = False
+
+    @contextmanager
+    def required(self, future: asyncio.Future[Any]) -> Iterator[None]:
+        """Within this block the future gets an UnavailableError if there is no quorum."""
+        self.waiting.add(future)
+        self.schedule()
+        try:
+            yield
+        finally:
+            self.waiting.discard(future)
+
+    def schedule(self) -> None:
+        if self.waiting and not self.probing:
+            self.probing = True
+            asyncio.get_running_loop().call_later(PROBE_S, self.probe)
+
+    def probe(self) -> None:
+        try:
+            read = asyncio.ensure_future(self.gate.pin(consistency="linearizable"))
+        except Error as error:
+            self.probed(error)
+        else:
+            read.add_done_callback(lambda done: self.probed(done.exception()))
+
+    def probed(self, error: BaseException | None) -> None:
+        if isinstance(error, Error) and not isinstance(error, OverloadedError):
+            for future in self.waiting:
+                if not future.done():
+                    future.set_exception(error.again())
+        self.probing = False
+        self.schedule()

@@ -7,21 +7,23 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
+from urllib.parse import parse_qs
 
 import msgspec
 
 from dengine._core.calls import past
 from dengine._core.http.answer import Problem
 from dengine.errors import Error
-from dengine.etcd.cluster import CLUSTER, SERVER, Members
-from dengine.etcd.kv import Keys
+from dengine.etcd.cluster import CLUSTER, SERVER, Members, Quorum
+from dengine.etcd.kv import Keys, read_policy
 from dengine.etcd.leases import Leases
 from dengine.etcd.locks import Locks
-from dengine.etcd.messages import decoded, parted, read, written
+from dengine.etcd.messages import decoded, parted, pieces, read, written
 from dengine.etcd.refusals import (
     INTERNAL,
     INVALID,
@@ -32,10 +34,11 @@ from dengine.etcd.refusals import (
     UNKNOWN,
     Refused,
     refused,
+    reworded,
 )
 from dengine.etcd.rights import permit_message, permit_watches
 from dengine.etcd.watching import Watches
-from dengine.http.handler import Answer, Request
+from dengine.http.handler import Answer, Request, offload
 from dengine.http.routes import run
 
 if TYPE_CHECKING:
@@ -49,6 +52,7 @@ if TYPE_CHECKING:
 TEXT = "text/plain; charset=utf-8"
 VERSIONS = ("/v3/", "/v3beta/")
 MANY = 1000                 # documents of one body
+PIECE = 64 << 10            # bytes of an answer that are made at once; a longer one is chunked
 WAITS = "/lock/lock"        # the path whose answer may be long in coming
 Handler = Callable[[Any], Awaitable[dict[str, Any]]]
 
@@ -67,6 +71,8 @@ class Gateway:
     """Finds what answers a request, as an HttpServer asks for it. `most`: so many watches may be
     open."""
 
+    reword = staticmethod(reworded)             # for the HttpServer
+
     def __init__(self, gate: Gate, node: Any, config: Config, most: int,
                  admission: Admission | None = None) -> None:
         self.gate = gate
@@ -74,8 +80,10 @@ class Gateway:
         self.most = most
         self.admission = admission
         self.ids = int(node.status()["cluster_id"], 16), config.cluster.node_id
-        self.watches = Watches(gate, self.header)
-        keys, leases, locks = Keys(gate), Leases(gate), Locks(gate)
+        quorum = Quorum(gate)
+        self.watches = Watches(gate, quorum, self.header)
+        keys, leases = Keys(gate, config.limits), Leases(gate)
+        locks = Locks(gate, quorum, config.limits)
         members = Members(node, config)
         self.calls = {
             "kv/range": Call("Range", keys.range),
@@ -128,8 +136,8 @@ class Gateway:
         async def admitted(request: Request) -> Answer | Problem:
             if self.admission is None:
                 return await call(request)
-            if not (self.admission.guard.sure or b'"serializable":true' in request.body.replace(
-                    b" ", b"") or await self.admission.confirm()):
+            if not (self.admission.guard.sure or await is_serializable(request)
+                    or await self.admission.confirm()):
                 return Refused(UNAVAILABLE, "etcdserver: no leader").answer()
             request = replace(request, holder=request.who())
             if request.holder.name:
@@ -150,9 +158,11 @@ class Gateway:
             return Refused(NOT_THERE, "etcdserver: rights are changed with `dengine token`: nothing"
                                       " was changed").answer()
         try:
-            asked = read("AuthenticateRequest", request.body)
+            asked = await offload(len(request.body), read, "AuthenticateRequest", request.body)
         except Refused as refusal:
             return refusal.answer()
+        except Error as error:
+            return refused(error).answer()
         token = asked.password if "." in asked.password else f"{asked.name}.{asked.password}"
         if not self.admission.guard.ask(token.encode(errors="replace"), ()).name:
             return Refused(INVALID, "etcdserver: authentication failed, invalid user ID or password"
@@ -170,8 +180,10 @@ class Gateway:
         try:
             if call.streams:
                 return Answer(await self.each(call, request))
-            return Answer(await self.one(
-                call, read(f"{call.message}Request", request.body), request.holder))
+            asked = await offload(len(request.body), read, f"{call.message}Request", request.body)
+            rest = await self.one(call, asked, request.holder)
+            first = gathered(rest)
+            return Answer(first if len(first) < PIECE else chunks(first, rest))
         except Refused as refusal:
             return refusal.answer()
         except Error as error:
@@ -181,32 +193,35 @@ class Gateway:
             return Refused(INTERNAL, "etcdserver: a fault of this node, which its log names: "
                                      "whether something was changed is unknown").answer()
 
-    async def one(self, call: Call, asked: Any, holder: Holder) -> bytes:
+    async def one(self, call: Call, asked: Any, holder: Holder) -> Iterator[bytes]:
         await permit_message(self.gate, holder, call.message, asked)
         found = await call.handler(asked)
         found["header"] = self.header() | found.get("header", {})
-        return written(f"{call.message}Response", found)
+        return pieces(f"{call.message}Response", found)
 
     async def each(self, call: Call, request: Request) -> bytes:
         """A line for each document of the body, up to the first that cannot be read."""
         lines: list[bytes] = []
-        for said in understood(partial(parted, most=MANY), request):
+        for said in await understood(partial(parted, most=MANY), request):
             try:
                 asked = decoded(f"{call.message}Request", said)
             except Refused as refusal:
                 if not lines:
                     raise Refused(UNKNOWN, refusal.message) from None
                 break
-            lines.append(b'{"result":%b}\n' % await self.one(call, asked, request.holder))
+            lines.append(b'{"result":%b}\n' % b"".join(await self.one(call, asked, request.holder)))
         return b"".join(lines)
 
     async def watch(self, request: Request) -> Answer | Problem:
-        if self.gate.turn.core.watchers.count >= self.most:
-            return Problem.TOO_MANY_WATCHES
         try:
-            requests = understood(lambda body: [decoded("WatchRequest", each)
-                                                for each in parted(body, MANY)], request)
+            requests = await understood(lambda body: [decoded("WatchRequest", each)
+                                                      for each in parted(body, MANY)], request)
             permit_watches(request.holder, requests)
+            # A watch from now on begins after all writes that were acknowledged, by any node.
+            await self.gate.pin(consistency="linearizable")
+            wanted = max(1, sum(each.create_request is not None for each in requests))
+            if self.gate.turn.core.watchers.count + wanted > self.most:
+                return Problem.TOO_MANY_WATCHES
             stream = self.watches.begin(requests)
         except Refused as refusal:
             return refusal.answer()
@@ -217,10 +232,11 @@ class Gateway:
     async def version(self, _: Request) -> Answer:
         return Answer(msgspec.json.encode({"etcdserver": SERVER, "etcdcluster": CLUSTER}))
 
-    async def health(self, _: Request) -> Answer:
-        """Whether a leader answers."""
+    async def health(self, request: Request) -> Answer:
+        """Whether a leader answers or, with ?serializable=true, this node itself."""
+        local = parse_qs(request.query).get("serializable") == ["true"]
         try:
-            await self.gate.pin(consistency="linearizable")
+            await self.gate.pin(consistency="eventual" if local else "linearizable")
         except Error:
             return Answer(b'{"health":"false"}', status=503, code="unhealthy")
         return Answer(b'{"health":"true"}')
@@ -239,11 +255,39 @@ async def while_asked(respond: Respond, reply: Reply) -> None:
         reply.refuse(Problem.HAS_STOPPED)
 
 
-def understood(reading: Callable[[bytes], Any], request: Request) -> Any:
+async def is_serializable(request: Request) -> bool:
+    """Returns whether the request only reads, and needs no leader for that."""
+    with suppress(Refused, Error):
+        if request.path.endswith("/kv/range"):
+            asked = await offload(len(request.body), read, "RangeRequest", request.body)
+            return bool(asked.serializable)
+        if request.path.endswith("/kv/txn"):
+            asked = await offload(len(request.body), read, "TxnRequest", request.body)
+            return read_policy(asked) == "eventual"
+    return False
+
+
+def gathered(rest: Iterator[bytes]) -> bytes:
+    """Joins the next pieces of an answer. Less than PIECE bytes: these were the last."""
+    data = bytearray()
+    for piece in rest:
+        data += piece
+        if len(data) >= PIECE:
+            break
+    return bytes(data)
+
+
+async def chunks(data: bytes, rest: Iterator[bytes]) -> AsyncGenerator[bytes, None]:
+    while data:
+        yield data
+        data = gathered(rest)
+
+
+async def understood(reading: Callable[[bytes], Any], request: Request) -> Any:
     """What the body says, where the answer is a stream: etcd has another code there for what it
     cannot read."""
     try:
-        return reading(request.body)
+        return await offload(len(request.body), reading, request.body)
     except Refused as refusal:
         raise Refused(UNKNOWN, refusal.message) from None
 

@@ -1,16 +1,21 @@
 """/v3/kv: reads, writes and transactions of keys.
 
-All but a plain put is a transaction of the node. `Plan` turns the operations of etcd into its steps
-and what they gave into the answer: one operation may take several steps, or none.
+All but a plain put or range is a transaction of the node, which goes through the log unless it only
+reads. `Plan` turns the operations of etcd into its steps and what they gave into the answer: one
+operation may take several steps, or none.
 """
 from __future__ import annotations
 
+import asyncio
+import heapq
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dengine._core.calls import past, writes
 from dengine._core.calls.writes import Told, Write
 from dengine._core.store.scan import Part
+from dengine._core.store.script import check_put, check_puts
+from dengine._core.store.txn import MAX_READ_BYTES, MAX_READ_KEYS, evaluate
 from dengine.errors import RequestError
 from dengine.etcd.leases import granted
 from dengine.etcd.messages import decoded
@@ -21,18 +26,34 @@ from dengine.etcd.refusals import (
     Refused,
     no_key,
     no_lease,
+    refused,
     to_come,
 )
 from dengine.etcd.refusals import compacted as was_compacted
-from dengine.etcd.rows import Bounds, bounds, check_revision, chosen, enough, read_range, then, told
+from dengine.etcd.rows import (
+    BATCH,
+    VALUE,
+    Bounds,
+    arranged,
+    bounds,
+    enough,
+    read_range,
+    response,
+    select,
+    told,
+)
+from dengine.http.handler import offload
 from dengine.outcome import failure
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import Gate
+    from dengine._core.calls.engine import Consistency, Gate
+    from dengine._core.store.kv import Pin
+    from dengine.schema import Limits
 
     Read = Callable[["Results"], dict[str, Any]]
 
 MOST = 128                  # operations of one transaction in each list
+OPERATION_BYTES = 100       # of JSON: an operation takes about as much work as these
 ATTEMPTS = 100              # of a write that keeps what others write meanwhile
 EQUAL, GREATER, LESS, NOT_EQUAL = range(4)
 SIGNS = {EQUAL: "=", GREATER: ">", LESS: "<", NOT_EQUAL: "!="}
@@ -45,8 +66,9 @@ NEVER = {"key": b"0", "version": {"<": 0}}
 class Keys:
     """The handlers. `gate` has the calls of the node."""
 
-    def __init__(self, gate: Gate) -> None:
+    def __init__(self, gate: Gate, limits: Limits) -> None:
         self.gate = gate
+        self.limits = limits
 
     async def range(self, asked: Any) -> dict[str, Any]:
         return await read_range(self.gate, asked)
@@ -56,6 +78,7 @@ class Keys:
             return await self.alone("put", asked)
         if asked.lease < 0:
             raise no_lease()
+        check_put(len(asked.key), len(asked.value), self.limits.key_bytes, self.limits.value_bytes)
         revision = await self.gate.put(asked.key, asked.value, lease=asked.lease or None)
         return {"header": {"revision": revision + 1}}
 
@@ -63,11 +86,14 @@ class Keys:
         return await self.alone("delete_range", asked)
 
     async def txn(self, asked: Any, *, single: bool = False) -> dict[str, Any]:
-        check(asked)
+        operations = list(flat(asked))
+        size = OPERATION_BYTES * sum(
+            1 + (len(each.request_txn.compare) if each.request_txn else 0) for each in operations)
+        await offload(size, check, asked)
         for _ in range(ATTEMPTS):
-            plan = Plan(self.gate, single=single)
-            await plan.prepare(asked)
-            if (found := await plan.run(asked)) is not None:
+            plan = Plan(self.gate, self.limits, read_policy(asked), single=single)
+            await plan.prepare(operations)
+            if (found := await plan.run(asked, size)) is not None:
                 return found
         raise Refused(UNAVAILABLE, "etcdserver: the keys whose value or lease is to be kept were "
                                    "changed by others each time: nothing was changed; repeat it")
@@ -92,6 +118,14 @@ def one(kind: str, asked: Any) -> Any:
     return txn
 
 
+def read_policy(txn: Any) -> Consistency | None:
+    """Returns how a transaction of nothing but ranges is read; None for all others."""
+    ranges = [each.request_range for each in [*txn.success, *txn.failure]]
+    if None in ranges:
+        return None
+    return "eventual" if ranges and all(each.serializable for each in ranges) else "linearizable"
+
+
 # ------------------------------------------------------------------------------- what is refused
 def check(txn: Any) -> None:
     """Raises Refused for what no state of the store would let through."""
@@ -111,6 +145,8 @@ def check_size(txn: Any) -> None:
 
 
 def check_operation(operation: Any) -> None:
+    if sum(each is not None for each in vars(operation).values()) > 1:
+        raise Refused(INVALID, "etcdserver: an operation has more than one request")
     if operation.request_txn is not None:
         check_size(operation.request_txn)
         return
@@ -130,25 +166,38 @@ def written(operations: list[Any]) -> tuple[set[bytes], list[Bounds]]:
     """The keys that these operations put, and the ranges that they delete: no key may be in both,
     or come twice. Only one branch of a nested transaction is made. A range without an end counts as
     none here, as in etcd."""
-    asked = [each.request_delete_range for each in operations if each.request_delete_range]
-    deleted = [Bounds(one.key, one.range_end or one.key + b"\0") for one in asked]
-    put: set[bytes] = set()
-    for each in sorted(operations, key=lambda one: one.request_txn is None):    # nested ones first
-        keys = {each.request_put.key} if each.request_put is not None else set()
-        ranges: list[Bounds] = []
-        if each.request_txn is not None:
-            branches = [written(each.request_txn.success), written(each.request_txn.failure)]
-            keys = branches[0][0] | branches[1][0]
-            ranges = branches[0][1] + branches[1][1]
-        if keys & put or any(within(key, of) for key in keys for of in deleted):
-            raise Refused(INVALID, "etcdserver: duplicate key given in txn request")
-        put |= keys
-        deleted += ranges
-    return put, deleted
+    puts: dict[bytes, int] = {}                 # each key with the place of its operation
+    deleted: list[tuple[Bounds, int]] = []      # likewise; a range forbids the puts after it
+    for place, each in enumerate(operations):
+        keys = set()
+        if (asked := each.request_delete_range) is not None:
+            deleted.append((Bounds(asked.key, asked.range_end or asked.key + b"\0"), -1))
+        elif each.request_put is not None:
+            keys, place = {each.request_put.key}, len(operations)       # after all nested ones
+        elif each.request_txn is not None:
+            for branch in (each.request_txn.success, each.request_txn.failure):
+                inner, ranges = written(branch)
+                keys |= inner
+                deleted += [(of, place) for of in ranges]
+        if not puts.keys().isdisjoint(keys):
+            raise duplicate()
+        puts |= dict.fromkeys(keys, place)
+    # One sweep over the keys in order; the heap has the ranges that have begun, the earliest first.
+    waiting = sorted(deleted, reverse=True)
+    begun: list[tuple[int, bytes]] = []
+    for key in sorted(puts):
+        while waiting and waiting[-1][0].low <= key:
+            of, place = waiting.pop()
+            heapq.heappush(begun, (place, of.high or b""))
+        while begun and begun[0][1] <= key:
+            heapq.heappop(begun)
+        if begun and begun[0][0] < puts[key]:
+            raise duplicate()
+    return set(puts), [of for of, _ in deleted]
 
 
-def within(key: bytes, of: Bounds) -> bool:
-    return of.low <= key and (of.high is None or key < of.high)
+def duplicate() -> Refused:
+    return Refused(INVALID, "etcdserver: duplicate key given in txn request")
 
 
 # ------------------------------------------------------------------------------------- the steps
@@ -176,41 +225,60 @@ class Results:
 class Plan:
     """A transaction as the node takes it, and how its results are read."""
 
-    def __init__(self, gate: Gate, *, single: bool) -> None:
+    def __init__(self, gate: Gate, limits: Limits, policy: Consistency | None, *,
+                 single: bool) -> None:
         self.gate = gate
+        self.limits = limits
+        self.policy = policy                    # of one that only reads; None: it uses the log
         self.single = single                    # one operation, which was no transaction
         self.kept: dict[bytes, Any] = {}        # rows whose value or lease is to stay
         # What refuses a branch of a nested transaction: that one, whether it is `success`, and why.
         self.inner: list[tuple[Any, bool, Refused]] = []
         self.gone: set[int] = set()             # leases
         self.past: dict[int, dict[str, Any] | Refused] = {}     # what ranges of it found, by id
+        self.past_keys = self.past_bytes = 0    # in all of them
 
-    async def prepare(self, txn: Any) -> None:
+    async def prepare(self, operations: list[Any]) -> None:
         """Reads what the steps need to know before."""
-        operations = list(flat(txn))
         puts = [each.request_put for each in operations if each.request_put is not None]
         keeping = [put for put in puts if put.ignore_value or put.ignore_lease]
         ranges = [each.request_range for each in operations if each.request_range is not None
                   and each.request_range.revision > 0]
-        if not keeping and not ranges:
+        if not (keeping or ranges or self.policy):
             return
-        pin = await self.gate.pin(consistency="linearizable")
-        for put in keeping:
-            of = bounds(put.key, b"")
-            self.kept[put.key] = next(pin.scan(b"", *of, part=Part.ROWS), None)
-        for put in puts:                        # a lease that has gone is told before what follows
-            if put.lease > 0 and await granted(self.gate, put.lease) is None:
-                self.gone.add(put.lease)
+        pin = await self.gate.pin(consistency=self.policy or "linearizable")
+        for key in {put.key for put in keeping}:
+            row = self.kept[key] = next(pin.scan(b"", *bounds(key, b""), part=Part.ROWS), None)
+            self.count_read(0 if row is None else len(row[1]))
+        for lease in {put.lease for put in puts}:       # one that has gone is reported first
+            if lease > 0 and await granted(self.gate, lease) is None:
+                self.gone.add(lease)
         for asked in ranges:
             try:
-                check_revision(self.gate, asked.revision, pin.revision)
-                read = then(self.gate, pin, bounds(asked.key, asked.range_end), asked)
-                self.past[id(asked)] = read()
+                self.past[id(asked)] = await self.read_past(pin, asked)
             except Refused as error:            # counts only if this branch is taken
                 self.past[id(asked)] = error
 
-    async def run(self, txn: Any) -> dict[str, Any] | None:
-        """The answer. None: what is to be kept was changed meanwhile, and nothing was done."""
+    async def read_past(self, pin: Pin, asked: Any) -> dict[str, Any]:
+        """Reads a range at an earlier revision, within the limits of a transaction."""
+        self.count_read(0)
+        await asyncio.sleep(0)
+        found = await select(self.gate, pin, bounds(asked.key, asked.range_end), asked)
+        kvs = []
+        for kv in found.get("kvs", ()):
+            self.count_read(len(kv["key"]) + len(kv["value"]))
+            kvs.append(kv)
+            if len(kvs) % BATCH == 0:
+                await asyncio.sleep(0)
+        return {**found, "kvs": kvs}
+
+    def count_read(self, size: int) -> None:
+        self.past_keys += size > 0
+        self.past_bytes += size
+        if self.past_keys > MAX_READ_KEYS or self.past_bytes > MAX_READ_BYTES:
+            raise refused(failure("TOO_MUCH_AT_ONCE"))
+
+    def command(self, txn: Any) -> tuple[bytes, list[Branch]]:
         compare = compared(txn)
         branches = [self.branch(txn.success), self.branch(txn.failure)]
         script: Any = compare, branches[0].steps, branches[1].steps
@@ -219,9 +287,16 @@ class Plan:
                        for key, row in self.kept.items()],
                       [{"txn": dict(zip(("compare", "then", "otherwise"), script, strict=True))}],
                       ())
+        command = writes.txn(*script).command
+        check_puts(command, self.limits.key_bytes, self.limits.value_bytes)
+        return command, branches
+
+    async def run(self, txn: Any, size: int) -> dict[str, Any] | None:
+        """The answer. None: what is to be kept was changed meanwhile, and nothing was done."""
+        command, branches = await offload(size, self.command, txn)
         try:
-            found: Told = await self.gate.commit(
-                Write(writes.txn(*script).command, lambda told: told))
+            found: Told = (Told(*evaluate(self.gate.turn.core.kv, command)) if self.policy else
+                           await self.gate.commit(Write(command, lambda told: told)))
         except RequestError as error:
             if error.outcome == "NOT_A_NUMBER" and self.inner:
                 raise await self.refusal(txn) from None
@@ -237,7 +312,7 @@ class Plan:
         if taken.refusal is not None:
             raise taken.refusal
         results = Results(given)
-        responses = [read(results) for read in taken.reads]
+        responses = await offload(size, lambda: [read(results) for read in taken.reads])
         results.date(found.revision)
         return {"header": {"revision": found.revision + 1}, "succeeded": held,
                 "responses": responses}
@@ -298,13 +373,17 @@ class Plan:
         if asked.count_only:
             return [{"count": of.fields()}], lambda results: results.answer(
                 "range", {"count": next(results.given)})
-        steps: list[Any] = [{"items": {**of.fields(), "limit": most}}]
+        if not asked.range_end and not asked.keys_only:
+            return [{"entry": {"key": asked.key}}], lambda results: results.answer(
+                "range", chosen(asked, [row] if (row := next(results.given)) else [], None))
+        name = "keys" if asked.keys_only and asked.sort_target != VALUE else "items"
+        steps: list[Any] = [{name: {**of.fields(), "limit": most}}]
         if most is not None:
             steps.append({"count": of.fields()})
 
         def read(results: Results) -> dict[str, Any]:
             rows = next(results.given)
-            count = len(rows) if most is None else next(results.given)
+            count = None if most is None else next(results.given)
             return results.answer("range", chosen(asked, rows, count))
 
         return steps, read
@@ -365,21 +444,28 @@ def flat(txn: Any) -> Iterator[Any]:
             yield from flat(each.request_txn)
 
 
+def chosen(asked: Any, rows: list[Any], count: int | None) -> dict[str, Any]:
+    """Returns the fields of a RangeResponse. `count`: of the range; None: these are all rows."""
+    found = arranged(asked, rows)
+    return response(asked, found, len(found), len(rows) if count is None else count)
+
+
 def delete(asked: Any) -> tuple[list[Any], Read]:
     of = bounds(asked.key, asked.range_end)
     if of.empty:
         return [], lambda results: results.answer("delete_range", {})
-    steps: list[Any] = [{"delete_range": of.fields()}]
-    if asked.prev_kv:
-        steps.insert(0, {"items": of.fields()})
+    steps: list[Any] = ([{"items": of.fields()}, {"delete_range": of.fields()}] if asked.range_end
+                        else [{"entry": {"key": asked.key}}, {"delete": {"key": asked.key}}])
 
     def read(results: Results) -> dict[str, Any]:
         before = next(results.given) if asked.prev_kv else ()
-        deleted = next(results.given)
+        if asked.prev_kv and not asked.range_end:
+            before = [before] if before else []
+        deleted = int(next(results.given))
         return results.answer("delete_range", {
-            "deleted": deleted, "prev_kvs": [*map(told, before)]}, changed=deleted > 0)
+            "deleted": deleted, "prev_kvs": map(told, before)}, changed=deleted > 0)
 
-    return steps, read
+    return steps if asked.prev_kv else steps[1:], read
 
 
 # ------------------------------------------------------------------------------- the comparisons

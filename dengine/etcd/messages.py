@@ -8,15 +8,15 @@ from __future__ import annotations
 
 import json
 import re
-from binascii import Error as NoBase64
-from binascii import a2b_base64
-from collections.abc import Mapping
+import reprlib
+from collections.abc import Iterator, Mapping
 from types import SimpleNamespace
 from typing import Any
 
 import msgspec
 
 from dengine.etcd.refusals import INVALID, Refused
+from dengine.http.handler import check_json_size, from_base64
 
 BYTES, TEXT, BOOL, INT, SMALL = "bytes", "text", "bool", "int", "small"    # SMALL: 32 bits
 ZEROS: dict[str, Any] = {BYTES: b"", TEXT: "", BOOL: False, INT: 0, SMALL: 0}
@@ -101,6 +101,11 @@ MESSAGES: dict[str, dict[str, Type]] = {
 }
 INTEGER = re.compile("-?[0-9]{1,19}")
 DECODER = json.JSONDecoder()
+SPACE = re.compile("[ \t\r\n]*")
+DEPTH = 64                  # of messages within messages
+# Responses that may be long, and are written in pieces. Their lists may be iterators.
+LONG = frozenset(("RangeResponse", "DeleteRangeResponse", "TxnResponse", "ResponseOp",
+                  "LeaseLeasesResponse"))
 
 
 def camel(name: str) -> str:
@@ -121,21 +126,23 @@ def read(message: str, body: bytes) -> Any:
 
 def parted(body: bytes, most: int = 1) -> list[Any]:
     """The JSON documents that a body begins with, up to so many. What comes after is not read."""
+    check_json_size(body)
     found: list[Any] = []
     text = body.decode("utf-8", "replace").lstrip("\ufeff \t\r\n")
-    while text and len(found) < most:
+    at = 0
+    while at < len(text) and len(found) < most:
         try:
-            value, end = DECODER.raw_decode(text)
+            value, end = DECODER.raw_decode(text, at)
         except (ValueError, RecursionError) as error:
             if found:
                 break
             raise Refused(INVALID, f"the body is no JSON: {error}") from None
         found.append(value)
-        text = text[end:].lstrip(" \t\r\n")
+        at = space.end() if (space := SPACE.match(text, end)) else end
     return found
 
 
-def decoded(message: str, said: Any) -> Any:
+def decoded(message: str, said: Any, depth: int = 0) -> Any:
     """An object with all fields of the message; a message that is missing in it is None."""
     fields = MESSAGES[message]
     found: dict[str, Any] = {
@@ -145,26 +152,28 @@ def decoded(message: str, said: Any) -> Any:
         return SimpleNamespace(**found)
     if not isinstance(said, dict):
         raise Refused(INVALID, f"json: {shown(said)} is no {message}")
+    if depth > DEPTH:
+        raise Refused(INVALID, f"json: more than {DEPTH} messages are nested in each other")
     names = NAMES[message]
     for spelled, value in said.items():
         name = names.get(spelled)
         if name is not None and value is not None:
             kind = fields[name]
             if not isinstance(kind, list):
-                found[name] = taken(kind, value, spelled)
+                found[name] = taken(kind, value, spelled, depth)
             elif isinstance(value, list):
-                found[name] = [taken(kind[0], each, spelled) for each in value]
+                found[name] = [taken(kind[0], each, spelled, depth) for each in value]
             else:
                 raise Refused(INVALID, f"json: {spelled} is {shown(value)}, and no list")
     return SimpleNamespace(**found)
 
 
-def taken(kind: str, value: Any, name: str) -> Any:
+def taken(kind: str, value: Any, name: str, depth: int) -> Any:
     """A value of a request. Raises Refused."""
     if kind in MESSAGES:
         if value is None:
             raise Refused(INVALID, f"json: {name} has a null among its elements")
-        return decoded(kind, value)
+        return decoded(kind, value, depth + 1)
     if kind in ENUMS:
         if value in ENUMS[kind]:
             return ENUMS[kind].index(value)
@@ -177,8 +186,8 @@ def taken(kind: str, value: Any, name: str) -> Any:
             return value
     elif kind == BYTES and isinstance(value, str):
         try:
-            return a2b_base64(value, strict_mode=True)
-        except (NoBase64, ValueError):
+            return from_base64(value)
+        except ValueError:
             kind = "base64, in which keys and values are sent"
     elif type(value) is (bool if kind == BOOL else str) and kind != BYTES:
         return value
@@ -186,7 +195,7 @@ def taken(kind: str, value: Any, name: str) -> Any:
 
 
 def shown(value: Any) -> str:
-    text = repr(value)
+    text = repr(value[:40]) if isinstance(value, str) else reprlib.repr(value)
     return text if len(text) <= 40 else f"{text[:40]}..."
 
 
@@ -194,6 +203,32 @@ def shown(value: Any) -> str:
 def written(message: str, said: Mapping[str, Any]) -> bytes:
     """A message as JSON."""
     return msgspec.json.encode(plain(message, said))
+
+
+def pieces(message: str, said: Mapping[str, Any]) -> Iterator[bytes]:
+    """The same JSON in pieces, of which none has more than one key and value."""
+    if message not in LONG:
+        yield written(message, said)
+        return
+    mark = b"{"
+    for name, value in said.items():
+        kind = MESSAGES[message][name]
+        if isinstance(kind, list):
+            before = b'%b"%b":[' % (mark, name.encode())
+            for each in value:
+                yield before
+                yield from pieces(kind[0], each)
+                before = mark = b","
+            if before == b",":
+                yield b"]"
+        elif kind in LONG:
+            yield b'%b"%b":' % (mark, name.encode())
+            yield from pieces(kind, value)
+            mark = b","
+        elif field := written(message, {name: value})[1:-1]:
+            yield mark + field
+            mark = b","
+    yield b"}" if mark == b"," else b"{}"
 
 
 def plain(message: str, said: Mapping[str, Any]) -> dict[str, Any]:

@@ -35,10 +35,12 @@ class Refused(Exception):
         self.message = message
 
     def answer(self) -> Answer:
+        return Answer(self.body(), status=STATUS[self.code], code=f"etcd_{self.code}")
+
+    def body(self) -> bytes:
         """For clients of all versions: some read `error`, and some `message`."""
-        said = {"error": self.message, "message": self.message, "code": self.code}
-        return Answer(msgspec.json.encode(said), status=STATUS[self.code],
-                      code=f"etcd_{self.code}")
+        return msgspec.json.encode(
+            {"error": self.message, "message": self.message, "code": self.code})
 
     def in_stream(self) -> bytes:
         """Once an answer has begun."""
@@ -46,6 +48,14 @@ class Refused(Exception):
         return msgspec.json.encode({"error": {
             "grpc_code": self.code, "http_code": status, "message": self.message,
             "http_status": HTTPStatus(status).phrase}}) + b"\n"
+
+
+def reworded(status: int, detail: str) -> tuple[int, bytes]:
+    """Returns the status and the body for a request that the HTTP server itself refuses."""
+    code = {401: UNAUTHENTICATED, 403: DENIED, 408: UNAVAILABLE, 503: UNAVAILABLE}.get(
+        status, INVALID)
+    what = "request is too large: " if status == 413 else ""
+    return STATUS[code], Refused(code, f"etcdserver: {what}{detail[:1].lower()}{detail[1:]}").body()
 
 
 def no_key() -> Refused:

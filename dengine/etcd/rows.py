@@ -2,8 +2,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
-from functools import partial
+import heapq
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain, islice
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -16,7 +17,9 @@ if TYPE_CHECKING:
     from dengine._core.calls.past import Row
     from dengine._core.store.kv import Pin
 
-MANY = 100_000              # keys from which on a range is read beside the loop
+MANY = 100_000              # keys from which on a range is counted beside the loop
+BATCH, BATCH_BYTES = 1000, 1 << 20      # of rows that are read without yielding to the loop
+MAX_KEY = 4096              # bytes
 KEY, VERSION, CREATE, MOD, VALUE = range(5)         # what a range is sorted by
 DESCEND = 2
 # Where a row has what it is sorted by.
@@ -33,11 +36,20 @@ class Bounds(NamedTuple):
 
     @property
     def empty(self) -> bool:
-        return self.high is not None and self.high <= self.low
+        low, high = shortened(self.low), shortened(self.high)
+        return low is None or (high is not None and high <= low)
 
-    def fields(self) -> dict[str, bytes]:
-        """As a step of a transaction names them."""
-        return {"start": self.low} | ({} if self.high is None else {"end": self.high})
+    def fields(self) -> dict[str, bytes | None]:
+        """As a step of a transaction names them, unless they are `empty`."""
+        return {"start": shortened(self.low), "end": shortened(self.high)}
+
+
+def shortened(bound: bytes | None) -> bytes | None:
+    """Returns an equivalent bound that is no longer than a key; None is above all keys."""
+    if bound is None or len(bound) <= MAX_KEY:
+        return bound
+    start = bound[:MAX_KEY].rstrip(b"\xff")
+    return start[:-1] + bytes([start[-1] + 1]) if start else None
 
 
 def bounds(key: bytes, range_end: bytes) -> Bounds:
@@ -59,20 +71,40 @@ def told(row: Row | None, *, value: bool = True) -> dict[str, Any] | None:
 
 # ------------------------------------------------------------------------------------- one range
 async def read_range(gate: Gate, asked: Any) -> dict[str, Any]:
-    """What a RangeRequest finds, without its header."""
+    """Answers a RangeRequest. The header has the revision of the state that was read."""
     of = bounds(asked.key, asked.range_end)
     pin = await gate.pin(consistency="eventual" if asked.serializable else "linearizable")
+    return {"header": {"revision": pin.revision + 1}, **await select(gate, pin, of, asked)}
+
+
+async def select(gate: Gate, pin: Pin, of: Bounds, asked: Any) -> dict[str, Any]:
+    """Returns the fields of a RangeResponse. Its `kvs` read the values as they are consumed."""
+    changed: dict[bytes, Row | None] = {}       # since the revision asked for: the rows of then
     if asked.revision > 0:
         check_revision(gate, asked.revision, pin.revision)
     if 0 < asked.revision <= pin.revision:
-        read = then(gate, pin, of, asked)
-    elif of.empty:
+        changed = past.undo(gate, asked.revision - 1, of.low, of.high)
+    if of.empty:
         return {}
+    if len(changed) > BATCH or (len(pin) > MANY and asked.range_end):
+        count = await asyncio.to_thread(counted, pin, of, changed)
     else:
-        read = partial(now, pin, of, asked)
-    if len(pin) > MANY and asked.range_end:
-        return await asyncio.to_thread(read)
-    return read()
+        count = counted(pin, of, changed)
+    if asked.count_only:
+        return {"count": count}
+    if not (filtered(asked) or asked.sort_target != KEY or asked.sort_order == DESCEND):
+        return response(asked, chain.from_iterable(batches(pin, of, changed, enough(asked))),
+                        count, count)
+    runs = []                                   # each in order, and without values if possible
+    for rows in batches(pin, of, changed, enough(asked)):
+        runs.append([row if asked.sort_target == VALUE else (row[0], b"", *row[2:])
+                     for row in arranged(asked, rows)])
+        await asyncio.sleep(0)
+    merged: Iterable[Any] = heapq.merge(*runs, key=PLACES[asked.sort_target],
+                                        reverse=asked.sort_order == DESCEND)
+    if not asked.keys_only:
+        merged = (changed.get(row[0]) or (*(pin.entry(row[0]) or ()), *row[3:]) for row in merged)
+    return response(asked, merged, sum(map(len, runs)), count)
 
 
 def check_revision(gate: Gate, asked: int, newest: int) -> None:
@@ -83,37 +115,27 @@ def check_revision(gate: Gate, asked: int, newest: int) -> None:
         raise compacted()
 
 
-def now(pin: Pin, of: Bounds, asked: Any) -> dict[str, Any]:
-    """From the newest state, of which no more is read than is asked for."""
-    if asked.count_only:
-        return {"count": pin.scan(b"", of.low, of.high, part=Part.KEYS).count()}
-    most = enough(asked)
-    rows = list(pin.scan(b"", of.low, of.high, limit=most, part=Part.ROWS))
-    count = len(rows)
-    if most is not None and count == most:
-        count = pin.scan(b"", of.low, of.high, part=Part.KEYS).count()
-    return chosen(asked, rows, count)
+def counted(pin: Pin, of: Bounds, changed: dict[bytes, Row | None]) -> int:
+    return pin.scan(b"", of.low, of.high, part=Part.KEYS).count() + sum(
+        (row is not None) - (pin.entry(key) is not None) for key, row in changed.items())
 
 
-def then(gate: Gate, pin: Pin, of: Bounds, asked: Any) -> Callable[[], dict[str, Any]]:
-    """What reads a range as it was at the revision that is asked for; any thread may call it."""
-    changed = past.undo(gate, asked.revision - 1, of.low, of.high)
-    return partial(chosen, asked, ()) if of.empty else partial(earlier, pin, of, asked, changed)
-
-
-def earlier(pin: Pin, of: Bounds, asked: Any, changed: dict[bytes, Row | None]) -> dict[str, Any]:
-    """From this state, and what each key was that was changed since. No more is read than is asked
-    for."""
-    before = {key: row for key, row in changed.items() if row is not None}
-    there = sum(pin.entry(key) is not None for key in changed)
-    count = pin.scan(b"", of.low, of.high, part=Part.KEYS).count() - there + len(before)
-    if asked.count_only:
-        return {"count": count}
-    most = enough(asked)
-    scan = pin.scan(b"", of.low, of.high, limit=None if most is None else most + len(changed),
-                    part=Part.ROWS)
-    rows = before | {row[0]: row for row in scan if row[0] not in changed}
-    return chosen(asked, [rows[key] for key in sorted(rows)], count)
+def batches(pin: Pin, of: Bounds, changed: dict[bytes, Row | None],
+            most: int | None) -> Iterator[list[Row]]:
+    """Yields the first `most` rows in key order, with the changed ones as they were before."""
+    scan = pin.scan(b"", of.low, of.high, part=Part.ROWS)
+    old = sorted((row for row in changed.values() if row is not None), reverse=True)
+    left = len(pin) + len(old) if most is None else most
+    while left > 0 and (old or not scan.ended):
+        rows = scan.take(min(BATCH, left), BATCH_BYTES)
+        if changed:
+            bound = scan.bound()
+            rows = [row for row in rows if row[0] not in changed]
+            while old and (bound is None or old[-1][0] < bound):
+                rows.append(old.pop())
+            rows.sort()
+        yield rows[:left]
+        left -= len(rows)
 
 
 def filtered(asked: Any) -> bool:
@@ -128,14 +150,8 @@ def enough(asked: Any) -> int | None:
     return int(asked.limit) + 1
 
 
-def chosen(asked: Any, rows: Sequence[Row], count: int | None = None) -> dict[str, Any]:
-    """What is told of all rows of a range, or of the first ones that are `enough`. `count`: of all
-    of them."""
-    count = len(rows) if count is None else count
-    if asked.count_only:
-        return {"count": count}
-    if (most := enough(asked)) is not None:
-        rows = rows[:most]
+def arranged(asked: Any, rows: list[Row]) -> list[Row]:
+    """Filters and sorts rows that are in key order."""
     for by, low, high in ((MOD, asked.min_mod_revision, asked.max_mod_revision),
                           (CREATE, asked.min_create_revision, asked.max_create_revision)):
         if low or high:
@@ -144,8 +160,11 @@ def chosen(asked: Any, rows: Sequence[Row], count: int | None = None) -> dict[st
                     if (not low or at(row) + 1 >= low) and (not high or at(row) + 1 <= high)]
     if asked.sort_order or asked.sort_target != KEY:
         rows = sorted(rows, key=PLACES[asked.sort_target], reverse=asked.sort_order == DESCEND)
-    more = 0 < asked.limit < len(rows)
-    if more:
-        rows = rows[:asked.limit]
-    return {"kvs": [told(row, value=not asked.keys_only) for row in rows], "more": more,
-            "count": count}
+    return rows
+
+
+def response(asked: Any, rows: Iterable[Row], found: int, count: int) -> dict[str, Any]:
+    """`found`: so many rows passed the filters, of the `count` that the range has."""
+    wanted = islice(rows, asked.limit if asked.limit > 0 else None)
+    return {"kvs": (told(row, value=not asked.keys_only) for row in wanted),
+            "more": 0 < asked.limit < found, "count": count}

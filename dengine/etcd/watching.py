@@ -1,7 +1,8 @@
 """/v3/watch: a stream of what is changed, one JSON document in each chunk.
 
 One request may begin several watches, which are told apart by their ids. Each message says up to
-which revision its watch is complete: clients go on behind that after a break.
+which revision its watch is complete: clients go on behind that after a break. The stream ends with
+an error when the node has no quorum, so that they do.
 """
 from __future__ import annotations
 
@@ -20,9 +21,10 @@ from dengine.etcd.rows import bounds, told
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Gate
     from dengine._core.calls.past import Row
+    from dengine.etcd.cluster import Quorum
 
 ALL = 2                     # a TaskWatcher gives keys with their rows before and after
-AT_ONCE = 1000              # revisions in one message
+AT_ONCE = 1000              # revisions in one message; it also ends once it has so many events
 PROGRESS_S = 600.0          # after which a silent watch that wants it is told where it is
 EMPTY = {"created": True, "canceled": True, "cancel_reason": "mvcc: watcher range is empty"}
 TAKEN = {"created": True, "canceled": True,
@@ -67,6 +69,8 @@ class Watch:
                 self.told = found.revision
                 if found.revision + 1 >= self.first:
                     events += self.events(found.changes)
+                if len(events) >= AT_ONCE:
+                    break
             else:
                 found = None
         except CompactedError as error:
@@ -109,8 +113,9 @@ class Watch:
 class Watches:
     """The handler's part that speaks: `header` makes the header of a message at a revision."""
 
-    def __init__(self, gate: Gate, header: Any) -> None:
+    def __init__(self, gate: Gate, quorum: Quorum, header: Any) -> None:
         self.gate = gate
+        self.quorum = quorum
         self.header = header
 
     def begin(self, requests: list[Any]) -> AsyncGenerator[bytes, None]:
@@ -126,6 +131,8 @@ class Watches:
 
     async def stream(self, requests: list[Any]) -> AsyncGenerator[bytes, None]:
         watches: list[Watch] = []
+        used: set[int] = set()
+        unused = (number for number in count() if number not in used)
         try:
             for request in requests:
                 if (asked := request.create_request) is not None:
@@ -134,11 +141,11 @@ class Watches:
                     if bounds(asked.key or b"\0", asked.range_end).empty:
                         yield self.message(-1, None, EMPTY)
                         continue
-                    used = {watch.number for watch in watches}
-                    if asked.watch_id in used - {0}:
+                    if asked.watch_id and asked.watch_id in used:
                         yield self.message(-1, None, TAKEN)
                         continue
-                    number = asked.watch_id or next(n for n in count() if n not in used)
+                    number = asked.watch_id or next(unused)
+                    used.add(number)
                     watches.append(Watch(self.gate, asked, number))
                     yield self.message(number, None, {"created": True})
             waits: dict[asyncio.Future[bool | None], Watch] = {}
@@ -183,10 +190,16 @@ class Watches:
         if len(waits) == 1:                     # most have one, and wait for nothing else
             (only, watch), = waits.items()
             if not watch.asked.progress_notify:
-                await only
+                with self.quorum.required(only):
+                    await only
                 del waits[only]
                 return [watch]
-        done, _ = await asyncio.wait(waits, timeout=PROGRESS_S, return_when="FIRST_COMPLETED")
+        lost = asyncio.get_running_loop().create_future()
+        with self.quorum.required(lost):
+            done, _ = await asyncio.wait([*waits, lost], timeout=PROGRESS_S,
+                                         return_when="FIRST_COMPLETED")
+        if lost.done():
+            lost.result()
         return [waits.pop(each) for each in done]
 
     def message(self, number: int, revision: int | None, said: dict[str, Any]) -> bytes:

@@ -17,7 +17,9 @@ import pytest
 from dengine import Client, Engine
 from dengine._core.calls import leases
 from dengine.errors import UnavailableError
+from dengine.etcd.cluster import Quorum
 from dengine.etcd.locks import Locks
+from dengine.schema import Limits
 from tests.cluster import Answer, eventually, request
 from tests.engines import run
 from tests.etcd.clients.gateways import Gateways
@@ -32,6 +34,10 @@ def b64(text: str) -> str:
 
 def ask(port: int, path: str, timeout: float = 5.0, **fields: Any) -> Answer:
     return request(port, "POST", f"/v3/{path}", json.dumps(fields).encode(), timeout=timeout)
+
+
+def locks_of(engine: Engine) -> Locks:
+    return Locks(engine, Quorum(engine), Limits(value_bytes=1 << 20))
 
 
 @pytest.fixture(scope="module")
@@ -170,7 +176,7 @@ def test_a_request_that_fails_takes_no_lock_from_an_earlier_one(
     async def lock() -> None:
         async with Engine.open(tmp_path / "e") as engine:
             await engine.wait_leader(timeout=WITHIN_S)
-            locks, asked = Locks(engine), SimpleNamespace(name=b"n", lease=0)
+            locks, asked = locks_of(engine), SimpleNamespace(name=b"n", lease=0)
             asked.lease = await leases.grant(engine, 60_000)
             held = await locks.lock(asked)
             monkeypatch.setattr(locks, "turn", no_leader)
