@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -38,7 +38,7 @@ from dengine.etcd.refusals import (
 )
 from dengine.etcd.rights import permit_message, permit_watches
 from dengine.etcd.watching import Watches
-from dengine.http.handler import Answer, Request, offload
+from dengine.http.handler import Answer, Request, body_of, offload
 from dengine.http.routes import run
 
 if TYPE_CHECKING:
@@ -52,7 +52,6 @@ if TYPE_CHECKING:
 TEXT = "text/plain; charset=utf-8"
 VERSIONS = ("/v3/", "/v3beta/")
 MANY = 1000                 # documents of one body
-PIECE = 64 << 10            # bytes of an answer that are made at once; a longer one is chunked
 WAITS = "/lock/lock"        # the path whose answer may be long in coming
 Handler = Callable[[Any], Awaitable[dict[str, Any]]]
 
@@ -181,9 +180,7 @@ class Gateway:
             if call.streams:
                 return Answer(await self.each(call, request))
             asked = await offload(len(request.body), read, f"{call.message}Request", request.body)
-            rest = await self.one(call, asked, request.holder)
-            first = gathered(rest)
-            return Answer(first if len(first) < PIECE else chunks(first, rest))
+            return Answer(body_of(await self.one(call, asked, request.holder)))
         except Refused as refusal:
             return refusal.answer()
         except Error as error:
@@ -265,22 +262,6 @@ async def is_serializable(request: Request) -> bool:
             asked = await offload(len(request.body), read, "TxnRequest", request.body)
             return read_policy(asked) == "eventual"
     return False
-
-
-def gathered(rest: Iterator[bytes]) -> bytes:
-    """Joins the next pieces of an answer. Less than PIECE bytes: these were the last."""
-    data = bytearray()
-    for piece in rest:
-        data += piece
-        if len(data) >= PIECE:
-            break
-    return bytes(data)
-
-
-async def chunks(data: bytes, rest: Iterator[bytes]) -> AsyncGenerator[bytes, None]:
-    while data:
-        yield data
-        data = gathered(rest)
 
 
 async def understood(reading: Callable[[bytes], Any], request: Request) -> Any:

@@ -70,6 +70,7 @@ class Watch:
                 if found.revision + 1 >= self.first:
                     events += self.events(found.changes)
                 if len(events) >= AT_ONCE:
+                    found = None
                     break
             else:
                 found = None

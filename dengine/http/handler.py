@@ -21,7 +21,7 @@ a handler takes: it has deadlines of its own.
 import asyncio
 import re
 from binascii import a2b_base64
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 from urllib.parse import parse_qs
@@ -124,6 +124,25 @@ async def offload(size: int, work: Callable[..., T], *arguments: Any) -> T:
     if size > INLINE_BYTES:
         return await asyncio.to_thread(work, *arguments)
     return work(*arguments)
+
+
+def body_of(pieces: Iterator[bytes]) -> bytes | AsyncGenerator[bytes, None]:
+    """Returns a short body whole, and a long one as a stream that is made as the client reads."""
+    def gathered() -> bytes:
+        data = bytearray()
+        for piece in pieces:
+            data += piece
+            if len(data) >= INLINE_BYTES:
+                break
+        return bytes(data)
+
+    async def chunks(data: bytes) -> AsyncGenerator[bytes, None]:
+        while data:
+            yield data
+            data = gathered()
+
+    first = gathered()
+    return first if len(first) < INLINE_BYTES else chunks(first)
 
 
 def as_json(value: object, status: int = 200) -> Answer:

@@ -5,10 +5,11 @@ its bytes are made.
 """
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 import msgspec
+from msgspec.json import encode
 
 from dengine._core.calls import writes
 from dengine._core.calls.engine import Gate
@@ -20,6 +21,7 @@ from dengine.http.admission import permit, permit_steps
 from dengine.http.handler import (
     Answer,
     Request,
+    body_of,
     check_json_size,
     from_base64,
     offload,
@@ -27,7 +29,7 @@ from dengine.http.handler import (
     refusal,
     refused,
 )
-from dengine.http.ranges import LARGE, number, text_of
+from dengine.http.ranges import number, text_of
 from dengine.outcome import OUTCOMES, partly, sentence
 
 if TYPE_CHECKING:
@@ -37,7 +39,9 @@ MARKS = {b"\xef\xbb\xbf": "utf-8-sig", b"\xff\xfe": "utf-16", b"\xfe\xff": "utf-
 EXAMPLE = '{"compare": [{"key": "a", "revision": 5}], "then": [{"delete": {"key": "a"}}]}'
 BOUNDS = ("prefix", "start", "end", "limit")
 DEPTH = 7                       # of lists and objects, down to a comparison of a nested transaction
-ITEM_BYTES = 80                 # of an item in JSON, without its key and value
+# The only field in the result of these steps.
+FIELDS = {"put": "revision", "delete": "deleted", "delete_range": "deleted", "count": "count",
+          "add": "value"}
 
 
 class Transactions:
@@ -54,11 +58,11 @@ class Transactions:
             told = await commit(self.gate, request, write)
         except Error as error:
             if (isinstance(error, TooLargeError) and error.outcome not in OUTCOMES
-                    and len(request.body) > LARGE):  # an empty key is a TooLargeError too
+                    and "the key is empty" not in str(error)):  # that is a TooLargeError too
                 return refusal(f"{sentence(str(error))}.", "transaction_too_large", 413)
             return refused(error, "bad_json")
-        body = await offload(ITEM_BYTES * count_items(told.results), encoded, steps, told)
-        return Answer(body, headers={"Dengine-Revision": str(told.revision)})
+        return Answer(body_of(encoded(steps, told)),
+                      headers={"Dengine-Revision": str(told.revision)})
 
     def parse(self, request: Request) -> tuple[list[Any], Write[Any]]:
         """Returns the three lists of the transaction and its command, if it may be proposed."""
@@ -91,7 +95,7 @@ class Deletions:
                     break
         except Error as error:
             return refused(partly(deleted) if deleted else error, "bad_query")
-        return Answer(msgspec.json.encode({"revision": revision, "deleted": deleted}),
+        return Answer(encode({"revision": revision, "deleted": deleted}),
                       headers={"Dengine-Revision": str(revision)})
 
 
@@ -149,40 +153,38 @@ def plain(said: Any, depth: int = 1) -> Any:
     return found
 
 
-def count_items(results: list[Any] | None) -> int:
-    """Counts the results of steps and the items of their ranges."""
-    count = 0
-    for raw in results or ():
-        nested = isinstance(raw, tuple) and isinstance(raw[1], list)
-        count += count_items(raw[1]) if nested else len(raw) if isinstance(raw, list) else 1
-    return count
+def encoded(steps: list[Any], told: Told) -> Iterator[bytes]:
+    """Yields the JSON of the answer, in pieces of at most one key and value."""
+    yield b'{"succeeded":%b,"revision":%d,"number":%d,"results":' % (
+        encode(told.held), told.revision, writes.signed(told.number))
+    if told.results is None:
+        yield b"null"
+    else:
+        yield from results(steps[2 - told.held], told.results, told.revision)
+    yield b"}"
 
 
-def encoded(steps: list[Any], told: Told) -> bytes:
-    return msgspec.json.encode({
-        "succeeded": told.held, "revision": told.revision, "number": writes.signed(told.number),
-        "results": None if told.results is None else shown(steps[2 - told.held], told)})
-
-
-def shown(steps: Any, told: Told) -> list[Any]:
-    """What each step gave, as JSON."""
-    return [given(step, raw, told) for step, raw in zip(steps, told.results or (), strict=True)]
-
-
-def given(step: Mapping[str, Any], raw: Any, told: Told) -> Any:
-    name, fields = next(iter(step.items()))
-    if name == "put":
-        return {"revision": told.revision}
-    if name in ("delete", "delete_range"):
-        return {"deleted": raw}
-    if name in ("get", "entry"):
-        return None if raw is None else item(raw)
-    if name in ("items", "keys"):
-        return {"items": [item(each) for each in raw]}
-    if name == "txn":
-        return {"succeeded": raw[0], "results": shown(
-            fields.get("then" if raw[0] else "otherwise") or (), told._replace(results=raw[1]))}
-    return {"count" if name == "count" else "value": raw}
+def results(steps: Any, given: list[Any], revision: int) -> Iterator[bytes]:
+    """Yields the list of what each step gave."""
+    yield b"["
+    for place, (step, raw) in enumerate(zip(steps, given, strict=True)):
+        (name, fields), = step.items()
+        if place:
+            yield b","
+        if name == "txn":
+            yield b'{"succeeded":%b,"results":' % encode(raw[0])
+            yield from results(fields.get("then" if raw[0] else "otherwise") or (), raw[1],
+                               revision)
+            yield b"}"
+        elif name in ("items", "keys"):
+            yield b'{"items":['
+            yield from (b"," * (i > 0) + encode(item(each)) for i, each in enumerate(raw))
+            yield b"]}"
+        elif name in ("get", "entry"):
+            yield encode(raw and item(raw))
+        else:
+            yield encode({FIELDS[name]: revision if name == "put" else raw})
+    yield b"]"
 
 
 def item(raw: tuple[bytes, bytes | None, int, int, int, int]) -> dict[str, Any]:

@@ -15,9 +15,9 @@ from dengine._core.store.steps cimport (ABOVE, ADD, CLEAR, COUNT, CREATED, EQUAL
                                         NEST, NEWEST, ONLY_COUNT, ONLY_KEYS, READ, REMOVE, REVERSE,
                                         SET, TELLS_FOUND, TTL, UNEQUAL, VALUE, VERSION, Parts,
                                         take_comparison, take_parts, take_step)
-from dengine._core.store.tree cimport (Cursor, item_drop, item_new, tree_drop, tree_hold, tree_insert,
-                                       tree_next, tree_previous, tree_remove, tree_seek,
-                                       tree_seek_below)
+from dengine._core.store.tree cimport (Cursor, item_drop, item_new, tree_drop, tree_hold,
+                                       tree_insert, tree_next, tree_previous, tree_remove,
+                                       tree_seek, tree_seek_below)
 
 from dengine.errors import InvariantError
 from dengine.outcome import failure

@@ -1,0 +1,294 @@
+"""The etcd port with large requests, many waiters, and a node that loses its quorum."""
+from __future__ import annotations
+
+import asyncio
+import http.client
+import json
+import random
+import socket
+import time
+from base64 import b64decode
+from collections.abc import AsyncIterator, Awaitable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from dengine import Engine
+from dengine._core.calls import leases
+from dengine.etcd import gateway as gateways
+from dengine.etcd.kv import check
+from dengine.etcd.messages import decoded
+from dengine.etcd.refusals import Refused
+from dengine.http.handler import INLINE_BYTES, Request
+from dengine.schema import Limits
+from dengine.server import patient
+from tests.cluster import eventually, request
+from tests.engines import run
+from tests.etcd.clients.gateways import Gateways
+from tests.etcd.test_gateway import WITHIN_S, Stream, ask, b64, locks_of
+
+
+class Port:
+    """The gateway of an engine, called without HTTP."""
+
+    def __init__(self, engine: Engine) -> None:
+        self.engine = engine
+        node: Any = SimpleNamespace(status=lambda: {"cluster_id": "1"}, turn=engine.turn)
+        config: Any = SimpleNamespace(cluster=SimpleNamespace(node_id=1),
+                                      limits=Limits(value_bytes=1 << 20),
+                                      tls=SimpleNamespace(certificate=""))
+        self.gateway = gateways.Gateway(engine, node, config, 10)
+
+    async def answer(self, path: str, body: bytes) -> Any:
+        return await self.gateway.handler("POST", f"/v3/{path}")(
+            Request("POST", f"/v3/{path}", "", {}, body))
+
+    async def pieces(self, path: str, **fields: Any) -> list[bytes]:
+        body = (await self.answer(path, json.dumps(fields).encode())).body
+        return [body] if isinstance(body, bytes) else [piece async for piece in body]
+
+    async def __call__(self, path: str, **fields: Any) -> Any:
+        return json.loads(b"".join(await self.pieces(path, **fields)))
+
+
+@asynccontextmanager
+async def opened(directory: Path) -> AsyncIterator[Port]:
+    async with Engine.open(directory) as engine:
+        await engine.wait_leader(timeout=WITHIN_S)
+        yield Port(engine)
+
+
+async def longest_step(work: Awaitable[Any]) -> tuple[Any, float]:
+    """Returns the result, and the most CPU seconds that the loop spent without yielding."""
+    task, longest = asyncio.ensure_future(work), 0.0
+    while not task.done():
+        began = time.thread_time()
+        await asyncio.wait([task], timeout=0.001)
+        longest = max(longest, time.thread_time() - began)
+    return task.result(), longest
+
+
+# ---------------------------------------------------------------------------------------- ranges
+def test_a_long_range_is_streamed_from_one_revision(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with opened(tmp_path) as port:
+            rng = random.Random(1)
+            for _ in range(8):
+                async with port.engine.batch() as batch:
+                    for i in rng.sample(range(3000), 1000):
+                        batch[f"r{i:04}"] = str(rng.randrange(50)) * 20
+            whole = {"key": b64("r"), "range_end": b64("s")}
+            pieces = await port.pieces("kv/range", **whole)
+            assert len(pieces) > 3
+            assert max(map(len, pieces)) < 2 * INLINE_BYTES
+            answer = await port.answer("kv/range", json.dumps(whole).encode())
+            async with port.engine.batch() as batch:
+                for i in range(0, 3500, 2):
+                    batch[f"r{i:04}"] = "new"
+                    del batch[f"r{i + 1:04}"]
+            then = json.loads(b"".join([piece async for piece in answer.body]))
+            assert then == json.loads(b"".join(pieces))
+            past = {**whole, "revision": then["header"]["revision"]}
+            assert (await port("kv/range", **past))["kvs"] == then["kvs"]
+            for target, key in (("VALUE", lambda kv: b64decode(kv["value"])),
+                                ("MOD", lambda kv: int(kv["mod_revision"]))):
+                found = await port("kv/range", **past, sort_target=target, sort_order="DESCEND",
+                                   limit=2000)
+                assert found["kvs"] == sorted(then["kvs"], key=key, reverse=True)[:2000]
+                assert (found["more"], found["count"]) == (True, then["count"])
+
+    run(main())
+
+
+def test_a_header_has_the_revision_that_was_read(tmp_path: Path,
+                                                 monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        async with opened(tmp_path) as port:
+            async def pin_then_write(**more: Any) -> Any:
+                pin = await Engine.pin(port.engine, **more)
+                await port.engine.put("k", "later")
+                return pin
+
+            await port.engine.put("k", "v")
+            monkeypatch.setattr(port.engine, "pin", pin_then_write)
+            found = await port("kv/range", key=b64("k"))
+            assert found["header"]["revision"] == found["kvs"][0]["mod_revision"]
+
+    run(main())
+
+
+def test_bounds_may_be_longer_than_a_key(tmp_path: Path) -> None:
+    """Clients add a zero byte to a key to name it alone, or to read on behind it."""
+    async def main() -> None:
+        async with opened(tmp_path) as port:
+            key = "k" * 4096
+            for name in (key, "l"):
+                await port.engine.put(name, "v")
+            found = await port("kv/txn", success=[
+                {"request_range": {"key": b64(key + "\0"), "range_end": b64("\0")}},
+                {"request_range": {"key": b64(key), "keys_only": True}},
+                {"request_delete_range": {"key": b64(key + "k")}},
+                {"request_delete_range": {"key": b64(key), "range_end": b64(key + "\0")}}],
+                compare=[{"key": b64(key + "k"), "target": "VERSION", "version": 0}])
+            behind, alone, none, one = (next(iter(each.values())) for each in found["responses"])
+            assert [kv["key"] for kv in behind["kvs"] + alone["kvs"]] == [b64("l"), b64(key)]
+            assert (none.get("deleted"), one["deleted"]) == (None, "1")
+            await port.engine.put(key, "v")
+            assert (await port("kv/deleterange", key=b64(key), prev_kv=True))["prev_kvs"]
+
+    run(main())
+
+
+# ---------------------------------------------------------------------------------- transactions
+def test_keys_only_does_not_count_values_and_reads_skip_the_log(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with opened(tmp_path) as port:
+            await port.engine.put("f", bytes(1 << 20))
+            last = port.engine.status()["last"]
+            for revision in (0, 2):
+                reads = [{"request_range": {"key": b64("f"), "range_end": b64("g"),
+                                            "keys_only": keys_only, "revision": revision}}
+                         for keys_only in (True, False)]
+                assert len((await port("kv/txn", success=reads[:1] * 40))["responses"]) == 40
+                assert "too large" in (await port("kv/txn", success=reads[1:] * 40))["message"]
+            assert port.engine.status()["last"] == last
+            assert int((await gateways.Members(SimpleNamespace(
+                status=port.engine.status, turn=port.engine.turn), SimpleNamespace(
+                    tls=SimpleNamespace(certificate=""))).status(None))["dbSize"]) > 1 << 20
+
+    run(main())
+
+
+@pytest.mark.parametrize("end", ["", "!"])
+def test_a_large_transaction_does_not_hold_up_the_loop(tmp_path: Path, end: str) -> None:
+    nested = [{"request_txn": {"success": [
+        {kind: {"key": b64(key := f"{kind}{i:02}{j:03}"), "range_end": b64(end and key + end)}}
+        for j in range(120)]}}
+        for i in range(40) for kind in ("request_put", "request_delete_range")]
+    body = json.dumps({"success": nested}).encode()
+
+    async def main() -> None:
+        async with opened(tmp_path) as port:
+            answer, longest = await longest_step(port.answer("kv/txn", body))
+            assert answer.status == 200
+            assert longest < 0.25
+
+    run(main())
+
+
+def test_a_put_may_not_follow_a_deletion_of_its_key() -> None:
+    def is_refused(*operations: Any) -> bool:
+        try:
+            check(decoded("TxnRequest", {"success": list(operations)}))
+        except Refused:
+            return True
+        return False
+
+    put = {"request_put": {"key": b64("c")}}
+    wide, short = ({"request_delete_range": {"key": b64("a"), "range_end": b64(end)}}
+                   for end in "dc")
+    inner_put, inner_wide = ({"request_txn": {"success": [each]}} for each in (put, wide))
+    assert all(is_refused(*each) for each in (
+        (put, short, wide), (inner_put, wide), (put, inner_wide), (inner_wide, inner_put),
+        (put, inner_put)))
+    assert not any(is_refused(*each) for each in (
+        (short, put), (inner_put, inner_wide),
+        ({"request_txn": {"success": [put], "failure": [wide]}},)))
+
+
+# ----------------------------------------------------------------------------------------- locks
+async def hand_over_seconds(engine: Engine, waiters: int) -> float:
+    """Serves all waiters in their order; returns the median CPU time of the first hand-overs."""
+    locks = locks_of(engine)
+    ids = await asyncio.gather(*(leases.grant(engine, 600_000) for _ in range(waiters)))
+    tasks = [asyncio.create_task(locks.lock(SimpleNamespace(name=b"n", lease=id))) for id in ids]
+    held, times = await tasks[0], []
+    for place, task in enumerate(tasks[1:], 1):
+        assert not task.done(), place
+        began = time.thread_time()
+        await locks.unlock(SimpleNamespace(**held))
+        held = await task
+        times.append(time.thread_time() - began)
+    await locks.unlock(SimpleNamespace(**held))
+    assert not locks.queues
+    return sorted(times[:9])[4]
+
+
+def test_a_hand_over_costs_the_same_with_many_waiters(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with opened(tmp_path) as port:
+            few = await hand_over_seconds(port.engine, 10)
+            many = await hand_over_seconds(port.engine, 5000)
+            print(f"a hand-over: {few * 1e6:.0f} us with 10, {many * 1e6:.0f} us with 5,000")
+            assert many < 4 * few
+
+    run(main())
+
+
+def test_a_waiter_whose_lease_ends_is_told_at_once(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with opened(tmp_path) as port:
+            ids = [await leases.grant(port.engine, 600_000) for _ in range(3)]
+            first, second, third = (
+                asyncio.create_task(port("lock/lock", name=b64("n"), lease=id)) for id in ids)
+            held = await first
+            await leases.revoke(port.engine, ids[1])
+            assert (await second)["code"] == 5
+            assert not third.done()
+            await port("lock/unlock", key=held["key"])
+            assert "key" in await third
+
+    run(main())
+
+
+# ---------------------------------------------------------------------------------------- quorum
+def test_a_node_without_a_quorum_ends_watches_and_lock_waits(tmp_path: Path) -> None:
+    with Gateways(tmp_path, 3) as cluster, ThreadPoolExecutor() as pool:
+        leader = cluster.wait_leader()
+        left, gone = (i for i in cluster.nodes if i != leader)
+        port = cluster.ports[left]
+        for _ in range(30):     # a watch from now on begins behind what the leader acknowledged
+            put = ask(cluster.ports[leader], "kv/put", key=b64("k"), value=b64("v"))
+            watch = http.client.HTTPConnection("127.0.0.1", port, timeout=WITHIN_S)
+            watch.request("POST", "/v3/watch", json.dumps({"create_request": {"key": b64("k")}}))
+            created = json.loads(watch.getresponse().read1())["result"]["header"]
+            watch.close()
+            assert int(created["revision"]) >= int(put.json["header"]["revision"])
+        streams = [Stream(port, key=b64("k"), progress_notify=notify) for notify in (False, True)]
+        assert ask(port, "lock/lock", name=b64("n")).status == 200
+        waiter = pool.submit(ask, port, "lock/lock", WITHIN_S, name=b64("n"))
+        eventually("it waits", lambda: ask(
+            port, "kv/range", key=b64("n/"), range_end=b64("n0")).json["count"] == "2", WITHIN_S)
+        cluster.kill(leader, gone)
+        late = pool.submit(ask, port, "watch", create_request={"key": b64("k")})
+        for stream in streams:
+            error = json.loads(stream.answer.read())["error"]
+            assert (error["grpc_code"], error["message"]) == (14, "etcdserver: no leader")
+            stream.close()
+        assert (waiter.result().json["code"], late.result().json["code"]) == (14, 14)
+        assert request(port, "GET", "/health?serializable=true").json == {"health": "true"}
+        found = ask(port, "kv/txn", success=[
+            {"request_range": {"key": b64("k"), "serializable": True}}])
+        assert found.json["responses"][0]["response_range"]["count"] == "1"
+
+
+@pytest.mark.parametrize(("path", "fields", "expected"), [
+    ("range", {"serializable": True}, True), ("put", {"serializable": True}, False),
+    ("txn", {"success": [{"request_range": {"serializable": True}}]}, True),
+    ("txn", {"success": [{"request_range": {"serializable": True}}, {"request_put": {}}]}, False)])
+def test_only_serializable_reads_skip_the_check_for_revoked_tokens(path: str, fields: Any,
+                                                                   expected: bool) -> None:
+    asked = Request("POST", f"/v3/kv/{path}", "", {}, json.dumps(fields).encode())
+    assert asyncio.run(gateways.is_serializable(asked)) == expected
+
+
+def test_accepted_connections_have_tcp_keep_alive() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        patient(server, 60_000)
+        with socket.create_connection(server.getsockname()), server.accept()[0] as accepted:
+            assert accepted.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+            assert accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) <= 30
