@@ -24,7 +24,7 @@ export DENGINE_BUILD
 
 .DELETE_ON_ERROR:
 .PHONY: help install start-cluster start-node1 start-node2 start-node3 start-nginx test sim mutants \
-        chaos torture life spec sanitize guard histories released lint bench bench-quick \
+        chaos torture life spec sanitize guard fuzz histories released lint bench bench-quick \
         bench-peers wheel wheels image docs site release clean
 
 help: ## this list
@@ -95,6 +95,9 @@ sanitize: $(BUILT_TESTS) $(INSTALLED) ## ASan, UBSan, TSan, Store of 8 threads: 
 
 guard: $(BUILT_TESTS) $(INSTALLED) ## instructions of core operations against guard.json: UPDATE=1
 	$(RUN) -m tests.guard $(if $(UPDATE),--update)
+
+fuzz: $(BUILT_TESTS) $(INSTALLED) ## damaged input for the parsers: SECONDS= SEED=
+	$(RUN) -m tests.fuzz $(if $(SECONDS),--seconds $(SECONDS)) $(if $(SEED),--seed $(SEED))
 
 released: $(BUILT_TESTS) $(INSTALLED) ## this version beside the released one, which it builds once
 	$(RUN) -m tests.released.versions

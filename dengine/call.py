@@ -15,7 +15,7 @@ from typing import Generic, TypeVar
 
 from dengine import errors
 from dengine.endpoint import Endpoint, Place
-from dengine.exchange import Answer, Connection, Copies, Lookup, Lost, Rest, WrongPort
+from dengine.exchange import MALFORMED, Answer, Connection, Copies, Lookup, Lost, Rest, WrongPort
 from dengine.outcome import OUTCOMES, Data, Meaning, Then
 from dengine.reply import HTTP_PORT, error_of, refusal_in
 from dengine.request import Request
@@ -83,7 +83,7 @@ class Call(Generic[T]):
                 else:
                     break
                 if answer is not None:
-                    return self.request.result(answer)
+                    return self.result(answer)
             raise self.failure()
         except (errors.ConflictError, errors.LeaseLostError) as error:
             raise self.request.refused(error) from None
@@ -212,6 +212,16 @@ class Call(Generic[T]):
     def close(self, fd: int) -> None:
         del self.open[fd]
         self.poll.unregister(fd)
+
+    def result(self, answer: Answer) -> T:
+        try:
+            return self.request.result(answer)
+        except errors.Error:
+            raise
+        except MALFORMED as error:
+            row = OUTCOMES["OUTCOME_UNKNOWN" if self.write else "NO_LEADER"]
+            raise error_of(row, row.message(
+                "the response is malformed", "check the proxies in front of the nodes")) from error
 
     def judge(self, place: Place, connection: Connection, answer: Answer) -> Answer | None:
         """Is it the last word? Raises what it says, if so."""

@@ -27,6 +27,10 @@ KEEP_S = 10.0  # a connection that was idle for longer is not used again: nodes 
 UNACKNOWLEDGED_MS = 10_000
 RAFT = b"not a dengine peer"  # what a node says to HTTP on the port where it expects other nodes
 
+# What decoding a response raises if it has not the form that a node sends.
+MALFORMED = (ValueError, TypeError, LookupError, AttributeError, ArithmeticError, RecursionError,
+             StopIteration, AssertionError)
+
 
 class Lost(Exception):
     """There is no answer. `sent`: all of the request was, so that it may have been obeyed."""

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
 from dengine import errors
-from dengine.exchange import Answer, Lost, Rest, WrongPort
+from dengine.exchange import MALFORMED, Answer, Lost, Rest, WrongPort
 from dengine.request import Bytes, Request, as_bytes
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ class Feed:
         self.closed = False
         self.next_at = 0.0  # when a node may be asked, likewise
         self._pause = 0.0
-        self._here: deque[tuple[int, Any]] = deque()  # revision and changes; None: there are none
+        self._here: deque[tuple[int, Event | None]] = deque()  # None: nothing was changed
         self._cut: list[bytes] = []  # the beginning of a line
         self._said: dict[bytes, bytes] = {}  # the fields of an event that is not whole
         self._gone: dict[object, int] = {}  # who has what is needed no more; the oldest it has
@@ -76,7 +76,7 @@ class Feed:
                 self.revision = self.given = revision
                 continue
             self.revision, self.given = revision - 1, revision
-            return _event(revision, changes)
+            return changes
         return None
 
     # ------------------------------------------------------------------------------ what is said
@@ -96,9 +96,16 @@ class Feed:
         self.heard = time.monotonic()
         first, *lines = part.split(b"\n")
         self._cut.append(first)
-        for line in lines:
-            self._line(b"".join(self._cut))
-            self._cut = [line]
+        try:
+            for line in lines:
+                self._line(b"".join(self._cut))
+                self._cut = [line]
+                if self.rest is None:  # it was left
+                    break
+        except errors.Error:
+            raise
+        except MALFORMED:  # the next node goes on behind the last whole event
+            self.leave()
 
     def silent_s(self) -> float:
         """Seconds that are left for the node to say something."""
@@ -135,7 +142,7 @@ class Feed:
             self._compacted(int(json.loads(said[b"data"])["revision"]))
         elif b"id" in said:
             revision = int(said[b"id"])
-            changes = json.loads(said[b"data"]) if b"data" in said else None
+            changes = _event(revision, json.loads(said[b"data"])) if b"data" in said else None
             if self.revision is not None and revision > self.revision:
                 self._gone, self._asked, self._pause = {}, 0, 0.0
             self._here.append((revision, changes))

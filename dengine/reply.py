@@ -35,7 +35,7 @@ def refusal_in(answer: Answer, write: bool, url: str) -> Refusal | None:
     if ours and (answer.status < 300 or (answer.status == 404 and not write)):
         return None
     problem: object = None
-    with suppress(ValueError):
+    with suppress(ValueError, RecursionError):
         problem = json.loads(answer.body)
     if not isinstance(problem, dict):
         problem = {}
@@ -52,7 +52,8 @@ def refusal_in(answer: Answer, write: bool, url: str) -> Refusal | None:
     if write and row.passes and b"idempotency-key" in answer.headers:
         row = OUTCOMES["OUTCOME_UNKNOWN"]  # a proxy may have sent it to another node before
     why = said if known is None else known.what
-    return Refusal(row, why, error_of(row, said, int(problem.get("revision") or 0)))
+    revision = problem.get("revision")
+    return Refusal(row, why, error_of(row, said, revision if isinstance(revision, int) else 0))
 
 
 def row_of(code: str, said: str) -> Meaning | None:

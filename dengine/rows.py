@@ -9,11 +9,12 @@ import sys
 from binascii import a2b_base64
 from collections import deque
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Any, Generic, NamedTuple, TypeVar
 from urllib.parse import quote
 
 from dengine import errors
-from dengine.exchange import Answer, Lost, Rest, WrongPort
+from dengine.exchange import MALFORMED, Answer, Lost, Rest, WrongPort
 from dengine.page import Page, are_apart, check_limit
 from dengine.request import Bytes, Consistency, Request, as_bytes, check_policy
 from dengine.transact import Seen
@@ -138,8 +139,13 @@ class Rows(Generic[T]):
                 return False
             if not part:
                 raise self.broken("the answer has no end")
-            self._take(part)
-            if self._whole and self._rest.part() != b"":  # else the connection is kept
+            try:
+                self._take(part)
+            except MALFORMED as error:
+                raise self.broken("the response is malformed") from error
+            if self._whole:
+                with suppress(Lost, WrongPort):
+                    self._rest.part()  # at the end of the response, this keeps the connection
                 self._rest.close()
         return True
 

@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from dengine.doors import Door
     from dengine.http.tracing import Spans
 
+KEEPALIVE_S = 15            # of silence before a client is probed, and between probes
 ETCD_S = 2.0                # without a leader; clients of etcd then ask another node
 DRAIN_S = 1.0               # beyond the longest request: for its answer to reach the client
 CLOSE_S = 10.0              # for the node to flush what it has; its log survives less
@@ -197,6 +198,7 @@ class Service:
                 gateway = Gateway(gate_to(self.node, self.config, ETCD_S), self.node, self.config,
                                   many, admission)
                 servers.append(http_server(self.config, most, gateway.find, guard=guard))
+                servers[-1].reword = gateway.reword
                 listeners.append(await open_door(each, servers[-1], self.node.identity,
                                                  backlog=BACKLOG))
                 logger.info("serving clients of etcd on port %d", each.getsockname()[1])
@@ -270,6 +272,10 @@ def patient(port: socket.socket, idle_timeout_ms: int) -> None:
         port.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, UNSENT)
         # Else a watch of a machine that is gone lasts until the kernel notices: 15 minutes.
         port.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 2 * idle_timeout_ms)
+        # That only counts while something is sent, and a watch of etcd may be silent for days.
+        port.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for option in (socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL):
+            port.setsockopt(socket.IPPROTO_TCP, option, KEEPALIVE_S)
 
 
 def runner_of(config: Config, held: contextlib.ExitStack) -> "AsyncRunner":

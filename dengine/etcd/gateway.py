@@ -135,16 +135,14 @@ class Gateway:
         async def admitted(request: Request) -> Answer | Problem:
             if self.admission is None:
                 return await call(request)
-            if not (self.admission.guard.sure or await is_serializable(request)
-                    or await self.admission.confirm()):
+            holder = await self.admission.identify(
+                request, stale=not self.admission.guard.sure and await is_serializable(request))
+            if holder is None:
                 return Refused(UNAVAILABLE, "etcdserver: no leader").answer()
-            request = replace(request, holder=request.who())
-            if request.holder.name:
-                return await call(request)
+            if holder.name:
+                return await call(replace(request, holder=holder))
             if "authorization" not in request.headers:
                 return Refused(INVALID, "etcdserver: user name is empty").answer()
-            if not await self.admission.confirm() or request.who().name:
-                return Refused(UNAVAILABLE, "etcdserver: no leader").answer()
             return Refused(UNAUTHENTICATED, "etcdserver: invalid auth token").answer()
 
         return admitted
@@ -163,7 +161,10 @@ class Gateway:
         except Error as error:
             return refused(error).answer()
         token = asked.password if "." in asked.password else f"{asked.name}.{asked.password}"
-        if not self.admission.guard.ask(token.encode(errors="replace"), ()).name:
+        said = token.encode(errors="replace")
+        if not self.admission.guard.ask(said, ()).name:
+            await self.admission.confirm()      # the token may be a new one
+        if not self.admission.guard.ask(said, ()).name:
             return Refused(INVALID, "etcdserver: authentication failed, invalid user ID or password"
                            ).answer()
         return Answer(written("AuthenticateResponse", {"header": self.header(), "token": token}))

@@ -29,18 +29,19 @@ STATUS = {UNKNOWN: 500, INVALID: 400, NOT_FOUND: 404, DENIED: 403, EXHAUSTED: 42
 class Refused(Exception):
     """A request that etcd would refuse with this code and text."""
 
-    def __init__(self, code: int, message: str) -> None:
+    def __init__(self, code: int, message: str, detail: str = "") -> None:
         super().__init__(message)
         self.code = code
         self.message = message
+        self.detail = detail                    # what etcd's fixed text does not say
 
     def answer(self) -> Answer:
         return Answer(self.body(), status=STATUS[self.code], code=f"etcd_{self.code}")
 
     def body(self) -> bytes:
         """For clients of all versions: some read `error`, and some `message`."""
-        return msgspec.json.encode(
-            {"error": self.message, "message": self.message, "code": self.code})
+        said = {"error": self.message, "message": self.message, "code": self.code}
+        return msgspec.json.encode(said | {"detail": self.detail} if self.detail else said)
 
     def in_stream(self) -> bytes:
         """Once an answer has begun."""
@@ -77,7 +78,7 @@ def to_come() -> Refused:
 def refused(error: Error) -> Refused:
     """What an error of the node is to a client of etcd."""
     if isinstance(error, AccessError):
-        return Refused(DENIED, "etcdserver: permission denied")
+        return Refused(DENIED, "etcdserver: permission denied", str(error))
     if isinstance(error, LeaseLostError):
         return no_lease()
     if isinstance(error, CompactedError):

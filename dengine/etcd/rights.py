@@ -9,8 +9,13 @@ from typing import TYPE_CHECKING, Any
 
 from dengine._core.http.access import EVERYBODY, Holder, Right
 from dengine.etcd.rows import bounds
-from dengine.http.admission import permit, permit_keys, permit_some
-from dengine.http.leases import held
+from dengine.http.admission import (
+    permit,
+    permit_keys,
+    permit_lease,
+    permit_lease_now,
+    permit_some,
+)
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Gate
@@ -32,14 +37,16 @@ async def permit_message(gate: Gate, holder: Holder, message: str, asked: Any) -
         permit_txn(holder, asked)
     elif message == "Lock":
         permit(holder, Right.WRITE, asked.name + b"/")
+        permit_lease(holder, Right.WRITE, asked.lease)
     elif message == "Unlock":
         permit_keys(holder, Right.WRITE, [asked.key])
-    elif message in ("LeaseGrant", "LeaseKeepAlive"):
+    elif message == "LeaseGrant":
         permit_some(holder, Right.WRITE)
+    elif message == "LeaseKeepAlive":
+        permit_lease(holder, Right.WRITE, asked.ID)
     elif message in ("LeaseRevoke", "LeaseTimeToLive"):
         right = Right.WRITE if message == "LeaseRevoke" else Right.READ
-        permit_some(holder, right)
-        permit_keys(holder, right, await held(gate, asked.ID) if asked.ID > 0 else [])
+        await permit_lease_now(gate, holder, right, asked.ID)
     elif message == "LeaseLeases":
         permit(holder, Right.READ)
     else:  # compaction, and what is to come
@@ -54,6 +61,7 @@ def permit_range(holder: Holder, right: int, asked: Any) -> None:
 
 def permit_put(holder: Holder, asked: Any) -> None:
     permit_keys(holder, Right.WRITE, [asked.key])
+    permit_lease(holder, Right.WRITE, asked.lease)
     if asked.prev_kv:
         permit_keys(holder, Right.READ, [asked.key])
 

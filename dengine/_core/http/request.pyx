@@ -291,11 +291,10 @@ cdef class RequestReader:
             r.kind = OTHER
             r.problem = NONE
             self.key = None
-        elif self.key is not None and not r.problem and not (
-                holder.may(READ if r.kind == GET_KEY else WRITE, self.key)
-                and (self.more is None or b"lock" not in self.more
-                     or holder.may(READ | WRITE, self.more[b"lock"]))):
-            r.problem = FORBIDDEN
+        elif self.key is not None and not r.problem:
+            self.detail = holder.denial(READ if r.kind == GET_KEY else WRITE, self.key, None, None)
+            if self.detail is not None:
+                r.problem = FORBIDDEN
         return 0
 
     cdef int take_more(self, bytes query) except -1:
@@ -435,7 +434,8 @@ cdef class RequestReader:
             r.problem = EMPTY_KEY
         elif unlikely(post is not None and self.asker.guard is not None):
             self.key = key
-            if not self.asker.who().may(WRITE, key):
+            self.detail = self.asker.who().denial(WRITE, key, None, None)
+            if self.detail is not None:
                 r.problem = FORBIDDEN
         if unlikely(<size_t>PyBytes_GET_SIZE(key) > self.limits.key_bytes
                     or <size_t>PyBytes_GET_SIZE(value) > self.limits.value_bytes) and not r.problem:
@@ -467,6 +467,12 @@ cdef class RequestReader:
                         if given is not UNSET}
             if (b"lock" in more) != (b"token" in more):
                 raise RequestError("lock and token belong together: nothing was changed; give both")
+            if self.asker.guard is not None:
+                self.detail = self.asker.who().denial(WRITE, key, more.get(b"lock"),
+                                                      more.get(b"lease"))
+                if self.detail is not None:
+                    r.problem = FORBIDDEN
+                    return None
             fence = (more[b"lock"], more[b"token"]) if b"lock" in more else None
             r.fenced = fence is not None
             if r.kind == DELETE_KEY:

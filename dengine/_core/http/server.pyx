@@ -629,7 +629,13 @@ cdef class Connection(Listener):
     cdef int deny(self, Slot slot, int problem) except -1:
         cdef Out *out = &self.server.out
         cdef size_t before = out.size
-        put_problem(out, slot.shape, problem, 0)
+        cdef Holder holder
+        if problem == FORBIDDEN:
+            holder = self.server.guard.ask(slot.authorization, self.reader.asker.certificate)
+            put_detailed(out, slot.shape, problem,
+                         holder.denial(READ if slot.op == GET else WRITE, slot.key, None, None))
+        else:
+            put_problem(out, slot.shape, problem, 0)
         return self.conclude(slot, problem, before)
 
     cdef uint64_t deadline(self, Slot slot) noexcept:
