@@ -20,6 +20,9 @@ INSTALLED := .venv/installed
 BUILT := .venv/built-$(DENGINE_BUILD)
 BUILT_TESTS := $(BUILT)-tests
 
+# As a path, not as an import hook, which type checkers cannot follow.
+EDITABLE := --config-settings editable_mode=compat --editable
+
 export DENGINE_BUILD
 
 .DELETE_ON_ERROR:
@@ -101,7 +104,7 @@ fuzz: $(BUILT_TESTS) $(INSTALLED) ## damaged input for the parsers: SECONDS= SEE
 
 released: $(BUILT_TESTS) $(INSTALLED) ## this version beside the released one, which it builds once
 	$(RUN) -m tests.released.versions
-	$(RUN) -m pytest tests/test_released.py $(TESTS)
+	$(RUN) -m pytest tests/test_released*.py $(TESTS)
 
 # cython-lint would start pycodestyle anew for each file, with these settings.
 STYLE := --filename='*.pyx,*.pxd' --max-line-length=100 \
@@ -188,15 +191,15 @@ $(BUILT_TESTS): $(CORE) $(SIM) setup.py $(TOOLS)
 
 # After the modules are built, with their line of progress each: pip would be silent.
 $(RUNNABLE): pyproject.toml setup.py $(TOOLS) | $(BUILT)
-	$(RUN) -m pip install --quiet --disable-pip-version-check --no-build-isolation --editable .
+	$(RUN) -m pip install --quiet --disable-pip-version-check --no-build-isolation $(EDITABLE) .
 	@touch $@
 
 $(INSTALLED): pyproject.toml setup.py $(TOOLS) | $(if $(filter test,$(MAKECMDGOALS)),$(BUILT_TESTS),$(BUILT))
 	$(RUN) -m pip install --quiet --disable-pip-version-check --no-build-isolation \
-		--editable '.[test,lint,wheel]'
+		$(EDITABLE) '.[test,lint,wheel]'
 	@touch $@ $(RUNNABLE)
 
 .venv/bench .venv/release .venv/site .venv/spec: .venv/%: $(INSTALLED)
 	$(RUN) -m pip install --quiet --disable-pip-version-check --no-build-isolation \
-		--editable '.[$*]'
+		$(EDITABLE) '.[$*]'
 	@touch $@

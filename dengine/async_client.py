@@ -26,12 +26,12 @@ from dengine.async_leases import AsyncLease, AsyncRenewer
 from dengine.async_locks import AsyncLock, lead
 from dengine.batches import DEFAULTS, LIMITS, AsyncBatch, Limits
 from dengine.call import LONGEST_S
-from dengine.errors import Error, OverloadedError
+from dengine.errors import Error, OverloadedError, RequestError
 from dengine.events import check_watch
 from dengine.exchange import Rest
 from dengine.feed import Feed
 from dengine.item import Item
-from dengine.locks import Waiting, fenced
+from dengine.locks import AGAIN_S, Place, ahead_in, fenced
 from dengine.login import File
 from dengine.mirrors import QUIET_S, AsyncMirror, State
 from dengine.nodes import Nodes
@@ -44,10 +44,12 @@ from dengine.transact import AsyncTransaction, Seen
 
 if TYPE_CHECKING:
     from dengine._core.base.borders import Entry, Event
+    from dengine.machines import Machine
 
 TIMER_S = 1e6  # at most, at once
 LIMITS_S = 60.0  # for which the limits of the nodes are cached
 T = TypeVar("T")
+M = TypeVar("M", bound="Machine")
 
 
 class AsyncClient(Nodes):
@@ -140,17 +142,23 @@ class AsyncClient(Nodes):
         Store.txn. Gives an Outcome(succeeded, revision, results)."""
         return await self._ask(fenced(txn.ask, compare, then, otherwise, fence), timeout)
 
-    def machine(self, name: str) -> RemoteCalls:
+    @overload
+    def machine(self, name: str) -> RemoteCalls: ...
+    @overload
+    def machine(self, name: str, kind: type[M]) -> type[M]: ...
+    def machine(self, name: str, kind: type[Machine] | None = None) -> Any:
         """A state machine of the cluster, to call its commands and queries:
         `await client.machine("ledger").transfer("ann", "bob", 5)`. It raises Refused if the machine
-        refused a command, and what `put` raises."""
-        return RemoteCalls(self._ask, name)
+        refused a command, and what `put` raises. With its class as `kind`, results have their
+        annotated types and calls are type-checked; without it results are JSON values."""
+        return RemoteCalls(self._ask, name, kind)
 
     async def transact(self, function: Callable[[AsyncTransaction], Awaitable[T]], *,
                        fence: Any = None, timeout: float | None = None) -> T:
         """Awaits function(t), which reads with `await t.get(key)` and `await t.items(prefix)`, and
         writes t[key] = value. What it wrote is written in one step if nothing that it read has
-        changed meanwhile; else it runs again. Gives what it returned. `timeout`: for each request.
+        changed meanwhile; else it runs again. Gives what it returned. `timeout` is for each
+        request, and for the retries together (60 s by default; then ConflictError).
         """
         async def begin() -> tuple[_Reader, bool]:
             return _Reader(self, timeout), False
@@ -158,7 +166,7 @@ class AsyncClient(Nodes):
         async def commit(compare: Steps, then: Steps) -> bool:
             return (await self.txn(compare, then, fence=fence, timeout=timeout)).succeeded
 
-        return await transact.run_async(function, begin, commit)
+        return await transact.run_async(function, begin, commit, transact.Retries(self, timeout))
 
     # ------------------------------------------------------------------------------------- leases
     async def item(self, key: Bytes, *, consistency: Consistency | None = None,
@@ -174,13 +182,13 @@ class AsyncClient(Nodes):
         return AsyncLease(self, ttl, timeout)
 
     async def _grant(self, ttl: float, timeout: float | None) -> int:
-        return await self._ask(grants.grant(ttl), timeout)
+        return await self._ask(grants.grant(ttl), timeout, for_lease=True)
 
     async def _renew(self, ids: Collection[int], timeout: float) -> Collection[int]:
-        return await self._ask(grants.renew(ids), min(timeout, self._timeout))
+        return await self._drive(grants.renew(ids), min(timeout, self._timeout))
 
     async def _revoke(self, id: int, timeout: float | None) -> bool:
-        return await self._ask(grants.revoke(id), timeout)
+        return await self._ask(grants.revoke(id), timeout, for_lease=True)
 
     async def _keys_of(self, id: int, timeout: float | None) -> list[bytes]:
         return await self._ask(grants.look(id), timeout) or []
@@ -198,11 +206,20 @@ class AsyncClient(Nodes):
         returns. When the lead is lost main is cancelled, and this asks again."""
         return await lead(lambda: self.lock(name, ttl), main)
 
-    async def _waiting(self, prefix: bytes, timeout: float) -> Waiting:
-        wanted = bounds(prefix, b"", None, None, False, "linearizable")
+    async def _place(self, prefix: bytes, key: bytes, token: int, timeout: float) -> Place:
         seconds = min(timeout, self._timeout)
+        with contextlib.suppress(RequestError):  # a node of version 0.2 does not have the route
+            return await self._ask(grants.place(key, token), seconds, for_lease=True)
+        wanted = bounds(prefix, b"", None, None, False, "linearizable")
         found = AsyncItems(lambda: self._ask(rows.entries(wanted), seconds), seconds)
-        return await found, found.revision
+        return Place(ahead_in(await found, key, token), found.revision)
+
+    def _watch_key(self, key: bytes, since: int, timeout: float) -> AsyncWatch:
+        feed = Feed(key, None, None, None, since, False, self._silence)
+        return AsyncWatch(feed, lambda wanted: self._drive(wanted, AGAIN_S), timeout)
+
+    async def _lock_entry(self, key: bytes, timeout: float) -> Any:
+        return await self._drive(request.entry(key, "linearizable"), timeout)
 
     # ------------------------------------------------------------------------------------- ranges
     def items(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
@@ -258,7 +275,7 @@ class AsyncClient(Nodes):
               previous: bool = False, timeout: float | None = None) -> AsyncWatch:
         """The changes of a key, or of a range, for `async for`: see Client.watch. It begins when
         the first event is asked for, or with `async with`."""
-        check_watch(key, prefix, start, end, since)
+        check_watch(key, prefix, start, end, since, timeout)
         feed = Feed(key, prefix, start, end, since, previous, self._silence)
         return AsyncWatch(feed, lambda wanted: self._ask(wanted, None), timeout)
 
@@ -298,9 +315,11 @@ class AsyncClient(Nodes):
         super()._after_fork()
 
     # ------------------------------------------------------------------------------------- waiting
-    async def _ask(self, wanted: Request[T], timeout: float | None) -> T:
+    async def _ask(self, wanted: Request[T], timeout: float | None, *,
+                   for_lease: bool = False) -> T:
+        """Requests for leases have a queue of their own, and renewals have none."""
         seconds = self._seconds(timeout)
-        turns = self._turns_here()
+        turns = self._turns_here()[for_lease]
         if turns.locked():
             seconds -= await self._turn(turns, seconds)
         else:
@@ -310,11 +329,11 @@ class AsyncClient(Nodes):
         finally:
             turns.release()
 
-    def _turns_here(self) -> asyncio.Semaphore:
+    def _turns_here(self) -> list[asyncio.Semaphore]:
         """A new loop, after the end of another or in a forked child, begins anew."""
         loop = asyncio.get_running_loop()
         if self._loop is not loop:
-            self._loop, self._turns = loop, asyncio.Semaphore(self._max_calls)
+            self._loop, self._turns = loop, [asyncio.Semaphore(self._max_calls) for _ in range(2)]
         return self._turns
 
     async def _turn(self, turns: asyncio.Semaphore, seconds: float) -> float:
@@ -413,22 +432,33 @@ class AsyncWatch(AsyncIterator["Event"]):
         return self._feed.revision or 0
 
     async def __anext__(self) -> Event:
-        async with asyncio.timeout(self._timeout), self._lock:
+        self._feed.check_process()
+        end = time.monotonic() + (float("inf") if self._timeout is None else self._timeout)
+        async with self._lock:
             while not self._feed.begun() or (event := self._feed.next()) is None:
                 if self._feed.closed:
                     raise StopAsyncIteration
-                await self._listen()
+                if not await self._listen(end - time.monotonic()):
+                    raise TimeoutError("nothing that this watch is for was changed in its time; it "
+                                       "goes on with the next call")
             return event
 
-    async def _listen(self) -> None:
+    async def _listen(self, seconds: float = float("inf")) -> bool:
+        """Listens to a node, and returns False when the time is over. Connecting is not cut short,
+        or a watch with a short timeout would never begin."""
         feed = self._feed
+        if feed.rest is None and feed.pause_s() > 0:
+            await asyncio.sleep(min(seconds, feed.pause_s()))
+            return seconds > 0
         if feed.rest is None:
-            await asyncio.sleep(feed.pause_s())
             feed.begin(await self._ask(feed.request()))
-        elif await _readable(feed.rest.fileno(), max(0.0, feed.silent_s())):
+        elif await _readable(feed.rest.fileno(), max(0.0, min(seconds, feed.silent_s()))):
             feed.read()
-        else:
+        elif feed.silent_s() <= 0:
             feed.leave()
+        else:
+            return seconds > 0
+        return True
 
     async def aclose(self) -> None:
         """Also for a task that waits."""
@@ -456,10 +486,16 @@ async def _readable(fd: int, seconds: float) -> bool:
     loop.add_reader(fd, _tell, readable, True)
     try:
         told: bool = await readable
-        return told
+        return told or _is_readable(fd)  # a timer that is due at once runs before the poll
     finally:
         timer.cancel()
         loop.remove_reader(fd)
+
+
+def _is_readable(fd: int) -> bool:
+    poll = select.poll()
+    poll.register(fd, select.POLLIN)
+    return bool(poll.poll(0))
 
 
 def _tell(waiting: asyncio.Future[bool], what: bool) -> None:

@@ -11,7 +11,19 @@ from types import TracebackType
 from typing import Any, Protocol, Self
 
 from dengine.errors import ClosedError, Error
-from dengine.leases import ENDED, LAST_S, LOOK_S, Held, Renewals, log, now, time_for
+from dengine.leases import (
+    ENDED,
+    EXTRA_S,
+    LAST_S,
+    LOOK_S,
+    RENEWED,
+    Held,
+    Renewals,
+    log,
+    now,
+    time_for,
+    to_verify,
+)
 
 
 class AsyncHolder(Protocol):
@@ -27,6 +39,8 @@ class AsyncHolder(Protocol):
     def _revoke(self, id: int, timeout: float | None) -> Awaitable[bool]: ...
 
     def _keys_of(self, id: int, timeout: float | None) -> Awaitable[list[bytes]]: ...
+
+    def _lock_entry(self, key: bytes, timeout: float) -> Awaitable[Any]: ...
 
 
 class AsyncLease(Held):
@@ -52,11 +66,14 @@ class AsyncLease(Held):
         self._cancelling = task.cancelling()  # by others, before
         sent = now()
         self.begin(await self._holder._grant(self.ttl, self._timeout), sent)
-        self._renewer = self._holder._renewers.get(self._loop) or AsyncRenewer(
-            self._holder._renewers, self._loop)
+        self._renewer = self._current_renewer()
         self._renewer.hold(self._id, self)
         self._timer = self._loop.call_soon(self._look)  # it may be too late already
         return self
+
+    def _current_renewer(self) -> AsyncRenewer:
+        return self._holder._renewers.get(self._loop) or AsyncRenewer(self._holder._renewers,
+                                                                      self._loop)
 
     def _look(self) -> None:
         """Cancels the body once the lease is lost."""
@@ -69,23 +86,26 @@ class AsyncLease(Held):
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None,
                         trace: TracebackType | None) -> None:
+        self._over = self.leaving = True
         self._timer.cancel()
-        self._over = True
         if self._process != os.getpid():
             return
         lost = self.lost and self._why != ENDED
         if self._cancelled and self._task.uncancel() > self._cancelling:
             lost = False  # somebody else cancelled it too
         if self._why != ENDED:
-            await _to_its_end(self._give_up(LAST_S if lost else self._timeout))
+            await _to_its_end(self._give_up(lost))
         if lost and (kind is None or (self._cancelled and kind is asyncio.CancelledError)):
             raise self.error() from error
         self.lose(ENDED)
 
-    async def _give_up(self, timeout: float | None) -> None:  # noqa: ASYNC109
+    async def _give_up(self, lost: bool) -> None:
         await self._renewer.drop(self._id)
-        with contextlib.suppress(Error):  # else its time ends it
-            await self._holder._revoke(self._id, timeout)
+        try:
+            await self._holder._revoke(self._id, LAST_S if lost else self._timeout)
+        except Error as error:
+            if not lost:
+                await self._current_renewer().release_later(self._id, self, error)
 
     async def keys(self) -> list[bytes]:
         """The keys that are on it."""
@@ -118,36 +138,59 @@ class AsyncRenewer:
         self._all, self._loop = all, loop
         self._renewals = Renewals()
         self._changed = asyncio.Event()
+        self._wakes_at = 0.0
         self._task = loop.create_task(self._run(), name="dengine-leases")
         all[loop] = self
 
     def hold(self, id: int, lease: AsyncLease) -> None:
         self._renewals.add(id, lease)
-        self._changed.set()
+        if lease.sent + RENEWED * lease.ttl < self._wakes_at:
+            self._changed.set()
 
     async def drop(self, id: int) -> None:
         """With the last one the task ends."""
         self._renewals.discard(id)
-        if self._renewals.wait() is None and self._all.get(self._loop) is self:
+        if not self._renewals and self._all.get(self._loop) is self:
             del self._all[self._loop]
             self._task.cancel()
             await asyncio.wait([self._task])
 
+    async def release_later(self, id: int, lease: AsyncLease, error: Error) -> None:
+        self._renewals.release_later(id, lease, error)
+        self._changed.set()
+        await self.drop(id)
+
     async def _run(self) -> None:
-        while True:
-            self._changed.clear()
-            wait = self._renewals.wait()
-            if wait == 0:
-                await self._renew()
-            else:
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(min(wait or LOOK_S, LOOK_S)):
-                        await self._changed.wait()
+        try:
+            while (wait := self._renewals.wait()) is not None:
+                self._changed.clear()
+                self._wakes_at = now() + min(wait, LOOK_S)
+                if wait == 0:
+                    await self._renew()
+                else:
+                    with contextlib.suppress(TimeoutError):
+                        async with asyncio.timeout(min(wait, LOOK_S)):
+                            await self._changed.wait()
+        finally:
+            if self._all.get(self._loop) is self:
+                del self._all[self._loop]
+
+    async def _release(self) -> None:
+        if (found := self._renewals.next_release()) is None:
+            self._renewals.failed()
+            return
+        id, lease = found
+        try:
+            await lease._holder._revoke(id, EXTRA_S)
+        except Exception as error:
+            self._renewals.released(id, error)
+        else:
+            self._renewals.released(id, None)
 
     async def _renew(self) -> None:
         asked: dict[int, Any] = self._renewals.due()
         if not asked:
-            self._renewals.failed()
+            await self._release()
             return
         sent = now()
         holder = next(iter(asked.values()))._holder
@@ -162,6 +205,11 @@ class AsyncRenewer:
             self._renewals.failed()
         else:
             self._renewals.confirm(asked, gone, sent)
+            with contextlib.suppress(Error):
+                for lease in to_verify(asked.values()):
+                    if self._renewals.wait() == 0:  # renewals come first
+                        break
+                    lease.verify(await holder._lock_entry(lease.lock[0], EXTRA_S))
         for lease in asked.values():
             if lease.lost:
                 lease._look()

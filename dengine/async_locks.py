@@ -17,11 +17,12 @@ from dengine.locks import (
     IN_USE,
     LOOK_S,
     Name,
-    Waiting,
-    before,
+    Place,
+    called,
+    is_loss,
     log,
     owner,
-    takes_lock,
+    queued,
 )
 from dengine.request import Bytes
 
@@ -40,9 +41,8 @@ class AsyncHolder(Protocol):
     def lease(self, ttl: float = 10) -> AsyncLease: ...
     def put(self, key: Bytes, value: Bytes, *, if_revision: int | None = None,
             lease: Any = None) -> Awaitable[int]: ...
-    def watch(self, key: Bytes | None = None, *, since: int | None = None,
-              timeout: float | None = None) -> Watched: ...
-    async def _waiting(self, prefix: bytes, timeout: float) -> Waiting: ...  # noqa: ASYNC109
+    def _place(self, prefix: bytes, key: bytes, token: int, timeout: float) -> Awaitable[Place]: ...
+    def _watch_key(self, key: bytes, since: int, timeout: float) -> Watched: ...
 
 
 class AsyncLock:
@@ -98,24 +98,37 @@ class AsyncLock:
     async def _wait(self, end: float) -> None:
         """Returns when it is its turn."""
         key = self._name.key(self._lease.id)
-        self.token = 0
+        self.token = await self._retrying(lambda: self._ask(key), end)
+        turn = asyncio.Event()
+        with queued((id(self._holder), self._name.raw, asyncio.get_running_loop()), self.token,
+                    turn):
+            try:
+                async with asyncio.timeout(None if self._timeout is None
+                                           else end - time.monotonic()):
+                    await turn.wait()
+            except TimeoutError:
+                raise self._name.late() from None
+            while (place := await self._retrying(self._look, end)).ahead:
+                await self._follow(place.ahead, place.revision, end)
+        self._lease.check()  # this process may have stood still
+        self._lease.lock = key, self.token
+
+    async def _retrying(self, request: Callable[[], Awaitable[T]], end: float) -> T:
         while True:
             try:
-                self.token = self.token or await self._ask(key)
-                waiting, revision = await self._look()
-                if (ahead := before(waiting, key, self.token)) is None:
-                    self._lease.check()  # this process may have stood still
-                    return
-                await self._follow(ahead.key, revision, end)
+                return await request()
             except UnavailableError:
                 if self._lease.lost or time.monotonic() > end:
                     raise
                 await asyncio.sleep(AGAIN_S)
 
-    async def _look(self) -> Waiting:
-        """Who asks for the lock. After the end of its lease an answer is worth nothing."""
-        self._lease.check()
-        return await self._holder._waiting(self._name.waiters, max(0.1, self._lease.remaining))
+    async def _look(self) -> Place:
+        """Raises LeaseLostError. After the end of its lease an answer is worth nothing."""
+        place = await self._holder._place(self._name.waiters, self._name.key(self._lease.id),
+                                          self.token, max(0.1, self._lease.remaining))
+        if place.ahead is None:
+            raise LeaseLostError("its lease ended")
+        return place
 
     async def _ask(self, key: bytes) -> int:
         """The revision at which its key was made."""
@@ -130,7 +143,7 @@ class AsyncLock:
         if left <= 0:
             raise self._name.late()
         try:
-            watch = self._holder.watch(key, since=since, timeout=left)
+            watch = self._holder._watch_key(key, since, left)
             try:
                 with suppress(TimeoutError, StopAsyncIteration):
                     await watch.__anext__()
@@ -138,13 +151,13 @@ class AsyncLock:
                 await watch.aclose()
         except RequestError:  # the node keeps no changes
             await asyncio.sleep(min(left, AGAIN_S))
+        except UnavailableError:  # or has no watch to spare: the caller polls instead
+            pass
 
     async def _is_first(self) -> bool:
         """Does the cluster say so?"""
         with suppress(Error):
-            key = self._name.key(self._lease.id)
-            waiting, _ = await self._look()
-            return before(waiting, key, self.token) is None
+            return not (await self._look()).ahead
         return False
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None,
@@ -193,12 +206,12 @@ async def lead(lock: Callable[[], AsyncLock], main: Callable[..., Awaitable[T]])
         try:
             async with asked as held:
                 try:
-                    return await (main(held) if takes_lock(main) else main())
-                except LeaseLostError:
-                    leads = await held._is_first()
+                    return await called(main, held)
+                except Exception as error:
+                    leads = is_loss(error) and await held._is_first()
                     raise
-        except LeaseLostError as error:
-            if leads:  # it was another lease, which is main's business
+        except Exception as error:
+            if leads or not is_loss(error):  # it was another lease, which is main's business
                 raise
             log.warning("the lead is lost, and asked for again: %s", error)
             await asyncio.sleep(AGAIN_S)

@@ -16,18 +16,22 @@ from typing import TYPE_CHECKING, Any
 from dengine import children
 from dengine._core.calls.orders import (
     give_up,
+    level,
     made,
     members,
     order,
     order_once,
     orders,
     serve,
+    voters,
 )
 from dengine.comparing import Comparison
 from dengine.errors import ClosedError, Error, RequestError, UnavailableError
 from dengine.home import CLOSED
-from dengine.machines import ENCODER, Command, Machine, Method, plain
-from dengine.runner import ANNOUNCE, Runner, key_of, lost, method_of
+from dengine.machines import ENCODER, Machine, Method
+from dengine.outcome import failure
+from dengine.runner import ANNOUNCE, Runner, answer, key_of, lost, method_of
+from dengine.verdicts import CONFIRM, PIECE, PIECE_BYTES, REQUEST, VOTE
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Consistency, Gate
@@ -36,6 +40,9 @@ if TYPE_CHECKING:
 SLICE_S = 0.005                 # then others in the loop have a turn
 FRESH_S = 1.0                   # how long it is known which versions all members have
 AGAIN_S = 0.5                   # between two attempts to tell the others
+LOOK_S = 0.25                   # between two looks at outcomes that are not final
+VOTE_S = 1.0                    # then a majority of the votes is enough
+STUCK_S = 5.0                   # then callers stop waiting for a final outcome
 
 log = logging.getLogger("dengine.machines")
 
@@ -53,8 +60,17 @@ class AsyncRunner:
         self.ended = False                      # the engine was closed, or its node has stopped
         self._gate: Callable[[], Gate | None] = nobody
         self.fresh_until = 0.0
+        self.agreed: dict[str, int] = {}        # from which `chosen` was made
+        self.chosen: dict[tuple[str, Method[Any, Any]], tuple[bytes, Method[Any, Any]]] = {}
         self.telling: asyncio.Task[None] | None = None
         self.comparison: Comparison | None = None
+        self.current = False                    # it has seen the whole log once since its start
+        self.timer: asyncio.TimerHandle | None = None
+        self.sending: asyncio.Task[None] | None = None      # its state, to another node
+        self.voted = self.confirmed = (0, 0)    # `resets` of the runner, and the last order covered
+        self.waits_for, self.waits_since = 0, 0.0           # the first undecided order
+        self.asked_at = 0.0                     # for the state of another node
+        self.error: Exception | None = None     # that has stopped the node
 
     # -------------------------------------------------------------------------- from the node
     def attach(self, turn: Turn) -> None:
@@ -74,25 +90,145 @@ class AsyncRunner:
         if self.ended:                          # and somebody has asked since
             self.end()
             return
+        if self.error is not None:              # the node is stopping
+            return
+        runner = self.runner
         try:
-            more = self.runner.run(orders(self.turn), time.monotonic() + SLICE_S, self.results,
-                                   settle, self.loop)
+            more = runner.run(orders(self.turn), time.monotonic() + SLICE_S, self.results, settle,
+                              self.loop)
+            if self.current and (runner.undecided or runner.verdicts.ballots
+                                 or runner.verdicts.requests):
+                self.take_part()
         except Exception as error:
+            self.error = error
             give_up(self.turn, error)
             return
         except BaseException:                   # Ctrl+C, in a loop that takes it so
-            self.runner.begin_again()
+            runner.begin_again()
             self.told()
             raise
-        while self.results and (number := next(iter(self.results))) <= self.runner.number:
-            settle(self.results.pop(number), lost("came with a snapshot of the leader"), well=False)
+        while self.results and (number := next(iter(self.results))) <= runner.settled:
+            settle(self.results.pop(number), lost("came with the state of another node"),
+                   well=False)
         for waiter, number in [*self.waiting.items()]:          # other threads add some
-            if number <= self.runner.number:
+            if number <= runner.settled:
                 del self.waiting[waiter]
                 settle(waiter, None, well=True)
+        if self.timer is None and (runner.stuck or not runner.verdicts.is_final(runner.number)):
+            self.timer = self.loop.call_later(LOOK_S, self.look)
         if more:
             self.told()
+        if more or runner.stuck:
             self.turn.go_on()
+
+    async def replay(self, gate: Gate) -> None:
+        """Runs the commands that the node has applied. Raises what its program cannot replay."""
+        if len(members(self.turn)) < 2:         # its whole log is committed within a moment
+            with contextlib.suppress(UnavailableError):
+                await gate.pin(consistency="linearizable")
+        count = orders(self.turn).count
+        while self.runner.number < count and not (self.error or self.ended or self.runner.stuck):
+            self.step()
+            await asyncio.sleep(0)
+        if self.error is not None:
+            raise self.error
+        if self.runner.stuck and len(members(self.turn)) < 2:
+            self.step()                         # the log may hold a state that gets it further
+            if self.runner.stuck:
+                raise self.runner.cannot_replay()
+
+    # ----------------------------------------------------------- agreeing on outcomes: verdicts.py
+    def take_part(self) -> None:
+        """Sends what the other nodes need from this one. Raises FormatError if none can go on."""
+        runner, verdicts = self.runner, self.runner.verdicts
+        if runner.stuck:
+            if {*members(self.turn)} <= {self.node, *verdicts.requests}:
+                raise runner.cannot_replay()
+            if time.monotonic() > self.asked_at + STUCK_S:
+                self.asked_at = time.monotonic()
+                log.error("%s; this node waits for the state of another one", runner.mismatch())
+                self.report(REQUEST, (self.node, runner.stuck))
+            return
+        self.asked_at = 0.0
+        if runner.undecided and (runner.resets, next(reversed(runner.undecided))) > self.voted:
+            above = self.voted[1] if self.voted[0] == runner.resets else 0
+            self.vote([node for node, up in voters(self.turn).items() if up], above)
+        if any(number <= runner.settled for number in verdicts.open_ballots()):
+            self.confirm()
+        if self.sending is None and any(number <= runner.settled
+                                        for number in verdicts.requests.values()):
+            self.sending = self.loop.create_task(self.send_state())
+
+    def vote(self, needed: list[int], above: int) -> None:
+        """Votes on the undecided orders after `above`. All voters are needed, unless `needed` has
+        a majority of them."""
+        all_voters = {*voters(self.turn)}
+        quorum = {self.node, *needed}
+        if 2 * len(quorum & all_voters) <= len(all_voters):
+            quorum |= all_voters
+        vote = self.runner.vote(self.node, sorted(quorum), above)
+        self.voted = max(self.voted, (self.runner.resets, max(vote[1] + vote[2])))
+        self.report(VOTE, vote)
+
+    def confirm(self) -> None:
+        if (self.runner.resets, self.runner.settled) > self.confirmed:
+            self.confirmed = self.runner.resets, self.runner.settled
+            self.report(CONFIRM, ())
+
+    async def leave(self) -> None:
+        """Confirms the last commands before the engine is closed, if that is quick."""
+        if not self.ended and not self.runner.verdicts.is_final(self.runner.settled):
+            with contextlib.suppress(Error):
+                await order_once(self.gate, self.order(CONFIRM, b""), None, LOOK_S)
+
+    def look(self) -> None:
+        """Repeats what may have been lost, and ends the waits that take too long."""
+        self.timer, runner, now = None, self.runner, time.monotonic()
+        if self.ended:
+            return
+        first = next(iter(runner.undecided), 0)
+        if first != self.waits_for:
+            self.waits_for, self.waits_since = first, now
+        if self.current and first and not runner.stuck and now > self.waits_since + VOTE_S:
+            ballot = runner.verdicts.ballots.get(first)
+            self.vote([] if ballot is None else [*ballot.voters], 0)
+        if first and now > self.waits_since + STUCK_S:
+            self.release(lost("has no final outcome yet"), failure("NO_LEADER", what=(
+                "the state machines of this node wait for the other nodes")))
+        if self.current and not runner.verdicts.is_final(runner.settled):
+            self.confirmed = 0, 0
+            self.confirm()
+        self.step()
+
+    async def send_state(self) -> None:
+        runner = self.runner
+        try:
+            head, state = (self.node, runner.settled, runner.verdicts.read), runner.settled_state()
+            for at in range(0, len(state), PIECE_BYTES):
+                number = await self.send(PIECE, (*head, at, len(state), state[at:at + PIECE_BYTES]))
+            while runner.verdicts.read < number and not self.ended:  # noqa: ASYNC110
+                await asyncio.sleep(SLICE_S)
+        except (Exception, SystemExit) as error:        # of the cluster, or of the program's `save`
+            log.error("the state of the machines could not be sent to another node: %r", error)
+            await asyncio.sleep(STUCK_S)
+        finally:
+            self.sending = None
+            self.told()
+
+    async def save(self) -> None:
+        """Replaces the commands so far by the state, so that a snapshot needs none of them."""
+        def begin() -> int:
+            self.step()
+            if not (self.runner.saving or self.runner.stuck or self.ended or self.error):
+                self.runner.save()
+                if not self.runner.verdicts.is_final(self.runner.number):
+                    self.confirm()
+            return self.runner.number
+
+        number, end = await self.between(begin), time.monotonic() + STUCK_S
+        while orders(self.turn).kept < number and not self.runner.unsaved and (  # noqa: ASYNC110
+                self.runner.saving or time.monotonic() < end) and not self.ended:
+            await asyncio.sleep(SLICE_S)
 
     # ------------------------------------------------------------------------------ the calls
     def start(self, gate: Gate, node: int) -> None:
@@ -106,10 +242,13 @@ class AsyncRunner:
         versions = self.runner.versions()
         while True:
             try:
+                await self.gate.pin(consistency="linearizable")
+                self.current = True
+                self.told()
                 await self.reach()
                 if self.runner.known.get(self.node) == versions:
                     return
-                await self.send(ANNOUNCE, (self.node, versions))
+                await self.ran(await self.send(ANNOUNCE, (self.node, versions)))
             except Error as error:
                 if not isinstance(error, UnavailableError) and error.outcome != "NOT_UPGRADED":
                     return                      # the engine is closed
@@ -145,8 +284,12 @@ class AsyncRunner:
                               "the engine is not started: nothing was changed; use `async with`")
         return gate
 
-    def send(self, key: bytes, args: Any) -> asyncio.Future[Any]:
-        return order(self.gate, self.results, made(key, ENCODER.encode(args)))
+    def order(self, key: bytes, args: bytes, is_kept: bool = False) -> bytes:
+        return made(key, args, is_kept, 0, 0,
+                    self.runner.settled if level(self.turn) >= 3 else None)
+
+    def send(self, key: bytes, args: Any) -> asyncio.Future[int]:
+        return order_once(self.gate, self.order(key, ENCODER.encode(args)))
 
     def close(self) -> None:
         if self.telling is not None:
@@ -162,28 +305,41 @@ class AsyncRunner:
         """Nothing is run here any more: who waits is told."""
         self.ended = True
         self.runner.close()
-        for waiter in self.results.values():
-            settle(waiter, lost("was not run here before the engine was closed"), well=False)
+        if self.timer is not None:
+            self.timer.cancel()
+        if self.sending is not None:
+            self.sending.cancel()
         gate = self._gate()
-        for waiter in [*self.waiting]:
-            settle(waiter, ClosedError(CLOSED) if gate is None else gate.refusal(), well=False)
-        self.results.clear()
-        self.waiting.clear()
+        self.release(lost("was not run here before the engine was closed"),
+                     ClosedError(CLOSED) if gate is None else gate.refusal())
 
-    def newest(self, name: str, method: Method[Any, Any]) -> Method[Any, Any]:
-        """The newest version of a command that all members have. Raises RequestError where there is
-        none."""
+    def release(self, of_commands: Error, of_queries: Exception) -> None:
+        """Ends all calls that wait, with these errors."""
+        for number in [*self.results]:
+            settle(self.results.pop(number), of_commands.again(), well=False)
+        for waiter in [*self.waiting]:
+            del self.waiting[waiter]
+            settle(waiter, of_queries, well=False)
+
+    def newest(self, machine: str, method: Method[Any, Any]) -> tuple[bytes, Method[Any, Any]]:
+        """Returns the key and the newest version of a command that all members have. Raises
+        RequestError where there is none."""
+        if self.runner.unsaved:
+            self.runner.check_room()
         agreed = self.runner.agreed
-        if not agreed or time.monotonic() > self.fresh_until:
-            self.fresh_until = time.monotonic() + FRESH_S
-            agreed = self.runner.agree(self.node, members(self.turn))
-        version = agreed[name]
-        if version == method.version:
-            return method
-        if version == 0:
-            raise RequestError(f"not all nodes have a version of {name} that this program has: "
-                               "nothing was changed; ask again when all run the new program")
-        return method.older[version]
+        if agreed is not self.agreed or not agreed or time.monotonic() > self.fresh_until:
+            self.fresh_until, self.chosen = time.monotonic() + FRESH_S, {}
+            agreed = self.agreed = self.runner.agree(self.node, members(self.turn))
+        if (found := self.chosen.get((machine, method))) is not None:
+            return found
+        for name in (method.name, *method.formerly):
+            if version := agreed.get(f"{machine}.{name}"):
+                found = key_of(machine, name, version), method.older.get(version, method)
+                self.chosen[machine, method] = found
+                return found
+        raise RequestError(f"not all nodes have a version of {machine}.{method.name} that this "
+                           "program has: nothing was changed; ask again when all run the new "
+                           "program")
 
     async def ask(self, machine: str, name: str, args: Sequence[Any], named: Mapping[str, Any],
                   consistency: Consistency | None, once: bytes) -> Any:
@@ -191,24 +347,33 @@ class AsyncRunner:
         `order_once`; else empty."""
         method = method_of(self.runner, machine, name)
         if not method.changes:
-            given = method.natural(args, named)
-            await self.reach(consistency)
-            return await self.read(method, machine, given)
-        method = self.newest(f"{machine}.{name}", method)
-        what = made(key_of(machine, name, method.version),
-                    method.encode(method.natural(args, named), {}), bool(once))
+            return await self.read(method, machine, method.natural(args, named), consistency)
+        key, method = self.newest(machine, method)
+        what = self.order(key, method.encode(method.natural(args, named), {},
+                                             self.runner.unknown[key]), bool(once))
         if not once:
             return await order(self.gate, self.results, what)
         number = await order_once(self.gate, what, once)
         try:
             await self.ran(number)
         except Error:
-            raise lost("was not run here before the node stopped") from None
+            raise lost("has no final outcome on this node") from None
         return await self.between(lambda: self.runner.result_of(number))
 
-    async def read(self, method: Method[Any, Any], machine: str, args: Sequence[Any]) -> Any:
-        return await self.between(
-            lambda: plain(method.function(self.runner.machines[machine], *args)))
+    async def read(self, method: Method[Any, Any], machine: str, args: Sequence[Any],
+                   consistency: Consistency | None,
+                   timeout: float | None = None) -> Any:  # noqa: ASYNC109
+        """Runs a query. A result that depends on undecided orders waits until they are final."""
+        runner = self.runner
+        while True:
+            await self.reach(consistency, timeout)
+            value, number, resets = await self.between(lambda: (
+                answer(runner.machines[machine], method, args), runner.number, runner.resets))
+            if consistency == "eventual":
+                return value
+            await self.ran(number)
+            if resets == runner.resets:
+                return value
 
     async def between(self, look: Callable[[], Any]) -> Any:
         """What that gives in the loop of the machines, where no order is half done."""
@@ -228,9 +393,8 @@ class AsyncRunner:
         await self.ran(orders(self.turn).count)
 
     async def ran(self, number: int) -> None:
-        """Waits until this order is done, or is the one that is being done. Raises what stopped the
-        node."""
-        if number > self.runner.number:
+        """Waits until the outcome of this order is final. Raises what stopped the node."""
+        if number > self.runner.settled:
             waiter = asyncio.get_running_loop().create_future()
             self.waiting[waiter] = number
             self.told()
@@ -258,15 +422,12 @@ class AsyncCalls:
     def _command(self, method: Method[Any, Any]) -> Callable[..., Awaitable[Any]]:
         runner, gate, results, machine = (
             self._runner, self._runner.gate, self._runner.results, self._name)
-        keys = {each: key_of(machine, method.name, each.version)
-                for each in (method, *method.older.values())}
-        name = f"{machine}.{method.name}"
 
         def call(*args: Any, timeout: float | None = None, **named: Any) -> Awaitable[Any]:
-            chosen = runner.newest(name, method)
-            return order(gate, results, made(keys[chosen], chosen.encode(args, named)), timeout)
+            key, chosen = runner.newest(machine, method)
+            data = chosen.encode(args, named, runner.runner.unknown[key])
+            return order(gate, results, runner.order(key, data), timeout)
 
-        assert isinstance(method, Command)
         return call
 
     def _query(self, method: Method[Any, Any]) -> Callable[..., Awaitable[Any]]:
@@ -275,8 +436,7 @@ class AsyncCalls:
         async def call(*args: Any, consistency: Consistency | None = None,
                        timeout: float | None = None, **named: Any) -> Any:  # noqa: ASYNC109
             given = method.decoder.decode(method.encode(args, named))
-            await runner.reach(consistency, timeout)
-            return await runner.read(method, machine, given)
+            return await runner.read(method, machine, given, consistency, timeout)
 
         return call
 

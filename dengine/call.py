@@ -60,6 +60,7 @@ class Call(Generic[T]):
         self.todo: list[Place | Endpoint] = []  # who is still to be asked in this round
         self.open: dict[int, tuple[Place, Connection]] = {}
         self.lookups: dict[int, tuple[Endpoint, Lookup]] = {}
+        self.resting: dict[Place | Endpoint, float] = {}  # until when, by its Retry-After
         self.reasons: dict[Place | Endpoint, str] = {}
         self.refusal: errors.Error | None = None
         self.unknown = False  # whether a copy may have been applied
@@ -85,7 +86,7 @@ class Call(Generic[T]):
                 if answer is not None:
                     return self.result(answer)
             raise self.failure()
-        except (errors.ConflictError, errors.LeaseLostError) as error:
+        except errors.RequestError as error:
             raise self.request.refused(error) from None
         finally:
             for place, connection in self.open.values():
@@ -107,7 +108,7 @@ class Call(Generic[T]):
         if not self.todo:
             self.todo = self.round()
         if not self.todo:
-            self.next = self.end
+            self.next = min((at for at in self.resting.values() if at > now), default=self.end)
             return None
         self.next = now + self.patience()
         who = self.todo.pop(0)
@@ -132,6 +133,7 @@ class Call(Generic[T]):
         """All who are not being asked. Who answered well comes first, in the order that was given;
         a name is looked up where no address is known for it, or one did not answer."""
         asked = {who for who, _ in (*self.open.values(), *self.lookups.values())}
+        asked.update(who for who, at in self.resting.items() if at > time.monotonic())
         found: list[tuple[float, Place | Endpoint]] = []
         for endpoint in self.endpoints:
             found += [(place.failed, place) for place in endpoint.places]
@@ -148,7 +150,8 @@ class Call(Generic[T]):
         """It did not answer as it should: the next one's turn, or after a pause that of all."""
         who.failed = time.monotonic()
         self.reasons[who] = why
-        self.pause = max(self.pause, after)
+        self.resting[who] = who.failed + after
+        self.pause = max(self.pause, min(after, AGAIN_MOST_S))
         self.go_to_next()
 
     def go_to_next(self) -> None:

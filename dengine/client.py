@@ -17,12 +17,13 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, get_args, overload
 from dengine import grants, request, rows, transact, txn
 from dengine.batches import Batch
 from dengine.call import LONGEST_S, REPEAT_S
+from dengine.errors import RequestError
 from dengine.events import check_watch
 from dengine.exchange import Rest
 from dengine.feed import Feed
 from dengine.item import Item
 from dengine.leases import Lease, Renewer
-from dengine.locks import Lock, Waiting, fenced, lead
+from dengine.locks import AGAIN_S, Lock, Place, ahead_in, fenced, lead
 from dengine.login import File
 from dengine.mirrors import QUIET_S, Mirror, State
 from dengine.nodes import Nodes
@@ -35,10 +36,12 @@ from dengine.transact import Seen, Transaction
 
 if TYPE_CHECKING:
     from dengine._core.base.borders import Entry, Event
+    from dengine.machines import Machine
 
 __all__ = ["LONGEST_S", "REPEAT_S", "Client", "Consistency", "Page"]
 POLL_MS = 1e6  # at most, at once
 T = TypeVar("T")
+M = TypeVar("M", bound="Machine")
 
 
 class Client(Nodes):
@@ -127,21 +130,28 @@ class Client(Nodes):
         Store.txn. Gives an Outcome(succeeded, revision, results)."""
         return self._ask(fenced(txn.ask, compare, then, otherwise, fence), timeout)
 
-    def machine(self, name: str) -> RemoteCalls:
+    @overload
+    def machine(self, name: str) -> RemoteCalls: ...
+    @overload
+    def machine(self, name: str, kind: type[M]) -> M: ...
+    def machine(self, name: str, kind: type[Machine] | None = None) -> Any:
         """A state machine of the cluster, to call its commands and queries:
         `client.machine("ledger").transfer("ann", "bob", 5)`. It raises Refused if the machine
-        refused a command, and what `put` raises."""
-        return RemoteCalls(self._ask, name)
+        refused a command, and what `put` raises. With its class as `kind`, results have their
+        annotated types and calls are type-checked; without it results are JSON values."""
+        return RemoteCalls(self._ask, name, kind)
 
     def transact(self, function: Callable[[Transaction], T], *, fence: Any = None,
                  timeout: float | None = None) -> T:
         """Runs function(t), which reads and writes keys of t like those of a dict. What it wrote is
         written in one step if nothing that it read has changed meanwhile; else it runs again. Gives
-        what it returned. `timeout`: for each request."""
+        what it returned. `timeout` is for each request, and for the retries together (60 s by
+        default; then ConflictError)."""
         def commit(compare: Steps, then: Steps) -> bool:
             return self.txn(compare, then, fence=fence, timeout=timeout).succeeded
 
-        return transact.run(function, lambda: (_Reader(self, timeout), False), commit)
+        return transact.run(function, lambda: (_Reader(self, timeout), False), commit,
+                            transact.Retries(self, timeout))
 
     # ------------------------------------------------------------------------------------- leases
     def item(self, key: Bytes, *, consistency: Consistency | None = None,
@@ -179,11 +189,20 @@ class Client(Nodes):
         returns. When `lock.lost` becomes true main has to return; then this asks again."""
         return lead(lambda: self.lock(name, ttl), main)
 
-    def _waiting(self, prefix: bytes, timeout: float) -> Waiting:
-        wanted = bounds(prefix, b"", None, None, False, "linearizable")
+    def _place(self, prefix: bytes, key: bytes, token: int, timeout: float) -> Place:
         seconds = min(timeout, self._timeout)
-        found = self._ask(rows.entries(wanted), seconds)
-        return [*Items(found, seconds)], found.revision
+        with suppress(RequestError):  # a node of version 0.2 does not have the route
+            return self._ask(grants.place(key, token), seconds)
+        found = self._ask(rows.entries(bounds(prefix, b"", None, None, False, "linearizable")),
+                          seconds)
+        return Place(ahead_in(Items(found, seconds), key, token), found.revision)
+
+    def _watch_key(self, key: bytes, since: int, timeout: float) -> Watch:
+        feed = Feed(key, None, None, None, since, False, self._silence)
+        return Watch(feed, lambda wanted: self._ask(wanted, AGAIN_S), timeout)
+
+    def _lock_entry(self, key: bytes, timeout: float) -> Any:
+        return self.entry(key, "linearizable", timeout=timeout)
 
     # ------------------------------------------------------------------------------------- ranges
     def items(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
@@ -242,7 +261,7 @@ class Client(Nodes):
         `watch.revision` is where to go on later. `previous`: with the values before. CompactedError
         where no node keeps all changes that are needed.
         """
-        check_watch(key, prefix, start, end, since)
+        check_watch(key, prefix, start, end, since, timeout)
         feed = Feed(key, prefix, start, end, since, previous, self._silence)
         return Watch(feed, lambda wanted: self._ask(wanted, None), timeout)
 
@@ -336,6 +355,7 @@ class Watch(Iterator["Event"]):
 
     def __next__(self) -> Event:
         end = time.monotonic() + (float("inf") if self._timeout is None else self._timeout)
+        self._feed.check_process()
         with self._lock:
             while (event := self._feed.next()) is None:
                 if self._feed.closed:
@@ -367,6 +387,8 @@ class Watch(Iterator["Event"]):
     def close(self) -> None:
         """Also for a thread that waits."""
         self._feed.closed = True
+        if self._feed.is_inherited():
+            return
         if self._lock.acquire(blocking=False):
             self._feed.close()
             self._lock.release()

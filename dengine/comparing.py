@@ -66,7 +66,7 @@ class Comparison:
 
         def saved(state: bytes) -> None:
             trail.state = state
-            self.send(STATE, (self.node, trail.first, hashed(state)))
+            self.send(STATE, (self.node, trail.first, hashed(self.runner.comparable(state))))
 
         if not self.runner.saving:
             self.runner.save(saved)
@@ -120,7 +120,7 @@ class Comparison:
             if order:
                 runner.repeat(place, order)
             if place > first and ((place - first) % step == 0 or place == last):
-                hashes.append(hashed(runner.saved()))
+                hashes.append(hashed(runner.comparable(runner.saved())))
         return b"".join(hashes)
 
     def narrow(self, node: int, first: int, last: int, step: int, hashes: bytes) -> None:

@@ -26,7 +26,7 @@ from collections.abc import (
 )
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Self, TypeVar, overload
 
 from dengine import config as configuration
 from dengine import ports, transact
@@ -41,15 +41,15 @@ from dengine.errors import (
     ClosedError,
     ConfigError,
     Error,
-    ForkedError,
     OutcomeUnknownError,
     RequestError,
+    forked,
 )
 from dengine.events import check_watch
 from dengine.home import CLOSED, Home
 from dengine.item import Item, awaited_item
 from dengine.lock import Patience, shown
-from dengine.locks import Waiting, fenced
+from dengine.locks import LOOK_S, Place, fenced
 from dengine.mirrors import QUIET_S, AsyncMirror, State
 from dengine.outcome import Outcome, Steps, partly
 from dengine.page import MOST_ITEMS, PAGE_BYTES, PAGE_ITEMS, Page
@@ -75,6 +75,7 @@ CHANGES = 64  # of leadership kept for a listener that is late; older ones are d
 POLICIES = {"LinearizableRead": "linearizable", "LeaseRead": "lease", "EventualRead": "eventual"}
 
 T = TypeVar("T")
+M = TypeVar("M", bound="Machine")
 
 
 class Leadership(NamedTuple):
@@ -163,6 +164,7 @@ class Engine(Gate):
             await self._home.start(self._own_thread)
             if self._runner is not None:
                 assert self._node is not None
+                await self._runner.replay(self)
                 self._runner.start(self, self._node.id)
         except BaseException:  # it failed, or nobody waits for it any more
             await self.close()
@@ -185,10 +187,14 @@ class Engine(Gate):
     async def close(self) -> None:
         """Syncs what was written and stops the node; may be called again. An engine that nothing
         refers to any more closes itself."""
-        self.shut()
-        if self._runner is not None:
-            self._runner.close()
-        await self._home.close()
+        try:
+            if self._runner is not None and self.is_open:
+                await self._runner.leave()
+        finally:
+            self.shut()
+            if self._runner is not None:
+                self._runner.close()
+            await self._home.close()
 
     def __repr__(self) -> str:
         if not hasattr(self, "config"):  # a traceback shows one whose arguments were refused
@@ -211,11 +217,16 @@ class Engine(Gate):
                         trace: TracebackType | None) -> None:
         await self.close()
 
-    def machine(self, name: str) -> AsyncCalls:
+    @overload
+    def machine(self, name: str) -> AsyncCalls: ...
+    @overload
+    def machine(self, name: str, kind: type[M]) -> type[M]: ...
+    def machine(self, name: str, kind: type[Machine] | None = None) -> Any:
         """A state machine by its name, to call its commands and queries: `await
         engine.machine("ledger").transfer("ann", "bob", 5)`. A command runs on all nodes, and gives
         what it returned here. It raises Refused if the machine refused it, and what `put` raises.
-        Raises RequestError for a name that there is not."""
+        Raises RequestError for a name that there is not. `kind`, the class of the machine, is for
+        type checkers."""
         if self._runner is None:
             if self._machines is not None:
                 raise self.refusal()
@@ -232,8 +243,7 @@ class Engine(Gate):
     def refusal(self) -> Exception:
         """Why calls are refused: the error that stopped the node, or its life."""
         if self._home.forked:
-            return ForkedError("the engine was opened in the parent of this process: nothing was "
-                               "changed; open one here, with a directory of its own")
+            return forked("engine")
         failed = self._node.turn.core.failed if self._node is not None else None
         if isinstance(failed, Error) and not isinstance(failed, ClosedError):
             return failed.again()
@@ -325,14 +335,15 @@ class Engine(Gate):
                        fence: Any = None, timeout: float | None = None) -> T:  # noqa: ASYNC109
         """Awaits function(t), which reads with `await t.get(key)` and `await t.items(prefix)`, and
         writes t[key] = value. What it wrote is written in one step if nothing that it read has
-        changed meanwhile; else it runs again. Gives what it returned."""
+        changed meanwhile; else it runs again. Gives what it returned. `timeout` is for each
+        request, and for the retries together (60 s by default; then ConflictError)."""
         async def begin() -> tuple[Awaited, bool]:
             return Awaited(PinReader(await self.pin(timeout=timeout))), True
 
         async def commit(compare: Steps, then: Steps) -> bool:
             return (await self.txn(compare, then, fence=fence, timeout=timeout)).succeeded
 
-        return await transact.run_async(function, begin, commit)
+        return await transact.run_async(function, begin, commit, transact.Retries(self, timeout))
 
     # ------------------------------------------------------------------------------------ leases
     def item(self, key: Bytes, *, consistency: Consistency | None = None,
@@ -351,7 +362,7 @@ class Engine(Gate):
         return leases.grant(self, round(ttl * 1000), timeout=timeout)
 
     def _renew(self, ids: Collection[int], timeout: float) -> Awaitable[Collection[int]]:
-        return leases.renew(self, ids, timeout=timeout)
+        return leases.renew(self, ids, timeout=min(timeout, LOOK_S))
 
     def _revoke(self, id: int, timeout: float | None) -> Awaitable[bool]:
         return leases.revoke(self, id, timeout=timeout)
@@ -364,8 +375,9 @@ class Engine(Gate):
               start: Bytes | None = None, end: Bytes | None = None, since: int | None = None,
               previous: bool = False, timeout: float | None = None) -> AsyncWatch:
         """The changes of a key, or of a range, for `async for`; see Store.watch. A node that has
-        not reached `since` yet waits as for a `get`, then it refuses (RequestError)."""
-        check_watch(key, prefix, start, end, since)
+        not reached `since` yet waits as for a `get`, then it refuses (RequestError). While the node
+        has no leader it raises UnavailableError, and can be asked again."""
+        check_watch(key, prefix, start, end, since, timeout)
         return AsyncWatch(self, key, prefix, start, end, since, previous, timeout)
 
     def mirror(self, prefix: Bytes = b"", *,
@@ -396,9 +408,16 @@ class Engine(Gate):
         returns. When the lead is lost main is cancelled, and this asks again."""
         return await lead(lambda: self.lock(name, ttl), main)
 
-    async def _waiting(self, prefix: bytes, timeout: float) -> Waiting:  # noqa: ASYNC109
-        pin = await self.pin(consistency="linearizable", timeout=timeout)
-        return [*PinReader(pin).range(prefix, b"", b"")], pin.revision
+    async def _place(self, prefix: bytes, key: bytes, token: int,
+                     timeout: float) -> Place:  # noqa: ASYNC109
+        pin = await self.pin(consistency="linearizable", timeout=min(timeout, LOOK_S))
+        return Place(leases.predecessor(pin, prefix, key, token), pin.revision)
+
+    def _watch_key(self, key: bytes, since: int, timeout: float) -> AsyncWatch:
+        return self.watch(key, since=since, timeout=timeout)
+
+    def _lock_entry(self, key: bytes, timeout: float) -> Awaitable[Any]:
+        return self.entry(key, consistency="linearizable", timeout=timeout)
 
     # ------------------------------------------------------------------------------- leadership
     @property

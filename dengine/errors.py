@@ -3,6 +3,8 @@
     Error
     ├── ConfigError           a configuration is wrong: file, key, value, fix; nothing was opened
     ├── RequestError          this request was refused; the node and all other data are untouched
+    │   ├── ArgumentError     an argument is out of range; a ValueError, too
+    │   │   └── RevisionError    a revision is; an OverflowError, too
     │   ├── TooLargeError     a key or value is over its limit
     │   │   └── BatchFullError   a batch takes no more: write it, and begin another
     │   ├── NoSpaceError      the disk is full: make room, no restart is needed
@@ -49,6 +51,14 @@ class ConfigError(Error):
 
 class RequestError(Error):
     """This request was refused; nothing was changed."""
+
+
+class ArgumentError(RequestError, ValueError):
+    """An argument has a value that no request can have."""
+
+
+class RevisionError(ArgumentError, OverflowError):
+    """A revision is out of range."""
 
 
 class TooLargeError(RequestError):
@@ -165,6 +175,13 @@ def out_of_memory() -> OutOfMemoryError:
         "this process has no memory left for the data of its node, which stops: what was "
         "acknowledged is on the disk; let the process have more memory (ulimit -v, the limit of "
         "its container) and open it again")
+
+
+def forked(what: str) -> ForkedError:
+    """For a store or an engine that is used in a child of the process that opened it."""
+    return ForkedError(f"the {what} was opened in the parent of this process: nothing was changed; "
+                       "processes that share data, such as the workers of a web server, need a "
+                       "Client of `dengine serve`")
 
 
 def without_machines(directory: str) -> FormatError:

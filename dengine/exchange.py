@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 import httptools
 
 from dengine import streams
+from dengine.errors import ForkedError
 
 if TYPE_CHECKING:
     from dengine.secure import Secure
@@ -80,6 +81,7 @@ class Connection:
                  secure: Callable[[socket.socket], Secure] | None = None) -> None:
         """Raises Lost. `idle`: where it goes when it has nothing to do; `secure` adds TLS."""
         self.idle = idle
+        self.process = os.getpid()
         self.used = time.monotonic()
         try:
             streams.hold()
@@ -88,7 +90,8 @@ class Connection:
             raise Lost(error.strerror or str(error)) from None
         try:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKNOWLEDGED_MS)
+            with suppress(OSError):  # not every kernel has it
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKNOWLEDGED_MS)
             if secure is not None:
                 self.sock = secure(sock)
             sock.connect(address)
@@ -147,6 +150,9 @@ class Connection:
         self.receive(broken)
         if not (self.complete or self.flows):
             return None
+        coding = self.headers.get(b"content-encoding", "identity").strip().lower()
+        if coding not in ("identity", ""):
+            raise self.lost(f"a proxy has compressed the response ({coding}): turn that off")
         return Answer(self.parser.get_status_code(), self.headers,
                       b"" if self.flows else self.taken())
 
@@ -240,8 +246,9 @@ class Connection:
 
     def give_up(self) -> None:
         """What has not yet arrived never will: the kernel forgets it, and resets the connection."""
-        with suppress(OSError):
-            self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
+        if self.process == os.getpid():  # else the parent still uses the socket
+            with suppress(OSError):
+                self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
         self.sock.close()
         self.forget()
 
@@ -273,6 +280,8 @@ class Rest:
         """None: nothing is there yet; b"": that was all. Raises Lost."""
         if self.connection is None:
             return b""
+        if self.connection.process != os.getpid():
+            raise ForkedError("this response is read by the parent of this process: ask again here")
         part = self.connection.part()
         if part == b"":
             self.owner.release(self.connection)

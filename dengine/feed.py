@@ -5,6 +5,7 @@ Decides when a stream counts as lost, and when the changes that it needs as gone
 from __future__ import annotations
 
 import json
+import os
 import time
 from binascii import a2b_base64
 from collections import deque
@@ -39,6 +40,7 @@ class Feed:
         self.rest: Rest | None = None  # of the stream; None: a node is to be asked
         self.heard = 0.0  # when it last said something, as time.monotonic()
         self.closed = False
+        self._process = os.getpid()
         self.next_at = 0.0  # when a node may be asked, likewise
         self._pause = 0.0
         self._here: deque[tuple[int, Event | None]] = deque()  # None: nothing was changed
@@ -47,11 +49,19 @@ class Feed:
         self._gone: dict[object, int] = {}  # who has what is needed no more; the oldest it has
         self._asked = 0  # how often that was said
 
+    def is_inherited(self) -> bool:
+        return self._process != os.getpid()
+
+    def check_process(self) -> None:
+        if self.is_inherited():
+            raise errors.ForkedError("the watch was opened in the parent of this process: open a "
+                                     "new one here, with since=watch.revision")
+
     # ------------------------------------------------------------------------------ what is asked
     def request(self) -> Request[Rest]:
         query = self.query + ([] if self.revision is None else [f"since={self.revision}"])
-        return Request("GET", f"/watch?{'&'.join(query)}", "Accept: text/event-stream\r\n"
-                       "Accept-Encoding: identity\r\n", b"", _rest, streamed=True)
+        return Request("GET", f"/watch?{'&'.join(query)}", "Accept: text/event-stream\r\n", b"",
+                       _rest, streamed=True)
 
     def begin(self, rest: Rest) -> None:
         """This node tells it from now on. Raises CompactedError."""

@@ -6,11 +6,12 @@ import os
 from binascii import a2b_base64
 from collections.abc import Collection
 from typing import Any
-from urllib.parse import quote
+from urllib.parse import quote, unquote_to_bytes
 
 from dengine.errors import RequestError
 from dengine.exchange import Answer
 from dengine.item import Item
+from dengine.locks import Place
 from dengine.request import Bytes, Consistency, Request, as_bytes, check_policy
 
 
@@ -39,6 +40,18 @@ def look(id: int) -> Request[list[bytes] | None]:
             for each in said["keys"]]
 
     return Request("GET", f"/leases/{id}", "", b"", keys)
+
+
+def place(key: bytes, token: int) -> Request[Place]:
+    """Where a waiter is in the queue of its lock."""
+    def found(answer: Answer) -> Place:
+        said = json.loads(answer.body)
+        name = key[:-len("0123456789abcdef")]
+        return Place(None if not said["queued"] else b"" if said["ahead"] is None
+                     else name + unquote_to_bytes(said["ahead"]),
+                     int(answer.headers[b"dengine-revision"]))
+
+    return Request("GET", f"/waiter?key={quote(key, safe='')}&token={token}", "", b"", found)
 
 
 def page(start: int) -> Request[tuple[list[dict[str, Any]], int | None]]:

@@ -6,10 +6,10 @@ collected, and its node closed. What nobody refers to must not keep a directory 
 from __future__ import annotations
 
 import asyncio
-import atexit
 import concurrent.futures
 import contextlib
 import os
+import sys
 import threading
 import weakref
 from collections.abc import Callable, Coroutine
@@ -18,7 +18,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import uvloop
 
 from dengine import logs, ports
-from dengine.errors import ClosedError, LockedError
+from dengine.errors import ClosedError, ConfigError, LockedError
+from dengine.exiting import after_exit_handlers
 from dengine.join import cluster_to_join
 from dengine.node import Machines, Node
 from dengine.streams import hold
@@ -69,6 +70,10 @@ class Home:
 
     async def start(self, own_thread: bool) -> None:
         """Returns when the node serves. Raises what hindered it."""
+        gevent = sys.modules.get("gevent.monkey")
+        if own_thread and gevent is not None and gevent.is_module_patched("threading"):
+            raise ConfigError("an Engine needs a real thread, and gevent has patched threading: "
+                              "nothing was opened; use dengine.open or a Client")
         hold()
         self._started = True
         _homes.add(self)
@@ -276,4 +281,4 @@ def _at_exit() -> None:
 
 
 os.register_at_fork(after_in_child=_after_fork)
-atexit.register(_at_exit)
+after_exit_handlers(_at_exit)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
+import queue
 import threading
 import time
 import weakref
@@ -15,7 +16,15 @@ from collections.abc import Collection, Iterable
 from types import TracebackType
 from typing import Any, Protocol, Self
 
-from dengine.errors import ClosedError, Error, LeaseLostError, RequestError
+from dengine.errors import (
+    ClosedError,
+    Error,
+    FatalError,
+    LeaseLostError,
+    NoSpaceError,
+    RequestError,
+    UnavailableError,
+)
 
 log = logging.getLogger("dengine.leases")
 
@@ -25,6 +34,8 @@ TOGETHER = 1 / 5  # or with another one, from here on
 AGAIN_S = 0.5  # after a renewal that failed
 LOOK_S = 1.0  # a thread wakes so often: its timers stand still while the machine sleeps
 LAST_S = 1.0  # for a node to hear that a lease is not needed any more
+EXTRA_S = 0.3  # for a request of the renewer that is no renewal
+VERIFIED = 16  # keys of locks that are read with one renewal
 SHORTEST_S, LONGEST_S = 1.0, 1e9  # of a lease that somebody holds
 ENDED = "it was ended here"
 NOT_BEGUN = "the lease is not held: use `with`"
@@ -57,12 +68,22 @@ class Held:
         self._id = 0
         self._why = ""  # it is lost; empty: it is not
         self._process = 0
+        self.leaving = False  # its `with` is over: it is not renewed, whatever interrupts the rest
+        self.lock: tuple[bytes, int] | None = None  # key and token of the lock that it holds
+        self.verified = 0.0  # when that key was last read
 
     def begin(self, id: int, sent: float) -> None:
         self._id, self.sent, self._why, self._process = id, sent, "", os.getpid()
 
     def confirm(self, sent: float) -> None:
         self.sent = max(self.sent, sent)
+
+    def verify(self, entry: Any) -> None:
+        """Takes the entry of its lock's key. Below cluster level 3 any write can remove that."""
+        self.verified = now()
+        if self.lock is not None and not self.leaving and (
+                entry is None or entry.mod_revision != self.lock[1]):
+            self.lose("its key was deleted or overwritten")
 
     def lose(self, why: str) -> None:
         self._why = self._why or why
@@ -114,7 +135,11 @@ class Renewals:
 
     def __init__(self) -> None:
         self._held: dict[int, Held] = {}
+        self._unreleased: dict[int, Held] = {}  # whose release has failed
         self._again = 0.0  # not before
+
+    def __bool__(self) -> bool:
+        return bool(self._held or self._unreleased)
 
     def add(self, id: int, lease: Held) -> None:
         self._held[id] = lease
@@ -125,14 +150,16 @@ class Renewals:
     def wait(self) -> float | None:
         """For how many seconds nothing is to be done; None: nothing is held."""
         times = [lease.sent + RENEWED * lease.ttl for lease in list(self._held.values())]
+        times += [0.0] if self._unreleased else []
         return max(0.0, max(min(times), self._again) - now()) if times else None
 
     def due(self) -> dict[int, Held]:
         at = now()
         return {id: lease for id, lease in list(self._held.items())
-                if at >= lease.sent + TOGETHER * lease.ttl and not lease.lost}
+                if at >= lease.sent + TOGETHER * lease.ttl and not (lease.lost or lease.leaving)}
 
     def confirm(self, asked: dict[int, Held], gone: Collection[int], sent: float) -> None:
+        gone = set(gone)
         for id, lease in asked.items():
             if id not in self._held:  # given up meanwhile: that it is gone is no loss
                 continue
@@ -149,6 +176,31 @@ class Renewals:
     def _forget_lost(self) -> None:
         for id in [id for id, lease in list(self._held.items()) if lease.lost]:
             self.discard(id)
+
+    def release_later(self, id: int, lease: Held, error: Error) -> bool:
+        """Notes a release that has failed. Returns whether it will be retried."""
+        if isinstance(error, (ClosedError, FatalError)) or now() > lease.sent + lease.ttl:
+            return False
+        log.warning("lease %d could not be released; this is retried, and it expires within %g s: "
+                    "%s", id, lease.ttl, error)
+        self._unreleased[id] = lease
+        return True
+
+    def next_release(self) -> tuple[int, Any] | None:
+        return next(iter(list(self._unreleased.items())), None)
+
+    def released(self, id: int, error: Exception | None) -> None:
+        lease = self._unreleased.pop(id, None)
+        if lease is not None and isinstance(error, (UnavailableError, NoSpaceError)):
+            self.failed()
+            if now() < lease.sent + 2 * lease.ttl:  # leases do not age while there is no leader
+                self._unreleased[id] = lease
+
+
+def to_verify(leases: Iterable[Any]) -> list[Any]:
+    """Returns the leases of locks whose keys are read next."""
+    return sorted((each for each in leases if each.lock is not None and not each.lost),
+                  key=lambda each: each.verified)[:VERIFIED]
 
 
 def time_for(asked: Iterable[Held]) -> float:
@@ -170,6 +222,8 @@ class Holder(Protocol):
     def _revoke(self, id: int, timeout: float | None) -> bool: ...
 
     def _keys_of(self, id: int, timeout: float | None) -> list[bytes]: ...
+
+    def _lock_entry(self, key: bytes, timeout: float) -> Any: ...
 
 
 class Lease(Held):
@@ -194,12 +248,17 @@ class Lease(Held):
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None,
                  trace: TracebackType | None) -> None:
+        self.leaving = True
         if self._process != os.getpid() or self._why == ENDED:
             return
-        self._holder._renewer.drop(self._id)
+        renewer = self._holder._renewer
+        renewer.drop(self._id)
         lost = self.lost
-        with contextlib.suppress(Error):  # else its time ends it
+        try:
             self._holder._revoke(self._id, LAST_S if lost else self._timeout)
+        except Error as failure:
+            if not lost and renewer.renewals.release_later(self._id, self, failure):
+                renewer.wake()
         if lost and kind is None:
             raise self.error()
         self.lose(ENDED)
@@ -218,7 +277,7 @@ class Lease(Held):
 
 class Renewer:
     """Renews the leases of a store or a client, in a thread that is there while one is held. It
-    refers to their holder through them only."""
+    refers to their holder through them only. It takes no locks, which Ctrl-C could leave held."""
 
     def __init__(self) -> None:
         self._begin()
@@ -226,44 +285,52 @@ class Renewer:
 
     def _begin(self) -> None:
         self.renewals = Renewals()
-        self._changed = threading.Condition()
-        self._thread: threading.Thread | None = None
+        self._inbox: queue.SimpleQueue[None] | None = None  # of the thread that is in charge
+        self._wakes_at = 0.0
 
     def drop(self, id: int) -> None:
-        with self._changed:
-            self.renewals.discard(id)
-            self._changed.notify()
+        self.renewals.discard(id)
+        if not self.renewals and (inbox := self._inbox) is not None:
+            inbox.put(None)  # the thread ends
 
     def hold(self, id: int, lease: Lease) -> None:
-        with self._changed:
-            self.renewals.add(id, lease)
-            self._changed.notify()
-            if self._thread is None:
-                thread = threading.Thread(target=self._run, name="dengine-leases", daemon=True)
-                thread.start()
-                self._thread = thread
+        self.renewals.add(id, lease)
+        if self._inbox is None or lease.sent + RENEWED * lease.ttl < self._wakes_at:
+            self.wake()
+
+    def wake(self) -> None:
+        if (inbox := self._inbox) is not None:
+            inbox.put(None)
+        else:
+            threading.Thread(target=self._run, name="dengine-leases", daemon=True).start()
 
     def _run(self) -> None:
-        while True:
-            with self._changed:
-                wait = self.renewals.wait()
-                if wait is None:
-                    self._thread = None
-                    return
-                if wait:
-                    self._changed.wait(min(wait, LOOK_S))
-                    continue
-            self._renew()
+        inbox: queue.SimpleQueue[None] = queue.SimpleQueue()
+        self._inbox = inbox
+        while self._inbox is inbox:  # else two were started at once, and the other one goes on
+            self._wakes_at = float("inf")
+            wait = self.renewals.wait()
+            if wait is None:
+                self._inbox = None
+                if self.renewals:  # one was added before its thread could see that
+                    self._inbox = inbox
+            elif wait:
+                self._wakes_at = now() + min(wait, LOOK_S)
+                with contextlib.suppress(queue.Empty):
+                    inbox.get(timeout=min(wait, LOOK_S))
+            else:
+                self._renew()
 
     def _renew(self) -> None:
         asked: dict[int, Any] = self.renewals.due()
         if not asked:
-            self.renewals.failed()
+            self._release()
             return
         sent = now()
         holder = next(iter(asked.values()))._holder
         try:
-            gone = holder._renew(asked.keys(), time_for(asked.values()))
+            self.renewals.confirm(asked, holder._renew(asked.keys(), time_for(asked.values())),
+                                  sent)
         except ClosedError as error:
             for lease in asked.values():
                 lease.lose(str(error))
@@ -272,7 +339,23 @@ class Renewer:
             log.warning("%d leases were not renewed: %s", len(asked), error)
             self.renewals.failed()
         else:
-            self.renewals.confirm(asked, gone, sent)
+            with contextlib.suppress(Error):
+                for lease in to_verify(asked.values()):
+                    if self.renewals.wait() == 0:  # renewals come first
+                        break
+                    lease.verify(holder._lock_entry(lease.lock[0], EXTRA_S))
+
+    def _release(self) -> None:
+        if (found := self.renewals.next_release()) is None:
+            self.renewals.failed()
+            return
+        id, lease = found
+        try:
+            lease._holder._revoke(id, EXTRA_S)
+        except Exception as error:
+            self.renewals.released(id, error)
+        else:
+            self.renewals.released(id, None)
 
 
 _renewers: weakref.WeakSet[Renewer] = weakref.WeakSet()

@@ -33,7 +33,7 @@ class Lock:
     def __init__(self, path: str) -> None:
         self.path = path
         self.given_up = False  # its holder in this process is about to release it
-        self._fd: list[int] = []  # its descriptor, while it is held
+        self._fd: list[int] = []  # its descriptors, while it is held
         self._file = (0, 0)  # device and inode
 
     def acquire(self) -> None:
@@ -57,15 +57,29 @@ class Lock:
                 f"the file system of {shown(self.path)} knows no locks ({error.strerror}), so it "
                 "cannot hold a store: two programs could write into it at once; nothing was "
                 "changed; use a directory on a local disk") from None
+        self._lock_directory()
         _held.add(self)
         with contextlib.suppress(OSError):  # it only tells others; a full disk takes not even that
             os.ftruncate(fd, os.pwrite(fd, f"{os.getpid()}\n".encode(), 0))
+
+    def _lock_directory(self) -> None:
+        """The file can be deleted while it is held, so the directory itself is locked too."""
+        self._fd.append(beyond_streams(os.open(self.path, os.O_RDONLY | os.O_CLOEXEC)))
+        try:
+            fcntl.flock(self._fd[-1], fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            self.release()
+            raise LockedError(f"{shown(self.path)} is open elsewhere, and its lock file was "
+                              "deleted: nothing was changed; close it there first") from None
+        except OSError:  # some network file systems lock only files
+            pass
 
     def release(self) -> None:
         """May be called again."""
         _held.discard(self)
         with contextlib.suppress(IndexError):  # whoever comes second
-            os.close(self._fd.pop())
+            while True:
+                os.close(self._fd.pop())
 
     def _refusal(self, fd: int) -> LockedError:
         """Says who has it, as far as that can be known: a pid counts only where it was given."""
@@ -156,6 +170,11 @@ def sync_directory(path: str) -> None:
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(fd)
+    except OSError as error:
+        if error.errno not in (errno.EINVAL, *NO_LOCKS):
+            raise
+        raise OSError(error.errno, "its file system cannot sync a directory, so new files could be "
+                      "lost in a power cut", path) from None
     finally:
         os.close(fd)
 

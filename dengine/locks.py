@@ -2,8 +2,9 @@
 
 Each who asks has a key, made of the name of the lock and the id of a lease of its own, on which the
 key hangs. Whose key was made first holds the lock; the revision at which it was made is the token,
-which grows with each holder. Here stands how a thread waits for its turn, in async_locks.py how a
-task does.
+which grows with each holder. A waiter watches only the key before its own, and of the waiters in
+one process only the first does that, so a hand-over wakes one of them. This module is for threads,
+and async_locks.py is for tasks.
 """
 from __future__ import annotations
 
@@ -12,11 +13,12 @@ import os
 import socket
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
-from inspect import Parameter, signature
+from bisect import insort
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from inspect import Parameter, isasyncgenfunction, iscoroutine, iscoroutinefunction, signature
 from types import TracebackType
-from typing import Any, Protocol, Self, TypeVar, cast
+from typing import Any, NamedTuple, Protocol, Self, TypeVar, cast
 
 from dengine.errors import (
     ConflictError,
@@ -42,7 +44,13 @@ AGAIN_S = 0.5  # after something failed that may succeed the next time
 LOOK_S = 60.0  # who waits looks again so often, should it have missed a change
 IN_USE = ("this lock is in use: each thread, task and process needs one of its own, made by "
           "lock(name)")
-Waiting = tuple[Sequence[Seen], int]  # the keys of all who ask, and the revision of that state
+
+
+class Place(NamedTuple):
+    """Where a waiter is in the queue of a lock."""
+
+    ahead: bytes | None  # the key before its own; empty: it is the first; None: its key is gone
+    revision: int  # at which that was so
 
 
 class Watched(Protocol):
@@ -57,9 +65,8 @@ class Holder(Protocol):
     def lease(self, ttl: float = 10) -> Lease: ...
     def put(self, key: Bytes, value: Bytes, *, if_revision: int | None = None,
             lease: Any = None) -> int: ...
-    def watch(self, key: Bytes | None = None, *, since: int | None = None,
-              timeout: float | None = None) -> Watched: ...
-    def _waiting(self, prefix: bytes, timeout: float) -> Waiting: ...
+    def _place(self, prefix: bytes, key: bytes, token: int, timeout: float) -> Place: ...
+    def _watch_key(self, key: bytes, since: int, timeout: float) -> Watched: ...
 
 
 class Name:
@@ -95,12 +102,34 @@ def owner() -> str:
     return f"{socket.gethostname()} {os.getpid()}"
 
 
-def before(waiting: Sequence[Seen], key: bytes, token: int) -> Seen | None:
-    """Who is next to go before this one; None: it is its turn. Raises LeaseLostError."""
-    if all((each.key, each.revision) != (key, token) for each in waiting):
-        raise LeaseLostError("its lease ended")
-    return max((each for each in waiting if each.revision < token), default=None,
-               key=lambda each: each.revision)
+def ahead_in(waiting: Iterable[Seen], key: bytes, token: int) -> bytes | None:
+    """Returns `Place.ahead` from all keys of a lock, for nodes that cannot tell it."""
+    found = {each.revision: each.key for each in waiting if each.revision <= token}
+    return found.get(max(found, default=0), b"") if found.pop(token, None) == key else None
+
+
+Queue = list[tuple[int, int, Any]]  # token, id and Event of each waiter, in that order
+_queues: dict[object, Queue] = {}
+os.register_at_fork(after_in_child=_queues.clear)
+
+
+@contextmanager
+def queued(name: object, token: int, turn: Any) -> Iterator[None]:
+    """Puts a waiter into the queue of this process, and sets the event `turn` when it is the first.
+    The queue only saves requests: who holds the lock is always decided by the cluster."""
+    waiters, entry = _queues.setdefault(name, []), (token, id(turn), turn)
+    try:
+        insort(waiters, entry)
+        if waiters[0] is entry:
+            turn.set()
+        yield
+    finally:
+        with suppress(ValueError):
+            waiters.remove(entry)
+        for _, _, first in waiters[:1]:
+            first.set()
+        if not waiters and _queues.get(name) is waiters:
+            _queues.pop(name, None)
 
 
 class Lock:
@@ -134,8 +163,8 @@ class Lock:
         """Waits with one lease. False: it has lost its place, and asks again."""
         self._lease = lease = self._holder.lease(self._lease.ttl)
         try:
-            lease.__enter__()
             try:
+                lease.__enter__()
                 self._wait(end)
             except BaseException as error:
                 lease.__exit__(type(error), error, error.__traceback__)
@@ -155,24 +184,34 @@ class Lock:
     def _wait(self, end: float) -> None:
         """Returns when it is its turn."""
         key = self._name.key(self._lease.id)
-        self.token = 0
+        self.token = self._retrying(lambda: self._ask(key), end)
+        turn = threading.Event()
+        with queued((id(self._holder), self._name.raw), self.token, turn):
+            while not turn.wait(max(0.0, min(end - time.monotonic(), self._lease.remaining))):
+                self._lease.check()
+                if time.monotonic() >= end:
+                    raise self._name.late()
+            while (place := self._retrying(self._look, end)).ahead:
+                self._follow(place.ahead, place.revision, end)
+        self._lease.check()  # this process may have stood still
+        self._lease.lock = key, self.token
+
+    def _retrying(self, request: Callable[[], T], end: float) -> T:
         while True:
             try:
-                self.token = self.token or self._ask(key)
-                waiting, revision = self._look()
-                if (ahead := before(waiting, key, self.token)) is None:
-                    self._lease.check()  # this process may have stood still
-                    return
-                self._follow(ahead.key, revision, end)
+                return request()
             except UnavailableError:
                 if self._lease.lost or time.monotonic() > end:
                     raise
                 time.sleep(AGAIN_S)
 
-    def _look(self) -> Waiting:
-        """Who asks for the lock. After the end of its lease an answer is worth nothing."""
-        self._lease.check()
-        return self._holder._waiting(self._name.waiters, max(0.1, self._lease.remaining))
+    def _look(self) -> Place:
+        """Raises LeaseLostError. After the end of its lease an answer is worth nothing."""
+        place = self._holder._place(self._name.waiters, self._name.key(self._lease.id), self.token,
+                                    max(0.1, self._lease.remaining))
+        if place.ahead is None:
+            raise LeaseLostError("its lease ended")
+        return place
 
     def _ask(self, key: bytes) -> int:
         """The revision at which its key was made."""
@@ -188,7 +227,7 @@ class Lock:
             self._lease.check()
             raise self._name.late()
         try:
-            watch = self._holder.watch(key, since=since, timeout=left)
+            watch = self._holder._watch_key(key, since, left)
             try:
                 with suppress(TimeoutError):
                     next(watch, None)
@@ -196,16 +235,18 @@ class Lock:
                 watch.close()
         except RequestError:  # the node keeps no changes
             time.sleep(min(left, AGAIN_S))
+        except UnavailableError:  # or has no watch to spare: the caller polls instead
+            pass
 
     def _is_first(self) -> bool:
         """Does the cluster say so?"""
         with suppress(Error):
-            key = self._name.key(self._lease.id)
-            return before(self._look()[0], key, self.token) is None
+            return not self._look().ahead
         return False
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None,
                  trace: TracebackType | None) -> None:
+        self._lease.leaving = True
         try:
             self._lease.__exit__(kind, error, trace)
         except LeaseLostError:
@@ -284,6 +325,8 @@ def lead(lock: Callable[[], Lock], main: Callable[..., T]) -> T:
     """Runs main(lock), or main(), while this process has the lead, and gives what it returns. When
     the lead is lost `lock.lost` is true, and main has to return: then this asks for the lead again.
     """
+    if iscoroutinefunction(main) or isasyncgenfunction(main):
+        raise not_blocking()
     while True:
         leads = False
         asked = lock()
@@ -291,22 +334,46 @@ def lead(lock: Callable[[], Lock], main: Callable[..., T]) -> T:
         try:
             with asked as held:
                 try:
-                    return main(held) if takes_lock(main) else main()
-                except LeaseLostError:
-                    leads = held._is_first()
+                    result = called(main, held)
+                except Exception as error:
+                    leads = is_loss(error) and held._is_first()
                     raise
-        except LeaseLostError as error:
-            if leads:  # it was another lease, which is main's business
+                if iscoroutine(result):
+                    result.close()
+                    raise not_blocking()
+                return result
+        except Exception as error:
+            if leads or not is_loss(error):  # it was another lease, which is main's business
                 raise
             log.warning("the lead is lost, and asked for again: %s", error)
             time.sleep(AGAIN_S)
 
 
-def takes_lock(main: Callable[..., Any]) -> bool:
-    """Does it need an argument, or has one of this name?"""
+def not_blocking() -> RequestError:
+    return RequestError("main is async, so it would run after the lead was given up: it was not "
+                        "run; use lead of an Engine or an AsyncClient")
+
+
+def is_loss(error: BaseException) -> bool:
+    """Returns whether it is a LeaseLostError, or a group of nothing else."""
+    if isinstance(error, BaseExceptionGroup):
+        return all(map(is_loss, error.exceptions))
+    return isinstance(error, LeaseLostError)
+
+
+def called(main: Callable[..., T], lock: object) -> T:
+    """Calls main with the lock if it has a required argument, or one that is meant for it."""
     try:
         known = signature(main).parameters.values()
     except (TypeError, ValueError):  # of C
-        return False
-    return any(p.kind in (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
-               and (p.default is Parameter.empty or p.name == "lock") for p in known)
+        return main()
+    positional = Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD
+    if any(each.kind in positional and each.default is each.empty for each in known):
+        return main(lock)
+    for each in known:
+        if each.name in ("lock", "lead") and each.kind is Parameter.POSITIONAL_ONLY:
+            return main(lock)
+        if each.kind in (*positional, Parameter.KEYWORD_ONLY) and (each.name == "lock" or (
+                each.name == "lead" and each.default in (None, each.empty))):
+            return main(**{each.name: lock})
+    return main()

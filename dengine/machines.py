@@ -16,14 +16,30 @@ the runner's (dengine/runner).
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Mapping, Sequence
+import weakref
+from collections import namedtuple
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from random import Random
 from types import MethodType
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, get_type_hints, overload
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Concatenate,
+    Generic,
+    ParamSpec,
+    Protocol,
+    Self,
+    TypeVar,
+    get_type_hints,
+    overload,
+)
 
 import msgspec
 
+from dengine import attributes
 from dengine.errors import ConfigError, RequestError
 
 if TYPE_CHECKING:
@@ -31,6 +47,7 @@ if TYPE_CHECKING:
 
 P = ParamSpec("P")
 T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
 ENCODER = msgspec.msgpack.Encoder()
 DECODER = msgspec.msgpack.Decoder()
 KINDS = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
@@ -38,25 +55,48 @@ TAKEN = ("timeout", "consistency")      # arguments of every call
 ATOMS = frozenset((int, str, bytes, float, bool, type(None)))
 
 
+@dataclass
+class Attachment:
+    """What dengine keeps about a machine. It is not stored in the object, whose attributes all
+    belong to the user."""
+
+    initial: bytes                      # the state before the first command
+    moment: Moment | None = None
+
+
+attachments: dict[int, Attachment] = {}     # by id: a machine need not be hashable
+
+
+def attachment(machine: Machine) -> Attachment:
+    """Returns the attachment of a machine; the first call saves its initial state."""
+    if id(machine) not in attachments:
+        attachments[id(machine)] = Attachment(machine.save())
+        weakref.finalize(machine, attachments.pop, id(machine)).atexit = False
+    return attachments[id(machine)]
+
+
+def moment_of(machine: Machine) -> Moment | None:
+    found = attachments.get(id(machine))
+    return None if found is None else found.moment
+
+
 class Machine:
     """The base of a state machine. Its commands run on every node, in one order, once each; so
     they may look at nothing but their arguments, the object itself, `now` and `random`."""
-
-    _moment: Moment | None = None
-    _begun: bytes | None = None         # its state before the first order
 
     @property
     def now(self) -> datetime:
         """When this command was asked for, by the clock of the node that was asked; it never goes
         back. The same on all nodes."""
-        if self._moment is None:                # outside of a node, as in a test
+        moment = moment_of(self)
+        if moment is None:                      # outside of a node, as in a test
             return datetime.now(UTC)
-        return datetime.fromtimestamp(self._moment.at_ms / 1000, UTC)
+        return datetime.fromtimestamp(moment.at_ms / 1000, UTC)
 
     @property
     def random(self) -> Random:
         """Random numbers that are the same on all nodes."""
-        moment = self._moment
+        moment = moment_of(self)
         if moment is None:
             return Random()
         if moment.drawn is None:                # by this command
@@ -64,12 +104,27 @@ class Machine:
         return moment.drawn
 
     def save(self) -> bytes:
-        """The whole state. Equal states give equal bytes: sort what has no order, such as sets."""
-        raise NotImplementedError
+        """Returns the whole state. Override it, together with `load`, unless all attributes are
+        plain data. Equal states must give equal bytes: sort what has no order, such as sets."""
+        return attributes.dumps(vars(self))
 
     def load(self, data: bytes) -> None:
-        """Takes the place of the state that it has."""
-        raise NotImplementedError
+        """Replaces the state. An attribute that the data lacks gets its initial value."""
+        initial = attachment(self).initial if id(self) in attachments else data
+        vars(self).clear()
+        vars(self).update(attributes.loads(initial), **attributes.loads(data))
+
+
+class Call(Protocol[P, T_co]):
+    """A command or query as a type checker sees it. `timeout` and `consistency` cannot be added to
+    a ParamSpec, so the other arguments of a call that has one of them are not checked."""
+
+    @overload
+    def __call__(self, *args: P.args, **named: P.kwargs) -> T_co: ...
+    @overload
+    def __call__(self, *args: Any, timeout: float | None, **named: Any) -> T_co: ...
+    @overload
+    def __call__(self, *args: Any, consistency: str | None, **named: Any) -> T_co: ...
 
 
 class Method(Generic[P, T]):
@@ -77,8 +132,20 @@ class Method(Generic[P, T]):
 
     changes = True
     outdated = False                    # a newer version follows it
+    retired = False
+    formerly: tuple[str, ...] = ()
 
-    def __init__(self, function: Callable[P, T], version: int = 1) -> None:
+    if TYPE_CHECKING:
+        # An awaited machine is typed as the class itself, so its calls arrive here.
+        @overload
+        def __call__(self, *args: P.args, **named: P.kwargs) -> Awaitable[T]: ...
+        @overload
+        def __call__(self, *args: Any, timeout: float | None, **named: Any) -> Awaitable[T]: ...
+        @overload
+        def __call__(self, *args: Any, consistency: str | None, **named: Any) -> Awaitable[T]: ...
+        def __call__(self, *args: Any, **named: Any) -> Any: ...
+
+    def __init__(self, function: Callable[Concatenate[Any, P], T], version: int = 1) -> None:
         self.function = function
         self.version = version
         self.older: dict[int, Method[Any, Any]] = {}
@@ -88,44 +155,88 @@ class Method(Generic[P, T]):
     @overload
     def __get__(self, machine: None, owner: type) -> Self: ...
     @overload
-    def __get__(self, machine: Machine, owner: type) -> Callable[..., T]: ...
+    def __get__(self, machine: Machine, owner: type) -> Call[P, T]: ...
     def __get__(self, machine: Machine | None, owner: type) -> Any:
         return self if machine is None else MethodType(self.function, machine)
 
     def prepare(self) -> None:
         """Once all names of the module are known. Raises ConfigError."""
+        title, inner = self.function.__qualname__, inspect.unwrap(self.function)
+        if (inspect.iscoroutinefunction(inner) or inspect.isasyncgenfunction(inner)
+                or (self.changes and inspect.isgeneratorfunction(self.function))):
+            raise ConfigError(f"{title} is async or a generator, so calling it would not run it: "
+                              "nothing was started; write it as a plain method")
         _, *parameters = inspect.signature(self.function).parameters.values()
         hints = get_type_hints(self.function)
         for each in parameters:
             if each.kind not in KINDS:
-                raise ConfigError(f"{self.function.__qualname__} takes {each}: nothing was started;"
-                                  " give each argument a name of its own")
+                raise ConfigError(f"{title} takes {each}: nothing was started; give each argument "
+                                  "a name of its own")
             if each.name in TAKEN:
-                raise ConfigError(f"{self.function.__qualname__} has an argument {each.name}, which"
-                                  " each call has already: nothing was started; name it otherwise")
+                raise ConfigError(f"{title} has an argument {each.name}, which each call has "
+                                  "already: nothing was started; name it otherwise")
         self.names = [each.name for each in parameters]
         self.defaults = {each.name: each.default for each in parameters
                          if each.default is not each.empty}
         kinds = tuple(hints.get(name, Any) for name in self.names)
         self.kinds = tuple.__class_getitem__(kinds or ())
         self.exact = kinds if {*kinds} <= ATOMS else None   # else the decoder looks
-        self.decoder = msgspec.msgpack.Decoder(self.kinds)
+        self.fields = {*fields_in(msgspec.inspect.type_info(self.kinds), set())}
+        self.decoder = msgspec.msgpack.Decoder(self.with_defaults(kinds) if self.defaults
+                                               else self.kinds)
+        self.returns = hints.get("return", Any)
+        self.result_decoder = None
+        if not any(self.returns is kind for kind in (Any, *ATOMS)):
+            with suppress(TypeError):           # msgspec does not know the annotation
+                self.result_decoder = msgspec.msgpack.Decoder(self.returns)
         self.takes = ", ".join(f"{name}: {getattr(kind, '__name__', kind)}"
                                for name, kind in zip(self.names, kinds, strict=True))
         for older in self.older.values():
             older.prepare()
 
-    def encode(self, args: Sequence[Any], named: Mapping[str, Any]) -> bytes:
-        """The arguments as all nodes get them. Raises RequestError."""
+    def with_defaults(self, kinds: tuple[Any, ...]) -> Any:
+        """Returns a tuple type that also decodes calls from before optional arguments existed."""
+        places = [f"a{place}" for place in range(len(kinds))]
+        kind: Any = namedtuple("Arguments", places,  # type: ignore[misc]
+                               defaults=[*self.defaults.values()])
+        kind.__annotations__ = dict(zip(places, kinds, strict=True))
+        return kind
+
+    @property
+    def shape(self) -> list[str]:
+        """The positions of the arguments and the names of their fields, for other nodes."""
+        return sorted({*map(str, range(len(self.names))), *self.fields})
+
+    def encode(self, args: Sequence[Any], named: Mapping[str, Any],
+               unknown: Collection[str] = ()) -> bytes:
+        """Returns the arguments as all nodes get them. `unknown` is the part of `shape` that the
+        program of some member lacks; it must have its default. Raises RequestError."""
         if named or len(args) != len(self.names):
             args = self.bound(args, named)
         try:
             data = ENCODER.encode(args)
-            if tuple(map(type, args)) != self.exact:
-                self.decoder.decode(data)
+            if unknown or tuple(map(type, args)) != self.exact:
+                decoded = self.decoder.decode(data)
+                self.check_fields(args, decoded)
+                if unknown:
+                    data = self.without(unknown, decoded)
         except (TypeError, OverflowError, ValueError, RecursionError) as error:
             raise self.refused(f": {error}") from None
         return data
+
+    def check_fields(self, given: Sequence[Any], decoded: Sequence[Any]) -> None:
+        """Raises ValueError if decoding has dropped a field, such as that of a subclass."""
+        if self.fields and (name := next(dropped(builtins(given), builtins(decoded)), None)):
+            raise ValueError(f"the annotated type has no field {name}")
+
+    def without(self, unknown: Collection[str], decoded: Sequence[Any]) -> bytes:
+        """Encodes the arguments for older programs. Raises ValueError if these would lose data."""
+        known = [value for place, value in enumerate(decoded) if str(place) not in unknown]
+        with suppress(msgspec.ValidationError):
+            reduced = ENCODER.encode(stripped(builtins(known), unknown))
+            if tuple(self.decoder.decode(reduced)) == tuple(decoded):
+                return ENCODER.encode(known)
+        raise ValueError("not all nodes run a program that has the new arguments or fields yet")
 
     def natural(self, args: Sequence[Any], named: Mapping[str, Any]) -> Sequence[Any]:
         """Arguments as they come from JSON, which has no bytes and no dates. Raises RequestError.
@@ -133,9 +244,18 @@ class Method(Generic[P, T]):
         if named or len(args) != len(self.names):
             args = self.bound(args, named)
         try:
-            return tuple(msgspec.convert(args, self.kinds, str_keys=True))
-        except msgspec.ValidationError as error:
+            converted = tuple(msgspec.convert(args, self.kinds, str_keys=True))
+            self.check_fields(args, converted)
+        except (TypeError, ValueError, RecursionError) as error:
             raise self.refused(f": {error}") from None
+        return converted
+
+    def result(self, value: Any) -> Any:
+        """Returns a copy of a result, of the annotated type if it fits. Raises TypeError."""
+        if self.result_decoder is not None:
+            with suppress(msgspec.ValidationError):
+                return self.result_decoder.decode(ENCODER.encode(value))
+        return plain(value)
 
     def refused(self, why: str) -> RequestError:
         until = (f" (version {self.version}, until all nodes have told that they know a newer one)"
@@ -177,36 +297,97 @@ class Query(Method[P, T]):
 
 
 @overload
-def command(function: Callable[P, T]) -> Command[P, T]: ...
+def command(function: Callable[Concatenate[Any, P], T]) -> Command[P, T]: ...
 @overload
-def command(*, version: int) -> Callable[[Callable[P, T]], Command[P, T]]: ...
-def command(function: Any = None, *, version: int = 1) -> Any:
-    """A method that changes the state. `version`: raise it when it takes or does something else."""
-    if function is not None:
-        return Command(function)
-    return lambda given: Command(given, version)
+def command(*, version: int = 1, formerly: str | Sequence[str] = (), retired: bool = False,
+            ) -> Callable[[Callable[Concatenate[Any, P], T]], Command[P, T]]: ...
+def command(function: Any = None, *, version: int = 1, formerly: str | Sequence[str] = (),
+            retired: bool = False) -> Any:
+    """Marks a method that changes the state.
+
+    version: raise it when the command takes or does something else, and keep the old code under
+    `was`. formerly: the names that it had before. retired: new calls are refused, and those in the
+    log are still replayed.
+    """
+    def mark(given: Any) -> Command[Any, Any]:
+        made: Command[Any, Any] = Command(given, version)
+        made.formerly = (formerly,) if isinstance(formerly, str) else tuple(formerly)
+        made.retired = retired
+        return made
+
+    return mark if function is None else mark(function)
 
 
-def query(function: Callable[P, T]) -> Query[P, T]:
+def query(function: Callable[Concatenate[Any, P], T]) -> Query[P, T]:
     """A method that only reads."""
     return Query(function)
 
 
+def methods_of(kind: type) -> dict[str, Method[Any, Any]]:
+    """Returns the commands and queries of a class, also by their former names. Raises ConfigError.
+    """
+    found = {each: value for each in dir(kind) if isinstance(value := getattr(kind, each), Method)}
+    for method in [*found.values()]:
+        method.prepare()
+        for name in method.formerly:
+            if found.setdefault(name, method) is not method:
+                raise ConfigError(f"{kind.__name__}.{method.name} was formerly {name}, which is in "
+                                  "use: nothing was started; a name cannot be used again")
+    return found
+
+
 def methods(machine: Machine, name: str) -> dict[str, Method[Any, Any]]:
-    """All of its commands and queries, prepared. Raises ConfigError."""
+    """Checks a machine, and returns its commands and queries. Raises ConfigError."""
     kind = type(machine)
     if not isinstance(machine, Machine):
         raise ConfigError(f"the machine {name} is {kind.__name__}: nothing was started; give an "
                           "object of a class that is derived from dengine.Machine")
-    for needed in ("save", "load"):
-        if getattr(kind, needed) is getattr(Machine, needed):
-            raise ConfigError(f"{kind.__name__} has no {needed}: nothing was started; a machine has"
-                              " save() -> bytes and load(data), so that a node can be started "
-                              "again")
-    found = {each: value for each in dir(kind) if isinstance(value := getattr(kind, each), Method)}
-    for each in found.values():
-        each.prepare()
-    return found
+    missing = [each for each in ("save", "load") if getattr(kind, each) is getattr(Machine, each)]
+    has_slots = any(vars(base).get("__slots__") for base in kind.__mro__)
+    if len(missing) == 1 or (missing and (has_slots or isinstance(machine, (dict, list, set)))):
+        raise ConfigError(f"{kind.__name__} has no {missing[0]}: nothing was started; write both "
+                          "save() -> bytes and load(data), or neither if the whole state is plain "
+                          "data in ordinary attributes")
+    return methods_of(kind)
+
+
+def fields_in(kind: Any, seen: set[int]) -> Iterator[str]:
+    """Yields the field names of all dataclasses and structs within a type of msgspec.inspect."""
+    if isinstance(kind, msgspec.inspect.Field):
+        yield kind.encode_name
+        yield from fields_in(kind.type, seen)
+    elif isinstance(kind, (tuple, msgspec.inspect.Type)) and id(kind) not in seen:
+        seen.add(id(kind))
+        for part in kind if isinstance(kind, tuple) else msgspec.structs.astuple(kind):
+            yield from fields_in(part, seen)
+
+
+def builtins(value: Any) -> Any:
+    """Returns the value as dicts, lists and atoms, unless it has keys that have no such form."""
+    try:
+        return DECODER.decode(ENCODER.encode(value))
+    except TypeError:
+        return value
+
+
+def dropped(given: Any, kept: Any) -> Iterator[str]:
+    """Yields the names of the fields that `given` has and `kept` lacks."""
+    if isinstance(given, dict) and isinstance(kept, dict):
+        for name, value in given.items():
+            if name in kept:
+                yield from dropped(value, kept[name])
+            elif str(name).isidentifier() and all(isinstance(each, str) for each in kept):
+                yield name
+    elif isinstance(given, list) and isinstance(kept, list):
+        for pair in zip(given, kept, strict=False):
+            yield from dropped(*pair)
+
+
+def stripped(value: Any, names: Collection[str]) -> Any:
+    """Returns the value without the fields that have these names."""
+    if isinstance(value, dict):
+        return {name: stripped(each, names) for name, each in value.items() if name not in names}
+    return [stripped(each, names) for each in value] if isinstance(value, list) else value
 
 
 def plain(value: Any) -> Any:

@@ -19,8 +19,7 @@ from collections.abc import (
     Mapping,
     ValuesView,
 )
-from contextlib import suppress
-from inspect import isawaitable
+from inspect import isawaitable, iscoroutine, iscoroutinefunction
 from typing import TYPE_CHECKING, NamedTuple, Protocol, Self
 
 from dengine import errors
@@ -32,6 +31,8 @@ if TYPE_CHECKING:
 
 AGAIN_S = 0.5  # after a node did not answer
 FAULT = "on_change of a mirror raised an error; the mirror goes on"
+NOT_AWAITED = ("on_change is async, and this mirror cannot await it: give a plain function, or use "
+               "the mirror of an Engine or an AsyncClient")
 QUIET_S = 1.0  # between two looks whether somebody still refers to a mirror that is quiet
 log = logging.getLogger("dengine.mirror")
 
@@ -63,12 +64,37 @@ class AsyncWatched(Protocol):
     async def aclose(self) -> None: ...
 
 
+class Keys(KeysView[bytes]):
+    """Takes text for a key, as the mirror does."""
+
+    def __contains__(self, key: object) -> bool:
+        return super().__contains__(key.encode() if isinstance(key, str) else key)
+
+    def __reversed__(self) -> Iterator[bytes]:
+        return reversed(list(self))
+
+
+class Items(ItemsView[bytes, bytes]):
+    """Takes text for a key or a value."""
+
+    def __contains__(self, item: object) -> bool:
+        if not isinstance(item, tuple) or len(item) != 2:
+            return False
+        key, value = (each.encode() if isinstance(each, str) else each for each in item)
+        return super().__contains__((key, value))
+
+    def __reversed__(self) -> Iterator[tuple[bytes, bytes]]:
+        return reversed(list(self))
+
+
 class Copy(Mapping[bytes, bytes]):
     """What both kinds have in common: the dict. Iteration is over one state of it."""
 
     def __init__(self, on_change: Callable[[Event], object] | None) -> None:
         self.revision = 0
         """Of the store, as this mirror shows it."""
+        self.stale = False
+        """True while no node with a leader can be reached: the keys may be out of date."""
         self._on_change = on_change
         self._items: dict[bytes, bytes] = {}
         self._lock = threading.Lock()
@@ -97,13 +123,13 @@ class Copy(Mapping[bytes, bytes]):
         return iter(self._copied())
 
     def keys(self) -> KeysView[bytes]:
-        return self._copied().keys()
+        return Keys(self._copied())
 
     def values(self) -> ValuesView[bytes]:
         return self._copied().values()
 
     def items(self) -> ItemsView[bytes, bytes]:
-        return self._copied().items()
+        return Items(self._copied())
 
     def __repr__(self) -> str:
         return f"<mirror of {len(self._items)} keys at revision {self.revision}>"
@@ -131,6 +157,25 @@ class Copy(Mapping[bytes, bytes]):
         if revision > self.revision:
             self.revision = revision
             self._moved()
+
+    def _follow_on(self, found: Event | State | errors.UnavailableError) -> object:
+        """Takes what its watch has given. Returns what `on_change` returned."""
+        was, self.stale = self.stale, isinstance(found, errors.UnavailableError)
+        if isinstance(found, errors.UnavailableError):
+            if not was:
+                log.warning("a mirror is not being updated: %s", found)
+            return None
+        if isinstance(found, State):
+            return self._renew(found)
+        if found.changes:
+            return self._take(found)
+        self._pass(found.revision)
+        return None
+
+    def _check_wait(self, revision: int, in_callback: bool) -> None:
+        if in_callback and self.revision < revision:
+            raise RuntimeError("wait() inside on_change would never return: the mirror goes on "
+                               "only when on_change has returned")
 
     def _take(self, event: Event) -> object:
         """Makes these changes, then tells of them."""
@@ -166,28 +211,38 @@ class Copy(Mapping[bytes, bytes]):
             return None
         try:
             return self._on_change(Event(revision, tuple(changes)))
-        except Exception:
+        except KeyboardInterrupt:
+            if threading.current_thread() is threading.main_thread():
+                raise
             log.exception(FAULT)
-            return None
+        except BaseException:  # sys.exit() would end only the thread or task of the mirror
+            log.exception(FAULT)
+        return None
 
 
 class Mirror(Copy):
     """Of a Store or a Client, for all threads. A thread of its own follows the keys, until the
-    mirror is closed or nobody refers to it; `on_change` is called there, after each event."""
+    mirror is closed or, without `on_change`, nobody refers to it. `on_change` is called there,
+    after each event."""
 
     def __init__(self, read: Callable[[], State], watch: Callable[[int], Watched],
                  on_change: Callable[[Event], object] | None) -> None:
         """`read` gives the state, `watch` what follows a revision."""
+        if iscoroutinefunction(on_change):
+            raise errors.RequestError(NOT_AWAITED)
         super().__init__(on_change)
         self._change = threading.Condition()
         self._begin(read())
         self._watch = watch(self.revision)
+        known = weakref.ref(self) if on_change is None else lambda: self
         self._thread = threading.Thread(target=_follow, daemon=True, name="dengine-mirror",
-                                        args=(weakref.ref(self), read, watch, self._watch))
+                                        args=(known, read, watch, self._watch))
         self._thread.start()
 
     def wait(self, revision: int, timeout: float | None = None) -> None:
         """Returns when it shows this revision, say that of a write. Raises TimeoutError."""
+        self._now()
+        self._check_wait(revision, self._thread is threading.current_thread())
         with self._change:
             if not self._change.wait_for(
                     lambda: self.revision >= revision or self._error is not None, timeout):
@@ -204,7 +259,7 @@ class Mirror(Copy):
     def close(self) -> None:
         self._end(errors.ClosedError("the mirror is closed: make another one"))
         self._watch.close()
-        if self._thread is not threading.current_thread():
+        if self._thread.is_alive() and self._thread is not threading.current_thread():
             self._thread.join()
 
     def __enter__(self) -> Self:
@@ -214,45 +269,46 @@ class Mirror(Copy):
         self.close()
 
 
-def _follow(known: weakref.ref[Mirror], read: Callable[[], State],
+def _follow(known: Callable[[], Mirror | None], read: Callable[[], State],
             watch: Callable[[int], Watched], watched: Watched) -> None:
-    """The thread of a mirror, which it does not keep alive. The watch has a timeout of QUIET_S."""
+    """The thread of a mirror. The watch has a timeout of QUIET_S."""
     ended: errors.Error = errors.ClosedError("the watch of this mirror was closed")
     try:
         while (found := _next(watched, read)) is not None:
             mirror = known()
             if mirror is None or mirror._error is not None:
                 break
+            if iscoroutine(told := mirror._follow_on(found)):
+                told.close()
+                log.error(NOT_AWAITED)
             if isinstance(found, State):
-                mirror._renew(found)
                 watched.close()
                 mirror._watch = watched = watch(found.revision)
-            elif found.changes:
-                mirror._take(found)
-            else:
-                mirror._pass(found.revision)
             del mirror
     except errors.Error as error:
         ended = error
+    except Exception as error:
+        ended = errors.ClosedError(f"the mirror has stopped on {error!r}: make another one")
     watched.close()
     if (mirror := known()) is not None:
         mirror._end(ended)
 
 
-def _next(watched: Watched, read: Callable[[], State]) -> Event | State | None:
+def _next(watched: Watched,
+          read: Callable[[], State]) -> Event | State | errors.UnavailableError | None:
     """An event, which has no changes if there were none; a new state after a gap; None: closed."""
     from dengine._core.base.borders import Event
 
     try:
-        return next(watched, None)
-    except errors.CompactedError:
-        with suppress(errors.UnavailableError):
+        try:
+            return next(watched, None)
+        except errors.CompactedError:
             return read()
-    except errors.UnavailableError:
+    except errors.UnavailableError as error:
         threading.Event().wait(AGAIN_S)
+        return error
     except TimeoutError:
-        pass
-    return Event(watched.revision, ())
+        return Event(watched.revision, ())
 
 
 class AsyncMirror(Copy):
@@ -267,13 +323,15 @@ class AsyncMirror(Copy):
         self._waiting: list[Future[None]] = []
         self._task: Task[None] | None = None
 
-    async def wait(self, revision: int) -> None:
-        """Returns when it shows this revision, say that of a write."""
-        from asyncio import get_running_loop
+    async def wait(self, revision: int, timeout: float | None = None) -> None:  # noqa: ASYNC109
+        """Returns when it shows this revision, say that of a write. Raises TimeoutError."""
+        import asyncio
 
-        while self.revision < revision and self._error is None:
-            self._waiting.append(get_running_loop().create_future())
-            await self._waiting[-1]
+        self._check_wait(revision, self._task is asyncio.current_task())
+        async with asyncio.timeout(timeout):
+            while self.revision < revision and self._error is None:
+                self._waiting.append(asyncio.get_running_loop().create_future())
+                await self._waiting[-1]
         self._now()
 
     def _moved(self) -> None:
@@ -308,15 +366,10 @@ class AsyncMirror(Copy):
         ended: errors.Error = errors.ClosedError("the watch of this mirror was closed")
         try:
             while (found := await self._next(watched)) is not None:
-                told: object = None
+                told = self._follow_on(found)
                 if isinstance(found, State):
-                    told = self._renew(found)
                     await watched.aclose()
                     watched = self._watch(found.revision)
-                elif found.changes:
-                    told = self._take(found)
-                else:
-                    self._pass(found.revision)
                 if isawaitable(told):
                     await self._finish(told)
         except errors.Error as error:
@@ -325,25 +378,31 @@ class AsyncMirror(Copy):
             await watched.aclose()
             self._end(ended)
 
-    async def _next(self, watched: AsyncWatched) -> Event | State | None:
+    async def _next(self, watched: AsyncWatched) -> Event | State | errors.UnavailableError | None:
         """See the function of this name."""
         from asyncio import sleep
 
         from dengine._core.base.borders import Event
 
         try:
-            return await anext(watched, None)
-        except errors.CompactedError:
-            with suppress(errors.UnavailableError):
+            try:
+                return await anext(watched, None)
+            except errors.CompactedError:
                 return await self._read()
-        except errors.UnavailableError:
+        except errors.UnavailableError as error:
             await sleep(AGAIN_S)
+            return error
         except TimeoutError:
-            pass
-        return Event(watched.revision, ())
+            return Event(watched.revision, ())
 
     async def _finish(self, told: Awaitable[object]) -> None:
+        from asyncio import CancelledError
+
         try:
             await told
-        except Exception:
+        except (Exception, SystemExit):
             log.exception(FAULT)
+        except CancelledError:
+            if self._task is not None and self._task.cancelling():
+                raise
+            log.exception(FAULT)  # of something that on_change has awaited

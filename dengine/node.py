@@ -28,7 +28,7 @@ from dengine.errors import (
 )
 from dengine.lock import beyond_streams
 from dengine.schema import is_address, split_address
-from dengine.storage import Directory, Saving, setup_of
+from dengine.storage import Directory, Saving, setup_of, waiting_fixes
 from dengine.tls import hosts_in, identity_of, is_for, is_of_node
 from dengine.troubles import Troubles, opening
 from dengine.version import VERSION
@@ -58,6 +58,7 @@ class Machines(Protocol):
     """Those of the program, as far as a node knows them."""
 
     def attach(self, turn: Turn) -> None: ...
+    async def save(self) -> None: ...
 
 
 class Node:
@@ -98,6 +99,8 @@ class Node:
             except BaseException:
                 self.directory.close()
                 raise
+        self._machines = machines
+        self._warned_of_level = False
         if machines is not None:
             machines.attach(self.turn)
         elif orders(self.turn).count:
@@ -199,6 +202,9 @@ class Node:
         for peer in list(self._strangers):
             peer.look(ping_us, int(CONNECT_S * 1e6))
         self.troubles.look(LOOK_S, status.disk_busy_us(self.turn) / 1e6, self.directory.path)
+        if not self._warned_of_level and self.is_ready() and (note := waiting_fixes(self.turn)):
+            self._warned_of_level = True
+            log.warning("%s", note)
 
     async def _renew(self, identity: Identity) -> None:
         """Looks whether the files of TLS were changed. The disk that has them may stand still."""
@@ -460,6 +466,8 @@ class Node:
         if not status.report(self.turn)["formed"]:
             raise UnavailableError("the cluster is not formed yet: there is nothing to save; start "
                                    "all nodes")
+        if self._machines is not None:
+            await self._machines.save()
         ended: asyncio.Future[None] = self.loop.create_future()
         self._savings.append((Saving(self.turn), ended))
         await ended

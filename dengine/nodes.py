@@ -46,7 +46,7 @@ class Nodes:
         if timeout is None:
             return self._timeout
         if timeout != timeout:
-            raise ValueError(f"timeout = {timeout}: is no number; give seconds")
+            raise errors.ArgumentError(f"timeout = {timeout}: is no number; give seconds")
         return timeout
 
     def _steps(self, request: Request[T], timeout: float,

@@ -150,6 +150,10 @@ OUTCOMES: dict[str, Meaning] = {
         "make a new lease or take the lock again, and decide anew",
         error=LeaseLostError, then=Then.PASS_ON, status="LEASE_GONE",
         in_python="make a new lease or take the lock again, and decide anew"),
+    "LOCK_KEY": Meaning(
+        423, "lock_key", "the key belongs to a lock that is held or waited for",
+        "skip keys that contain /lock@; to break the lock, end its lease",
+        then=Then.PASS_ON, status="LOCK_KEY"),
     "REFUSED": Meaning(
         406, "refused", "a state machine refused the command", "decide anew",
         error=Refused, then=Then.PASS_ON),

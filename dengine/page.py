@@ -1,8 +1,10 @@
-"""A page of a range, and how large one is. Clients have pages too, so this loads nothing."""
+"""A page of a range, and how large one is. Clients have pages too, so this loads little."""
 from __future__ import annotations
 
 from operator import index
 from typing import NamedTuple
+
+from dengine.errors import ArgumentError
 
 PAGE_ITEMS = 1000  # items of a page, where no limit is given
 MOST_ITEMS = 10_000  # items of any page
@@ -10,9 +12,9 @@ PAGE_BYTES = 1 << 20  # of keys and values: a page ends with the item that reach
 
 
 def check_limit(limit: int | None, most: int) -> None:
-    """Raises TypeError, and ValueError for one below 0 or above `most`."""
+    """Raises TypeError, and ArgumentError for one below 0 or above `most`."""
     if limit is not None and not 0 <= index(limit) <= most:
-        raise ValueError(f"limit is None or a number from 0 to {most}, not {limit}")
+        raise ArgumentError(f"limit is None or a number from 0 to {most}, not {limit}")
 
 
 def are_apart(prefix: bytes, start: bytes, end: bytes) -> bool:

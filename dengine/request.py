@@ -50,7 +50,8 @@ class Request(NamedTuple, Generic[T]):
 
     def to(self, host: str, more: str = "") -> bytes:
         """What is sent to that node; `more` headers, each with its line end."""
-        head = f"{self.method} {self.path} HTTP/1.1\r\nHost: {host}\r\n{more}{self.headers}\r\n"
+        head = (f"{self.method} {self.path} HTTP/1.1\r\nHost: {host}\r\n"
+                f"Accept-Encoding: identity\r\n{more}{self.headers}\r\n")
         return head.encode() + self.body
 
     def refused(self, error: errors.Error) -> errors.Error:
@@ -60,6 +61,11 @@ class Request(NamedTuple, Generic[T]):
             return conflict(*self.wanted, error.revision)
         if isinstance(error, errors.LeaseLostError) and self.fence is not None:
             return unfenced(*self.fence)
+        if type(error) is errors.RequestError and "%00" in self.path.partition("?")[0] and (
+                "not from a node" in str(error)):
+            return errors.RequestError(
+                "a proxy has refused the key, which has a zero byte (%00 in the path): nothing was "
+                "changed; use txn() for such keys, or connect to the nodes directly")
         return error
 
 
@@ -86,15 +92,14 @@ def _read(key: Bytes, consistency: Consistency | None,
           result: Callable[[Answer], T]) -> Request[T]:
     check_policy(consistency)
     path = _path(key) + (f"?consistency={quote(consistency)}" if consistency else "")
-    return Request("GET", path, "Accept: application/octet-stream\r\nAccept-Encoding: identity\r\n",
-                   b"", result)
+    return Request("GET", path, "Accept: application/octet-stream\r\n", b"", result)
 
 
 def check_policy(consistency: str | None) -> None:
     """Raises RequestError."""
     if consistency and consistency not in POLICIES:
-        raise errors.RequestError(f"consistency is one of {', '.join(POLICIES)}, not "
-                                  f"{consistency!r}: nothing was asked")
+        raise errors.ArgumentError(f"consistency is one of {', '.join(POLICIES)}, not "
+                                   f"{consistency!r}: nothing was asked")
 
 
 # ------------------------------------------------------------------------------------- writes
@@ -151,9 +156,9 @@ def revision_of(if_revision: int) -> int:
     """Raises RequestError in the words of the caller: a node would speak of headers."""
     revision = int(if_revision)
     if not 0 <= revision < 1 << 63:
-        raise errors.RequestError(f"the condition names the revision {revision}, which no key can "
-                                  "have: nothing was changed; give the mod_revision of the key, or "
-                                  "0 if it must not exist")
+        raise errors.RevisionError(f"the condition names the revision {revision}, which no key can "
+                                   "have: nothing was changed; give the mod_revision of the key, "
+                                   "or 0 if it must not exist")
     return revision
 
 
@@ -185,5 +190,6 @@ def as_bytes(text: Bytes) -> bytes:
 def _path(key: Bytes) -> str:
     name = as_bytes(key)
     if not name:
-        raise errors.RequestError("the key is empty: nothing was changed; a key has 1 byte or more")
+        raise errors.TooLargeError("the key is empty: nothing was changed; a key has 1 byte or "
+                                   "more")
     return "/kv/" + quote(name, safe="")

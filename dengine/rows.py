@@ -92,7 +92,7 @@ def _rows(path: str, pick: Callable[[Any], T]) -> Request[Rows[T]]:
         assert answer.rest is not None  # as was asked for
         return Rows(answer.rest, pick)
 
-    return Request("GET", path, "Accept: application/x-ndjson\r\nAccept-Encoding: identity\r\n",
+    return Request("GET", path, "Accept: application/x-ndjson\r\n",
                    b"", rows, streamed=True)
 
 

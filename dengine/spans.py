@@ -21,7 +21,7 @@ ROUTES = {
     "/machines/": "/machines/{machine}/{name}",
 }
 WHOLE = frozenset({"/kv", "/txn", "/watch", "/leases", "/leases/renew", "/machines",
-                   "/limits", "/openapi.json"})
+                   "/limits", "/waiter", "/openapi.json"})
 T = TypeVar("T")
 
 

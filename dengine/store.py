@@ -9,13 +9,20 @@ _core/calls/store.pyx. Keys and values may be str (UTF-8); what is returned is b
 """
 from __future__ import annotations
 
-import atexit
 import contextlib
 import logging
 import os
 import time
 import weakref
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, MutableMapping
+from collections.abc import (
+    Callable,
+    Collection,
+    Iterable,
+    Iterator,
+    Mapping,
+    MutableMapping,
+    Sequence,
+)
 from itertools import islice
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
@@ -38,17 +45,18 @@ from dengine.errors import (
     without_machines,
 )
 from dengine.events import check_watch
+from dengine.exiting import after_exit_handlers
 from dengine.item import Item, item_of
 from dengine.leases import Lease, Renewer
 from dengine.lock import Patience
-from dengine.locks import Lock, Waiting, fenced, lead
+from dengine.locks import WAITERS, Lock, Place, fenced, lead
 from dengine.mirrors import QUIET_S, Mirror, State
 from dengine.outcome import Outcome, Steps, partly
 from dengine.page import MOST_ITEMS, PAGE_BYTES, PAGE_ITEMS, Page
 from dengine.paths import typed
 from dengine.pinned import PinReader
 from dengine.ranges import range_of
-from dengine.storage import Directory, Saving, setup_of
+from dengine.storage import Directory, Saving, setup_of, waiting_fixes
 from dengine.ticking import Ticking, keep_time
 from dengine.transact import Transaction
 from dengine.views import Items, Keys, Pinned, Values
@@ -66,11 +74,12 @@ log = logging.getLogger("dengine.store")
 SAVING_S = 0.005  # between two looks at a snapshot under way
 CLEARED = 10_000  # keys of one batch
 T = TypeVar("T")
+M = TypeVar("M", bound="Machine")
 _open: weakref.WeakSet[Store] = weakref.WeakSet()
 _NONE: Any = object()  # no default was given
 
 
-class Store(LocalStore, MutableMapping[Bytes, bytes]):
+class Store(LocalStore, MutableMapping[Any, bytes]):
     """An open store of one node: a dict of bytes on disk. Use `dengine.open`. Thread-safe.
 
     Each write is one step, seen by all threads or none, and durable when it returns. `update` and
@@ -79,6 +88,7 @@ class Store(LocalStore, MutableMapping[Bytes, bytes]):
 
     _directory: Directory
     _closed: bool
+    _warned = False
     _time: Ticking | None  # the newest thread that let time go on
     _renewer: Renewer
     _runner: ThreadRunner | None  # of its state machines
@@ -102,9 +112,10 @@ class Store(LocalStore, MutableMapping[Bytes, bytes]):
                 raise without_machines(settings.cluster.db_root_dir)
             control.start(turn, -1)
             self = super().__new__(cls)
+            self._time = None
             LocalStore.__init__(self, turn)
             if runner is not None:
-                runner.begin()
+                runner.begin(self)
         except BaseException:
             if runner is not None:
                 runner.close()
@@ -112,13 +123,18 @@ class Store(LocalStore, MutableMapping[Bytes, bytes]):
             raise
         self._directory = directory
         self._closed = False
-        self._time = None
         self._renewer = Renewer()
         self._runner = runner
         _open.add(self)
-        if leases.has_deadline(self) or status.report(turn)["disk_full"]:
+        self._warn_of_level()
+        if not self.ticking and (leases.has_deadline(self) or status.report(turn)["disk_full"]):
             self.keep_time()
         return self
+
+    def _warn_of_level(self) -> None:
+        if not self._warned and (note := waiting_fixes(self.turn)):
+            self._warned = True
+            log.warning("%s", note)
 
     def __init__(self, directory: Directory, settings: configuration.Config,
                  machines: Mapping[str, Machine] | None = None) -> None:
@@ -198,12 +214,14 @@ class Store(LocalStore, MutableMapping[Bytes, bytes]):
             return self.commit(writes.txn(compare, then, otherwise))
         return self.commit(fenced(writes.txn, compare, then, otherwise, fence))
 
-    def transact(self, function: Callable[[Transaction], T], *, fence: Any = None) -> T:
+    def transact(self, function: Callable[[Transaction], T], *, fence: Any = None,
+                 timeout: float | None = None) -> T:
         """Runs function(t), which reads and writes keys of t like those of a dict. What it wrote is
-        written in one step if nothing that it read has changed meanwhile; else it runs again. Gives
-        what it returned."""
+        written in one step if nothing that it read has changed meanwhile; else it runs again, for
+        `timeout` seconds (60 by default; then ConflictError). Gives what it returned."""
         return transact.run(function, lambda: (PinReader(self.pin()), True),
-                            lambda *steps: self.txn(*steps, fence=fence).succeeded)
+                            lambda *steps: self.txn(*steps, fence=fence).succeeded,
+                            transact.Retries(self, timeout))
 
     # ------------------------------------------------------------------------------------ leases
     def item(self, key: Bytes) -> Item | None:
@@ -245,7 +263,7 @@ class Store(LocalStore, MutableMapping[Bytes, bytes]):
         `watch.revision` is where to go on later. `previous`: with the values before. CompactedError
         where changes that are needed are not kept any more.
         """
-        check_watch(key, prefix, start, end, since)
+        check_watch(key, prefix, start, end, since, timeout)
         return Watch(self, key, prefix, start, end, since, previous, timeout)
 
     def mirror(self, prefix: Bytes = b"", *,
@@ -278,9 +296,16 @@ class Store(LocalStore, MutableMapping[Bytes, bytes]):
         returns. When `lock.lost` becomes true main has to return; then this asks again."""
         return lead(lambda: self.lock(name, ttl), main)
 
-    def _waiting(self, prefix: bytes, timeout: float) -> Waiting:
+    def _place(self, prefix: bytes, key: bytes, token: int, timeout: float) -> Place:
+        self._warn_of_level()
         pin = self.pin()
-        return [*PinReader(pin).range(prefix, b"", b"")], pin.revision
+        return Place(leases.predecessor(pin, prefix, key, token), pin.revision)
+
+    def _watch_key(self, key: bytes, since: int, timeout: float) -> Watch:
+        return self.watch(key, since=since, timeout=timeout)
+
+    def _lock_entry(self, key: bytes, timeout: float) -> Any:
+        return self.entry(key)
 
     def __iter__(self) -> Iterator[bytes]:
         return self.pin().scan(part=Part.KEYS)
@@ -316,7 +341,7 @@ class Store(LocalStore, MutableMapping[Bytes, bytes]):
     def popitem(self) -> tuple[bytes, bytes]:
         """Deletes the first key and returns it with its value; KeyError where there is none."""
         for key in self:
-            if (value := self.pop(key, None)) is not None:
+            if not self._is_lock(key) and (value := self.pop(key, None)) is not None:
                 return key, value
         raise KeyError("the store is empty")
 
@@ -333,20 +358,24 @@ class Store(LocalStore, MutableMapping[Bytes, bytes]):
             **more: Bytes) -> None:
         """Sets all of these keys, in as few batches as take them."""
         pairs = other.items() if isinstance(other, Mapping) else other
-        self._write([*pairs, *more.items()])
+        self._write([(as_bytes(key), as_bytes(value)) for key, value in (*pairs, *more.items())])
 
     def clear(self) -> None:
-        """Deletes all keys, some at a time in their order: a store that has no memory left needs
-        little for that."""
+        """Deletes all keys except those of locks, some at a time in their order: a store that has
+        no memory left needs little for that."""
         start = b""
         while some := list(islice(self.keys(start=start), CLEARED)):
             try:
-                self._write([(key, None) for key in some])
+                self._write([(key, None) for key in some if not self._is_lock(key)])
             except NoSpaceError:  # a range takes less of the log than its keys
                 self.delete_range(start=some[0])
             start = some[-1] + b"\0"
 
-    def _write(self, changes: list[tuple[Bytes, Bytes | None]]) -> None:
+    def _is_lock(self, key: bytes) -> bool:
+        found = self.item(key) if WAITERS in key else None
+        return found is not None and key.endswith(b"%b%016x" % (WAITERS, found.lease or 0))
+
+    def _write(self, changes: Sequence[tuple[bytes, bytes | None]]) -> None:
         """A value of None deletes."""
         done = 0
         while done < len(changes):
@@ -366,6 +395,8 @@ class Store(LocalStore, MutableMapping[Bytes, bytes]):
         """Writes the state to disk now, while the store goes on; returns the path of the file,
         which `dengine restore` takes. Raises StorageError."""
         self.check()
+        if self._runner is not None:
+            self._runner.save(self)
         saving = Saving(self.turn)
         try:
             while not saving.done():
@@ -376,11 +407,15 @@ class Store(LocalStore, MutableMapping[Bytes, bytes]):
             raise
         return self._directory.newest_snapshot(self.turn)
 
-    def machine(self, name: str) -> ThreadCalls:
+    @overload
+    def machine(self, name: str) -> ThreadCalls: ...
+    @overload
+    def machine(self, name: str, kind: type[M]) -> M: ...
+    def machine(self, name: str, kind: type[Machine] | None = None) -> Any:
         """A state machine by its name, to call its commands and queries:
         `store.machine("ledger").transfer("ann", "bob", 5)`. A command is as durable as a put. It
         raises Refused if the machine refused it, and what `put` raises. Raises RequestError for a
-        name that there is not."""
+        name that there is not. `kind`, the class of the machine, is for type checkers."""
         if self._runner is None:
             raise RequestError("this store has no machines: nothing was changed; open it with "
                                "machines={name: object}")
@@ -392,6 +427,8 @@ class Store(LocalStore, MutableMapping[Bytes, bytes]):
         """Syncs what was written and closes; may be called again."""
         if self._closed:
             return
+        if self._runner is not None:
+            self._runner.leave(self)
         self._closed = True
         self.shut()
         _open.discard(self)
@@ -467,4 +504,4 @@ def _at_exit() -> None:
 
 
 os.register_at_fork(after_in_child=_after_fork)
-atexit.register(_at_exit)
+after_exit_handlers(_at_exit)

@@ -6,13 +6,16 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from threading import RLock, get_ident
 from typing import TYPE_CHECKING, Any
 
-from dengine._core.calls.orders import give_up, made, order_here, orders, serve
+from dengine._core.calls.orders import give_up, level, made, order_here, orders, serve
 from dengine.errors import Error, RequestError
-from dengine.machines import Machine, plain
-from dengine.runner import Runner, key_of, lost, method_of
+from dengine.machines import ENCODER, Machine
+from dengine.request import check_policy
+from dengine.runner import Runner, answer, key_of, lost, method_of
+from dengine.verdicts import CONFIRM, VOTE
 
 if TYPE_CHECKING:
     from dengine._core.calls.store import LocalStore
@@ -28,6 +31,9 @@ class Every(dict[int, Any]):
 
     def __bool__(self) -> bool:
         return True
+
+    def __contains__(self, number: Any) -> bool:
+        return bool(number > self.after)
 
     def pop(self, number: int, default: Any = None) -> int | None:
         return number if number > self.after else None
@@ -53,41 +59,85 @@ class ThreadRunner:
         if self.wanted is None:
             self.run_until(0)
 
-    def begin(self) -> None:
-        """All that the log had is run: from now on somebody waits for each result."""
-        self.run_until(0)
+    def begin(self, store: LocalStore) -> None:
+        """Runs the rest of the log: from now on somebody waits for each result."""
+        self.run_until(0, store)
         self.wanted = Every(self.runner.number)
 
     def close(self) -> None:
         self.runner.close()
 
-    def run_until(self, number: int, store: LocalStore | None = None) -> None:
-        """Runs all that there is, and at least up to this order. Raises OutcomeUnknownError if the
-        store was closed meanwhile."""
-        def keep(place: int, value: Any, well: bool) -> None:
-            self.results[place] = value, well
+    def order(self, key: bytes, args: bytes) -> bytes:
+        return made(key, args, False, 0, 0, self.runner.settled if level(self.turn) >= 3 else None)
 
+    def confirm(self, store: LocalStore) -> None:
+        """Records in the log that the commands so far have succeeded. Raises what a write does."""
+        with self.lock:
+            if not self.in_command and not self.runner.verdicts.is_final(self.runner.settled):
+                self.run_until(order_here(store, self.order(CONFIRM, b"")), store)
+
+    def leave(self, store: LocalStore) -> None:
+        """Confirms before the store is closed, unless another thread is in a command."""
+        if self.lock.acquire(blocking=False):
+            try:
+                with suppress(Error):
+                    self.confirm(store)
+            finally:
+                self.lock.release()
+
+    def save(self, store: LocalStore) -> None:
+        """Replaces the commands so far by the state, so that a snapshot needs none of them."""
+        with self.lock:
+            if not self.in_command:
+                self.run_until(0, store)
+                if (state := self.runner.saved_here()) is not None:
+                    self.runner.keep(self.runner.number, state)
+                with suppress(Error):           # a full disk is what a snapshot may help with
+                    self.confirm(store)
+
+    def run_until(self, number: int, store: LocalStore | None = None) -> None:
+        """Runs all that there is, and at least up to this order. With a `store` it also records
+        failures in the log. Raises OutcomeUnknownError if the store was closed meanwhile."""
         with self.lock:
             if store is not None:
                 try:
                     store.check()
                 except Error:
+                    if number == 0:
+                        raise
                     raise lost("was not run before the store was closed") from None
-            self.runs = get_ident()
-            try:
-                while (self.runner.run(orders(self.turn), math.inf, self.wanted or {}, keep)
-                       or self.runner.number < number):
-                    pass
-            except Exception as error:
-                give_up(self.turn, error)
-                raise
-            except BaseException:               # Ctrl+C: whoever comes next goes on
-                told = self.runner.begin_again()
-                if self.wanted is not None:
-                    self.wanted = Every(max(self.wanted.after, told))
-                raise
-            finally:
-                self.runs = 0
+            self.run(number)
+            while store is not None and self.runner.undecided:
+                if self.runner.stuck:
+                    give_up(self.turn, error := self.runner.cannot_replay())
+                    raise error
+                try:
+                    number = order_here(store, self.order(
+                        VOTE, ENCODER.encode(self.runner.vote(0, [0]))))
+                except Error:                   # the next call tries again
+                    return
+                self.run(number)
+
+    def run(self, number: int) -> None:
+        def keep(place: int, value: Any, well: bool) -> None:
+            self.results[place] = value, well
+
+        runner = self.runner
+        self.runs = get_ident()
+        try:
+            while (runner.run(orders(self.turn), math.inf, self.wanted or {}, keep)
+                   or runner.verdicts.read < number):
+                pass
+        except Exception as error:
+            give_up(self.turn, error)
+            raise
+        except BaseException:                   # Ctrl+C: whoever comes next goes on
+            told = runner.begin_again()
+            if self.wanted is not None:
+                self.wanted = Every(max(self.wanted.after, told))
+            raise
+        finally:
+            self.runs = 0
 
     @property
     def in_command(self) -> bool:
@@ -98,11 +148,18 @@ class ThreadRunner:
         if self.in_command:
             raise RequestError("a command of a machine cannot give another one: nothing was "
                                "changed; call the method of that machine's object")
+        if self.runner.unsaved:
+            self.runner.check_room()
         number = order_here(store, order)
         self.run_until(number, store)
-        value, well = self.results.pop(number, (None, False))
+        with self.lock:
+            self.runner.held.pop(number, None)
+            found = self.results.pop(number, None)
+        if found is None:
+            raise lost("is in the log, and was interrupted before its outcome was recorded")
+        value, well = found
         if not well:
-            raise value or lost("was done while another call was broken off")
+            raise value
         return value
 
 
@@ -121,18 +178,22 @@ class ThreadCalls:
             raise AttributeError(name)
         runner, store = self._runner, self._store
         method = method_of(runner.runner, self._name, name)
-        machine, key = runner.runner.machines[self._name], key_of(self._name, name, method.version)
+        machine = runner.runner.machines[self._name]
+        key = key_of(self._name, method.name, method.version)
 
-        def command(*args: Any, **named: Any) -> Any:
-            return runner.command(store, made(key, method.encode(args, named)))
+        # A store has no other node to wait for, so `timeout` and `consistency` change nothing.
+        def command(*args: Any, timeout: float | None = None, **named: Any) -> Any:
+            return runner.command(store, runner.order(key, method.encode(args, named)))
 
-        def query(*args: Any, **named: Any) -> Any:
+        def query(*args: Any, consistency: str | None = None, timeout: float | None = None,
+                  **named: Any) -> Any:
+            check_policy(consistency)
             given = method.decoder.decode(method.encode(args, named))
             store.check()
             with runner.lock:
                 if not runner.in_command:
-                    runner.run_until(0)
-                return plain(method.function(machine, *given))
+                    runner.run_until(0, store)
+                return answer(machine, method, given)
 
         call = command if method.changes else query
         self.__dict__[name] = call

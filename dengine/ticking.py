@@ -8,11 +8,14 @@ import threading
 import weakref
 from typing import TYPE_CHECKING
 
+from dengine._core.calls.leases import is_expiring
+
 if TYPE_CHECKING:
     from dengine._core.calls.store import LocalStore
 
 log = logging.getLogger("dengine.store")
 TICK_S = 0.1
+HURRY_S = 0.0005  # while more keys have expired than one tick removes
 
 
 class Ticking:
@@ -33,10 +36,12 @@ class Ticking:
 
 
 def _run(known: weakref.ref[LocalStore], over: threading.Event) -> None:
-    while not over.wait(TICK_S):
+    pause = TICK_S
+    while not over.wait(pause):
         store = known()
         if store is None or not store.tick():
             return
+        pause = HURRY_S if is_expiring(store) else TICK_S
         del store
 
 

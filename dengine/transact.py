@@ -6,13 +6,23 @@ how the transaction is written, is given by the class whose `transact` it is. Th
 """
 from __future__ import annotations
 
+import os
+import random
+import threading
+import time
+import weakref
 from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import AsyncExitStack, ExitStack
+from contextvars import ContextVar
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
-from dengine.errors import RequestError
+from dengine.errors import ConflictError, RequestError
 from dengine.page import are_apart
 from dengine.request import Bytes, as_bytes
 
+RETRY_S = 60.0  # for all retries of a call without a timeout
+LEAST_RUNS = 5  # before a call gives up, however short its timeout is
+LONGEST_PAUSE_S = 1.0
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
@@ -192,33 +202,98 @@ class Attempt(NamedTuple, Generic[T]):
 Commit = Callable[[list[dict[str, Any]], list[dict[str, Any]]], T_co]  # of comparisons and steps
 
 
+class Retries:
+    """Paces the retries of one call.
+
+    Calls of one process that have lost on the same key retry one at a time, in order. Against other
+    processes a call backs off for a random time, which grows with each conflict.
+    """
+
+    def __init__(self, holder: object, timeout: float | None) -> None:
+        self.holder, self.seconds = holder, RETRY_S if timeout is None else timeout
+        self.conflicts = 0
+        self.begun = self.ran_at = 0.0
+
+    def turn(self, record: Record, make: Callable[[], Any], scope: object) -> Any:
+        """After the first conflict: returns the lock that the retries need; else None."""
+        self.conflicts += 1
+        if self.conflicts > 1 or _retrying.get():  # a nested call must not wait for its caller
+            return None
+        contested = min(record.seen.keys() & record.steps, default=None) or next(
+            iter([*record.seen, *record.ranges]), None)
+        return _turns.setdefault((id(self.holder), scope, contested), Turn(make()))
+
+    def pause(self) -> float:
+        """Returns the seconds before the next run. Raises ConflictError when the time is over."""
+        now = time.monotonic()
+        if self.conflicts == 1:
+            self.begun = now
+            return 0.0
+        if self.conflicts >= LEAST_RUNS and now > self.begun + self.seconds:
+            raise ConflictError(f"the keys that the function reads were changed during each of its "
+                                f"{self.conflicts} runs in {self.seconds:g} s: nothing was changed;"
+                                " read less, retry later, or take a lock")
+        longest = (now - self.ran_at) * 2 ** min(self.conflicts, 20)
+        return _random.uniform(0, min(longest, LONGEST_PAUSE_S))
+
+
+class Turn:
+    """A lock, in an object that can be referred to weakly."""
+
+    def __init__(self, lock: Any) -> None:
+        self.lock = lock
+
+
+_turns: weakref.WeakValueDictionary[object, Turn] = weakref.WeakValueDictionary()
+_retrying = ContextVar("retrying", default=False)
+_random = random.SystemRandom()  # a forked or seeded generator would make all pause alike
+os.register_at_fork(after_in_child=_turns.clear)
+
+
 def run(function: Callable[[Transaction], T], begin: Callable[[], tuple[Reader, bool]],
-        commit: Callable[[list[dict[str, Any]], list[dict[str, Any]]], bool]) -> T:
+        commit: Callable[[list[dict[str, Any]], list[dict[str, Any]]], bool],
+        retries: Retries) -> T:
     """`begin` gives a reader, and whether all that it reads is of one state. `commit` says whether
     the comparisons held; only then it has written. The function runs again only after they are
     known to have failed: whatever else goes wrong is the caller's, or a change would be made
     twice."""
-    while True:
-        reader, one_state = begin()
-        attempt = _attempt(function, Transaction(reader))
-        if settled(attempt, one_state) or commit(*_of(attempt)):
-            return attempt.end()
+    with ExitStack() as held:
+        while True:
+            retries.ran_at = time.monotonic()
+            reader, one_state = begin()
+            attempt = _attempt(function, Transaction(reader))
+            if settled(attempt, one_state) or commit(*_of(attempt)):
+                return attempt.end()
+            if turn := retries.turn(attempt.record, threading.Lock, None):
+                held.enter_context(turn.lock)
+                held.callback(lambda kept: _retrying.set(False), turn)
+                _retrying.set(True)
+            time.sleep(retries.pause())
 
 
 async def run_async(function: Callable[[AsyncTransaction], Awaitable[T]],
                     begin: Callable[[], Awaitable[tuple[AsyncReader, bool]]],
                     commit: Callable[[list[dict[str, Any]], list[dict[str, Any]]],
-                                     Awaitable[bool]]) -> T:
+                                     Awaitable[bool]], retries: Retries) -> T:
     """The same, awaited."""
-    while True:
-        reader, one_state = await begin()
-        t = AsyncTransaction(reader)
-        try:
-            attempt = Attempt(await function(t), None, t._record)
-        except Exception as error:
-            attempt = Attempt(None, error, t._record)
-        if settled(attempt, one_state) or await commit(*_of(attempt)):
-            return attempt.end()
+    import asyncio  # a blocking client does not load it
+
+    async with AsyncExitStack() as held:
+        while True:
+            retries.ran_at = time.monotonic()
+            reader, one_state = await begin()
+            t = AsyncTransaction(reader)
+            try:
+                attempt = Attempt(await function(t), None, t._record)
+            except Exception as error:
+                attempt = Attempt(None, error, t._record)
+            if settled(attempt, one_state) or await commit(*_of(attempt)):
+                return attempt.end()
+            if turn := retries.turn(attempt.record, asyncio.Lock, asyncio.get_running_loop()):
+                await held.enter_async_context(turn.lock)
+                held.callback(lambda kept: _retrying.set(False), turn)
+                _retrying.set(True)
+            await asyncio.sleep(retries.pause())
 
 
 def _attempt(function: Callable[[Transaction], T], t: Transaction) -> Attempt[T]:

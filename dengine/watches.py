@@ -29,7 +29,8 @@ class Watch(ThreadWatcher, Iterator[Event]):
 
 class AsyncWatch(TaskWatcher, AsyncIterator[Event]):
     """The same for tasks; see Engine.watch. `async with` waits until the node has reached the
-    revision at which it begins, as the first event does otherwise."""
+    revision at which it begins, as the first event does otherwise. Without `since`, `async with
+    engine.watch(...)` begins after every write that was acknowledged before it."""
 
     def __init__(self, gate: Gate, key: Bytes | None, prefix: Bytes | None, start: Bytes | None,
                  end: Bytes | None, since: int | None, previous: bool,
@@ -37,9 +38,16 @@ class AsyncWatch(TaskWatcher, AsyncIterator[Event]):
         super().__init__(gate, key, prefix, start, end, since, previous)
         self._gate, self._timeout = gate, timeout
         self._begun = since is None
+        # Until its task awaits something, it cannot have made a write that the watch must give.
+        self._fresh: list[bool] = []
+        if since is None and (loop := asyncio._get_running_loop()) is not None:
+            self._fresh.append(True)
+            loop.call_soon(self._fresh.clear)
 
     async def begin(self) -> Self:
         """Raises RequestError for a revision that is still to come, and what a read raises."""
+        if self._fresh:
+            self.skip_to((await self._gate.pin(consistency="linearizable")).revision)
         if not self._begun and self.to_come():
             await self._gate.pin(consistency="linearizable")
             if self.to_come():

@@ -43,11 +43,13 @@ async def until(what: str, probe: Callable[[], Any]) -> Any:
 
 @contextlib.asynccontextmanager
 async def three(root: Path, loop: Loop = "own", *, health: bool = False,
+                machines: Callable[[], Any] = lambda: None,
                 **settings: object) -> AsyncIterator[list[Engine]]:
     """Three engines in this process, with a leader that all know; closed at the end. `health`: each
     has the health port that its file names."""
     names = {name.replace("__", "."): value for name, value in settings.items()}
-    engines = [Engine.open(node.config, loop=loop, health_port=node.health if health else None)
+    engines = [Engine.open(node.config, loop=loop, health_port=node.health if health else None,
+                           machines=machines())
                for node in Cluster(root, settings=names).nodes.values()]
     await asyncio.gather(*[e.start() for e in engines])
     try:

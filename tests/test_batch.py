@@ -297,7 +297,7 @@ def test_threads_write_batches_and_see_whole_ones(store: Store) -> None:
 
 def test_a_store_that_is_closed_or_forked_in_the_body(store: Store) -> None:
     def use() -> None:
-        with pytest.raises(ForkedError, match="nothing was written"):
+        with pytest.raises(ForkedError, match="nothing was changed"):
             b.__exit__(None, None, None)
 
     b = store.batch().__enter__()

@@ -26,12 +26,11 @@ SOON_S = 10.0
 CAUGHT = (AssertionError, pytest.fail.Exception, TimeoutError)
 LOCKS, KEEPER = Path(locks.__file__).read_text(), Path(keeper.__file__).read_text()
 LOCK_BUGS = {
-    "the newest one holds it": ("if each.revision < token", "if each.revision > token"),
+    "the newest one holds it": ("if each.revision <= token", "if each.revision >= token"),
     "whoever has no key any more holds it": (
-        "    if all((each.key, each.revision) != (key, token) for each in waiting):\n",
-        "    if False:\n"),
+        "if found.pop(token, None) == key else None", "if found.pop(token, 1) else None"),
     "it is given though its lease is over": (
-        "                    self._lease.check()  # this process may have stood still\n", ""),
+        "        self._lease.check()  # this process may have stood still\n", ""),
     "its key stays when it is given up": ("if_revision=0, lease=self._lease.id", "if_revision=0"),
     "a lock has the keys of another one": (
         "self.waiters = self.raw + WAITERS", "self.waiters = self.raw"),
@@ -81,9 +80,10 @@ class Store:
         self.keys.append((Seen(key, value.encode(), self.revision), lease))
         return self.revision
 
-    def _waiting(self, prefix: bytes, timeout: float) -> tuple[list[Seen], int]:
+    def _place(self, prefix: bytes, key: bytes, token: int, timeout: float) -> locks.Place:
         self.looks += 1
-        return [seen for seen, _ in self.keys if seen.key.startswith(prefix)], self.revision
+        waiting = [seen for seen, _ in self.keys if seen.key.startswith(prefix)]
+        return locks.Place(locks.ahead_in(waiting, key, token), self.revision)
 
 
 def check_locks(module: Any) -> None:
@@ -104,11 +104,10 @@ def check_locks(module: Any) -> None:
         assert lock.token == 2, "it has asked again"
 
     waiting = [Seen(b"a1", b"", 4), Seen(b"a2", b"", 9), Seen(b"a3", b"", 6)]
-    assert module.before(waiting, b"a1", 4) is None
-    assert module.before(waiting, b"a2", 9) == waiting[2]
+    assert module.ahead_in(waiting, b"a1", 4) == b""
+    assert module.ahead_in(waiting, b"a2", 9) == b"a3"
     for key, token in ((b"a1", 5), (b"a0", 4)):
-        with pytest.raises(LeaseLostError):
-            module.before(waiting, key, token)
+        assert module.ahead_in(waiting, key, token) is None
 
 
 def module_of(source: str) -> ModuleType:

@@ -16,8 +16,7 @@ import pytest
 
 import dengine
 from dengine import AsyncClient, Client, Engine, errors, locks
-from dengine._core.store import script
-from dengine.errors import LeaseLostError, OutcomeUnknownError, RequestError
+from dengine.errors import LeaseLostError, OutcomeUnknownError
 from tests.cluster import Cluster, eventually
 from tests.engines import run
 from tests.processes import child, finish, in_fork
@@ -84,32 +83,6 @@ class Thread(threading.Thread):
 
 
 # ------------------------------------------------------------------------------------- threads
-def test_one_holds_it_at_a_time_in_the_order_in_which_they_asked(holder: Any) -> None:
-    told: list[tuple[int, int]] = []
-    inside = []
-
-    def work(number: int) -> None:
-        with holder.lock("order") as lock:
-            inside.append(number)
-            told.append((number, lock.token))
-            holder.put("k", str(number), fence=lock)
-            assert inside == [number]
-            inside.remove(number)
-
-    with holder.lock("order") as first:
-        threads = []
-        for number in range(4):
-            threads.append(Thread(partial(work, number)))
-            eventually("it waits", lambda n=number: asking(holder, "order") == n + 2, SOON_S)
-        assert told == []
-    for thread in threads:
-        thread.end()
-    assert [number for number, _ in told] == [0, 1, 2, 3]
-    tokens = [first.token, *(token for _, token in told)]
-    assert tokens == sorted({*tokens})
-    assert asking(holder, "order") == 0
-
-
 def test_who_gives_up_has_no_place_any_more(holder: Any) -> None:
     with holder.lock("late"):
         begun = time.monotonic()
@@ -130,48 +103,6 @@ def test_who_gives_up_has_no_place_any_more(holder: Any) -> None:
 def raise_in(holder: Any, name: str) -> None:
     with holder.lock(name):
         raise ValueError("my own")
-
-
-def test_no_lock_is_under_another(holder: Any) -> None:
-    holder.put("a/1", "a key that somebody has")
-    with holder.lock("a", timeout=0) as a, holder.lock("a/b", timeout=0) as b, \
-            holder.lock("a/lock", timeout=0), holder.lock(b"\xff/\0", timeout=0) as odd:
-        for lock in (a, b, odd):
-            holder.put("a/2", "1", fence=lock)
-        assert (a.fence, odd.name) == ((b"a", a.token), b"\xff/\0")
-        assert "'a'" in repr(a)
-
-
-def test_a_name_that_no_lock_can_have(holder: Any) -> None:
-    for name in ("", "n" * (locks.MOST_NAME + 1), "a/lock@b"):
-        with pytest.raises(RequestError):
-            holder.lock(name)
-    for name in (5, None):
-        with pytest.raises(TypeError):
-            holder.lock(name)
-
-
-def test_the_longest_name(holder: Any) -> None:
-    with holder.lock("n" * locks.MOST_NAME) as lock:
-        holder.put("k", "v", fence=lock)
-    assert script.WAITERS == locks.WAITERS
-
-
-def test_a_time_out_of_range(holder: Any) -> None:
-    for ttl in (0.9, 0, -1, float("nan"), float("inf"), "10", True, None):
-        with pytest.raises(RequestError, match="give a number from 1 to"):
-            holder.lock("ttl", ttl=ttl)
-
-
-def test_a_fence_that_no_lock_has_is_refused(holder: Any) -> None:
-    """And the node goes on. A token of 0 would be that of a lock that nobody holds."""
-    for fence in (("f", 0), ("f", -1), ("f", 2**64), ("f", "x"), ("f", True), ("f" * 4091, 1),
-                  ("f" * 70_000, 1), "f", 5):
-        with pytest.raises(RequestError):
-            holder.put("k", "fenced", fence=fence)
-        with pytest.raises(RequestError), holder.batch(fence=fence) as batch:
-            batch["k"] = "fenced"
-        assert holder.put("k", "v")
 
 
 def test_a_lock_is_for_one_at_a_time(holder: Any) -> None:

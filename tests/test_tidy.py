@@ -22,29 +22,31 @@ CORE = ROOT / "dengine" / "_core"
 ROOMS = ["base", "raft", "disk", "store", "snapshot", "node", "http", "calls", "inspect"]
 # The Python around it, likewise: a module imports only what stands on a line above its own.
 LAYERS = """
-    _core audit children cli.arguments cli.keeper cli.progress deploy errors etcd events http
-    http.copies http.page.shown http.page.template item names page schema secure spool streams
+    _core attributes audit children cli.arguments cli.keeper cli.progress deploy errors etcd exiting
+    http http.copies http.page.shown http.page.template item names schema secure spool streams
     version
-    certificates cli.output deploy.program deploy.writing exchange findings leases lock login
-    logs machines mirrors outcome paths ranges spelling ticking watches
-    access async_leases cli.certificates cli.folder cli.identity config endpoint http.handler
-    judge reply runner systemd troubles views walks
-    cli comparing etcd.cluster etcd.refusals examine http.openapi http.page
-    http.respond ports request storage thread_runner tls
-    __main__ call cli.check cli.cluster deploy.plan doors etcd.leases etcd.locks etcd.messages
-    etcd.rows feed grants http.admission http.limits http.metrics remote transact
-    cli.log deploy.proxies deploy.settings etcd.kv etcd.watching http.ranges http.routes join
-    cli.directory locks node pinned rows spans
-    async_locks deploy.ways http.leases http.tokens http.tracing http.txn http.watching nodes
-    store txn
-    batches cli.init etcd.rights http.health
-    async_client checks client etcd.gateway
+    certificates cli.output deploy.program deploy.writing events exchange findings leases lock login
+    logs machines mirrors outcome page paths spelling ticking watches
+    access async_leases cli.certificates cli.folder cli.identity config endpoint http.handler judge
+    ranges reply systemd troubles verdicts
+    cli etcd.cluster etcd.refusals examine http.limits http.openapi http.page http.respond ports
+    request runner storage tls views walks
+    __main__ call cli.check cli.cluster cli.directory comparing deploy.plan doors etcd.leases
+    etcd.locks etcd.messages etcd.rows feed http.admission http.metrics remote thread_runner
+    transact
+    cli.log deploy.proxies deploy.settings etcd.kv etcd.rights etcd.watching http.ranges http.routes
+    join locks node pinned rows spans
+    async_locks deploy.ways etcd.gateway grants http.leases http.locks http.tokens http.tracing
+    http.txn http.watching nodes store txn
+    batches cli.init http.health
+    async_client checks client
     cli.admin cli.kv home
-    async_runner cli.listing cli.rejoin cli.run cli.status
-    cli.lease cli.token cli.transfer cli.watching engine http.machines workshop
+    async_runner cli.backup cli.listing cli.rejoin cli.run cli.status
+    cli.lease cli.recover cli.repair cli.token cli.transfer cli.upgrade cli.watching engine
+    http.machines workshop
     __init__ cli.member http.application
-    cli.backup server
-    cli.recover cli.repair cli.serve cli.upgrade
+    server
+    cli.serve
     cli.config
 """
 HEIGHT = {name: height for height, line in enumerate(LAYERS.strip().splitlines())

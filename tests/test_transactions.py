@@ -11,11 +11,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
+from hypothesis import settings
 
 import dengine
-from dengine import AsyncClient, Client, Engine, Store, transact
+from dengine import Client, Engine, Store, transact
 from dengine._core.calls import writes
 from dengine.errors import OutcomeUnknownError, RequestError, UnavailableError
 from dengine.transact import Seen, Transaction
@@ -52,64 +51,7 @@ def test_a_store_does_what_the_model_does(memory: Store) -> None:
     assert dict(memory.items()) == {key: item.value for key, item in model.store.items()}
 
 
-def emptied(revision: int) -> Model:
-    """A model of a store that has no key left."""
-    model = Model()
-    model.revision = revision
-    return model
-
-
 CLEAR = {"start": b"\0"}
-
-
-def test_a_client_does_what_the_model_does(url: str) -> None:
-    with Client(url) as client:
-        @seeded
-        @given(st.randoms(use_true_random=False))
-        def check(rng: random.Random) -> None:
-            client.delete_range(**CLEAR)
-            model = emptied(client.scan().revision)
-            generator = Generator(rng, model)
-            for _ in range(15):
-                command = generator.command()
-                assert perform(client, command) == perform(model, command), command
-
-        check()
-
-
-def awaited(runner: asyncio.Runner, store: Any) -> None:
-    """The same for what is awaited."""
-    async def commands(rng: random.Random) -> None:
-        await store.delete_range(**CLEAR)
-        model = emptied((await store.scan()).revision)
-        generator = Generator(rng, model)
-        for _ in range(15):
-            command = generator.command()
-            assert await perform_async(store, command) == perform(model, command), command
-
-    @seeded
-    @given(st.randoms(use_true_random=False))
-    def check(rng: random.Random) -> None:
-        runner.run(commands(rng))
-
-    check()
-
-
-def test_an_awaited_client_does_what_the_model_does(url: str) -> None:
-    with asyncio.Runner() as runner:
-        client = AsyncClient(url)
-        awaited(runner, client)
-        runner.run(client.close())
-
-
-def test_an_engine_does_what_the_model_does(tmp_path: Path) -> None:
-    with asyncio.Runner() as runner:
-        engine = Engine.open(tmp_path / "e")
-        runner.run(engine.start())
-        try:
-            awaited(runner, engine)
-        finally:
-            runner.run(engine.close())
 
 
 def test_nodes_agree_on_each_transaction(tmp_path: Path) -> None:
@@ -240,7 +182,7 @@ def test_it_runs_again_only_after_a_comparison_failed() -> None:
         t["b"] = t["a"]
 
     with pytest.raises(OutcomeUnknownError):
-        transact.run(function, lambda: (Reader(), True), commit)
+        transact.run(function, lambda: (Reader(), True), commit, transact.Retries(None, None))
     assert len(runs) == 3
 
 

@@ -23,14 +23,14 @@ VOCABULARY = {
     "delete_range": "prefix start end limit *timeout",
     "txn": "compare then otherwise *fence *timeout",
     "transact": "function *fence *timeout", "lease": "ttl *timeout",
-    "machine": "name",
+    "machine": "name kind",
     "lock": "name ttl timeout", "lead": "name main *ttl",
     "watch": "key *prefix *start *end *since *previous *timeout", "mirror": "prefix *on_change",
 }
 LOCAL = {"*consistency", "*timeout"}
 MISSING = {
     "Store": {name: (LOCAL, "it reads its own memory, and a write ends with its disk")
-              for name in {*VOCABULARY} - {"watch"}},
+              for name in {*VOCABULARY} - {"watch", "transact"}},
 }
 MORE = {
     "Client.put": ({"*if_match", "*if_none_match"}, "its names for if_revision in 0.1"),

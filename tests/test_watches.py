@@ -163,12 +163,12 @@ async def until_late(watch: Any) -> Any:
         pass
 
 
-def test_a_revision_that_does_not_fit_ends_all_watches(tmp_path: Path) -> None:
+def test_a_revision_that_does_not_fit_ends_the_watches_of_its_keys(tmp_path: Path) -> None:
     async def main() -> None:
         async with small(tmp_path) as e:
             await e.put("before", "v")
             slow = e.watch(since=0)
-            waiting = asyncio.ensure_future(anext(e.watch("other")))
+            waiting = asyncio.ensure_future(anext(e.watch("29")))
             await asyncio.sleep(0)
             async with e.batch() as batch:
                 for i in range(30):

@@ -4,8 +4,10 @@ It also runs: `python -m tests.typed_program DIRECTORY`.
 """
 
 import asyncio
+import shelve
 import sys
 from collections.abc import Iterator
+from decimal import Decimal
 from pathlib import Path
 from typing import assert_type
 
@@ -142,6 +144,24 @@ async def with_an_async_client(endpoint: str) -> None:
         async for key in client.keys("k", timeout=1):
             assert_type(key, bytes)
         assert_type(await client.scan("k"), dengine.Page)
+
+
+class Till(dengine.Machine):
+    @dengine.command
+    def take(self, amount: Decimal, note: str = "") -> Decimal:
+        return amount
+
+
+async def with_machines(store: Store, engine: Engine, client: Client,
+                        awaited: dengine.AsyncClient) -> None:
+    assert_type(store.machine("till", Till).take(Decimal(1)), Decimal)
+    assert_type(client.machine("till", Till).take(Decimal(1), timeout=1), Decimal)
+    assert_type(await engine.machine("till", Till).take(Decimal(1), note="x"), Decimal)
+    assert_type(await awaited.machine("till", Till).take(Decimal(1), timeout=1), Decimal)
+    client.machine("till", Till).take("1")  # type: ignore[call-overload]
+    await engine.machine("till", Till).take()  # type: ignore[call-overload]
+    objects: shelve.Shelf[set[int]] = shelve.Shelf(store)
+    objects.close()
 
 
 def from_a_file(path: Path) -> Engine:

@@ -79,6 +79,7 @@ class Kept:
         self.lock, self.ttl, self.command = lock, ttl, command
         self.channel, self.theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self.told = 0.0
+        self.stopped_by = 0  # the signal that has asked this process to end
 
     def run(self) -> int | None:
         """Its exit status; None: the lead was over before."""
@@ -99,7 +100,9 @@ class Kept:
         if how == keeper.NOT_STARTED:
             complain(f"{self.command[0]}: {os.strerror(status)}; nothing was started")
             return NOT_EXECUTABLE
-        return None if how == keeper.LATE else 128 - status if status < 0 else status
+        if how == keeper.LATE:
+            return 128 + self.stopped_by if self.stopped_by else None
+        return int(128 - status if status < 0 else status)
 
     def start(self) -> subprocess.Popen[bytes]:
         name, token = self.lock.fence
@@ -149,6 +152,8 @@ class Kept:
     def passing_signals(self) -> Iterator[None]:
         """What this process is told, the command is told; unless a terminal has told it already."""
         def tell(number: int, _: FrameType | None) -> None:
+            if number in (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT):
+                self.stopped_by = number
             if number not in (signal.SIGINT, signal.SIGQUIT) or not in_foreground():
                 self.tell(keeper.SIGNAL.pack(1, number))
 

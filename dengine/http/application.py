@@ -10,6 +10,7 @@ from dengine._core.calls.engine import Gate
 from dengine._core.http.answer import Problem
 from dengine.http.leases import Leases
 from dengine.http.limits import Limits
+from dengine.http.locks import Waiters
 from dengine.http.machines import Machines
 from dengine.http.openapi import describe
 from dengine.http.ranges import Ranges
@@ -29,6 +30,7 @@ def routes(gate: Gate, config: Config, watches: int = 1024,
         "/kv": {"GET": Ranges(gate), "DELETE": Deletions(gate), "*": lambda _: Problem.METHOD_KV},
         "/txn": {"POST": Transactions(gate, config.limits)},
         "/limits": {"GET": Limits(gate, config)},
+        "/waiter": {"GET": Waiters(gate)},
         "/openapi.json": {"GET": describe},
         "/watch": {"GET": Watching(gate, watches)},
         **Leases(gate).routes(),

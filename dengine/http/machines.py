@@ -40,7 +40,7 @@ class Machines:
     def all(self, _: Request) -> Answer:
         """Which there are, and what each takes."""
         found = {name: {each.name: {"takes": each.takes, "changes": each.changes}
-                        for each in methods.values()}
+                        for each in methods.values() if not each.retired}
                  for name, methods in self.runner.runner.methods.items()}
         return Answer(msgspec.json.encode(found), headers=revision(self.gate))
 
@@ -62,7 +62,8 @@ class Machines:
         except Refused as error:
             return refusal(str(error), "refused", 406, revision(self.gate))
         except Error as error:
-            return refused(error, "bad_call")
+            summary = getattr(error, "summary", None)      # of an exception in a query
+            return refused(error if summary is None else RequestError(summary), "bad_call")
         try:
             body = msgspec.json.encode({"result": result})
         except (TypeError, ValueError, ArithmeticError) as error:       # such as a long integer

@@ -40,6 +40,7 @@ def description() -> bytes:
         "paths": {"/kv/{key}": one_key(), "/kv": ranges(), "/txn": transactions(),
                   "/leases": leases(), "/leases/renew": renewal(), "/leases/{id}": lease(),
                   "/item/{key}": item(), "/watch": watch(), "/limits": limits(),
+                  "/waiter": waiter(),
                   "/machines": machines(), "/machines/{machine}/{method}": machine_call(),
                   "/openapi.json": itself()},
         "components": {"schemas": {"Problem": PROBLEM, "Item": ITEM, "Outcome": OUTCOME}},
@@ -240,6 +241,15 @@ def limits() -> Spec:
     return {"get": {"summary": "How large a write to this node may be", "responses": {
         **answer(200, "its limits, and the cluster level",
                  fields(" ".join(names), **dict.fromkeys(names, NUMBER))), **problems(False)}}}
+
+
+def waiter() -> Spec:
+    return {"get": {
+        "summary": "Where a key is in the queue of its lock",
+        "parameters": query(key=TEXT, token=NUMBER),
+        "responses": {**answer(200, "whether it is queued, and behind whom", fields(
+            "queued ahead", queued={"type": "boolean"}, ahead={"type": ["string", "null"]})),
+            **problems(False)}}}
 
 
 def itself() -> Spec:

@@ -17,9 +17,9 @@ from dengine._core.calls.engine import Gate
 from dengine._core.http.access import Holder, Right
 from dengine._core.http.answer import Problem
 from dengine._core.http.changes import event_text
-from dengine.errors import ClosedError, CompactedError, Error, RequestError
+from dengine.errors import ClosedError, CompactedError, Error, RequestError, UnavailableError
 from dengine.http.admission import permit, permit_keys
-from dengine.http.handler import Answer, Request, refused
+from dengine.http.handler import Answer, Request, refusal, refused
 from dengine.http.ranges import check, flag, number, problem_of, shown
 from dengine.outcome import sentence
 from dengine.watches import AsyncWatch
@@ -50,23 +50,33 @@ class Watching:
         self.gate = gate
         self.most = most
         self.beats = Beats(beat_s)
+        # Query and last id of the streams that ended with `compacted`. An EventSource reconnects
+        # with both until it gets an error status.
+        self.ended: deque[int] = deque(maxlen=most)
         self.last: tuple[Event | None, bool, bytes] = None, False, b""     # many get the same
 
     async def __call__(self, request: Request) -> Answer | Problem:
+        if hash((request.query, request.headers.get(LAST))) in self.ended:
+            return refusal("The changes that this watch needs are no longer kept. Read the keys "
+                           "again, and watch from the revision of that read.", "compacted", 410)
         try:
             asked = read(request)
             permit_watch(request.holder, asked)
             if self.gate.turn.core.watchers.count >= self.most:
                 return Problem.TOO_MANY_WATCHES
+            if self.gate.turn.is_cut_off():
+                return Problem.NO_LEADER
             watch = await AsyncWatch(self.gate, **asked).begin()
         except RequestError as error:
             return refused(error, "bad_query")
         except Error as error:
             return problem_of(error)
-        return Answer(self.stream(watch, asked["previous"]), EVENTS, endless=True, headers={
+        stream = self.stream(watch, asked["previous"], request.query)
+        return Answer(stream, EVENTS, endless=True, headers={
             "Dengine-Revision": str(watch.revision), "X-Accel-Buffering": "no"})
 
-    async def stream(self, watch: AsyncWatch, previous: bool) -> AsyncGenerator[bytes, None]:
+    async def stream(self, watch: AsyncWatch, previous: bool,
+                     query: str) -> AsyncGenerator[bytes, None]:
         """Each event once its client takes more; who is slow costs its position in the history."""
         told, waits = watch.revision, False
         try:
@@ -88,9 +98,10 @@ class Watching:
                     told = watch.revision
                     yield b"id: %d\n\n" % told      # moves Last-Event-ID, and gives no event
         except CompactedError as error:
+            self.ended.append(hash((query, str(told))))
             yield b"event: compacted\ndata: %b\n\n" % msgspec.json.encode(
                 {"revision": error.revision, "detail": f"{sentence(str(error))}."})
-        except ClosedError:                     # the client asks another node
+        except (ClosedError, UnavailableError):             # the client asks another node
             return
         finally:
             watch.close()

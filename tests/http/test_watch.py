@@ -136,6 +136,9 @@ def test_what_is_gone_ends_the_stream_and_its_connection(tmp_path: Path) -> None
             assert 0 < oldest < 9
             assert await stream.next() == b""
             assert await stream.client.rest() == b""
+            async with node.client() as browser:
+                browser.send(get(b"/watch?since=0", b"Last-Event-ID: 0"))
+                assert (await browser.answer()).status == 410
             async with node.watch(b"since=%d" % oldest) as rest:
                 assert await rest.next() == b"id: %d" % oldest
                 assert (await rest.next()).startswith(b"id: %d\ndata: " % (oldest + 1))

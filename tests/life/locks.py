@@ -77,10 +77,10 @@ class Race:
     def holder(self, client: Client) -> tuple[int, int]:
         """Its token and its process; zeros: nobody has it."""
         with suppress(errors.UnavailableError):
-            waiting, _ = client._waiting(b"baton/lock@", 1.0)
-            if waiting:
-                first = min(waiting, key=lambda each: each.revision)
-                return first.revision, int(first.value.split()[-1])
+            keys = [*client.keys("baton/lock@", consistency="linearizable", timeout=1.0)]
+            if waiting := [found for key in keys if (found := client.entry(key, timeout=1.0))]:
+                first = min(waiting, key=lambda each: each.mod_revision)
+                return first.mod_revision, int(first.value.split()[-1])
         return 0, 0
 
     def user(self, client: Client) -> tuple[int, int] | None:

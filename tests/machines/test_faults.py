@@ -220,11 +220,25 @@ def test_a_lost_result_is_no_promise_that_nothing_happened() -> None:
     assert (answer.status, answer.code) == (504, "outcome_unknown")
 
 
+def test_commands_behind_a_failure_get_their_results(tmp_path: Path) -> None:
+    async def ask() -> None:
+        async with Engine.open(tmp_path / "e", machines={"notes": Notes()}) as engine:
+            await engine.wait_leader(timeout=WAIT_S)
+            notes = engine.machine("notes")
+            calls = [notes.draw(), notes.break_down(), notes.refuse(), notes.draw()]
+            results = await asyncio.gather(*calls, return_exceptions=True)
+            assert [type(each) for each in results] == [float, errors.RequestError, Poor, float]
+            assert await notes.all() == [results[0], results[3]]
+
+    run(ask())
+
+
 def test_who_waits_is_told_when_the_machines_stop_the_node(tmp_path: Path) -> None:
     async def ask() -> None:
         async with Engine.open(tmp_path / "e", machines={"notes": Notes()}) as engine:
             await engine.wait_leader(timeout=WAIT_S)
             notes = engine.machine("notes")
+            del engine._runner.runner.handlers[b"notes.break_down/1"]
             calls = [notes.draw(), notes.break_down(), notes.draw(), notes.count()]
             async with asyncio.timeout(WAIT_S):
                 first, *lost, _ = await asyncio.gather(*calls, return_exceptions=True)
@@ -237,6 +251,21 @@ def test_who_waits_is_told_when_the_machines_stop_the_node(tmp_path: Path) -> No
         run(ask())
     finally:
         logging.disable(logging.NOTSET)
+
+
+def test_commands_are_refused_while_too_many_cannot_be_saved(tmp_path: Path,
+                                                             monkeypatch: Any) -> None:
+    monkeypatch.setattr("dengine.runner.UNSAVED_BYTES", 10_000)
+    notes = Notes()
+    with opened(tmp_path / "s", notes=notes) as store:
+        store._runner.runner.saved_bytes, notes.unsaved = 1, True
+        for _ in range(10):
+            store.machine("notes").draw("x" * 1000)
+        with pytest.raises(errors.RequestError, match=r"cannot be saved \(OSError: it is not"):
+            store.machine("notes").draw()
+        notes.unsaved, store._runner.runner.rests_until = False, 0
+        assert store.machine("notes").count() == 10
+        store.machine("notes").draw()
 
 
 def test_the_order_in_which_machines_are_named_is_no_difference() -> None:

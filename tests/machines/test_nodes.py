@@ -52,7 +52,7 @@ def test_all_nodes_take_commands_and_have_one_state(tmp_path: Path) -> None:
             await asyncio.gather(*(machine.transfer("a", "b", 1)
                                    for machine in machines for _ in range(100)))
             for machine in machines:
-                assert await machine.total(consistency="linearizable") == [300, 300]
+                assert await machine.total(consistency="linearizable") == (300, 300)
                 assert await machine.balance("b", consistency="linearizable") == 300
             drawn = await asyncio.gather(*(machine.draw() for machine in machines))
             assert len({number for number, _ in drawn}) == 3
@@ -133,7 +133,7 @@ def test_a_command_that_was_not_run_here_has_no_known_outcome(tmp_path: Path) ->
             ledger, runner = engine.machine("ledger"), engine._runner
             await ledger.pay_in("a", 1)
             assert runner is not None
-            runner.called = True                # as if the loop never came to it
+            runner.step = lambda: None          # as if the loop never came to it
             late = ledger.pay_in("a", 1)
             await until("it is in the log", lambda: runner.results)
         with pytest.raises(OutcomeUnknownError, match="all nodes do it once"):

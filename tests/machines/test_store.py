@@ -37,7 +37,7 @@ def test_a_command_gives_what_it_returned(store: Store) -> None:
     assert ledger.balance("bob") == 4
     with pytest.raises(dengine.Refused, match=r"^not enough money$"):
         ledger.transfer("ann", "bob", 7)
-    assert ledger.total() == [10, 1]
+    assert ledger.total() == (10, 1)
     assert store.revision == 0                  # the keys are another matter
 
 
@@ -47,7 +47,7 @@ def test_no_half_of_a_command_stays(store: Store, caplog: pytest.LogCaptureFixtu
     with caplog.at_level(logging.ERROR), pytest.raises(errors.RequestError, match="ZeroDivision"):
         ledger.fail(0)
     assert "ledger.fail/1 [0] failed" in caplog.text
-    assert (ledger.balance("half"), ledger.total()) == (0, [10, 0])
+    assert (ledger.balance("half"), ledger.total()) == (0, (10, 0))
     assert ledger.fail(1) == 1
     assert ledger.balance("half") == 1
 
@@ -66,12 +66,13 @@ def test_no_half_of_a_command_stays(store: Store, caplog: pytest.LogCaptureFixtu
 def test_a_wrong_call_is_refused_before_it_is_written(store: Store, call: Any, said: str) -> None:
     with pytest.raises(errors.RequestError, match=said):
         call(store.machine("ledger"))
-    assert store.machine("ledger").total() == [0, 0]
+    assert store.machine("ledger").total() == (0, 0)
 
 
 def test_a_machine_that_is_none_is_refused(tmp_path: Path) -> None:
     class Forgetful(dengine.Machine):
-        """It cannot be saved."""
+        def load(self, data: bytes) -> None:
+            """It cannot be saved."""
 
     for wrong, said in ((Forgetful(), "has no save"), (Ledger, "derived from dengine.Machine")):
         with pytest.raises(errors.ConfigError, match=said):
@@ -91,7 +92,7 @@ def test_it_outlives_its_process(tmp_path: Path) -> None:
                 if snapshots and i == 50:
                     store.snapshot()
         with opened(tmp_path / name) as store:
-            assert store.machine("ledger").total() == [100, 0]
+            assert store.machine("ledger").total() == (100, 0)
             assert store["key"] == b"value"
 
 
@@ -134,7 +135,7 @@ def test_many_threads(store: Store) -> None:
         thread.start()
     for thread in threads:
         thread.join()
-    assert (ledger.balance("ann"), ledger.balance("bob"), ledger.total()) == (0, 4000, [4000, 4000])
+    assert (ledger.balance("ann"), ledger.balance("bob"), ledger.total()) == (0, 4000, (4000, 4000))
 
 
 def test_a_command_knows_no_other_clock_and_chance(store: Store) -> None:

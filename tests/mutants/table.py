@@ -504,7 +504,8 @@ MUTANTS = {
     260: Mutant("a fence compares nothing",
         "store: locks", ("tests/test_locks.py::test_a_lease_that_somebody_ends",)),
     261: Mutant("a token of 0 is that of a lock that nobody holds",
-        "store: locks", ("tests/test_locks.py::test_a_fence_that_no_lock_has_is_refused",)),
+        "store: locks", ("tests/contract/test_locks.py::"
+                         "test_a_fence_that_no_lock_has_is_refused",)),
     270: Mutant("a snapshot lacks an order to the state machines", "store: machines"),
     271: Mutant("an order goes with the state that does not have it", "store: machines"),
     272: Mutant("a compaction goes back", "store: past", ("tests/test_past.py",)),
@@ -569,4 +570,23 @@ MUTANTS = {
         "disk: full disk", ("tests/core/test_room.py",)),
     313: Mutant("a full follower gets no snapshot after the deletes",
         "disk: full disk", ("tests/core/test_room.py",)),
+    320: Mutant("a failure is reported before the log records it", "store: machines",
+        ("tests/machines/test_history.py",)),
+    321: Mutant("a success that cannot be replayed is skipped", "store: machines",
+        ("tests/machines/test_history.py",)),
+    322: Mutant("a command stays applied although the log says that it failed", "store: machines",
+        ("tests/machines/test_history.py",)),
+    323: Mutant("a state is kept before its outcomes are final", "store: machines",
+        ("tests/machines/test_history.py",)),
+    324: Mutant("one vote makes a failure final", "store: machines",
+        ("tests/machines/test_evolution.py",)),
+    325: Mutant("a transaction may remove the key of a lock", "store: locks",
+        ("tests/test_under_pressure.py::"
+         "test_a_lock_is_still_protected_after_a_snapshot_and_a_restart",)),
+    326: Mutant("expiry pauses between two ticks", "store: leases",
+        ("tests/test_under_pressure.py::"
+         "test_more_keys_expire_than_one_tick_removes_without_a_pause",)),
+    327: Mutant("a watch skips a change of its key that is no longer kept", "store: watches",
+        ("tests/test_under_pressure.py::"
+         "test_changes_of_other_keys_never_end_a_watch",)),
 }

@@ -263,6 +263,10 @@ cdef int do_drop(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogil:
     return 0
 
 
+cdef bint do_is_removed(void *ctx, int fd) noexcept nogil:
+    return False
+
+
 cdef int do_no_readahead(void *ctx, int fd) noexcept nogil:
     return 0
 
@@ -392,6 +396,7 @@ cdef class Disk:
             ctx=self.state, open=do_open, close=do_close, pwritev=do_pwritev, pread=do_pread,
             allocate=do_allocate, fdatasync=do_fdatasync, rename=do_rename, unlink=do_unlink,
             discard=do_discard, sync_dir=do_sync_dir, size=do_size, drop=do_drop,
+            is_removed=do_is_removed,
             no_readahead=do_no_readahead, map=do_map, unmap=do_unmap, store=do_store, load=do_load,
             room=do_room, own=do_own, remember=do_remember, recall=do_recall, mount=do_mount,
             now_us=do_now_us,

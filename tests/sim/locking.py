@@ -14,7 +14,7 @@ from itertools import pairwise
 from typing import Any
 
 from dengine.errors import CompactedError, LeaseLostError
-from dengine.locks import Name, before
+from dengine.locks import Name, ahead_in
 from dengine.pinned import PinReader
 from dengine.transact import Seen
 from tests.sim.checks import Violation
@@ -134,7 +134,10 @@ class Contender:
         key = self.lock.name.key(self.lease)
         token = yield from self._ask_for_a_place(key)
         while True:
-            ahead = before((yield from self._look(key)), key, token)
+            waiting = yield from self._look(key)
+            if (name := ahead_in(waiting, key, token)) is None:
+                raise LeaseLostError("its lease ended")
+            ahead = next((each for each in waiting if each.key == name), None)
             if ahead is None and self._is_sure():
                 self.token = token
                 self.lock.take(self)

@@ -71,6 +71,7 @@ cpdef enum Status:              # what a Waiter is told; dengine/outcome.py says
     NO_NUMBER = 15              # what is to be added to is no number: likewise
     TOO_LARGE = 16              # a value or the whole command exceeds its limit: never proposed
     MALFORMED = 17              # the command does not decode: never proposed
+    LOCK_KEY = 18               # a write to the key of a lock: nothing was changed
     STATUSES                    # how many
 
 
@@ -237,6 +238,7 @@ ctypedef struct Io:
     int (*discard)(void *ctx, const char *path, int fd) noexcept nogil
     int (*sync_dir)(void *ctx, const char *path) noexcept nogil
     int64_t (*size)(void *ctx, int fd) noexcept nogil
+    bint (*is_removed)(void *ctx, int fd) noexcept nogil        # the open file has no name left
     int (*drop)(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogil    # cached pages
     # Turns readahead off for this descriptor, so that what it reads is cached in small folios.
     int (*no_readahead)(void *ctx, int fd) noexcept nogil

@@ -33,6 +33,7 @@ cdef extern from "native.h" nogil:
     void prefetch_all(const void *at, size_t n)
 
 cdef extern from "room.h" nogil:
+    bint file_is_removed(int fd)
     int64_t room_left(const char *directory)
     void room_give_back(int fd, int64_t size)
 
@@ -269,6 +270,10 @@ cdef int64_t do_size(void *ctx, int fd) noexcept nogil:
     return size if size >= 0 else -errno
 
 
+cdef bint do_is_removed(void *ctx, int fd) noexcept nogil:
+    return file_is_removed(fd)
+
+
 cdef int do_drop(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogil:
     return -posix_fadvise(fd, offset, n, POSIX_FADV_DONTNEED)
 
@@ -401,6 +406,7 @@ KERNEL.discard = do_discard
 KERNEL.sync_dir = do_sync_dir
 KERNEL.size = do_size
 KERNEL.drop = do_drop
+KERNEL.is_removed = do_is_removed
 KERNEL.no_readahead = do_no_readahead
 KERNEL.map = do_map
 KERNEL.unmap = do_unmap

@@ -8,14 +8,17 @@
 #pragma once
 #include <fcntl.h>
 #include <linux/btrfs.h>
+#include <linux/stat.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/ioctl.h>
+#include <sys/syscall.h>
 #include <sys/vfs.h>
 #include <unistd.h>
 
 #define ROOM_BTRFS 0x9123683Eu      /* BTRFS_SUPER_MAGIC */
+#define ROOM_UNKNOWN (1LL << 50)
 enum { ROOM_MATTERS = 64 };         /* a file matters from this part of the free room on */
 
 static int64_t room_told(const struct statfs *st)
@@ -66,6 +69,8 @@ static int64_t room_left(const char *directory)
     struct statfs st;
     if (statfs(directory, &st))
         return -1;
+    if (st.f_blocks == 0)           /* it reports no size: ramfs, an unlimited tmpfs, some FUSE */
+        return ROOM_UNKNOWN;
     if ((uint32_t)st.f_type != ROOM_BTRFS)
         return room_told(&st);
     int64_t uncounted = room_uncounted(directory);
@@ -83,4 +88,13 @@ static void room_give_back(int fd, int64_t size)
     if (size > 0 && fstatfs(fd, &st) == 0 && (uint32_t)st.f_type == ROOM_BTRFS
         && size >= room_told(&st) / ROOM_MATTERS && ftruncate(fd, 0) == 0)
         syncfs(fd);
+}
+
+/* Whether the open file has been unlinked. Unlike fstat, this queries no timestamp, which would
+ * make the next write update the inode. */
+static int file_is_removed(int fd)
+{
+    struct statx st;
+    return syscall(SYS_statx, fd, "", AT_EMPTY_PATH, STATX_NLINK, &st) == 0
+           && (st.stx_mask & STATX_NLINK) && st.stx_nlink == 0;
 }

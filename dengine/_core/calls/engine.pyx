@@ -23,7 +23,7 @@ from dengine._core.base.borders import Entry, Status
 from dengine._core.calls import writes
 from dengine._core.calls.future import call_back
 from dengine._core.calls.writes import told_of
-from dengine.errors import ClosedError, Error
+from dengine.errors import ArgumentError, ClosedError, Error
 from dengine.outcome import conflict, failure, told_by
 
 from asyncio import get_running_loop
@@ -64,7 +64,7 @@ cdef int policy_of(object name) except -1:
         return LINEARIZABLE
     if name == "eventual":
         return EVENTUAL
-    raise ValueError(f"consistency is one of linearizable, lease, eventual, not {name!r}")
+    raise ArgumentError(f"consistency is one of linearizable, lease, eventual, not {name!r}")
 
 
 cdef class Mailbox:
@@ -295,8 +295,8 @@ cdef class Gate:
         cdef uint64_t timeout_us = self.timeout_us
         if timeout is not None:
             if not 0 <= timeout < LONGEST_S:
-                raise ValueError(f"timeout is a number of seconds from 0 to {LONGEST_S}, or None, "
-                                 f"not {timeout!r}")
+                raise ArgumentError(f"timeout is a number of seconds from 0 to {LONGEST_S}, or "
+                                    f"None, not {timeout!r}")
             timeout_us = <uint64_t>(timeout * 1e6)
         self.check()
         task.mailbox = self.mailbox()

@@ -14,9 +14,10 @@ from dengine._core.calls.store cimport Call, LocalStore
 from dengine._core.http.request cimport under
 from dengine._core.node.core cimport Core
 from dengine._core.store.command cimport (DELETE, GET, GRANT, encode_grant, encode_revoke, text)
-from dengine._core.store.kv cimport KV, value_of
+from dengine._core.store.kv cimport KV, Pin, value_of
 from dengine._core.store.leases cimport deadline_of, id_of, keys_of, ttl_of
 from dengine._core.store.machine cimport Machine
+from dengine._core.store.scan cimport KEYS, Scan, scan_of
 from dengine._core.store.tree cimport Cursor, tree_next, tree_seek
 
 from dengine.errors import ConflictError, RequestError
@@ -78,6 +79,25 @@ cdef list gone_of(Machine machine, bytes ids):
         if machine.leases.find(id) == NULL:
             out.append(id)
     return out
+
+
+def predecessor(Pin pin not None, bytes prefix not None, bytes key not None, uint64_t token):
+    """Returns the key that is next before `key` in the queue of a lock; b"" if `key` is the first,
+    and None if it is not in the queue with this token."""
+    cdef Scan scan = scan_of(pin.root, prefix, b"", None, None, False, KEYS)
+    cdef const Item *item = scan.step()
+    cdef const Item *found = NULL
+    cdef uint64_t latest = 0
+    cdef bint queued = False
+    while item != NULL:
+        if item.mod_revision == token:
+            queued |= item.data[:item.key_size] == key
+        elif latest < item.mod_revision < token:
+            found, latest = item, item.mod_revision
+        item = scan.step()
+    if not queued:
+        return None
+    return b"" if found == NULL else found.data[:found.key_size]
 
 
 cdef bytes packed(object ids):
@@ -260,3 +280,8 @@ def item_here(LocalStore store not None, key):
 def has_deadline(LocalStore store not None) -> bool:
     """Is there anything that ends by itself?"""
     return store.core.machine.leases.count != 0
+
+
+def is_expiring(LocalStore store not None) -> bool:
+    """Returns whether leases have expired that are still to be removed."""
+    return store.core.machine.leases.due(store.core.machine.clock.now_ms) != NULL

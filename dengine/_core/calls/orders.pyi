@@ -14,7 +14,7 @@ def order(
     future raises what a write does."""
 
 def order_once(
-    gate: Gate, what: bytes, digest: bytes, timeout: float | None = None
+    gate: Gate, what: bytes, digest: bytes | None = None, timeout: float | None = None
 ) -> asyncio.Future[int]:
     """Puts an order into the log, once for all copies with these 24 bytes: 16 of the key that they
     have in common, 8 of the request. A future of its number, which is that of the first copy."""
@@ -23,7 +23,8 @@ def order_here(store: LocalStore, what: bytes) -> int:
     """Puts an order into the log; its number."""
 
 def made(
-    key: bytes, args: bytes, is_kept: bool = False, at_ms: int = 0, number: int = 0
+    key: bytes, args: bytes, is_kept: bool = False, at_ms: int = 0, number: int = 0,
+    settled: int | None = None,
 ) -> bytes:
     """An order of this moment, with a random number for its command; or of another, with this one.
     """
@@ -39,3 +40,12 @@ def orders(turn: Turn) -> Orders:
 
 def members(turn: Turn) -> list[int]:
     """The ids of all members."""
+
+def voters(turn: Turn) -> dict[int, bool]:
+    """Returns the ids of the voting members, and whether this node is connected to each."""
+
+def level(turn: Turn) -> int:
+    """Returns the cluster level."""
+
+def has_locks(turn: Turn) -> bool:
+    """Returns whether any lock is held."""

@@ -12,6 +12,7 @@ from dengine._core.base.borders cimport OK, Outcome, unlikely
 from dengine._core.calls.engine cimport Gate, Task
 from dengine._core.calls.store cimport Call, LocalStore
 from dengine._core.node.turn cimport Turn
+from dengine._core.raft.members cimport VOTER
 from dengine._core.store.command cimport ORDER, encode_keyed, encode_order
 from dengine._core.store.orders cimport Orders
 
@@ -50,12 +51,14 @@ def order(Gate gate not None, dict results not None, bytes what not None, timeou
     return gate.begin(task, timeout)
 
 
-def order_once(Gate gate not None, bytes what not None, bytes digest not None, timeout=None):
+def order_once(Gate gate not None, bytes what not None, bytes digest=None, timeout=None):
     """Puts an order into the log, once for all copies with these 24 bytes: 16 of the key that they
     have in common, 8 of the request. A future of its number, which is that of the first copy."""
     cdef Numbered task = Numbered.__new__(Numbered)
     task.op = ORDER
-    task.command = encode_keyed(encode_order(what), digest)
+    task.command = encode_order(what)
+    if digest is not None:
+        task.command = encode_keyed(task.command, digest)
     return gate.begin(task, timeout)
 
 
@@ -66,12 +69,13 @@ def order_here(LocalStore store not None, bytes what not None) -> int:
 
 
 def made(bytes key not None, bytes args not None, bint is_kept=False, uint64_t at_ms=0,
-         uint64_t number=0) -> bytes:
+         uint64_t number=0, settled=None) -> bytes:
     """An order of this moment, with a random number for its command; or of another, with this one.
     """
     global drawn
     cdef size_t k = PyBytes_GET_SIZE(key), a = PyBytes_GET_SIZE(args)
-    cdef bytes out = PyBytes_FromStringAndSize(NULL, HEAD + k + a)
+    cdef size_t head = HEAD + k + (0 if settled is None else 8)
+    cdef bytes out = PyBytes_FromStringAndSize(NULL, head + a)
     cdef char *p = PyBytes_AS_STRING(out)
     cdef timespec now
     if k > 255:
@@ -90,7 +94,11 @@ def made(bytes key not None, bytes args not None, bint is_kept=False, uint64_t a
     memcpy(p + 1 + k, &at_ms, 8)
     memcpy(p + 9 + k, &number, 8)
     p[17 + k] = is_kept
-    memcpy(p + HEAD + k, PyBytes_AS_STRING(args), a)
+    if settled is not None:
+        p[17 + k] |= SETTLED
+        number = settled
+        memcpy(p + HEAD + k, &number, 8)
+    memcpy(p + head, PyBytes_AS_STRING(args), a)
     return out
 
 
@@ -122,3 +130,20 @@ def members(Turn turn not None) -> list[int]:
     cdef int i
     return [turn.core.members.id[i] for i in range(turn.core.members.count)
             if turn.core.members.flags[i]]
+
+
+def voters(Turn turn not None) -> dict[int, bool]:
+    """Returns the ids of the voting members, and whether this node is connected to each."""
+    cdef int i
+    return {turn.core.members.id[i]: bool(turn.core.contacts[i].up)
+            for i in range(turn.core.members.count) if turn.core.members.flags[i] & VOTER}
+
+
+def level(Turn turn not None) -> int:
+    """Returns the cluster level."""
+    return turn.core.machine.level
+
+
+def has_locks(Turn turn not None) -> bool:
+    """Returns whether any lock is held."""
+    return turn.core.machine.leases.locks != 0

@@ -3,6 +3,8 @@ from enum import IntEnum
 from random import Random
 from typing import Any
 
+from dengine._core.store.orders import Orders
+
 SLOW_S: float
 """Of a command: it is named in the log."""
 
@@ -14,6 +16,12 @@ class Stop(IntEnum):
     FAILED = ...
     SLOW = ...
     COMPARE = ...
+
+def settled_in(order: bytes) -> int | None:
+    """Returns the number that an order of cluster level 3 carries; None for an older one."""
+
+def look_ahead(orders: Orders, verdicts: Any) -> None:
+    """Reads the orders that `verdicts` has not seen: see Verdicts in dengine/verdicts.py."""
 
 class Moment:
     """Which order is done, and what its command may know of the world: the same on all nodes."""
@@ -31,7 +39,7 @@ class Moment:
     every_bytes: int
     drawn: Random | None
     """The generator of a command that asked for random numbers."""
-    error: Exception | None
+    error: BaseException | None
     over: bool
     """No order is run any more."""
     def enter(self, order: bytes) -> tuple[bytes, bool, bytes]:
@@ -45,6 +53,7 @@ class Moment:
         loop: object,
         tell: Callable[[Any, Any, bool], object],
         on_order: Callable[[bytes], object] | None,
+        failed: dict[int, Any],
         until_ns: int,
     ) -> tuple[int, int]:
         """Does orders from this place on. (the place behind the last one, why it ends there).

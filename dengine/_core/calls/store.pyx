@@ -13,10 +13,12 @@ from dengine._core.store.command cimport (BATCH, DELETE, DELETE_IF, IS_REVISION,
                                           text)
 from dengine._core.store.kv cimport value_of
 
+import time
+
 from dengine._core.base.borders import Entry, Status
 from dengine._core.calls import writes
 from dengine._core.calls.writes import told_of
-from dengine.errors import ClosedError, ForkedError, NoSpaceError
+from dengine.errors import ClosedError, NoSpaceError, forked
 from dengine.outcome import conflict, failure, told_by
 
 cdef extern from "<semaphore.h>" nogil:
@@ -46,12 +48,11 @@ cdef extern from "Python.h":
 cdef enum:
     WAIT_US = 100000            # then signals are looked at, Ctrl-C among them
     GLANCE_US = 1000            # between two looks at the flusher while another worker is awaited
-    TICK_NS = 20000000          # between two turns for who waits for time to go on
-    SECOND_NS = 1000000000
     WRITE_US = 60000000         # the longest wait of a write, for a disk that does not respond
     FULL_US = 5000000           # likewise while the disk is full
     IDLE_TURNS = 4              # that change nothing, before the thread pauses
 
+cdef double TICK_S = 0.02       # between two turns for a caller that waits for the next tick
 cdef uint64_t FOREVER = 0xFFFFFFFFFFFFFFFF
 cdef dict NAMES = told_by(Status.__members__)           # of the outcomes, by Status
 
@@ -240,20 +241,13 @@ cdef class LocalStore:
         return call
 
     cdef int rest(self, Call call) except -1:
-        cdef timespec until
-        call.sleeps = True
         self.turn.submit(call)
+        self.tick()
         while not call.finished:
-            self.tick()
+            time.sleep(TICK_S)                      # gevent switches here
             if unlikely(self.forked):
                 self.refuse()
-            clock_gettime(CLOCK_REALTIME, &until)
-            until.tv_nsec += TICK_NS
-            until.tv_sec += until.tv_nsec // SECOND_NS
-            until.tv_nsec %= SECOND_NS
-            with nogil:
-                sem_timedwait(&call.told, &until)
-            PyErr_CheckSignals()
+            self.tick()
         if call.outcome.status != OK:
             self.failed(call)
         return 0
@@ -398,8 +392,7 @@ cdef class LocalStore:
     cdef int refuse(self) except -1:
         cdef object failed = self.core.failed
         if self.forked:
-            raise ForkedError("the store was opened in the parent of this process: nothing was "
-                              "written; open it again here, in another directory")
+            raise forked("store")
         if failed is not None and not isinstance(failed, ClosedError):
             raise failed.again()
         raise ClosedError("the store is closed: nothing was written; open it again")

@@ -2,15 +2,14 @@
 from libc.stdint cimport uint64_t
 
 from dengine._core.calls.engine cimport Gate
-from dengine._core.calls.store cimport LocalStore, sem_t
+from dengine._core.calls.store cimport LocalStore
 from dengine._core.store.watchers cimport Watcher
 
 
 cdef class ThreadWatcher(Watcher):
     cdef LocalStore store
     cdef uint64_t timeout_us    # of each `next`
-    cdef int sleepers           # threads that wait for `told`
-    cdef sem_t told
+    cdef list sleepers          # for each thread that waits, the lock that it is blocked on
 
     cdef object next_event(self, uint64_t until_us)
     cdef bint sleep(self, uint64_t until_us) except -1

@@ -54,6 +54,8 @@ class TaskWatcher:
         """Ends the watch, also for who waits."""
     def to_come(self) -> bool:
         """Has the node still to reach the revision that the watch begins at?"""
+    def skip_to(self, revision: int) -> None:
+        """Leaves out the changes up to this revision, which the node has applied."""
     def refused(self) -> Exception:
         """What to raise where it does not reach it."""
     def step(self) -> Event | asyncio.Future[bool | None] | None:

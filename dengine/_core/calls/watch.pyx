@@ -1,18 +1,13 @@
 """How a thread, or a task, waits for changes. What it is given is decided in store/watchers."""
 from libc.stdint cimport uint8_t
-from posix.time cimport CLOCK_REALTIME, clock_gettime, timespec
 
 from dengine._core.calls.engine cimport Mailbox
 from dengine._core.calls.future cimport expected
 from dengine._core.store.command cimport text
 
-from dengine.errors import RequestError
+import threading
 
-cdef extern from "<semaphore.h>" nogil:
-    int sem_init(sem_t *, int, unsigned int)
-    int sem_destroy(sem_t *)
-    int sem_post(sem_t *)
-    int sem_timedwait(sem_t *, const timespec *)
+from dengine.errors import RequestError, UnavailableError
 
 cdef extern from "<sched.h>" nogil:
     int sched_yield()
@@ -22,7 +17,7 @@ cdef extern from "Python.h":
 
 cdef enum:
     LOOK_US = 1000000           # then signals are looked at, and whether the store is still there
-    LONGEST_S = 1000000         # longest timeout, seconds
+    LONGEST_S = 1000000000      # a longer timeout counts as this
 
 cdef uint64_t FOREVER = 0xFFFFFFFFFFFFFFFF
 
@@ -37,20 +32,21 @@ cdef object refusal(uint64_t since, uint64_t revision):
                         "now on")
 
 
+def cut_off():
+    error = UnavailableError("this node has lost contact with the leader, so the watch may be "
+                             "missing changes; retry later, it resumes where it stopped")
+    error.outcome = "NO_LEADER"
+    return error
+
+
 cdef class ThreadWatcher(Watcher):
     def __cinit__(self):
-        sem_init(&self.told, 0, 0)
-
-    def __dealloc__(self):
-        sem_destroy(&self.told)
+        self.sleepers = []
 
     def __init__(self, LocalStore store not None, key, prefix, start, end, since, bint previous,
                  timeout):
         store.check()
-        if timeout is not None and not 0 <= timeout < LONGEST_S:
-            raise ValueError(f"timeout is a number of seconds from 0 to {LONGEST_S}, or None, not "
-                             f"{timeout!r}")
-        self.timeout_us = FOREVER if timeout is None else <uint64_t>(timeout * 1e6)
+        self.timeout_us = FOREVER if timeout is None else <uint64_t>(min(timeout, LONGEST_S) * 1e6)
         self.store = store
         self.begin(store.core.watchers, None if key is None else text(key), bound(prefix),
                    bound(start), bound(end), previous, since)
@@ -74,8 +70,7 @@ cdef class ThreadWatcher(Watcher):
             return self.next_event(FOREVER if self.timeout_us == FOREVER
                                    else now + self.timeout_us)
         finally:
-            if self.sleepers:                       # there may be more, for another thread
-                sem_post(&self.told)
+            self.wake()                             # there may be more, for another thread
 
     cdef object next_event(self, uint64_t until_us):
         cdef object event
@@ -97,32 +92,26 @@ cdef class ThreadWatcher(Watcher):
     cdef bint sleep(self, uint64_t until_us) except -1:
         """Until something may be there, or for a while. False: the time is over."""
         cdef uint64_t now = self.store.core.io.now_us(self.store.core.io.ctx)
-        cdef uint64_t us, ns
-        cdef timespec until
         if now >= until_us:
-            if self.sleepers == 0:
+            if not self.sleepers:
                 self.give_up()
             return False
-        us = min(until_us - now, <uint64_t>LOOK_US)
-        clock_gettime(CLOCK_REALTIME, &until)
-        ns = <uint64_t>until.tv_nsec + 1000 * us
-        until.tv_sec += <long>(ns // 1000000000)
-        until.tv_nsec = <long>(ns % 1000000000)
-        self.sleepers += 1
+        lock = threading.Lock()                     # looked up now: gevent may have replaced it
+        lock.acquire()
+        self.sleepers.append(lock)
         try:
-            with nogil:
-                sem_timedwait(&self.told, &until)
-            PyErr_CheckSignals()
+            if self.waits:                          # else it was woken meanwhile
+                lock.acquire(True, min(until_us - now, <uint64_t>LOOK_US) / 1e6)
         finally:
-            self.sleepers -= 1
-            if self.sleepers == 0 and self.all is not None:
+            if lock in self.sleepers:
+                self.sleepers.remove(lock)
+            if not self.sleepers and self.all is not None:
                 self.give_up()
         return True
 
     cdef int wake(self) except -1:
-        cdef int _
-        for _ in range(self.sleepers):
-            sem_post(&self.told)
+        while self.sleepers:
+            self.sleepers.pop().release()
         return 0
 
 
@@ -155,6 +144,9 @@ cdef class TaskWatcher(Watcher):
         self.gate.check()
         return self.all is not None and self.ahead()
 
+    def skip_to(self, uint64_t revision):
+        self.done = max(self.done, revision)
+
     def refused(self):
         return refusal(self.done, self.gate.core.kv.revision)
 
@@ -168,6 +160,8 @@ cdef class TaskWatcher(Watcher):
         event = self.take()
         if event is not None or self.searching:
             return event
+        if self.gate.turn.is_cut_off():
+            raise cut_off()
         box = self.gate.mailbox()
         waiter = (box, expected(box.common))
         if self.gate.turn.on_results is None:

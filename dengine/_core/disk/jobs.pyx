@@ -2,7 +2,7 @@
 
 It decides what a mark says. It knows files and offsets; it knows no threads and no entries.
 """
-from libc.errno cimport EDQUOT, EFBIG, EIO, EMFILE, ENFILE, ENODATA, ENOSPC
+from libc.errno cimport EDQUOT, EFBIG, EIDRM, EIO, EMFILE, ENFILE, ENODATA, ENOSPC
 from libc.string cimport memcmp, memcpy, memset
 
 from dengine._core.base.borders cimport (CLAIM_TAKEN, CLAIM_WRITING, JOB_EXTEND, JOB_FREE, JOB_MAKE,
@@ -166,6 +166,8 @@ cdef int sync(Job *job, const Io *io) noexcept nogil:
         job.took_us = io.now_us(io.ctx) - start
     if error == 0 and job.size and is_truncated(io, job.fd, job.size):
         error = ENODATA                         # a store behind the end of a file may not fault
+    if error == 0 and io.is_removed(io.ctx, job.fd):
+        error = EIDRM
     if error == 0:
         store_release(&m.sync_bytes, m.sync_bytes + PAGE * marked
                       + pages_between(&m.done, &job.position))

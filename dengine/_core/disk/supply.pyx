@@ -1,6 +1,6 @@
 """The files that the log goes on in: how large, filled by whom, from what. See supply.pxd."""
 cimport cython
-from libc.errno cimport EDQUOT, EFBIG, EMFILE, ENFILE, ENODATA, ENOMEM, ENOSPC
+from libc.errno cimport EDQUOT, EFBIG, EIDRM, EMFILE, ENFILE, ENODATA, ENOMEM, ENOSPC
 from libc.stdint cimport int64_t
 from libc.stdlib cimport calloc, free, malloc
 from libc.string cimport memcpy, memset, strerror, strlen
@@ -81,6 +81,7 @@ cdef class Supply:
         if unlikely(error):
             self.error = error
             why = ("another process has truncated one of its files" if error == ENODATA
+                   else "its files were deleted while it was open" if error == EIDRM
                    else strerror(error).decode())
             raise StorageError(
                 f"{fsdecode(self.directory)}: the log could not be {what}: {why}; the node stops; "

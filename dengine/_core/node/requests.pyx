@@ -67,6 +67,9 @@ cdef class Requests:
                 core.results.tell(waiter, OK)
             elif core.reads.waiting < self.waiting_reads and core.reads.bytes < self.waiting_bytes:
                 core.reads.add(waiter)
+            elif (waiter.policy == RENEWAL and core.reads.waiting // 2 < self.waiting_reads
+                  and core.reads.bytes // 2 < self.waiting_bytes):      # or a lease might be lost
+                core.reads.add(waiter)
             else:
                 core.results.tell(waiter, OVERLOADED)
         if not core.writes.ready:
@@ -186,6 +189,8 @@ cdef class Requests:
         cdef Clock clock = core.machine.clock
         cdef bint ends = (core.machine.idempotency.count() != 0 or core.machine.leases.count != 0
                           or self.renewals.count != 0)
+        cdef bint overdue = core.machine.overdue
+        core.machine.overdue = False
         if not ends and core.machine.applied >= self.stamped:
             clock.stop()
             return 0
@@ -193,7 +198,7 @@ cdef class Requests:
                 or core.raft.heir):
             clock.stop()
             return 0
-        if not ends or not clock.is_due(now_us) or self.may_skip_tick(now_us):
+        if not ends or not (clock.is_due(now_us) or overdue) or self.may_skip_tick(now_us):
             return 0
         return self.append_tick(now_us)
 

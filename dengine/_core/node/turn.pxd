@@ -55,6 +55,7 @@ cdef class Turn:
     cdef public object on_role              # called when role, term or leader changed; or None
     cdef uint64_t committed                 # as far as was known at the start
     cdef uint64_t seen_term, seen_leader
+    cdef uint64_t leaderless_us             # when the last leader was lost
     cdef uint32_t seen_level
     cdef uint8_t seen_role
     cdef readonly uint64_t turns            # counters
@@ -67,6 +68,9 @@ cdef class Turn:
 
     # What a thread that was started for a Work calls at its end, under the GIL.
     cpdef int snapshot_ended(self, Work work) except -1
+
+    # Returns whether this node has had no leader for so long that its data may be stale.
+    cpdef bint is_cut_off(self) noexcept
 
     # The loop
     cpdef int run(self) except -1

@@ -17,6 +17,8 @@ class Turn:
     on_role: Callable[[], None] | None
     def snapshot_ended(self, work: Work) -> None:
         """Whoever stepped it is done with it."""
+    def is_cut_off(self) -> bool:
+        """Returns whether this node has had no leader for so long that its data may be stale."""
     def go_on(self) -> None:
         """From any thread: whoever held the turn up does so no more."""
     @property

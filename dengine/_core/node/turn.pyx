@@ -42,6 +42,7 @@ cdef enum:
     NOTES = 100                 # that nobody read yet
     # turns: what one schedules may run before the loop reads its sockets
     SKIP_TICKS = 2
+    CUT_OFF_US = 3000000        # without a leader: longer than an ordinary leader election
     TICK_US = 1000              # a node alone owes nobody a heartbeat: it ticks so often at most
 
 
@@ -135,7 +136,7 @@ cdef class Turn:
                                              core.results)
                 if core.members.count > 1:
                     self.flush_links()
-                more |= self.skip_ticks != 0
+                more |= self.skip_ticks | core.machine.overdue
                 more |= requests.backlog.count != 0 and requests.has_work(now)
             else:
                 requests.drain(STOPPED)
@@ -179,9 +180,18 @@ cdef class Turn:
                 self.on_orders()
         if unlikely(core.watchers.waiting):
             told += core.watchers.tell() if core.failed is None else core.watchers.wake_all()
+            if self.is_cut_off():
+                told += core.watchers.wake_all()
         if told and self.on_results is not None:
             self.on_results()
         return 0
+
+    cpdef bint is_cut_off(self) noexcept:
+        if likely(self.seen_leader != 0) or self.core.alone or self.loop is None:
+            return False
+        self.leaderless_us = self.leaderless_us or self.last_us         # it never had a leader
+        return self.last_us - self.leaderless_us > max(
+            <uint64_t>CUT_OFF_US, 3 * <uint64_t>self.core.raft.opt.timeout_us)
 
     @cython.final
     cdef int reap(self, uint64_t now_us) except -1:
@@ -359,6 +369,7 @@ cdef class Turn:
                 and raft.role == self.seen_role):
             return 0
         if leader != self.seen_leader:
+            self.leaderless_us = self.last_us
             self.requests.register_due_us = 0
             self.requests.ask_again_us = 0
         self.seen_term = raft.saved_term

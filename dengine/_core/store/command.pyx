@@ -12,7 +12,7 @@ from dengine._core.store.leases cimport LEASE_TTL_MAX, may_choose
 from dengine._core.store.steps cimport TIME_BYTES, check_parts, parts_only_delete
 from dengine._core.store.tokens cimport MAX_NAME, MAX_TOKEN, TOKEN_DIGEST
 
-from dengine.errors import RequestError, TooLargeError
+from dengine.errors import RequestError, RevisionError, TooLargeError
 
 cdef enum:
     TICK_BYTES = 16             # replicated time and the horizon
@@ -62,10 +62,6 @@ cdef int take_txn(Reader *r, Command *out) noexcept nogil:
     memcpy(&out.time_ms, r.end, TIME_BYTES)
     out.changes = r[0]
     return check_parts(r, &out.value_size)
-
-
-class RevisionError(RequestError, OverflowError):
-    """Programs for version 0.1 catch it as an OverflowError."""
 
 
 cdef int command_decode(const char *p, size_t n, Command *out) noexcept nogil:
@@ -292,7 +288,7 @@ cdef bytes encode_order(bytes order):
     cdef size_t n = PyBytes_GET_SIZE(order)
     cdef Writer w
     cdef bytes out
-    if n > LEVEL2_VALUE:
+    if n > LEVEL2_VALUE + 8:                    # an order of level 3 has a longer header
         raise TooLargeError(f"the arguments have {n} bytes, the limit is {LEVEL2_VALUE}: nothing "
                             "was changed; divide them over several commands")
     out = blank(COMMAND_HEADER + 4 + n, &w)

@@ -10,6 +10,7 @@
 #   LARGE bytes may exceed that by `extra_limit`, so that a watcher can follow the largest values;
 # - a piece never gets the number of another: a Spot in one that went is recognised.
 cimport cython
+from cpython.ref cimport PyObject
 from libc.stdint cimport int32_t, uint32_t, uint64_t
 
 from dengine._core.base.borders cimport LEVEL2_COMMAND, Item
@@ -47,8 +48,16 @@ ctypedef struct Spot:           # where an Edit begins, or the next one will
     size_t offset
 
 
+cdef class Follower:
+    # Is told which keys the history forgets, so that watchers of other keys can go on.
+    cdef uint64_t needs(self) noexcept          # changes up to this revision do not matter to it
+    cdef int lose(self, uint64_t revision, bytes key) except -1
+
+
 @cython.final
 cdef class History:
+    cdef PyObject *follower             # borrowed; NULL while no watcher is open
+    cdef uint64_t gap                   # up to here changes went without the follower being told
     cdef readonly size_t limit          # bytes; 0: none is kept
     cdef readonly size_t bytes          # of all pieces
     cdef readonly uint64_t base         # the oldest revision after which nothing is missing
@@ -77,6 +86,9 @@ cdef class History:
     cdef void seek(self, uint64_t revision, Spot *to) noexcept      # the first Edit after it
     cdef void seek_end(self, Spot *to) noexcept
 
+    cdef void drop_all(self, uint64_t revision) noexcept
+    cdef void report(self, const Piece *piece) noexcept
+    cdef void report_key(self, uint64_t revision, const char *key, uint32_t key_size) noexcept
     cdef bint make_room(self, uint64_t revision, size_t n) noexcept
     cdef bint fits(self, size_t size, size_t extra) noexcept
 

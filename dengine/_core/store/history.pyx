@@ -10,6 +10,14 @@ from libc.string cimport memcpy, memset
 from dengine._core.base.borders cimport MAX_COMMAND, unlikely
 
 
+cdef class Follower:
+    cdef uint64_t needs(self) noexcept:
+        return 0
+
+    cdef int lose(self, uint64_t revision, bytes key) except -1:
+        raise NotImplementedError
+
+
 @cython.final
 cdef class History:
     def __cinit__(self):
@@ -25,6 +33,10 @@ cdef class History:
         return 0
 
     cdef void begin_anew(self, uint64_t revision) noexcept:
+        self.drop_all(revision)
+        self.gap = revision
+
+    cdef void drop_all(self, uint64_t revision) noexcept:
         while self.first < self.next:
             free(self.piece[self.first % PIECES])
             self.first += 1
@@ -39,6 +51,7 @@ cdef class History:
         cdef size_t n = (sizeof(Edit) + known + new + 7) & ~<size_t>7
         cdef Edit *e
         if unlikely(n > <size_t>(self.end - self.at)) and not self.make_room(revision, n):
+            self.report_key(revision, key, key_size)
             return
         e = <Edit *>self.at
         self.at += n
@@ -65,6 +78,7 @@ cdef class History:
         cdef Piece *newest
         cdef Piece *oldest
         cdef Piece *unused = NULL
+        cdef uint64_t number
         if revision <= self.base:                   # what came before in it did not fit
             return False
         if revision != self.taking:
@@ -80,6 +94,7 @@ cdef class History:
             oldest = self.piece[self.first % PIECES]
             if oldest.last == revision:             # its own first changes would go
                 break
+            self.report(oldest)
             self.first += 1
             self.bytes -= oldest.size
             self.extra -= oldest.extra
@@ -94,7 +109,9 @@ cdef class History:
         elif unused == NULL:
             unused = <Piece *>malloc(size)
         if unused == NULL:
-            self.begin_anew(revision)
+            for number in range(self.first, self.next):
+                self.report(self.piece[number % PIECES])
+            self.drop_all(revision)
             return False
         unused.size = size
         unused.extra = extra
@@ -105,6 +122,24 @@ cdef class History:
         self.at = unused.data
         self.end = <char *>unused + size
         return True
+
+    cdef void report(self, const Piece *piece) noexcept:
+        """Tells the follower of the changes in a piece that is about to be dropped."""
+        cdef const Edit *e
+        cdef size_t offset = 0
+        if self.follower == NULL or piece.last <= (<Follower>self.follower).needs():
+            return
+        while offset < piece.used:
+            e = <const Edit *>(piece.data + offset)
+            self.report_key(e.revision, e.data, e.key_size)
+            offset += e.size
+
+    cdef void report_key(self, uint64_t revision, const char *key, uint32_t key_size) noexcept:
+        if self.follower != NULL:
+            try:
+                (<Follower>self.follower).lose(revision, key[:key_size])
+            except MemoryError:
+                self.gap = revision
 
     cdef bint fits(self, size_t size, size_t extra) noexcept:
         return self.bytes + size <= self.limit + min(self.extra + extra, self.extra_limit)

@@ -57,6 +57,7 @@ cdef uint64_t id_of(const Item *lease) noexcept nogil
 
 cdef class Leases:
     cdef readonly uint64_t count
+    cdef uint64_t locks                     # keys of locks: see locks.pxd
     cdef uint64_t made                      # ids that were made or left out: replicated
     # counters of this process; the first is the owner's to set
     cdef readonly uint64_t expired

@@ -9,6 +9,7 @@ from libc.string cimport memcmp, memcpy
 from dengine._core.base.borders cimport MAX_KEY, unlikely
 from dengine._core.base.crc cimport crc32c
 from dengine._core.base.memory cimport grown
+from dengine._core.store.locks cimport is_lock_key
 from dengine._core.store.tree cimport (item_drop, item_new, tree_drop, tree_hold, tree_insert,
                                        tree_next, tree_remove, tree_seek)
 
@@ -156,6 +157,7 @@ cdef class Leases:
             item_drop(item)
             raise out_of_memory()
         lease.version += 1
+        self.locks += is_lock_key(key, key_size, id)
         return 0
 
     cdef int detach(self, uint64_t id, const char *key, uint32_t key_size) except -1:
@@ -170,6 +172,7 @@ cdef class Leases:
         if unlikely(removed < 0):
             raise out_of_memory()
         lease.version -= removed
+        self.locks -= removed and is_lock_key(key, key_size, id)
         return 0
 
     cdef uint32_t first_key(self, uint64_t id, char *to) noexcept:

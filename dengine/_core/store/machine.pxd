@@ -50,6 +50,7 @@ cdef class Machine:
 
     cdef readonly History history           # of this node; off until it is opened
     cdef Writes writes                      # of this process
+    cdef bint overdue                       # the last tick left expired leases for the next one
     cdef bint runs                          # orders are taken here, or only read
     cdef Txn txn                            # the one that is applied, or was last
 
@@ -72,6 +73,9 @@ cdef class Machine:
     cdef int execute_all(self, const Command *c, Outcome *out) except -1
     # Does the condition of a write hold? False: `out` says what is true instead.
     cdef bint holds(self, const Command *c, Outcome *out) noexcept
+    # Returns whether this is the key of a lock, which no write may change.
+    cdef bint protects(self, const char *key, uint32_t key_size) noexcept
+    cdef bint protects_any(self, const Command *batch) noexcept
     cdef int grant(self, const Command *c, Outcome *out) except -1
     # `out.number`: 0, or why it does nothing.
     cdef int compact(self, const Command *c, Outcome *out) except -1

@@ -7,8 +7,8 @@ from cpython.ref cimport PyObject
 from libc.stdint cimport int32_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
-from dengine._core.base.borders cimport (CONFLICT, KEYS_FULL, MAX_KEY, MISMATCH, MISSING, OK,
-                                         RECORD_HEADER, Item, Waiter, unlikely)
+from dengine._core.base.borders cimport (CONFLICT, KEYS_FULL, LOCK_KEY, MAX_KEY, MISMATCH, MISSING,
+                                         OK, RECORD_HEADER, Item, Waiter, unlikely)
 from dengine._core.base.fault cimport FAILPOINT
 from dengine._core.base.fields cimport Reader, padded
 from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_NOOP, ENTRY_RENEWAL,
@@ -20,6 +20,7 @@ from dengine._core.store.command cimport (BATCH, COMPACT, DELETE, DELETE_IF, EXI
 from dengine._core.store.history cimport NONE, Edit, History
 from dengine._core.store.idempotency cimport Kept
 from dengine._core.store.leases cimport id_of, keys_of
+from dengine._core.store.locks cimport is_lock_key
 from dengine._core.store.sessions cimport Applied, Registered
 from dengine._core.store.txn cimport LEVEL2_GIVEN, LEVEL3_GIVEN
 
@@ -113,7 +114,7 @@ cdef class Machine:
                 outcome.number = 0
                 if unlikely(c.keyed):
                     self.execute_once(c, &e.place, &outcome)
-                elif c.op == PUT:               # most are
+                elif c.op == PUT and self.leases.locks == 0:        # most are
                     change(self, c, &e.place)
                     outcome.status = OK
                     outcome.revision = self.kv.revision
@@ -191,6 +192,7 @@ cdef class Machine:
             self.end_lease(id_of(lease))
             self.leases.expired += 1
             lease = self.leases.due(self.clock.now_ms)
+        self.overdue = lease != NULL
         return <int>ended + 1
 
     cdef int rise(self, const char *payload, size_t n, uint64_t index) except -1:
@@ -245,7 +247,10 @@ cdef class Machine:
             return self.execute_more(c, out)
         if (c.op == PUT_IF or c.op == DELETE_IF) and not self.holds(c, out):
             return 0
-        out.status = OK if change(self, c, at) else MISSING
+        if unlikely(self.leases.locks) and self.protects(c.key, c.key_size):
+            out.status = LOCK_KEY
+        else:
+            out.status = OK if change(self, c, at) else MISSING
         out.revision = self.kv.revision
         return 0
 
@@ -255,6 +260,7 @@ cdef class Machine:
             return self.execute_all(c, out)
         if c.op == TXN:
             self.clock.advance(c.time_ms)
+            self.txn.has_locks = self.level >= 3 and self.leases.locks != 0
             self.txn.most_given = LEVEL3_GIVEN if self.level >= 3 else LEVEL2_GIVEN
             return self.txn.run(self, change_one, has_lease, self.kv, c,
                                 self.writes.awaits(c.session, c.sequence), out)
@@ -282,6 +288,22 @@ cdef class Machine:
         out.status = CONFLICT
         out.revision = 0 if item == NULL else item.mod_revision
         return item != NULL if c.compare == EXISTS else out.revision == c.revision
+
+    cdef bint protects(self, const char *key, uint32_t key_size) noexcept:
+        cdef const Item *item
+        if self.level < 3 or key_size <= 17 or key[key_size - 17] != c'@':
+            return False
+        item = self.kv.get(key, key_size)
+        return item != NULL and is_lock_key(key, key_size, item.lease)
+
+    cdef bint protects_any(self, const Command *batch) noexcept:
+        cdef Reader r = batch.changes
+        cdef Command c
+        cdef uint32_t _
+        for _ in range(batch.count):
+            if take_change(&r, &c) == 0 and self.protects(c.key, c.key_size):
+                return True
+        return False
 
     cdef int grant(self, const Command *c, Outcome *out) except -1:
         """A lease counts from when its leader appended the entry, which may be after a tick."""
@@ -344,6 +366,10 @@ cdef class Machine:
         cdef Entry *e
         cdef uint32_t i, sought = 0, near = 0
         cdef bint changed = False
+        if unlikely(self.leases.locks) and self.protects_any(c):
+            out.status = LOCK_KEY
+            out.revision = before
+            return 0
         kv.torn = True                          # for good, where memory runs out before its end
         for i in range(c.count):
             while sought < min(c.count, i + 2 * AHEAD):

@@ -24,7 +24,7 @@ from dengine._core.store.steps cimport (ABOVE, ADD, BELOW, CHANGED, CLEAR, COUNT
                                         TTL, UNEQUAL, VALUE, VERSION, Against, Branches, Move,
                                         Parts, Step, take_parts, take_step)
 
-from dengine.errors import InvariantError, RequestError, TooLargeError
+from dengine.errors import InvariantError, RequestError, RevisionError, TooLargeError
 from dengine.outcome import failure
 
 cdef enum:
@@ -510,7 +510,10 @@ cdef int nest(Script s, dict d, bint nested) except -1:
 
 # ------------------------------------------------------------------------------------ arguments
 cdef uint64_t revision_of(object x) except? 0:
-    return natural(x, "if_revision", 0, <uint64_t>-1)
+    try:
+        return natural(x, "if_revision", 0, <uint64_t>-1)
+    except RequestError as error:
+        raise RevisionError(*error.args) from None
 
 
 cdef bytes key_of(object key):

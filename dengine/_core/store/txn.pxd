@@ -46,6 +46,7 @@ cdef class Txn:
     cdef uint64_t found         # by the comparison that failed
     cdef uint64_t number        # its place or, where all hold, what the last step counted
     cdef uint64_t before        # the revision
+    cdef bint has_locks         # keys of locks exist and are protected; set before `run`
     cdef bint adds              # to some number
     cdef bint removes           # a step so far may have deleted a key
     cdef bint uncertain         # `given` may be too low: deletions moved a range that has a limit
@@ -69,6 +70,7 @@ cdef class Txn:
     cdef int weigh(self, Reader r) except -1
     cdef int weigh_put(self, const Step *s) except -1
     cdef const Item *find(self, const Step *s) noexcept
+    cdef bint protects(self, const Item *item) noexcept
     cdef bint can_join(self, const Step *s) noexcept
     cdef int weigh_range(self, const Step *s) except -1
     cdef int perform(self, Reader r, list results) except -1

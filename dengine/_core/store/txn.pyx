@@ -6,10 +6,11 @@ from libc.stdint cimport int64_t, uint64_t
 from libc.stdio cimport snprintf
 from libc.string cimport memcmp, memcpy, memset
 
-from dengine._core.base.borders cimport (CONFLICT, LEASE_GONE, MAX_KEY, NO_NUMBER, OK, TOO_MUCH,
-                                         Item, unlikely)
+from dengine._core.base.borders cimport (CONFLICT, LEASE_GONE, LOCK_KEY, MAX_KEY, NO_NUMBER, OK,
+                                         TOO_MUCH, Item, unlikely)
 from dengine._core.base.fields cimport read_from
 from dengine._core.store.command cimport DELETE, PUT, TXN, command_decode
+from dengine._core.store.locks cimport is_lock_key
 from dengine._core.store.numbers cimport DIGITS, Foresight, add_up
 from dengine._core.store.steps cimport (ABOVE, ADD, CLEAR, COUNT, CREATED, EQUAL, LEASED, LIST,
                                         NEST, NEWEST, ONLY_COUNT, ONLY_KEYS, READ, REMOVE, REVERSE,
@@ -171,6 +172,9 @@ cdef class Txn:
         cdef Parts parts
         cdef int fault
         while take_step(&r, &s):
+            if unlikely(self.has_locks) and s.head.deed in (SET, ADD, REMOVE) and self.protects(
+                    self.kv.get(s.key, s.head.key_size)):
+                return LOCK_KEY
             if s.head.deed == SET or s.head.deed == ADD:
                 fault = self.weigh_put(&s)
                 if fault:
@@ -211,6 +215,7 @@ cdef class Txn:
         if not self.exact:
             self.puts += 1
             self.adds |= adds
+            self.uncertain |= adds and self.removes and self.has_locks      # Foresight skips none
             self.written += s.head.key_size + (DIGITS if adds else s.head.value_size)
             return 0
         if not adds:
@@ -232,6 +237,11 @@ cdef class Txn:
             return NULL
         return item
 
+    cdef bint protects(self, const Item *item) noexcept:
+        """Returns whether this is the key of a lock that was there before the transaction."""
+        return (self.has_locks and item != NULL and item.mod_revision <= self.before
+                and is_lock_key(item.data, item.key_size, item.lease))
+
     cdef bint can_join(self, const Step *s) noexcept:
         """Does the lease have room for this key? One that it has already needs none."""
         cdef const Item *item = self.kv.get(s.key, s.head.key_size)
@@ -249,6 +259,9 @@ cdef class Txn:
                    s.head.flags & REVERSE)
         while span.item != span.stop and count < most and self.walked + count <= MOST_WALKED:
             item = next_item(&span)
+            if unlikely(self.has_locks) and s.head.deed == CLEAR and self.protects(item):
+                self.walked += 1
+                continue
             count += 1
             if cleared is not None:
                 cleared.append(item.data[:item.key_size])
@@ -260,6 +273,7 @@ cdef class Txn:
         self.walked += count
         if s.head.deed == CLEAR:
             self.changes += count
+            self.uncertain |= self.removes and self.has_locks
             self.removes = True
         elif gives:
             self.given += self.written
@@ -342,7 +356,8 @@ cdef class Txn:
         return n
 
     cdef uint64_t clear(self, const Step *s) except? 0:
-        """Deletes the keys of a range, each found anew: the tree is another one each time."""
+        """Deletes the keys of a range except those of locks. Each is found anew: the tree is
+        another one each time."""
         cdef char key[MAX_KEY]
         cdef uint64_t count = 0
         cdef const Item *item
@@ -352,9 +367,11 @@ cdef class Txn:
         c.op = DELETE
         c.key = key
         while s.head.number == 0 or count < s.head.number:
-            item = tree_seek(self.kv.root, &at, s.key, s.head.key_size)
-            if item == NULL or (s.head.end_size and compared(
-                    item.data, item.key_size, s.end, s.head.end_size) >= 0):
+            item = (tree_seek(self.kv.root, &at, key, c.key_size) if count else
+                    tree_seek(self.kv.root, &at, s.key, s.head.key_size))
+            while is_below_end(item, s) and self.protects(item):
+                item = tree_next(&at)
+            if not is_below_end(item, s):
                 break
             c.key_size = item.key_size
             memcpy(key, item.data, item.key_size)
@@ -380,6 +397,11 @@ def evaluate(KV kv not None, bytes command not None):
     if out.status == TOO_MUCH:
         raise failure("TOO_MUCH_AT_ONCE")
     return out.status == OK, kv.revision, out.number, txn.results
+
+
+cdef inline bint is_below_end(const Item *item, const Step *s) noexcept:
+    return item != NULL and (s.head.end_size == 0 or compared(item.data, item.key_size, s.end,
+                                                              s.head.end_size) < 0)
 
 
 cdef bint only_reads(Reader r) noexcept:

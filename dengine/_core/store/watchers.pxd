@@ -1,14 +1,14 @@
 # Who waits for changes of keys, and whom each change concerns.
 #
 # A Watcher is a position in the history and a Filter. One that is slow costs no more than that: it
-# reads on from its position, or learns that the history has passed it by. One that has read all
+# reads on from its position, or learns that a change of its keys is gone. One that has read all
 # waits, and is found by the hash of the key that was changed, or of what that key begins with.
 #
 # Invariants (the tests check them): a watcher that waits has missed nothing up to revision `seen`;
 # it never gives two events of one revision, nor an earlier one after a later one.
 from libc.stdint cimport uint8_t, uint64_t
 
-from dengine._core.store.history cimport Edit, Spot
+from dengine._core.store.history cimport Edit, Follower, Spot
 from dengine._core.store.machine cimport Machine
 
 cdef enum:
@@ -31,6 +31,7 @@ cdef class Filter:
     cdef bytes anchor           # with which all of them begin; of a filter for one key, that key
     cdef bint single
     cdef uint8_t gives          # of each change, one of Gives
+    cdef uint64_t lost          # the newest revision with a change that fits and is not kept
     cdef size_t watchers        # that have it; the last one removes it
     cdef dict waiting           # of them: keys, each with None
 
@@ -40,6 +41,7 @@ cdef class Watcher:
     cdef Filter filter
     # Up to here nothing is missing: it was given and asked past, or does not fit.
     cdef uint64_t done
+    cdef uint64_t oldest        # the base of the history when it began
     cdef uint64_t given         # revision of the event that was given last
     cdef Spot at                # of the first Edit after both
     cdef bint waits
@@ -60,7 +62,7 @@ cdef class Watcher:
     cdef int wake(self) except -1
 
 
-cdef class Watchers:
+cdef class Watchers(Follower):
     cdef Machine machine        # None: the node is not open
     cdef dict filters           # by (low, high, single, gives)
     cdef dict places            # lists of Filters: by (their only key,), or by their anchor

@@ -3,6 +3,7 @@
 It knows keys and revisions; it does not know how a watcher waits, nor who reads its events.
 """
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.ref cimport PyObject
 from libc.string cimport memcmp
 
 from dengine._core.base.borders cimport unlikely
@@ -27,6 +28,8 @@ cdef class Watcher:
         self.filter = all.filter_of(key, prefix, start, end, gives)
         self.filter.watchers += 1
         self.all = all
+        self.oldest = all.machine.history.base
+        all.machine.history.follower = <PyObject *>all
         all.count += 1
         return 0
 
@@ -37,6 +40,8 @@ cdef class Watcher:
         self.give_up()
         self.all = None
         all.count -= 1
+        if all.count == 0 and all.machine is not None:
+            all.machine.history.follower = NULL
         self.filter.watchers -= 1
         if self.filter.watchers == 0:
             all.drop(self.filter)
@@ -71,6 +76,9 @@ cdef class Watcher:
             self.at = all.at
         self.done = max(self.done, self.given)      # whoever asks for the next one has this one
         self.searching = False
+        if unlikely(self.done < history.base) and self.done >= max(history.gap, self.oldest,
+                                                                   self.filter.lost):
+            self.done = history.base                # nothing that was dropped concerns it
         if unlikely(self.done < history.base):
             all.compacted += 1
             raise CompactedError(
@@ -126,7 +134,7 @@ cdef class Watcher:
         return 0
 
 
-cdef class Watchers:
+cdef class Watchers(Follower):
     def __cinit__(self):
         self.filters = {}
         self.places = {}
@@ -188,6 +196,22 @@ cdef class Watchers:
                 for filter in <list>found:
                     if filter.waiting and fits(filter, e):
                         self.gather(filter, e.revision, woken)
+        return 0
+
+    cdef uint64_t needs(self) noexcept:
+        return self.seen if self.waiting == self.count else 0
+
+    cdef int lose(self, uint64_t revision, bytes key) except -1:
+        cdef Filter filter
+        cdef size_t n
+        for filter in self.places.get((key,), ()):
+            filter.lost = revision
+        for n in self.ascending:
+            if n > <size_t>len(key):
+                break
+            for filter in self.places.get(key[:n], ()):
+                if filter.low <= key and (filter.high is None or key < filter.high):
+                    filter.lost = revision
         return 0
 
     cdef int gather(self, Filter filter, uint64_t revision, list woken) except -1:

@@ -1,0 +1,118 @@
+"""Five changes of one program, each rolled out node by node on a cluster that is in use."""
+import threading
+from collections import Counter
+
+from dengine import Client, errors
+from tests.cluster import eventually
+from tests.machines.test_upgrade import WAIT_S, Programs
+
+FIRST = """
+from dataclasses import dataclass
+import dengine
+
+@dataclass
+class Payment:
+    amount: int
+
+class Bank(dengine.Machine):
+    def __init__(self):
+        self.accounts = {"ann": 0}
+
+    @dengine.command
+    def pay_in(self, account: str, payment: Payment) -> int:
+        self.accounts[account] += payment.amount
+        return self.accounts[account]
+
+    @dengine.command
+    def bonus(self, account: str) -> None:
+        self.accounts[account] += 1
+
+    @dengine.query
+    def balances(self) -> dict[str, int]:
+        return self.accounts
+"""
+CHANGES = {
+    "a bug fixed": ("        self.accounts[account] += payment.amount",
+                    "        self.accounts.setdefault(account, 0)\n"
+                    "        self.accounts[account] += payment.amount"),
+    "an argument added": ("Payment) -> int:\n", "Payment, times: int = 1) -> int:\n"
+                          "        payment.amount *= times\n"),
+    "a field added": ("    amount: int\n", "    amount: int\n    fee: int = 0\n",
+                      "+= payment.amount", "+= payment.amount - payment.fee"),
+    "a command renamed": ("command\n    def pay_in", 'command(formerly="pay_in")\n    def deposit'),
+    "a command retired": ("command\n    def bonus", "command(retired=True)\n    def bonus"),
+}
+
+
+class Customer(threading.Thread):
+    """Tries every call that any version has, and adds up those that succeed."""
+
+    def __init__(self, urls, name):
+        super().__init__()
+        self.client, self.name = Client(urls, timeout=30), name
+        self.balances, self.worked, self.unexpected = Counter(), Counter(), []
+        self.rounds, self.done = 0, False
+        self.start()
+
+    def run(self):
+        bank = self.client.machine("bank")
+        while not self.done and self.rounds < 1_000_000:
+            self.rounds += 1
+            new = f"{self.name}{self.rounds % 50}"
+            for what, account, amount, call in (
+                    ("plain", "ann", 5, lambda a: bank.pay_in(a, {"amount": 5})),
+                    ("a bug fixed", new, 7, lambda a: bank.pay_in(a, {"amount": 7})),
+                    ("an argument added", "ann", 6, lambda a: bank.pay_in(a, {"amount": 2}, 3)),
+                    ("a field added", "ann", 8, lambda a: bank.pay_in(a, {"amount": 9, "fee": 1})),
+                    ("a command renamed", "ann", 4, lambda a: bank.deposit(a, {"amount": 4})),
+                    ("bonus", "ann", 1, bank.bonus)):
+                try:
+                    call(account)
+                except errors.RequestError:
+                    continue
+                except errors.Error as error:
+                    self.unexpected.append(error)
+                    continue
+                self.balances[account] += amount
+                self.worked[what] += 1
+        self.client.close()
+
+    def go_on(self):
+        rounds = self.rounds
+        eventually("two more rounds", lambda: self.rounds > rounds + 1, 4 * WAIT_S)
+
+
+def test_every_balance_is_right_after_five_versions(tmp_path):
+    cluster, program = Programs(tmp_path, 3, settings={"machines": {"bank": "program:Bank"}}), FIRST
+    for i in cluster.nodes:
+        cluster.install(i, program)
+    with cluster:
+        urls = [f"http://127.0.0.1:{node.http}" for node in cluster.nodes.values()]
+        customers = [Customer(urls, "bob"), Customer(urls[::-1], "eve")]
+        try:
+            for what, edits in CHANGES.items():
+                customers[0].go_on()
+                assert not customers[0].worked[what]
+                for old, new in zip(edits[::2], edits[1::2], strict=True):
+                    assert program.count(old) == 1
+                    program = program.replace(old, new)
+                for i in cluster.nodes:
+                    cluster.terminate(i)
+                    cluster.install(i, program)
+                    cluster.restart(i)
+                    customers[i % 2].go_on()
+            bonuses = customers[0].worked["bonus"]
+            customers[0].go_on()
+        finally:
+            for customer in customers:
+                customer.done = True
+                customer.join()
+        assert [customer.unexpected for customer in customers] == [[], []]
+        assert customers[0].worked["bonus"] == bonuses > 0
+        assert all(customers[0].worked[what] for what in [*CHANGES][:-1])
+        cluster.kill(*cluster.nodes)
+        cluster.start(*cluster.nodes)
+        for url in urls:
+            with Client(url, timeout=WAIT_S) as client:
+                assert client.machine("bank").balances(consistency="linearizable") == (
+                    customers[0].balances + customers[1].balances)

@@ -1,0 +1,231 @@
+"""A program is edited between two runs: its history stays what its callers were told."""
+import asyncio
+import os
+import pickle
+from collections import Counter, defaultdict
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from decimal import Decimal
+
+import pytest
+
+import dengine
+from dengine import attributes, errors
+from tests.contract.blocking import Blocking, loop_in_thread
+from tests.engines import run, three
+from tests.processes import in_fork
+
+
+class Till(dengine.Machine):
+    def __init__(self):
+        self.paid = []
+
+    @dengine.command
+    def pay(self, amount: int) -> int:
+        if amount < 0:
+            raise dengine.Refused("negative")
+        self.paid.append(100 // amount)
+        return len(self.paid)
+
+    @dengine.query
+    def all(self) -> list[int]:
+        return self.paid
+
+
+class Lenient(Till):
+    @dengine.command
+    def pay(self, amount: int, note: str = "") -> int:
+        self.paid.append(100 // amount if amount else 0)
+        return len(self.paid)
+
+
+class Strict(Till):
+    @dengine.command
+    def pay(self, amount: int) -> int:
+        raise dengine.Refused("closed")
+
+
+class Retyped(Till):
+    @dengine.command
+    def pay(self, amount: str) -> None:
+        """Cannot decode the history."""
+
+
+class Renamed(Till):
+    pay = None
+
+    @dengine.command(formerly="pay")
+    def settle(self, amount: int) -> int:
+        return Till.pay.function(self, amount)
+
+
+class Retired(Till):
+    @dengine.command(retired=True)
+    def pay(self, amount: int) -> int:
+        return Till.pay.function(self, amount)
+
+
+class Without(Till):
+    pay = None
+
+
+@pytest.fixture(params=["Store", "Engine"])
+def opened(request, tmp_path):
+    """Opens the same directory with a class."""
+    with loop_in_thread() as loop:
+        yield lambda kind: (
+            dengine.open(tmp_path, machines={"till": kind()}) if request.param == "Store" else
+            Blocking(dengine.Engine.open(tmp_path, machines={"till": kind()}), loop))
+
+
+def pay(db, *amounts):
+    """Returns the errors."""
+    raised = []
+    for amount in amounts:
+        try:
+            db.machine("till").pay(amount)
+        except errors.RequestError as error:
+            raised.append(type(error))
+    return raised
+
+
+def test_failures_and_refusals_are_not_replayed_as_successes(opened):
+    with opened(Till) as db:
+        assert pay(db, 1, 0, -1, 2, -2, 0) == [errors.RequestError, dengine.Refused,
+                                               dengine.Refused, errors.RequestError]
+    for _ in range(2):
+        with opened(Lenient) as db:
+            assert db.machine("till").all() == [100, 50]
+
+
+@pytest.mark.parametrize("amount", [0, -1])
+def test_a_failure_is_durable_when_it_is_reported(tmp_path, amount):
+    def fail_and_die():
+        db = dengine.open(tmp_path, machines={"till": Till()})
+        os._exit(0 if pay(db, 1, amount) else 1)
+
+    in_fork(fail_and_die)
+    with dengine.open(tmp_path, machines={"till": Lenient()}) as db:
+        assert db.machine("till").all() == [100]
+
+
+def test_a_verdict_that_is_read_after_its_command_has_run(tmp_path):
+    """A log is applied in slices, and the state is saved in between."""
+    with dengine.open(tmp_path, strategy="MemFirst", machines={"till": Till()}) as db:
+        pay(db, *[1, -1] * 3000)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("dengine.runner.SAVED_BYTES", 1)
+        with dengine.open(tmp_path, machines={"till": Lenient()}) as db:
+            assert db.machine("till").all() == [100] * 3000
+
+
+@pytest.mark.parametrize(("kind", "says"), [
+    (Strict, r"till.pay/1 \[1\] has succeeded according to the log, .* Refused: closed"),
+    (Retyped, r"cannot decode the arguments of till.pay/1 \[1\]"),
+    (Without, r"till.pay/1, which this program lacks")])
+def test_a_history_that_cannot_be_replayed_is_refused_by_name(opened, kind, says):
+    with opened(Till) as db:
+        pay(db, 1)
+    with pytest.raises(errors.FormatError, match=says), opened(kind):
+        pass
+    with opened(Till) as db:
+        assert db.machine("till").all() == [100]
+
+
+def test_a_command_is_renamed_and_retired(opened):
+    with opened(Till) as db:
+        pay(db, 1)
+    with opened(Retired) as db:
+        with pytest.raises(errors.RequestError, match=r"till\.pay is retired"):
+            db.machine("till").pay(1)
+        assert db.machine("till").all() == [100]
+    with opened(Renamed) as db:
+        assert [db.machine("till").settle(2), db.machine("till").pay(4)] == [2, 3]
+    with opened(Renamed) as db:
+        assert db.machine("till").all() == [100, 50, 25]
+
+
+def test_a_snapshot_needs_none_of_the_commands_before_it(tmp_path):
+    with dengine.open(tmp_path, machines={"till": Till()}) as db:
+        pay(db, 1, 0, -1)
+        db.snapshot()
+    with dengine.open(tmp_path, machines={"till": Without()}) as db:
+        assert db.machine("till").all() == [100]
+
+
+def test_concurrent_refusals_on_all_nodes(tmp_path):
+    async def main():
+        async with three(tmp_path, machines=lambda: {"till": Till()}) as engines:
+            results = await asyncio.gather(*[
+                engines[n % 3].machine("till").pay([1, -1, 1, -1, 0][n % 5]) for n in range(500)],
+                return_exceptions=True)
+            assert sorted(each for each in results if type(each) is int) == [*range(1, 201)]
+            assert Counter(map(type, results)) == {int: 200, dengine.Refused: 200,
+                                                   errors.RequestError: 100}
+            await engines[0].close()
+            await engines[1].wait_leader()
+            with pytest.raises(dengine.Refused):    # two votes are enough
+                await engines[1].machine("till").pay(-1, timeout=15)
+            for engine in engines[1:]:
+                assert await engine.machine("till").all() == [100] * 200
+
+    run(main())
+
+
+# ------------------------------------------------------------------------- without save and load
+@dataclass(frozen=True)
+class Seat:
+    row: int
+    tags: frozenset[str] = field(default_factory=frozenset)
+
+
+def test_plain_attributes_keep_their_types():
+    shared = [1]
+    state = {"a": {1: Decimal("1.10"), (2, 3): {Seat(1), Seat(2)}}, "c": shared,
+             "b": defaultdict(list, x=shared), "d": datetime.now(UTC), "e": 10**30,
+             "f": Counter("aab")}
+    loaded = attributes.loads(attributes.dumps(state))
+    assert loaded == state
+    assert [type(each) for each in loaded.values()] == [type(each) for each in state.values()]
+    assert loaded["b"]["x"] is loaded["c"]
+
+
+def test_equal_attributes_have_equal_digests():
+    def digest(**state):
+        return attributes.dumps(state)[:attributes.DIGEST]
+
+    word = "".join(["a", "b"])
+    assert digest(s={0, 8, 16}, t=["ab", "ab"]) == digest(t=["ab", word], s={16, 8, 0})
+    assert digest(s={0, 8}) != digest(s={0, 16})
+
+
+def test_a_new_attribute_gets_its_initial_value(tmp_path):
+    class Counting(Till):
+        def __init__(self):
+            super().__init__()
+            self.visits = 7
+
+    with dengine.open(tmp_path, machines={"till": Till()}) as db:
+        pay(db, 1)
+        db.snapshot()
+    with dengine.open(tmp_path, machines={"till": (till := Counting())}):
+        assert vars(till) == {"paid": [100], "visits": 7}
+
+
+def test_only_plain_data_is_saved_or_loaded(tmp_path):
+    till = Till()
+    till.output = print
+    with pytest.raises(errors.ConfigError, match="the attribute output cannot be saved"):
+        dengine.open(tmp_path, machines={"till": till})
+    with pytest.raises(TypeError, match=r"needs the class builtins\.print"):
+        attributes.loads(bytes(attributes.DIGEST) + pickle.dumps({"output": print}))
+
+
+def test_an_async_command_is_refused(tmp_path):
+    class Waiting(Till):
+        @dengine.command
+        async def wait(self) -> None:
+            """It would never run."""
+
+    with pytest.raises(errors.ConfigError, match=r"Waiting\.wait is async"):
+        dengine.open(tmp_path, machines={"till": Waiting()})

@@ -1,0 +1,325 @@
+"""Locks, leases, watches and stores at ten times their usual size, and in unkind surroundings."""
+import asyncio
+import gc
+import logging
+import os
+import random
+import shutil
+import signal
+import subprocess
+import sys
+import textwrap
+
+import pytest
+
+import dengine
+from dengine import AsyncClient, Client, Engine, errors
+from tests.cluster import Cluster, eventually, request
+from tests.engines import others, run, three, until
+from tests.processes import in_fork
+
+SOON_S = 20
+
+
+def python(program, *arguments):
+    done = subprocess.run([sys.executable, "-c", textwrap.dedent(program), *map(str, arguments)],
+                          capture_output=True, text=True, timeout=60, check=False)
+    assert done.returncode == 0, done.stderr
+    return done.stdout.strip()
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("node"), 1, settings={"watch.max_connections": 4}) as one:
+        yield one.nodes[1]
+
+
+@pytest.fixture
+def url(node):
+    return f"127.0.0.1:{node.http}"
+
+
+# ---------------------------------------------------------------------------------------- locks
+def test_the_requests_for_a_lock_grow_with_its_waiters(url, monkeypatch):
+    """The node allows four watches: only the first waiter of a process needs one."""
+    paths, drive = [], AsyncClient._drive
+    monkeypatch.setattr(AsyncClient, "_drive", lambda self, wanted, timeout: (
+        paths.append(wanted.path), drive(self, wanted, timeout))[1])
+
+    async def main():
+        async def one():
+            async with client.lock("stock", ttl=60) as lock:
+                tokens.append(lock.token)
+
+        tokens = []
+        async with AsyncClient(url, timeout=SOON_S) as client:
+            await asyncio.gather(*[one() for _ in range(500)])
+        assert tokens == sorted(tokens)
+
+    run(main())
+    assert len(paths) < 7 * 500
+    assert not [path for path in paths if path.startswith("/kv?")]
+
+
+def test_renewals_do_not_wait_for_other_calls(url):
+    async def main():
+        async with AsyncClient(url, max_calls=1) as client:
+            await client._turns_here()[0].acquire()     # as a call that takes long
+            async with client.lease(1) as lease:
+                granted = lease.sent
+                await until("it is renewed", lambda: lease.sent > granted)
+
+    run(main())
+
+
+def test_a_release_that_fails_is_retried(url, caplog, monkeypatch):
+    with Client(url) as client:
+        failures, revoke = [errors.UnavailableError("down")] * 2, client._revoke
+
+        def unreliable(*arguments):
+            if failures:
+                raise failures.pop()
+            return revoke(*arguments)
+
+        monkeypatch.setattr(client, "_revoke", unreliable)
+        with client.lock("nightly", ttl=300):
+            pass
+        assert "could not be released" in caplog.text
+        with client.lock("nightly", timeout=SOON_S):
+            assert not failures
+
+
+def test_locks_work_after_many_interrupts(tmp_path):
+    def interrupted():
+        def interrupt(*_):
+            if armed:
+                armed.clear()
+                raise KeyboardInterrupt
+
+        armed, rng = [], random.Random(1)
+        logging.disable()
+        signal.signal(signal.SIGALRM, interrupt)
+        with dengine.open(tmp_path, strategy="MemFirst") as store:
+            for number in range(500):
+                try:
+                    armed.append(True)
+                    signal.setitimer(signal.ITIMER_REAL, rng.uniform(0.00005, 0.0006))
+                    while armed:
+                        with store.lock(f"job {number}", ttl=1, timeout=0):
+                            pass
+                except (KeyboardInterrupt, Exception):
+                    armed.clear()
+            with store.lock("afterwards", ttl=3) as lock:
+                granted = lock.renewed
+                eventually("it is renewed", lambda: lock.renewed > granted, SOON_S)
+
+    in_fork(interrupted)
+
+
+def test_clear_and_popitem_leave_a_lock_alone(store):
+    with store.lock("a") as lock:
+        store.update({"a/x": "1", "b": "2"})
+        assert store.popitem() == (b"a/x", b"1")
+        store.clear()
+        assert len(store) == 1
+        store.put("k", "v", fence=lock)
+
+
+def test_a_lock_is_still_protected_after_a_snapshot_and_a_restart(tmp_path):
+    def hold_and_die():
+        store = dengine.open(tmp_path)
+        store.lock("a", ttl=600).__enter__()
+        store.snapshot()
+        os._exit(0)
+
+    in_fork(hold_and_die)
+    with dengine.open(tmp_path) as store:
+        assert store.delete_range("a") == 0
+        with pytest.raises(errors.RequestError, match="belongs to a lock"):
+            store[next(iter(store))] = "v"
+
+
+def test_a_limited_range_delete_and_an_addition_skip_a_lock_alike(store):
+    store.update({"a/m": "no number", "a/n": "no number"})
+    with store.lock("a"):
+        steps = [{"delete_range": {"prefix": "a/", "limit": 1}}, {"add": {"key": "a/m"}}]
+        assert store.txn(then=steps).results == [1, 1]
+        with pytest.raises(errors.RequestError, match="no whole number"):
+            store.txn(then=[steps[0], {"add": {"key": "a/n"}}])
+
+
+def test_a_blocking_lead_refuses_an_async_function(store):
+    async def main():
+        """It would run after the lead was given up."""
+
+    for function in (main, lambda: main()):
+        with pytest.raises(errors.RequestError, match="main is async"):
+            store.lead("cleaner", function)
+
+
+# --------------------------------------------------------------------------------------- expiry
+def test_more_keys_expire_than_one_tick_removes_without_a_pause(tmp_path):
+    async def main():
+        async with Engine.open(tmp_path) as engine:
+            await engine.wait_leader()
+            await asyncio.gather(*[engine.txn(then=[
+                {"put": {"key": b"%d/%d" % (part, n), "value": b"", "ttl": 1}}
+                for n in range(10_000)]) for part in range(5)])
+            await engine.put("clock", "", ttl=1000)
+            times = []
+            async with engine.watch() as watch:
+                while await engine.count() > 1:
+                    await anext(watch)
+                    times.append((await engine.item("clock")).remaining)
+            # In the time of the log, which a slow machine stretches less than pauses would.
+            assert times[0] - times[-1] < 0.35
+
+    run(main())
+
+
+# -------------------------------------------------------------------------------------- watches
+def test_changes_of_other_keys_never_end_a_watch(tmp_path):
+    async def main():
+        async with Engine.open(tmp_path, overrides={"watch.history_bytes": 65536}) as engine:
+            await engine.wait_leader()
+            for n in range(200):
+                await engine.put(f"{'az'[n % 2]}/{n}", b"x" * 20_000)
+            quiet, one, hit = engine.watch(prefix="m/"), engine.watch("m/k"), engine.watch("z/1")
+            waiting = asyncio.ensure_future(anext(engine.watch(prefix="m/")))
+            await engine.delete_range(start="a")
+            revision = await engine.put("m/k", "v")
+            assert [(await each).revision for each in (anext(quiet), anext(one), waiting)] == [
+                revision] * 3
+            for watch in (hit, engine.watch("m/k", since=1)):
+                with pytest.raises(errors.CompactedError):
+                    await anext(watch)
+
+    run(main())
+
+
+def test_a_node_without_a_quorum_says_that_its_streams_are_stale(tmp_path):
+    async def main():
+        async with three(tmp_path) as engines:
+            leader, (follower, other) = others(engines)
+            async with follower.watch("k") as watch, follower.mirror("k") as mirror:
+                await asyncio.gather(leader.close(), other.close())
+                with pytest.raises(errors.UnavailableError, match="lost contact with the leader"):
+                    await anext(watch)
+                await until("the mirror says so", lambda: mirror.stale)
+
+    run(main())
+
+
+def test_a_node_without_a_quorum_ends_its_http_watches(tmp_path):
+    with Cluster(tmp_path, 3) as cluster:
+        port = cluster.nodes[3].http
+        with Client(f"127.0.0.1:{port}", timeout=1) as client:
+            eventually("it has a leader", lambda: cluster.check(3, "/ready") == 200, SOON_S)
+            with client.watch("k", timeout=SOON_S) as watch:
+                cluster.kill(1, 2)
+                with pytest.raises(errors.UnavailableError):
+                    next(watch)
+        assert request(port, "GET", "/watch?key=k&since=0").status == 503
+
+
+def test_a_watch_from_now_on_a_follower_leaves_out_acknowledged_writes(tmp_path):
+    async def main():
+        async with three(tmp_path) as engines:
+            leader, (follower, _) = others(engines)
+            for _ in range(20):
+                await leader.put("k", "before")
+                async with follower.watch("k") as watch:
+                    await leader.put("k", "after")
+                    assert (await anext(watch)).changes[0].value == b"after"
+
+    run(main())
+
+
+def test_a_child_neither_reads_nor_breaks_the_streams_of_its_parent(url):
+    with Client(url) as client, client.watch("forked", timeout=SOON_S) as watch:
+        def child():
+            with pytest.raises(errors.ForkedError):
+                next(watch)
+            watch.close()
+
+        connection = watch._feed.rest
+        in_fork(child)
+        assert client.put("forked", "v") == next(watch).revision
+        assert watch._feed.rest is connection
+
+
+def test_callbacks_of_a_blocking_mirror(store):
+    async def awaited(event):
+        """Nothing would await it."""
+
+    def changed(event):
+        try:
+            mirrors[0].wait(event.revision + 1)
+        except RuntimeError as error:
+            seen.append(str(error))
+
+    with pytest.raises(errors.RequestError, match="on_change is async"):
+        store.mirror(on_change=awaited)
+    seen = []
+    mirrors = [store.mirror(on_change=changed)]
+    store.mirror(on_change=lambda _: seen.append("nobody refers to this mirror"))
+    gc.collect()
+    store["k"] = "v"
+    eventually("both were called", lambda: len(seen) == 2, SOON_S)
+    assert "wait() inside on_change would never return" in max(seen)
+
+
+# --------------------------------------------------------------------------------- surroundings
+def test_gevent(tmp_path, url):
+    assert python("""
+        import asyncio, sys, dengine
+        client = dengine.Client(sys.argv[2])
+        from gevent import monkey, spawn, joinall
+        monkey.patch_all()
+
+        def count(db):
+            with db.lock("gevent"):
+                db.put("gevent", str(int(db.get("gevent", 0)) + 1))
+
+        with dengine.open(sys.argv[1]) as store:
+            for db in (store, client):
+                with db.mirror("gevent") as mirror:
+                    joinall([spawn(count, db) for _ in range(5)], raise_error=True)
+                    mirror.wait(db.entry("gevent").mod_revision, 20)
+                    print(int(mirror["gevent"]))
+        try:
+            asyncio.run(dengine.Engine.open(sys.argv[1]).start())
+        except dengine.errors.ConfigError as error:
+            print("gevent" in str(error))
+        """, tmp_path, url).split() == ["5", "5", "True"]
+
+
+def test_exit_handlers_that_were_registered_first_can_use_a_store(tmp_path):
+    python("""
+        import atexit, os, sys
+        atexit.register(lambda: store.put("last", "words"))
+        import dengine
+        store = dengine.open(sys.argv[1], strategy="MemFirst")
+        store.close = lambda close=store.close: (close(), os.mkdir(sys.argv[1] + "/closed"))
+        """, tmp_path)
+    (tmp_path / "closed").rmdir()
+    with dengine.open(tmp_path) as store:
+        assert store["last"] == b"words"
+
+
+def test_a_store_whose_files_are_deleted_stops(tmp_path):
+    store = dengine.open(tmp_path / "s")
+    (tmp_path / "s" / "lock").unlink()
+    with pytest.raises(errors.LockedError, match="its lock file was deleted"):
+        dengine.open(tmp_path / "s", lock_timeout=0)
+    shutil.rmtree(tmp_path / "s")
+    with pytest.raises(errors.Error, match="its files were deleted while it was open"):
+        store["k"] = "v"
+    store.close()
+
+
+def test_update_with_a_value_that_is_none_changes_nothing(store):
+    store["mail"] = "kept"
+    with pytest.raises(TypeError):
+        store.update({"name": "Ann", "mail": None})
+    assert dict(store) == {b"mail": b"kept"}
