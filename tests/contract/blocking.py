@@ -1,0 +1,95 @@
+"""Makes an Engine or an AsyncClient look like a blocking class, so that one test serves both."""
+import asyncio
+import inspect
+import threading
+from concurrent.futures import Future
+from contextlib import contextmanager
+
+from dengine.async_runner import AsyncCalls
+from dengine.remote import RemoteCalls
+
+WAIT_S = 60
+
+
+@contextmanager
+def loop_in_thread():
+    loop = asyncio.new_event_loop()
+    thread = threading.Thread(target=loop.run_forever)
+    thread.start()
+    try:
+        yield loop
+    finally:
+        loop.call_soon_threadsafe(loop.stop)
+        thread.join()
+        loop.close()
+
+
+def run(loop, function, *args, **named):
+    """Calls the function in the loop, and awaits what it returns."""
+    async def call():
+        result = function(*args, **named)
+        return await result if inspect.isawaitable(result) else result
+
+    return asyncio.run_coroutine_threadsafe(call(), loop).result(WAIT_S)
+
+
+def unwrapped(value):
+    return value._inner if isinstance(value, Blocking) else value
+
+
+class Blocking:
+    def __init__(self, inner, loop):
+        self._inner, self._loop = inner, loop
+
+    def _wrap(self, value):
+        awaited = hasattr(value, "__aenter__") or isinstance(value, (AsyncCalls, RemoteCalls))
+        return Blocking(value, self._loop) if awaited else value
+
+    def __getattr__(self, name):
+        found = getattr(self._inner, "aclose" if name == "close" and hasattr(
+            self._inner, "aclose") else name)
+        if not callable(found):
+            return found
+        return lambda *args, **named: self._wrap(run(
+            self._loop, found, *args, **{key: unwrapped(each) for key, each in named.items()}))
+
+    def transact(self, function, **named):
+        """Runs the blocking function in a thread, against the awaited transaction."""
+        return self.__getattr__("transact")(
+            lambda t: asyncio.to_thread(function, Blocking(t, self._loop)), **named)
+
+    def lead(self, name, main, **named):
+        return self.__getattr__("lead")(name, lambda lead=None: asyncio.to_thread(main, lead),
+                                        **named)
+
+    def __enter__(self):
+        """`async with` has to begin and end in one task."""
+        entered, self._leave = Future(), Future()
+
+        async def body():
+            async with self._inner:
+                entered.set_result(None)
+                await asyncio.wrap_future(self._leave)
+
+        self._body = asyncio.run_coroutine_threadsafe(body(), self._loop)
+        self._body.add_done_callback(lambda done: entered.done() or entered.set_exception(
+            done.exception()))
+        entered.result(WAIT_S)
+        return self
+
+    def __exit__(self, kind, error, trace):
+        if not self._leave.done():
+            self._leave.set_result(None) if error is None else self._leave.set_exception(error)
+        self._body.result(WAIT_S)
+
+    def __next__(self):
+        return run(self._loop, anext, self._inner)
+
+    def __getitem__(self, key):
+        return self._inner[key]
+
+    def __setitem__(self, key, value):
+        self._inner[key] = value
+
+    def __delitem__(self, key):
+        del self._inner[key]

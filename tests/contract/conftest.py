@@ -1,0 +1,79 @@
+"""`db`: an empty store with the machine "bank", through each class and each kind of connection."""
+from contextlib import ExitStack, contextmanager
+
+import pytest
+
+import dengine
+from dengine.certificates import Wanted, make
+from tests.cluster import Cluster, request
+from tests.contract.bank import Bank
+from tests.contract.blocking import Blocking, loop_in_thread, run
+from tests.test_proxies import running
+
+MACHINES = {"machines": {"bank": "tests.contract.bank:Bank"}}
+WAYS = ["Store", "Engine", *(f"{kind}-{route}" for route in ("plain", "secure", "nginx")
+                             for kind in ("Client", "AsyncClient"))]
+
+
+@pytest.fixture(scope="package")
+def cluster(tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("plain"), 3, settings=MACHINES) as nodes:
+        yield nodes
+
+
+@pytest.fixture(scope="package")
+def plain(cluster):
+    """A follower, which forwards every write."""
+    follower = next(node for node in cluster.nodes.values() if node.id != cluster.wait_leader())
+    return {"endpoints": f"http://127.0.0.1:{follower.http}"}
+
+
+@pytest.fixture(scope="package")
+def nginx(cluster, tmp_path_factory):
+    nodes = cluster.nodes.values()
+    ports = [*(node.http for node in nodes), *(node.health for node in nodes)]
+    with running("nginx", ports, tmp_path_factory.mktemp("nginx")) as (front, _):
+        yield {"endpoints": f"http://127.0.0.1:{front}"}
+
+
+@pytest.fixture(scope="package")
+def secure(tmp_path_factory):
+    """TLS, and a token without the right admin."""
+    folder = tmp_path_factory.mktemp("secure")
+    make(folder / "certs", [Wanted("n1", ("127.0.0.1",))], 30)
+    nodes = Cluster(folder, 1, settings=MACHINES)
+    nodes.encrypt(folder / "certs", access__required=True)
+    with nodes:
+        node = nodes.nodes[1]
+        admin = {"Authorization": f"Bearer {(node.data / 'admin.token').read_text().strip()}"}
+        made = request(node.health, "PUT", "/admin/tokens/app",
+                       b'{"rights": ["read", "write", "watch"]}', admin)
+        yield {"endpoints": f"https://127.0.0.1:{node.http}", "token": made.json["token"],
+               "ca": folder / "certs" / "ca.crt"}
+
+
+@contextmanager
+def opened(way, request, folder):
+    kind, _, route = way.partition("-")
+    login = request.getfixturevalue(route) if route else {}
+    with ExitStack() as stack:
+        if kind == "Store":
+            yield stack.enter_context(dengine.open(folder, strategy="MemFirst",
+                                                   machines={"bank": Bank()}))
+        elif kind == "Client":
+            yield stack.enter_context(dengine.Client(**login, timeout=20))
+        else:
+            loop = stack.enter_context(loop_in_thread())
+            inner = (dengine.AsyncClient(**login, timeout=20) if route else
+                     dengine.Engine.open(folder, machines={"bank": Bank()}))
+            stack.enter_context(Blocking(inner, loop))
+            if not route:
+                run(loop, inner.wait_leader, 20)
+            yield Blocking(inner, loop)
+
+
+@pytest.fixture(params=WAYS)
+def db(request, tmp_path):
+    with opened(request.param, request, tmp_path / "data") as found:
+        found.delete_range(start=b"\0")
+        yield found

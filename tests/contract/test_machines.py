@@ -1,0 +1,55 @@
+"""State machines."""
+import uuid
+from dataclasses import dataclass
+from datetime import date
+from decimal import Decimal
+
+import pytest
+
+import dengine
+from dengine import errors
+from tests.contract.bank import Bank, Payment
+
+DAY = date(2026, 2, 28)
+
+
+@pytest.fixture
+def account():
+    return uuid.uuid4().hex
+
+
+def test_arguments_and_results_keep_their_types(db, account):
+    bank, payment = db.machine("bank", Bank), Payment(Decimal("1.10"), DAY, b"\xff")
+    assert repr(bank.pay(account, payment, timeout=20)) == "Decimal('1.10')"
+    assert bank.pay(account=account, payment=payment) == Decimal("2.20")
+    assert bank.last(account, consistency="linearizable") == (payment, {2})
+
+
+def test_a_refusal_changes_nothing(db, account):
+    bank = db.machine("bank", Bank)
+    with pytest.raises(dengine.Refused, match=r"(?i)^not enough money"):
+        bank.pay(account, Payment(Decimal(-1), DAY))
+    assert bank.pay(account, Payment(Decimal(3), DAY)) == 3
+
+
+def test_no_exception_of_a_command_stops_a_node(db, account):
+    bank = db.machine("bank", Bank)
+    for how in ("KeyError", "MemoryError", "SystemExit", "KeyboardInterrupt", "GeneratorExit",
+                "StopIteration", "Unprintable"):
+        with pytest.raises(errors.RequestError, match=f"failed with {how}"):
+            bank.misbehave(account, how)
+    assert bank.pay(account, Payment(Decimal(3), DAY)) == 3
+
+
+def test_an_exception_of_a_query_is_a_request_error(db, account):
+    with pytest.raises(errors.RequestError, match=account):
+        db.machine("bank", Bank).last(account)
+
+
+def test_no_field_of_an_argument_is_dropped(db, account):
+    @dataclass
+    class Discounted(Payment):
+        discount: int = 5
+
+    with pytest.raises(errors.RequestError, match="has no field discount"):
+        db.machine("bank", Bank).pay(account, Discounted(Decimal(1), DAY))
