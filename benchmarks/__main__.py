@@ -41,6 +41,7 @@ PARTS: dict[str, tuple[str, dict[str, str]]] = {
                         "peers": "--rounds 3 --seconds 0.3"}),
     "trees": ("trees", {"all": "--rounds 3 --seconds 0.5", "peers": "--rounds 5 --seconds 1.5"}),
     "footprint": ("footprint", {"all": "", "peers": ""}),
+    "pressure": ("pressure", {"all": "--rounds 1"}),
     "steps": ("steps", {"all": "--rounds 1", "peers": ""}),
     "way": ("way", {"all": "", "peers": "--rounds 3 --seconds 1"}),
     "scaling": ("scaling", {"all": "--rounds 2 --seconds 0.5", "peers": "--seconds 0.5"}),

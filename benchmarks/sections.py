@@ -222,6 +222,7 @@ TITLES = {
     "machines": "State machines",
     "features": "Ranges, transactions and watches",
     "footprint": "A quiet Store on its disk",
+    "pressure": "Features under pressure",
     "forwarded": "A put that a follower forwards",
     "idle": "Three idle nodes",
     "install": "A follower that gets a snapshot",
