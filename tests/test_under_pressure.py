@@ -197,6 +197,19 @@ def test_changes_of_other_keys_never_end_a_watch(tmp_path):
     run(main())
 
 
+def test_a_watch_gets_its_change_from_a_revision_that_is_partly_forgotten(tmp_path):
+    async def main():
+        async with Engine.open(tmp_path, overrides={"watch.history_bytes": 65536}) as engine:
+            await engine.wait_leader()
+            watch = engine.watch("k", timeout=0)
+            async with engine.batch() as batch:
+                batch["large"], batch["k"] = bytes(40_000), "v"
+            await engine.put("other", bytes(40_000))
+            assert (await anext(watch)).revision == batch.revision
+
+    run(main())
+
+
 def test_a_node_without_a_quorum_says_that_its_streams_are_stale(tmp_path):
     async def main():
         async with three(tmp_path) as engines:

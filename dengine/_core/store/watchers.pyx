@@ -78,8 +78,8 @@ cdef class Watcher:
         self.searching = False
         if unlikely(self.done < history.base) and self.done >= max(history.gap, self.oldest,
                                                                    self.filter.lost):
-            self.done = history.base                # nothing that was dropped concerns it
-        if unlikely(self.done < history.base):
+            self.done = history.base - 1            # a part of revision `base` may still be there
+        elif unlikely(self.done < history.base):
             all.compacted += 1
             raise CompactedError(
                 f"the changes after revision {self.done} are not all there any more, only those "
