@@ -16,6 +16,7 @@ from dengine.locks import (
     AGAIN_S,
     IN_USE,
     LOOK_S,
+    ORPHAN,
     Name,
     Place,
     called,
@@ -41,6 +42,7 @@ class AsyncHolder(Protocol):
     def lease(self, ttl: float = 10) -> AsyncLease: ...
     def put(self, key: Bytes, value: Bytes, *, if_revision: int | None = None,
             lease: Any = None) -> Awaitable[int]: ...
+    def delete(self, key: Bytes) -> Awaitable[bool]: ...
     def _place(self, prefix: bytes, key: bytes, token: int, timeout: float) -> Awaitable[Place]: ...
     def _watch_key(self, key: bytes, since: int, timeout: float) -> Watched: ...
 
@@ -109,7 +111,11 @@ class AsyncLock:
             except TimeoutError:
                 raise self._name.late() from None
             while (place := await self._retrying(self._look, end)).ahead:
-                await self._follow(place.ahead, place.revision, end)
+                if place.orphan:
+                    log.warning(ORPHAN, place.ahead)
+                    await self._holder.delete(place.ahead)
+                else:
+                    await self._follow(place.ahead, place.revision, end)
         self._lease.check()  # this process may have stood still
         self._lease.lock = key, self.token
 

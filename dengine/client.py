@@ -293,12 +293,17 @@ class Client(Nodes):
         try:
             seconds = next(steps)
             while True:
-                seconds = steps.send(poll.poll(min(seconds * 1000, POLL_MS)))
+                seconds = steps.send(_wait(poll, seconds))
         except StopIteration as done:
             result: T = done.value
             return result
         finally:
             steps.close()
+
+
+def _wait(poll: select.poll, seconds: float) -> list[tuple[int, int]]:
+    """A deadline that has passed gives a negative time, for which poll would wait for ever."""
+    return poll.poll(min(max(0.0, seconds) * 1000, POLL_MS))
 
 
 class _Reader:
@@ -328,7 +333,7 @@ class Items(Iterator[T], Generic[T]):
         while not self._rows.ready():
             poll = select.poll()
             poll.register(self._rows, select.POLLIN)
-            if not poll.poll(min(self._timeout * 1000, POLL_MS)):
+            if not _wait(poll, self._timeout):
                 raise self._rows.broken(f"no answer for {self._timeout:g} s")
         return next(self._rows)
 
@@ -370,13 +375,13 @@ class Watch(Iterator["Event"]):
         feed = self._feed
         poll = select.poll()
         if feed.rest is None and feed.pause_s() > 0:
-            poll.poll(min(seconds, feed.pause_s()) * 1000)
+            _wait(poll, min(seconds, feed.pause_s()))
             return seconds > 0
         if feed.rest is None:
             feed.begin(self._ask(feed.request()))
             return True
         poll.register(feed.rest, select.POLLIN)
-        if poll.poll(min(max(0.0, min(seconds, feed.silent_s())) * 1000, POLL_MS)):
+        if _wait(poll, min(seconds, feed.silent_s())):
             feed.read()
         elif feed.silent_s() <= 0:
             feed.leave()

@@ -411,7 +411,7 @@ class Engine(Gate):
     async def _place(self, prefix: bytes, key: bytes, token: int,
                      timeout: float) -> Place:  # noqa: ASYNC109
         pin = await self.pin(consistency="linearizable", timeout=min(timeout, LOOK_S))
-        return Place(leases.predecessor(pin, prefix, key, token), pin.revision)
+        return Place(*leases.predecessor(self.turn, pin, prefix, key, token))
 
     def _watch_key(self, key: bytes, since: int, timeout: float) -> AsyncWatch:
         return self.watch(key, since=since, timeout=timeout)

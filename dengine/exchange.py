@@ -208,7 +208,9 @@ class Connection:
             return True
         try:
             self.parser.feed_data(data)
-        except (httptools.HttpParserError, httptools.HttpParserUpgrade):
+        except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
+            if isinstance(error, httptools.HttpParserCallbackError) and error.__context__:
+                raise error.__context__ from None  # of a signal handler, such as Ctrl-C
             if RAFT in data:
                 raise WrongPort from None
             raise self.lost("what it answers is not HTTP") from None

@@ -49,7 +49,7 @@ def place(key: bytes, token: int) -> Request[Place]:
         name = key[:-len("0123456789abcdef")]
         return Place(None if not said["queued"] else b"" if said["ahead"] is None
                      else name + unquote_to_bytes(said["ahead"]),
-                     int(answer.headers[b"dengine-revision"]))
+                     int(answer.headers[b"dengine-revision"]), bool(said["orphan"]))
 
     return Request("GET", f"/waiter?key={quote(key, safe='')}&token={token}", "", b"", found)
 

@@ -42,6 +42,7 @@ WAITERS = b"/lock@"
 MOST_NAME = 4096 - len(WAITERS) - 16  # bytes: the id has 16 digits
 AGAIN_S = 0.5  # after something failed that may succeed the next time
 LOOK_S = 60.0  # who waits looks again so often, should it have missed a change
+ORPHAN = "deleting %r, which blocks a lock and is on no lease; was it copied?"
 IN_USE = ("this lock is in use: each thread, task and process needs one of its own, made by "
           "lock(name)")
 
@@ -51,6 +52,7 @@ class Place(NamedTuple):
 
     ahead: bytes | None  # the key before its own; empty: it is the first; None: its key is gone
     revision: int  # at which that was so
+    orphan: bool = False  # `ahead` is on no lease, so nobody holds it and it would never go
 
 
 class Watched(Protocol):
@@ -65,6 +67,7 @@ class Holder(Protocol):
     def lease(self, ttl: float = 10) -> Lease: ...
     def put(self, key: Bytes, value: Bytes, *, if_revision: int | None = None,
             lease: Any = None) -> int: ...
+    def delete(self, key: Bytes) -> bool: ...
     def _place(self, prefix: bytes, key: bytes, token: int, timeout: float) -> Place: ...
     def _watch_key(self, key: bytes, since: int, timeout: float) -> Watched: ...
 
@@ -95,6 +98,11 @@ class Name:
     def lost(self, why: str) -> LeaseLostError:
         return LeaseLostError(f"the lock {self} is lost, {why}: somebody else may hold it; stop "
                               "what needs it, then ask again")
+
+
+def is_lock_key(key: bytes, lease: int | None) -> bool:
+    """Returns whether a key that is on this lease holds a lock or waits for it."""
+    return bool(lease) and key.endswith(b"%b%016x" % (WAITERS, lease or 0))
 
 
 def owner() -> str:
@@ -192,7 +200,11 @@ class Lock:
                 if time.monotonic() >= end:
                     raise self._name.late()
             while (place := self._retrying(self._look, end)).ahead:
-                self._follow(place.ahead, place.revision, end)
+                if place.orphan:
+                    log.warning(ORPHAN, place.ahead)
+                    self._holder.delete(place.ahead)
+                else:
+                    self._follow(place.ahead, place.revision, end)
         self._lease.check()  # this process may have stood still
         self._lease.lock = key, self.token
 

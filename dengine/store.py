@@ -49,7 +49,7 @@ from dengine.exiting import after_exit_handlers
 from dengine.item import Item, item_of
 from dengine.leases import Lease, Renewer
 from dengine.lock import Patience
-from dengine.locks import WAITERS, Lock, Place, fenced, lead
+from dengine.locks import WAITERS, Lock, Place, fenced, is_lock_key, lead
 from dengine.mirrors import QUIET_S, Mirror, State
 from dengine.outcome import Outcome, Steps, partly
 from dengine.page import MOST_ITEMS, PAGE_BYTES, PAGE_ITEMS, Page
@@ -298,8 +298,7 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
 
     def _place(self, prefix: bytes, key: bytes, token: int, timeout: float) -> Place:
         self._warn_of_level()
-        pin = self.pin()
-        return Place(leases.predecessor(pin, prefix, key, token), pin.revision)
+        return Place(*leases.predecessor(self.turn, self.pin(), prefix, key, token))
 
     def _watch_key(self, key: bytes, since: int, timeout: float) -> Watch:
         return self.watch(key, since=since, timeout=timeout)
@@ -343,7 +342,7 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
         for key in self:
             if not self._is_lock(key) and (value := self.pop(key, None)) is not None:
                 return key, value
-        raise KeyError("the store is empty")
+        raise KeyError("the store is empty" + (" except for the keys of locks" if self else ""))
 
     def setdefault(self, key: Bytes, default: Bytes = b"") -> bytes:
         """The value of the key, which is set to `default` where there is none."""
@@ -373,7 +372,7 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
 
     def _is_lock(self, key: bytes) -> bool:
         found = self.item(key) if WAITERS in key else None
-        return found is not None and key.endswith(b"%b%016x" % (WAITERS, found.lease or 0))
+        return found is not None and is_lock_key(key, found.lease)
 
     def _write(self, changes: Sequence[tuple[bytes, bytes | None]]) -> None:
         """A value of None deletes."""

@@ -34,11 +34,11 @@ LAYERS = """
     __main__ call cli.check cli.cluster cli.directory comparing deploy.plan doors etcd.leases
     etcd.locks etcd.messages etcd.rows feed http.admission http.metrics remote thread_runner
     transact
-    cli.log deploy.proxies deploy.settings etcd.kv etcd.rights etcd.watching http.ranges http.routes
-    join locks node pinned rows spans
-    async_locks deploy.ways etcd.gateway grants http.leases http.locks http.tokens http.tracing
-    http.txn http.watching nodes store txn
-    batches cli.init http.health
+    cli.log deploy.proxies deploy.settings etcd.rights etcd.watching http.ranges http.routes join
+    locks node pinned rows spans
+    async_locks deploy.ways etcd.kv grants http.leases http.locks http.tokens http.tracing http.txn
+    http.watching nodes store txn
+    batches cli.init etcd.gateway http.health
     async_client checks client
     cli.admin cli.kv home
     async_runner cli.backup cli.listing cli.rejoin cli.run cli.status

@@ -14,7 +14,7 @@ import pytest
 
 import dengine
 from dengine import AsyncClient, Client, Engine, errors
-from tests.cluster import Cluster, eventually, request
+from tests.cluster import Cluster, eventually, free_ports, request
 from tests.engines import others, run, three, until
 from tests.processes import in_fork
 
@@ -114,6 +114,22 @@ def test_locks_work_after_many_interrupts(tmp_path):
                 eventually("it is renewed", lambda: lock.renewed > granted, SOON_S)
 
     in_fork(interrupted)
+
+
+def test_a_fence_in_the_query_of_a_transaction_is_not_ignored(node):
+    answer = request(node.http, "POST", "/txn?lock=job&token=1",
+                     b'{"then": [{"put": {"key": "late", "value": "v"}}]}')
+    assert (answer.status, request(node.http, "GET", "/kv/late").status) == (400, 404)
+
+
+def test_an_etcd_range_delete_lists_only_what_it_deleted(tmp_path):
+    (port,) = free_ports(1)
+    with Cluster(tmp_path, 1, settings={"etcd.port": port}) as one, \
+            Client(f"127.0.0.1:{one.nodes[1].http}") as client, client.lock("a"):
+        client.put("a/k", "v")
+        answer = request(port, "POST", "/v3/kv/deleterange",
+                         b'{"key": "AA==", "range_end": "AA==", "prev_kv": true}').json
+        assert (answer["deleted"], [kv["key"] for kv in answer["prev_kvs"]]) == ("1", ["YS9r"])
 
 
 def test_clear_and_popitem_leave_a_lock_alone(store):
@@ -246,6 +262,23 @@ def test_a_watch_from_now_on_a_follower_leaves_out_acknowledged_writes(tmp_path)
                     assert (await anext(watch)).changes[0].value == b"after"
 
     run(main())
+
+
+def test_a_watch_times_out_while_it_waits_to_reconnect(url):
+    with Client(url) as client, client.watch("reconnect", timeout=0) as watch:
+        watch._feed.leave()
+        watch._feed.next_at += 3600
+        with pytest.raises(TimeoutError):
+            next(watch)
+
+
+def test_an_interrupt_inside_the_http_parser_reaches_the_caller(url, monkeypatch):
+    def interrupt(*_):
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr("dengine.exchange.Connection.on_header", interrupt)
+    with Client(url, timeout=1) as client, pytest.raises(KeyboardInterrupt):
+        client.get("k")
 
 
 def test_a_child_neither_reads_nor_breaks_the_streams_of_its_parent(url):

@@ -43,6 +43,7 @@ from dengine.etcd.rows import (
     told,
 )
 from dengine.http.handler import offload
+from dengine.locks import is_lock_key
 from dengine.outcome import failure
 
 if TYPE_CHECKING:
@@ -462,6 +463,8 @@ def delete(asked: Any) -> tuple[list[Any], Read]:
         if asked.prev_kv and not asked.range_end:
             before = [before] if before else []
         deleted = int(next(results.given))
+        if len(before) > deleted:               # the keys of locks have stayed
+            before = [row for row in before if not is_lock_key(row[0], row[5])]
         return results.answer("delete_range", {
             "deleted": deleted, "prev_kvs": map(told, before)}, changed=deleted > 0)
 

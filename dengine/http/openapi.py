@@ -248,8 +248,8 @@ def waiter() -> Spec:
         "summary": "Where a key is in the queue of its lock",
         "parameters": query(key=TEXT, token=NUMBER),
         "responses": {**answer(200, "whether it is queued, and behind whom", fields(
-            "queued ahead", queued={"type": "boolean"}, ahead={"type": ["string", "null"]})),
-            **problems(False)}}}
+            "queued ahead orphan", queued={"type": "boolean"}, ahead={"type": ["string", "null"]},
+            orphan={"type": "boolean"})), **problems(False)}}}
 
 
 def itself() -> Spec:

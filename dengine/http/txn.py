@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
+from urllib.parse import parse_qs
 
 import msgspec
 from msgspec.json import encode
@@ -54,6 +55,9 @@ class Transactions:
     async def __call__(self, request: Request) -> Answer:
         try:
             check_conditions(request, "write it into `compare`, without the header")
+            if parse_qs(request.query).keys() & {"lock", "token"}:
+                raise RequestError("a transaction has no fence in its query: nothing was changed; "
+                                   'compare {"prefix": "NAME/lock@", "oldest": TOKEN} instead')
             steps, write = await offload(len(request.body), self.parse, request)
             told = await commit(self.gate, request, write)
         except Error as error:

@@ -110,6 +110,12 @@ def test_writes_to_the_key_of_a_lock_are_refused(db):
     assert not is_held(db, "users")
 
 
+def test_a_copy_of_a_lock_key_does_not_block_the_lock(db):
+    db.put("job/lock@0010000000001234", "copied from another store")
+    assert not is_held(db, "job")
+    assert db.count() == 0
+
+
 def test_no_lock_is_under_another(db):
     db.put("a/1", "a key that somebody has")
     with db.lock("a", timeout=0) as a, db.lock("a/b", timeout=0) as b, \

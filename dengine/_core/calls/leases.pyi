@@ -3,6 +3,7 @@ from collections.abc import Iterable
 
 from dengine._core.calls.engine import Consistency, Gate
 from dengine._core.calls.store import LocalStore
+from dengine._core.node.turn import Turn
 from dengine._core.store.batch import _Bytes
 from dengine._core.store.kv import Pin
 
@@ -63,6 +64,7 @@ def lease_here(store: LocalStore, id: int) -> tuple[int, int, int, list[bytes]] 
 def item_here(store: LocalStore, key: _Bytes) -> _Item | None: ...
 def has_deadline(store: LocalStore) -> bool: ...
 def is_expiring(store: LocalStore) -> bool: ...
-def predecessor(pin: Pin, prefix: bytes, key: bytes, token: int) -> bytes | None:
-    """Returns the key that is next before `key` in the queue of a lock; b"" if `key` is the first,
-    and None if it is not in the queue with this token."""
+def predecessor(
+    turn: Turn, pin: Pin, prefix: bytes, key: bytes, token: int
+) -> tuple[bytes | None, int, bool]:
+    """Returns the fields of a Place (dengine/locks.py) for `key` in the queue of a lock."""

@@ -13,6 +13,7 @@ from dengine._core.calls.future cimport answered
 from dengine._core.calls.store cimport Call, LocalStore
 from dengine._core.http.request cimport under
 from dengine._core.node.core cimport Core
+from dengine._core.node.turn cimport Turn
 from dengine._core.store.command cimport (DELETE, GET, GRANT, encode_grant, encode_revoke, text)
 from dengine._core.store.kv cimport KV, Pin, value_of
 from dengine._core.store.leases cimport deadline_of, id_of, keys_of, ttl_of
@@ -81,9 +82,9 @@ cdef list gone_of(Machine machine, bytes ids):
     return out
 
 
-def predecessor(Pin pin not None, bytes prefix not None, bytes key not None, uint64_t token):
-    """Returns the key that is next before `key` in the queue of a lock; b"" if `key` is the first,
-    and None if it is not in the queue with this token."""
+def predecessor(Turn turn not None, Pin pin not None, bytes prefix not None, bytes key not None,
+                uint64_t token):
+    """Returns the fields of a Place (dengine/locks.py) for `key` in the queue of a lock."""
     cdef Scan scan = scan_of(pin.root, prefix, b"", None, None, False, KEYS)
     cdef const Item *item = scan.step()
     cdef const Item *found = NULL
@@ -95,9 +96,11 @@ def predecessor(Pin pin not None, bytes prefix not None, bytes key not None, uin
         elif latest < item.mod_revision < token:
             found, latest = item, item.mod_revision
         item = scan.step()
-    if not queued:
-        return None
-    return b"" if found == NULL else found.data[:found.key_size]
+    if not queued or found == NULL:
+        return b"" if queued else None, pin.revision, False
+    # Below level 3 a write can take the key of a live holder off its lease.
+    return (found.data[:found.key_size], pin.revision, turn.core.machine.level >= 3
+            and found.lease == 0 and found.key_size == len(key))
 
 
 cdef bytes packed(object ids):
