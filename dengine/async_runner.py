@@ -118,7 +118,7 @@ class AsyncRunner:
             self.timer = self.loop.call_later(LOOK_S, self.look)
         if more:
             self.told()
-        if more or runner.stuck:
+        if more or runner.undecided:
             self.turn.go_on()
 
     async def replay(self, gate: Gate) -> None:
@@ -127,7 +127,8 @@ class AsyncRunner:
             with contextlib.suppress(UnavailableError):
                 await gate.pin(consistency="linearizable")
         count = orders(self.turn).count
-        while self.runner.number < count and not (self.error or self.ended or self.runner.stuck):
+        while self.runner.number < count and not (self.error or self.ended or self.runner.stuck
+                                                  or self.runner.lacking[0]):
             self.step()
             await asyncio.sleep(0)
         if self.error is not None:
@@ -142,7 +143,7 @@ class AsyncRunner:
         """Sends what the other nodes need from this one. Raises FormatError if none can go on."""
         runner, verdicts = self.runner, self.runner.verdicts
         if runner.stuck:
-            if {*members(self.turn)} <= {self.node, *verdicts.requests}:
+            if level(self.turn) < 3 or {*runner.peers()} <= {*verdicts.requests}:
                 raise runner.cannot_replay()
             if time.monotonic() > self.asked_at + STUCK_S:
                 self.asked_at = time.monotonic()
@@ -167,8 +168,9 @@ class AsyncRunner:
         if 2 * len(quorum & all_voters) <= len(all_voters):
             quorum |= all_voters
         vote = self.runner.vote(self.node, sorted(quorum), above)
-        self.voted = max(self.voted, (self.runner.resets, max(vote[1] + vote[2])))
-        self.report(VOTE, vote)
+        if numbers := vote[1] + vote[2]:
+            self.voted = max(self.voted, (self.runner.resets, max(numbers)))
+            self.report(VOTE, vote)
 
     def confirm(self) -> None:
         if (self.runner.resets, self.runner.settled) > self.confirmed:
@@ -234,6 +236,7 @@ class AsyncRunner:
     def start(self, gate: Gate, node: int) -> None:
         """Once the node serves: tells the others which commands this program has."""
         self._gate, self.node = weakref.ref(gate), node     # a forgotten engine ends its node
+        self.runner.peers = lambda: [each for each in members(self.turn) if each != node]
         self.telling = asyncio.ensure_future(self.announce())
         self.comparison = Comparison(self.runner, node, self.report, self.apart,
                                      alone=lambda: len(members(self.turn)) < 2)

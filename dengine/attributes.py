@@ -5,11 +5,11 @@ so loading a snapshot cannot call arbitrary functions.
 """
 from __future__ import annotations
 
+import dataclasses
 import io
 import pickle
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
-from dataclasses import is_dataclass
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
@@ -32,18 +32,57 @@ PLAIN = frozenset((
 @cache
 def is_plain(kind: object) -> bool:
     """Returns whether objects of this class count as plain data."""
-    return isinstance(kind, type) and (
-        kind in PLAIN or is_dataclass(kind) or issubclass(kind, (Enum, msgspec.Struct))
-        or (issubclass(kind, tuple) and hasattr(kind, "_fields")))
+    return isinstance(kind, type) and (kind in PLAIN or issubclass(kind, Enum) or (
+        field_names(kind) is not None))  # type: ignore[arg-type]
 
 
-class Canonical(pickle.Pickler):
+@cache
+def field_names(kind: type) -> tuple[str, ...] | None:
+    """Returns the fields of a dataclass, a struct or a named tuple; None for other classes."""
+    if dataclasses.is_dataclass(kind) and not issubclass(kind, (dict, list, set, Enum)):
+        return tuple(each.name for each in dataclasses.fields(kind))
+    if issubclass(kind, msgspec.Struct):
+        return kind.__struct_fields__
+    return getattr(kind, "_fields", None) if issubclass(kind, tuple) else None
+
+
+def record(kind: Any, values: dict[str, Any]) -> Any:
+    """Makes an object from its fields by name. A field that is new gets its default."""
+    names = field_names(kind)
+    if names is None:
+        raise TypeError(f"{kind} has no fields")
+    if not dataclasses.is_dataclass(kind):
+        return kind(**{name: values[name] for name in names if name in values})
+    made: Any = object.__new__(kind)  # type: ignore[arg-type]
+    for each in dataclasses.fields(kind):
+        if each.name not in values and callable(each.default_factory):
+            values[each.name] = each.default_factory()
+        elif each.name not in values and each.default is not dataclasses.MISSING:
+            values[each.name] = each.default
+    for name, value in values.items():
+        if name in names or hasattr(made, "__dict__"):
+            object.__setattr__(made, name, value)
+    return made
+
+
+class ByName(pickle.Pickler):
+    """Writes fields by name, so that a later program can add some."""
+
+    def reducer_override(self, value: object) -> Any:
+        names = field_names(type(value))  # type: ignore[arg-type]
+        if names is None:
+            return NotImplemented
+        values = {name: getattr(value, name) for name in names if hasattr(value, name)}
+        return record, (type(value), values | getattr(value, "__dict__", {}))
+
+
+class Canonical(ByName):
     """Writes equal bytes for equal data, and refuses everything that is not plain."""
 
     def persistent_id(self, value: object) -> object:
         if type(value) in (set, frozenset):  # their order differs between processes
             return sorted(map(canonical, value))  # type: ignore[call-overload]
-        if not is_plain(value if isinstance(value, type) else type(value)):
+        if value is not record and not is_plain(value if isinstance(value, type) else type(value)):
             raise TypeError(f"{value!r:.60} is not plain data")
         return None
 
@@ -52,6 +91,8 @@ class Restricted(pickle.Unpickler):
     """Finds only plain classes, and imports nothing."""
 
     def find_class(self, module: str, name: str) -> Any:
+        if module.startswith("dengine.") and name == record.__name__:
+            return record
         found: Any = sys.modules.get(module)
         for part in name.split("."):
             found = getattr(found, part, None)
@@ -76,7 +117,10 @@ def dumps(attributes: dict[str, Any]) -> bytes:
             digest.update(canonical((name, value)))
         except (TypeError, ValueError, AttributeError, RecursionError, pickle.PickleError) as error:
             raise TypeError(f"the attribute {name} cannot be saved, {error}") from None
-    return digest.digest() + pickle.dumps(attributes, PROTOCOL)
+    out = io.BytesIO()
+    out.write(digest.digest())
+    ByName(out, PROTOCOL).dump(attributes)
+    return out.getvalue()
 
 
 def loads(data: bytes) -> dict[str, Any]:

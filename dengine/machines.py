@@ -171,7 +171,7 @@ class Method(Generic[P, T]):
         for each in parameters:
             if each.kind not in KINDS:
                 raise ConfigError(f"{title} takes {each}: nothing was started; give each argument "
-                                  "a name of its own")
+                                  "a name and a position of its own")
             if each.name in TAKEN:
                 raise ConfigError(f"{title} has an argument {each.name}, which each call has "
                                   "already: nothing was started; name it otherwise")
@@ -181,7 +181,11 @@ class Method(Generic[P, T]):
         kinds = tuple(hints.get(name, Any) for name in self.names)
         self.kinds = tuple.__class_getitem__(kinds or ())
         self.exact = kinds if {*kinds} <= ATOMS else None   # else the decoder looks
-        self.fields = {*fields_in(msgspec.inspect.type_info(self.kinds), set())}
+        records = [*records_in(msgspec.inspect.type_info(self.kinds), set())]
+        self.fields = {field.encode_name for each in records for field in each.fields}
+        self.omitted = {field.encode_name for each in records for field in each.fields
+                        if isinstance(each, msgspec.inspect.StructType)
+                        and each.cls.__struct_config__.omit_defaults}
         self.decoder = msgspec.msgpack.Decoder(self.with_defaults(kinds) if self.defaults
                                                else self.kinds)
         self.returns = hints.get("return", Any)
@@ -226,8 +230,8 @@ class Method(Generic[P, T]):
 
     def check_fields(self, given: Sequence[Any], decoded: Sequence[Any]) -> None:
         """Raises ValueError if decoding has dropped a field, such as that of a subclass."""
-        if self.fields and (name := next(dropped(builtins(given), builtins(decoded)), None)):
-            raise ValueError(f"the annotated type has no field {name}")
+        if self.fields and (names := {*dropped(builtins(given), builtins(decoded))} - self.omitted):
+            raise ValueError(f"the annotated type has no field {min(names)}")
 
     def without(self, unknown: Collection[str], decoded: Sequence[Any]) -> bytes:
         """Encodes the arguments for older programs. Raises ValueError if these would lose data."""
@@ -348,18 +352,23 @@ def methods(machine: Machine, name: str) -> dict[str, Method[Any, Any]]:
         raise ConfigError(f"{kind.__name__} has no {missing[0]}: nothing was started; write both "
                           "save() -> bytes and load(data), or neither if the whole state is plain "
                           "data in ordinary attributes")
+    for each in dir(kind) if missing else ():
+        if (isinstance(getattr(kind, each), (dict, list, set)) and each not in vars(machine)
+                and not (each.isupper() or each.startswith("__"))):
+            raise ConfigError(f"{kind.__name__}.{each} belongs to the class, so it would not be "
+                              "saved: nothing was started; set it in __init__, or write its name "
+                              "in capitals if it is a constant")
     return methods_of(kind)
 
 
-def fields_in(kind: Any, seen: set[int]) -> Iterator[str]:
-    """Yields the field names of all dataclasses and structs within a type of msgspec.inspect."""
-    if isinstance(kind, msgspec.inspect.Field):
-        yield kind.encode_name
-        yield from fields_in(kind.type, seen)
-    elif isinstance(kind, (tuple, msgspec.inspect.Type)) and id(kind) not in seen:
+def records_in(kind: Any, seen: set[int]) -> Iterator[Any]:
+    """Yields the dataclasses, structs and other types with fields within a type of msgspec."""
+    if isinstance(kind, (tuple, msgspec.Struct)) and id(kind) not in seen:
         seen.add(id(kind))
+        if hasattr(kind, "fields"):
+            yield kind
         for part in kind if isinstance(kind, tuple) else msgspec.structs.astuple(kind):
-            yield from fields_in(part, seen)
+            yield from records_in(part, seen)
 
 
 def builtins(value: Any) -> Any:

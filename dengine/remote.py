@@ -16,42 +16,50 @@ from dengine.exchange import Answer
 from dengine.request import Consistency, Request, check_policy
 
 if TYPE_CHECKING:
-    from dengine.machines import Machine
+    from dengine.machines import Machine, Method
 
+MSGPACK = "application/msgpack"
 Ask = Callable[[Request[Any], float | None], Any]
 
 
 def call(machine: str, name: str, args: tuple[Any, ...], named: dict[str, Any],
-         consistency: Consistency | None, returns: Any = Any) -> Request[Any]:
-    """POST /machines/MACHINE/NAME. `returns` is the annotated type of the result."""
+         consistency: Consistency | None, method: Method[Any, Any] | None = None) -> Request[Any]:
+    """POST /machines/MACHINE/NAME. With its `method`, arguments and the result are typed."""
     def result(answer: Answer) -> Any:
-        value = json.loads(answer.body)["result"]
-        if returns is not Any:
-            import msgspec  # a client without typed calls does not load it
+        if method is None:
+            return json.loads(answer.body)["result"]
+        import msgspec  # a client that sends and gets only JSON does not load it
 
-            with suppress(TypeError, msgspec.ValidationError):  # the annotation does not fit
-                return msgspec.convert(value, returns, str_keys=True)
+        if answer.headers.get(b"content-type") == MSGPACK:
+            return method.result(msgspec.msgpack.decode(answer.body)["result"])
+        value = json.loads(answer.body)["result"]  # of a node of version 0.2
+        with suppress(TypeError, msgspec.ValidationError):
+            return msgspec.convert(value, method.returns, str_keys=True)
         return value
 
     check_policy(consistency)
+    headers = f"Idempotency-Key: {os.urandom(16).hex()}\r\n"
+    if method is not None:
+        method.encode(args, named)
+        headers += f"Accept: {MSGPACK}\r\n"
+    arguments = {"*": args, **named} if args and named else named or args
     try:
-        body = as_json({"*": args, **named} if args and named else named or args)
-    except (TypeError, ValueError, RecursionError) as error:
-        raise RequestError(f"the arguments cannot be written as JSON, {error}: nothing was changed;"
-                           " use numbers, text, lists and dicts") from None
+        body = json.dumps(arguments, allow_nan=False).encode()
+    except (TypeError, ValueError, RecursionError):  # a Decimal, a dataclass, bytes, a date
+        body, headers = packed(arguments), f"{headers}Content-Type: {MSGPACK}\r\n"
     query = f"?consistency={consistency}" if consistency else ""
     return Request("POST", f"/machines/{quote(machine, safe='')}/{quote(name, safe='')}{query}",
-                   f"Content-Length: {len(body)}\r\nIdempotency-Key: {os.urandom(16).hex()}\r\n",
-                   body.encode(), result)
+                   f"Content-Length: {len(body)}\r\n{headers}", body, result)
 
 
-def as_json(value: Any) -> str:
+def packed(arguments: Any) -> bytes:
+    import msgspec
+
     try:
-        return json.dumps(value)
-    except TypeError:  # a Decimal, a dataclass, bytes, a date
-        import msgspec
-
-        return json.dumps(msgspec.to_builtins(value, str_keys=True))
+        return msgspec.msgpack.encode(arguments)
+    except (TypeError, ValueError, OverflowError, RecursionError) as error:
+        raise RequestError(f"the arguments cannot be written as JSON or MessagePack, {error}: "
+                           "nothing was changed; use plain data") from None
 
 
 class RemoteCalls:
@@ -59,11 +67,11 @@ class RemoteCalls:
 
     def __init__(self, ask: Ask, name: str, kind: type[Machine] | None = None) -> None:
         self._ask, self._name = ask, name
-        self._returns: dict[str, Any] = {}
+        self._methods: dict[str, Method[Any, Any]] = {}
         if kind is not None:
             from dengine.machines import methods_of
 
-            self._returns = {each: method.returns for each, method in methods_of(kind).items()}
+            self._methods = methods_of(kind)
 
     def __getattr__(self, name: str) -> Callable[..., Any]:
         if name.startswith("__"):
@@ -72,6 +80,6 @@ class RemoteCalls:
         def asked(*args: Any, consistency: Consistency | None = None,
                   timeout: float | None = None, **named: Any) -> Any:
             return self._ask(call(self._name, name, args, named, consistency,
-                                  self._returns.get(name, Any)), timeout)
+                                  self._methods.get(name)), timeout)
 
         return asked

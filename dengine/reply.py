@@ -40,6 +40,8 @@ def refusal_in(answer: Answer, write: bool, url: str) -> Refusal | None:
     if not isinstance(problem, dict):
         problem = {}
     said = str(problem.get("detail") or problem.get("title") or strange(answer))
+    if problem.get("code") == "no_json":  # of a state machine: every node would say the same
+        return Refusal(OUTCOMES["REFUSED"], said, errors.RequestError(said))
     known = row_of(str(problem.get("code")), said)
     row = known or by_status(answer.status)
     if HEALTH in said:

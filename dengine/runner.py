@@ -53,6 +53,7 @@ TEXT = 1000                     # characters of an exception that are reported
 VOTED = 50_000                  # orders in one vote
 AT_ONCE = 64                    # orders that are taken together
 
+ENDS_COROUTINES = StopIteration, StopAsyncIteration
 KEEP = ("start the previous program, or give the command a new version and keep the old code under "
         "@NAME.was(VERSION)")
 
@@ -126,6 +127,8 @@ class Runner:
         self.settled = 0                        # up to this order all outcomes are final
         self.undecided: dict[int, bool] = {}    # orders that raised here: whether it was Refused
         self.errors: dict[int, str] = {}        # what each of them raised
+        self.lacking = (0, b"")                 # number and key of a command that it does not have
+        self.peers: Callable[[], list[int]] = list          # the other members
         self.held: dict[int, tuple[Any, bool]] = {}         # results behind an undecided order
         self.changed: set[bytes] = set()        # commands that no longer refuse what they refused
         self.resets = 0                         # how often the state was replaced
@@ -188,6 +191,7 @@ class Runner:
         self.load(orders.state)
         self.moment.number = self.settled = orders.kept
         self.failed, self.undecided, self.errors, self.held, self.saves = set(), {}, {}, {}, []
+        self.lacking = 0, b""
         self.resets += 1
         self.on_order = None
         self.verdicts = Verdicts(orders.kept)
@@ -213,8 +217,11 @@ class Runner:
 
     @property
     def stuck(self) -> int:
-        """The order that has succeeded according to the log, and that fails here; else 0."""
+        """The order that this program lacks, or on which it raises although the log says that it
+        has succeeded; else 0."""
         first = next(iter(self.undecided), 0)
+        if first == self.lacking[0]:
+            return first
         return first if first <= self.verdicts.confirmed else 0
 
     def run(self, orders: Orders, until: float, results: dict[int, Any],
@@ -227,7 +234,7 @@ class Runner:
         self.read_verdicts(orders, results, tell)
         while self.came:
             self.take(self.came.pop(0))
-        if self.stuck:                          # the state of another node comes through the log
+        if self.stuck or self.lacking[0]:       # the state of another node comes through the log
             self.taken += orders.take(max(0, self.verdicts.read - orders.taken))
             return False
         self.run_orders(orders, until, results, tell, loop)
@@ -244,7 +251,7 @@ class Runner:
         def told(waiter: Any, value: Any, well: bool) -> None:
             tell(waiter, *self.given(value, well))
 
-        while not self.stuck:
+        while not (self.stuck or self.lacking[0]):
             if self.place == len(self.taken):
                 self.taken, self.place = orders.take(
                     min(AT_ONCE, max(0, self.verdicts.read - orders.taken))), 0
@@ -277,6 +284,9 @@ class Runner:
             look_ahead(orders, self.verdicts)
             self.verdicts.new = []
             return
+        if self.lacking[0] in new:              # it has failed, so it need not be run
+            self.follow(orders)
+            return
         for number in new:
             self.undecided.pop(number, None)
             self.errors.pop(number, None)
@@ -287,8 +297,11 @@ class Runner:
                     tell(waiter, *self.held[number])
                 del self.held[number]
         if self.stuck and self.verdicts.state is not None and self.verdicts.state[0] >= self.stuck:
-            log.warning("%s; this node continues with the state of another one", self.mismatch())
             number, state = self.verdicts.state
+            known, key = DECODER.decode(state)[5], self.lacking[1].decode()
+            if any(key in known.get(node, ()) for node in self.peers()):
+                raise self.cannot_replay()      # the command is not obsolete: this program is
+            log.warning("%s; this node continues with the state of another one", self.mismatch())
             orders.take(max(0, number - orders.taken))
             orders.keep(number, state)
             self.follow(orders)
@@ -296,19 +309,24 @@ class Runner:
 
     def vote(self, node: int, needed: list[int], above: int = 0) -> tuple[Any, ...]:
         """Returns the arguments of a VOTE on the undecided orders after `above`."""
-        some = [each for each in self.undecided.items() if each[0] > above][:VOTED]
+        some = [each for each in self.undecided.items()
+                if above < each[0] != self.lacking[0]][:VOTED]
         return (node, [number for number, refused in some if refused],
                 [number for number, refused in some if not refused], needed)
 
     def mismatch(self) -> str:
         """Describes why the runner is stuck."""
         assert self.orders is not None
+        if self.stuck == self.lacking[0]:
+            return f"there is an order for {self.lacking[1].decode()}, which this program lacks"
         order = self.orders.again()[self.stuck - self.orders.kept - 1]
         return (f"the command {self.said(order)} has succeeded according to the log, and this "
                 f"program raises {self.errors[self.stuck]}")
 
     def cannot_replay(self) -> FormatError:
-        return FormatError(f"{self.mismatch()}: the node stops and its data is untouched; {KEEP}")
+        advice = KEEP if self.stuck != self.lacking[0] else (
+            "start it with a version that has it, or keep it with formerly= or retired=True")
+        return FormatError(f"{self.mismatch()}: the node stops and its data is untouched; {advice}")
 
     def tell_slow(self) -> None:
         log.warning("%s took more than a second: whatever comes behind it waits",
@@ -322,7 +340,11 @@ class Runner:
         key = self.moment.enter(order)[0]
         value: Any = self.moment.error
         self.moment.error = None
-        skipped = verdict is not None and (not verdict.refused or key in self.changed)
+        skipped = verdict is not None and (not verdict.refused or key in self.changed
+                                           or key not in self.handlers)
+        if key not in self.handlers and not skipped:
+            self.lacking, self.undecided[number] = (number, key), False
+            return
         well = False
         if not (raised or skipped):
             try:
@@ -332,8 +354,11 @@ class Runner:
         refused = not (well or skipped) and isinstance(value, Refused)
         if verdict is not None and not refused:
             if not skipped:                     # it was refused, and the program has changed
+                if well:
+                    self.undo(order)
+                else:
+                    self.examine(order, value)
                 self.changed.add(key)
-                self.undo(order)
             value, well = self.fail(order, verdict.refused, "failed on the other nodes"), False
         elif not well:
             why = described(value)
@@ -385,10 +410,6 @@ class Runner:
     def decoded(self, order: bytes) -> tuple[Callable[..., Any], Any]:
         """Returns the function and the arguments of an order. Raises FormatError."""
         key, _, args = Moment().enter(order)
-        if key not in self.handlers:
-            raise FormatError(f"there is an order for {key.decode()}, which this program lacks: the"
-                              " node stops and its data is untouched; start it with a version that "
-                              "has it, or keep the command with formerly= or retired=True")
         handler, decode = self.handlers[key]
         try:
             return handler, decode(args)
@@ -649,7 +670,7 @@ def answer(machine: Machine, method: Method[Any, Any], args: Any) -> Any:
         raise
     except BaseException as error:
         raised: Exception = RequestError(f"the query {method.name} failed with {described(error)}")
-        if isinstance(error, Exception):
+        if isinstance(error, Exception) and not isinstance(error, ENDS_COROUTINES):
             with suppress(TypeError, ValueError, AttributeError):   # not every class allows it
                 reduced: Any = error.__reduce__()
                 both = also_request_error(reduced[0])(*reduced[1])

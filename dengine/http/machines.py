@@ -18,6 +18,7 @@ from dengine.http.admission import permit
 from dengine.http.handler import Answer, Request, once, refusal, refused
 from dengine.http.leases import revision
 from dengine.http.ranges import consistency
+from dengine.remote import MSGPACK
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Gate
@@ -54,7 +55,7 @@ class Machines:
         try:
             policy = consistency(request.raw_parameters("consistency"))
             permit(request.holder, Right.WRITE if self.changes(machine, name) else Right.READ)
-            args, named = arguments(request.body)
+            args, named = arguments(request.body, request.headers.get("content-type") == MSGPACK)
             key = once(request)
             copies = b"" if key is None else (
                 hashed(key, 16) + hashed(request.path.encode() + b" " + request.body, 8))
@@ -64,23 +65,27 @@ class Machines:
         except Error as error:
             summary = getattr(error, "summary", None)      # of an exception in a query
             return refused(error if summary is None else RequestError(summary), "bad_call")
+        if request.headers.get("accept") == MSGPACK:
+            return Answer(msgspec.msgpack.encode({"result": result}), MSGPACK,
+                          headers=revision(self.gate))
         try:
             body = msgspec.json.encode({"result": result})
         except (TypeError, ValueError, ArithmeticError) as error:       # such as a long integer
-            return refusal(f"The command was done, and its result cannot be written as JSON, "
+            return refusal(f"The call has succeeded, and its result cannot be written as JSON, "
                            f"{error}.", "no_json", 500)
         return Answer(body, headers=revision(self.gate))
 
 
-def arguments(body: bytes) -> tuple[list[Any], dict[str, Any]]:
+def arguments(body: bytes, packed: bool) -> tuple[list[Any], dict[str, Any]]:
     try:
-        said = msgspec.json.decode(body) if body.strip() else []
-    except (ValueError, RecursionError) as error:
+        said = (msgspec.msgpack.decode(body) if packed else
+                msgspec.json.decode(body) if body.strip() else [])
+    except (TypeError, ValueError, RecursionError) as error:
         raise RequestError(f"the body is no JSON, {error}: nothing was changed; send the arguments "
                            'as an object such as {"amount": 5}, or as a list') from None
     if isinstance(said, list):
         return said, {}
-    if isinstance(said, dict):
+    if isinstance(said, dict) and all(isinstance(name, str) for name in said):
         first = said.pop("*", [])               # those that have a place only
         if isinstance(first, list):
             return first, said

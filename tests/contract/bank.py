@@ -43,6 +43,14 @@ class Bank(dengine.Machine):
     def balance(self, account: str) -> Decimal:
         return sum((each.amount for each in self.payments.get(account, ())), Decimal(0))
 
+    @dengine.command
+    def echo(self, limits: dict[tuple[int, int], float]) -> dict[tuple[int, int], float]:
+        return limits
+
+    @dengine.query
+    def find(self, account: str) -> str:
+        return next(each for each in self.payments if each == account)
+
     @dengine.query
     def last(self, account: str) -> tuple[Payment, set[int]]:
         return self.payments[account][-1], {len(self.payments[account])}

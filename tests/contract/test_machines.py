@@ -25,6 +25,17 @@ def test_arguments_and_results_keep_their_types(db, account):
     assert bank.last(account, consistency="linearizable") == (payment, {2})
 
 
+def test_values_that_json_lacks(db):
+    limits = {(1, 2): float("inf")}
+    assert db.machine("bank", Bank).echo(limits) == limits
+
+
+def test_bytes_are_not_taken_for_text(db):
+    for bank in (db.machine("bank"), db.machine("bank", Bank)):
+        with pytest.raises(errors.RequestError, match="Expected `str`, got `bytes`"):
+            bank.balance(b"ann")
+
+
 def test_a_refusal_changes_nothing(db, account):
     bank = db.machine("bank", Bank)
     with pytest.raises(dengine.Refused, match=r"(?i)^not enough money"):
@@ -44,6 +55,8 @@ def test_no_exception_of_a_command_stops_a_node(db, account):
 def test_an_exception_of_a_query_is_a_request_error(db, account):
     with pytest.raises(errors.RequestError, match=account):
         db.machine("bank", Bank).last(account)
+    with pytest.raises(errors.RequestError, match="failed with StopIteration"):
+        db.machine("bank", Bank).find(account)
 
 
 def test_no_field_of_an_argument_is_dropped(db, account):

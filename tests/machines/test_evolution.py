@@ -3,7 +3,7 @@ import threading
 from collections import Counter
 
 from dengine import Client, errors
-from tests.cluster import eventually
+from tests.cluster import eventually, request
 from tests.machines.test_upgrade import WAIT_S, Programs
 
 FIRST = """
@@ -116,3 +116,21 @@ def test_every_balance_is_right_after_five_versions(tmp_path):
             with Client(url, timeout=WAIT_S) as client:
                 assert client.machine("bank").balances(consistency="linearizable") == (
                     customers[0].balances + customers[1].balances)
+
+
+def test_a_node_replays_a_log_with_a_command_that_was_deleted_since(tmp_path):
+    """Node 3 misses the snapshot, as a new member does, and takes the state of the others."""
+    cluster = Programs(tmp_path, 3, settings={"machines": {"bank": "program:Bank"}})
+    for i in cluster.nodes:
+        cluster.install(i, FIRST)
+    with cluster, Client([f"127.0.0.1:{n.http}" for n in cluster.nodes.values()], WAIT_S) as client:
+        client.machine("bank").bonus("ann")
+        for i, node in cluster.nodes.items():
+            with Client(f"127.0.0.1:{node.http}", WAIT_S) as one:
+                if i < 3:
+                    one.machine("bank").balances(consistency="linearizable")
+                    assert request(node.health, "POST", "/admin/snapshot").status == 200
+                cluster.terminate(i)
+                cluster.install(i, FIRST.replace("@dengine.command\n    def bonus", "def bonus"))
+                cluster.restart(i)
+                assert one.machine("bank").pay_in("ann", {"amount": 1}) == 1 + i

@@ -2,15 +2,18 @@
 import asyncio
 import os
 import pickle
-from collections import Counter, defaultdict
-from dataclasses import dataclass, field
+from collections import Counter, defaultdict, namedtuple
+from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
+from functools import partial
 
+import msgspec
 import pytest
 
 import dengine
 from dengine import attributes, errors
+from tests.cluster import Cluster
 from tests.contract.blocking import Blocking, loop_in_thread
 from tests.engines import run, three
 from tests.processes import in_fork
@@ -153,6 +156,25 @@ def test_a_snapshot_needs_none_of_the_commands_before_it(tmp_path):
         assert db.machine("till").all() == [100]
 
 
+def test_the_first_refusals_of_a_new_cluster_are_recorded(tmp_path):
+    """Their orders are made before the nodes know the level of the cluster."""
+    files = [node.config for node in Cluster(tmp_path).nodes.values()]
+
+    async def use(file, kind, call, done):
+        async with dengine.Engine.open(file, machines={"till": kind()}) as engine:
+            result = await asyncio.gather(call(engine.machine("till")), return_exceptions=True)
+            await done.wait()
+            return result[0]
+
+    async def on_all(kind, call):
+        done = asyncio.Barrier(3)
+        return await asyncio.gather(*[use(file, kind, call, done) for file in files])
+
+    assert {*map(type, run(on_all(Till, lambda till: till.pay(-1, timeout=15))))} == {
+        dengine.Refused}
+    assert run(on_all(Lenient, lambda till: till.all(timeout=15))) == [[]] * 3
+
+
 def test_concurrent_refusals_on_all_nodes(tmp_path):
     async def main():
         async with three(tmp_path, machines=lambda: {"till": Till()}) as engines:
@@ -188,6 +210,27 @@ def test_plain_attributes_keep_their_types():
     assert loaded == state
     assert [type(each) for each in loaded.values()] == [type(each) for each in state.values()]
     assert loaded["b"]["x"] is loaded["c"]
+
+
+@pytest.mark.parametrize("define", [
+    make_dataclass, partial(make_dataclass, slots=True), msgspec.defstruct,
+    lambda name, fields: namedtuple(name, [each[0] for each in fields],
+                                    defaults=[each[2] for each in fields])])
+def test_a_new_field_of_a_saved_object_gets_its_default(define, monkeypatch):
+    def defined(*names):
+        kind = define("Row", [(name, int, 5) for name in names])
+        kind.__module__ = __name__
+        monkeypatch.setitem(globals(), "Row", kind)
+        return kind
+
+    saved = attributes.dumps({"row": defined("a", "c")(1, 7)})
+    kind = defined("a", "b", "c")
+    assert attributes.loads(saved) == {"row": kind(1, 5, 7)}
+
+
+def test_state_in_a_class_attribute_is_refused(tmp_path):
+    with pytest.raises(errors.ConfigError, match=r"Shared\.seen belongs to the class"):
+        dengine.open(tmp_path, machines={"m": type("Shared", (Till,), {"seen": [], "FIXED": []})()})
 
 
 def test_equal_attributes_have_equal_digests():

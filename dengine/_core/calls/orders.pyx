@@ -14,7 +14,7 @@ from dengine._core.calls.store cimport Call, LocalStore
 from dengine._core.node.turn cimport Turn
 from dengine._core.raft.members cimport VOTER
 from dengine._core.store.command cimport ORDER, encode_keyed, encode_order
-from dengine._core.store.orders cimport Orders
+from dengine._core.store.orders cimport HEAD, SETTLED, Orders
 
 from random import SystemRandom
 

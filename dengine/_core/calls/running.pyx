@@ -7,8 +7,7 @@ from libc.string cimport memcpy
 from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 
 from dengine._core.calls.future cimport Expected
-from dengine._core.calls.orders cimport HEAD, KEPT, SETTLED
-from dengine._core.store.orders cimport Orders
+from dengine._core.store.orders cimport HEAD, KEPT, SETTLED, Orders
 
 from dengine._core.calls.future import call_back
 from dengine.errors import FormatError

@@ -332,7 +332,8 @@ cdef class Machine:
             raise FormatError(f"entry {self.applied + 1} is for a state machine, and this program "
                               "has none: this node stops and its data is untouched; start it with "
                               "the program that has the machines of its cluster")
-        out.number = self.orders.add(c.value, c.value_size)
+        out.number = (self.orders.add_settled(c.value, c.value_size) if self.level >= 3 else
+                      self.orders.add(c.value, c.value_size))
         out.revision = self.kv.revision
         return 0
 

@@ -1,5 +1,5 @@
 # What the state machines of the program were asked to do (dengine/machines): their state at one
-# order, and all orders behind it. The core applies none of them, and knows not what they say.
+# order, and all orders behind it. The core applies none of them, and reads only their flags.
 #
 # A runner takes the orders one after the other, and now and then gives the state that they lead to,
 # which takes their place. So a snapshot never waits for it: state and orders stand in it together.
@@ -8,6 +8,17 @@
 # check them): `later` has those from `kept` + 1 up to `count`; `kept` <= `taken` <= `told` <=
 # `count`.
 from libc.stdint cimport uint64_t
+
+# An order: u8 size of the key, key, u64 time in ms, u64 random number, u8 flags, [SETTLED: u64
+# number], arguments. The key says which command of which machine.
+cdef enum:
+    HEAD = 18                   # bytes without key, number and arguments
+
+cdef enum:                      # flags
+    KEPT = 1                    # the result is kept for retries
+    # From cluster level 3 on. The number says up to which order the outcomes were final on the node
+    # that made this one: see dengine/verdicts.py.
+    SETTLED = 2
 
 cdef enum:
     ORDERS_MOST = 64 << 20      # bytes that wait for the runner, before no more entries are applied
@@ -25,6 +36,8 @@ cdef class Orders:
 
     # Returns its number.
     cdef uint64_t add(self, const char *p, size_t n) except 0
+    # The same from cluster level 3 on, where an order made at a lower level becomes SETTLED too.
+    cdef uint64_t add_settled(self, const char *p, size_t n) except 0
     cdef PinnedOrders pin(self)
 
 

@@ -1,6 +1,6 @@
 """Orders to the state machines of a program: see orders.pxd."""
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from libc.stdint cimport uint32_t
+from libc.stdint cimport uint8_t, uint32_t
 from libc.string cimport memcpy
 
 from dengine.errors import FormatError
@@ -17,6 +17,14 @@ cdef class Orders:
         self.waiting += n
         self.count += 1
         return self.count
+
+    cdef uint64_t add_settled(self, const char *p, size_t n) except 0:
+        cdef size_t head = HEAD + (<uint8_t>p[0] if n else 0)
+        cdef bytes order
+        if n < head or <uint8_t>p[head - 1] > KEPT:
+            return self.add(p, n)
+        order = p[:head - 1] + bytes([p[head - 1] | SETTLED]) + bytes(8) + p[head:n]
+        return self.add(order, len(order))
 
     cdef PinnedOrders pin(self):
         cdef PinnedOrders pin = PinnedOrders.__new__(PinnedOrders)
