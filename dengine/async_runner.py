@@ -263,8 +263,9 @@ class AsyncRunner:
             with contextlib.suppress(Error):
                 self.send(key, args).add_done_callback(seen)
 
-        with contextlib.suppress(RuntimeError):
-            self.loop.call_soon_threadsafe(send)
+        if self.current:                        # else it concerns a past that had another program
+            with contextlib.suppress(RuntimeError):
+                self.loop.call_soon_threadsafe(send)
 
     def apart(self, work: Callable[[], bytes], done: Callable[[bytes], object]) -> None:
         def ended(result: bytes | None, why: str) -> None:

@@ -195,6 +195,8 @@ class Runner:
         self.resets += 1
         self.on_order = None
         self.verdicts = Verdicts(orders.kept)
+        look_ahead(orders, self.verdicts)
+        self.verdicts.new = []
         self.orders = orders
 
     def begin_again(self) -> int:
@@ -281,8 +283,6 @@ class Runner:
         new, self.verdicts.new = self.verdicts.new, []
         if any(number <= self.number and number not in self.undecided for number in new):
             self.follow(orders)                 # it has succeeded here, and failed for the others
-            look_ahead(orders, self.verdicts)
-            self.verdicts.new = []
             return
         if self.lacking[0] in new:              # it has failed, so it need not be run
             self.follow(orders)
@@ -305,7 +305,6 @@ class Runner:
             orders.take(max(0, number - orders.taken))
             orders.keep(number, state)
             self.follow(orders)
-            look_ahead(orders, self.verdicts)
 
     def vote(self, node: int, needed: list[int], above: int = 0) -> tuple[Any, ...]:
         """Returns the arguments of a VOTE on the undecided orders after `above`."""

@@ -16,7 +16,7 @@ from dengine import Engine, errors
 from dengine.http.handler import refused
 from dengine.runner import Runner, lost
 from tests.cluster import eventually
-from tests.engines import run, until
+from tests.engines import run
 from tests.machines.ledger import Ledger
 
 WAIT_S = 10.0
@@ -244,7 +244,7 @@ def test_who_waits_is_told_when_the_machines_stop_the_node(tmp_path: Path) -> No
                 first, *lost, _ = await asyncio.gather(*calls, return_exceptions=True)
             assert isinstance(first, float)
             assert [type(each) for each in lost] == [errors.OutcomeUnknownError] * 2
-            await until("the node has stopped", lambda: not engine.is_open)
+            assert not engine.is_open
 
     logging.disable(logging.CRITICAL)
     try:

@@ -148,6 +148,13 @@ def test_a_command_is_renamed_and_retired(opened):
         assert db.machine("till").all() == [100, 50, 25]
 
 
+def test_a_command_that_never_succeeded_can_be_deleted(opened):
+    with opened(Till) as db:
+        pay(db, 0, -1)
+    with opened(Without) as db:
+        assert db.machine("till").all() == []
+
+
 def test_a_snapshot_needs_none_of_the_commands_before_it(tmp_path):
     with dengine.open(tmp_path, machines={"till": Till()}) as db:
         pay(db, 1, 0, -1)
