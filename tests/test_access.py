@@ -49,6 +49,7 @@ BODIES: dict[str, Any] = {
 PLACES = {"KEY": "app%2Fa", "ID": "1", "NAME": "n", "CHANGE": "remove", "COMMAND": "pay_in",
           "QUERY": "balance", "FILE": "page.js"}
 QUERIES = {"GET /kv": "?prefix=app/", "DELETE /kv": "?prefix=app/", "GET /watch": "?prefix=app/",
+           "GET /waiter": "?key=app/job/lock@0010000000000000&token=1",
            "POST /admin/member/CHANGE": "?id=99", "POST /admin/transfer": "?to=99"}
 # A token for keys below a prefix is not enough for these.
 WHOLE = {"GET /leases", "POST /v3/lease/leases", "POST /v3/kv/lease/leases",

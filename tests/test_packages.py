@@ -24,7 +24,8 @@ def build(tmp_path: Path, **environment: str) -> "subprocess.CompletedProcess[st
     """What pip runs for a source distribution; it writes nowhere else."""
     for name in ("setup.py", "pyproject.toml", "README.md", "LICENSE"):
         (tmp_path / name).write_text((ROOT / name).read_text())
-    for name in ("dengine/__init__.py", "dengine/_core/base/crc.pyx"):
+    for name in ("dengine/__init__.py", "dengine/errors.py", "dengine/version.py",
+                 "dengine/_core/base/crc.pyx"):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text((ROOT / name).read_text())
     command = [sys.executable, "setup.py", "-q", "bdist_wheel"]
