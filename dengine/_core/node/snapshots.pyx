@@ -67,7 +67,7 @@ cdef class Snapshots:
         cdef Core core = self.core
         cdef Budget budget = core.supply.budget
         cdef uint64_t next = self.next_snapshot(), segment = self.segment_size()
-        cdef uint64_t there = 0
+        cdef uint64_t there = 0, was_free = budget.free
         if core.checkpoint.writer is not None:
             there = min(next, core.checkpoint.writer.size)
         budget.floor = 0 if core.alone else <uint64_t>IN_FLIGHT
@@ -76,6 +76,8 @@ cdef class Snapshots:
                     core.log.bytes_written, now_us)     # what is not applied yet will be data too
         if core.supply.full:
             budget.due_us = now_us + FULL_ASK_US
+            if budget.free > was_free and not core.supply.spent:
+                core.supply.again_us = 0        # space has come back: the log need not wait
         if (core.checkpoint.writer is not None or now_us < core.checkpoint.again_us
                 or core.machine.applied <= core.checkpoint.base.index
                 or core.machine.applied < min(core.checkpoint.replayed, core.log.last)):
