@@ -579,7 +579,7 @@ MUTANTS = {
     323: Mutant("a state is kept before its outcomes are final", "store: machines",
         ("tests/machines/test_history.py",)),
     324: Mutant("one vote makes a failure final", "store: machines",
-        ("tests/machines/test_evolution.py",)),
+        ("tests/machines/test_verdicts.py",)),
     325: Mutant("a transaction may remove the key of a lock", "store: locks",
         ("tests/test_under_pressure.py::"
          "test_a_lock_is_still_protected_after_a_snapshot_and_a_restart",)),
