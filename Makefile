@@ -104,7 +104,7 @@ fuzz: $(BUILT_TESTS) $(INSTALLED) ## damaged input for the parsers: SECONDS= SEE
 
 released: $(BUILT_TESTS) $(INSTALLED) ## this version beside the released one, which it builds once
 	$(RUN) -m tests.released.versions
-	$(RUN) -m pytest tests/test_released*.py $(TESTS)
+	$(RUN) -m pytest tests/released $(TESTS)
 
 # cython-lint would start pycodestyle anew for each file, with these settings.
 STYLE := --filename='*.pyx,*.pxd' --max-line-length=100 \
@@ -113,7 +113,7 @@ lint: $(INSTALLED) ## ruff, cython-lint, pycodestyle, mypy
 	$(RUN) -m ruff check .
 	.venv/bin/cython-lint --no-pycodestyle dengine tests
 	$(RUN) -m pycodestyle $(STYLE) dengine tests
-	$(RUN) -m mypy dengine tests/typed_program.py tests/wheel_check.py
+	$(RUN) -m mypy dengine tests/project/typed_program.py tests/project/wheel_check.py
 
 bench: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## ten minutes: all tables, plots and goals, build/bench/index.html; ONLY=
 	$(if $(ONLY),,$(RUN) -m pytest benchmarks/core_store.py --benchmark-enable --benchmark-columns=median,ops)
@@ -142,7 +142,7 @@ wheels: $(INSTALLED) ## sdist, and a wheel for each Python that is found: PYTHON
 image: $(INSTALLED) ## the steps of the Dockerfile without a container engine, as root: PACKAGE=
 	$(RUN) -m tests.image $(if $(PACKAGE),--package $(PACKAGE))
 
-docs: $(INSTALLED) ## docs/configuration.md from dengine/schema.py
+docs: $(INSTALLED) ## docs/configuration.md from dengine/config/_schema.py
 	$(RUN) -m dengine.config > docs/configuration.md
 
 site: .venv/site ## the documentation as a site, build/site/index.html

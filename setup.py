@@ -51,7 +51,7 @@ COMPILE_TESTS = {**COMPILE, "release": ["-O1", "-g0"], "asan": ["-O0", "-g1"]}
 WATCHED = ("sanitize", "work.pyx")      # but for these: the guard for speed counts in the latter
 # Each turn passes through many small methods of these. To the compiler they look too long to be
 # inlined, with all that Cython adds for errors.
-HOT = {"node/turn", "node/requests", "disk/log", "raft/raft", "store/machine", "store/results",
+HOT = {"node/driver", "node/requests", "disk/log", "raft/raft", "store/machine", "store/results",
        "store/writes", "store/kv", "store/command", "calls/store", "calls/engine",
        "calls/future"}
 INLINE = ["--param=max-inline-insns-auto=120", "--param=max-inline-insns-single=200"]

@@ -2,7 +2,7 @@
 
     python -m benchmarks quick          a minute: the figures that move first
     python -m benchmarks all            ten minutes: all tables and plots
-    python -m benchmarks peers          twenty minutes: every goal and table of docs/performance.md
+    python -m benchmarks peers          twenty minutes: every goal and table of docs/internals/benchmarks.md
     python -m benchmarks all --only floor,calls
 
 Each writes build/bench/NAME.json, and the report has what was written last; `quick` has a folder of

@@ -29,8 +29,8 @@ from benchmarks import builds
 from benchmarks.common import Figure, arguments, comma, console, machine, report, scratch, table
 from benchmarks.goals import spread
 from dengine import config
+from dengine._node.datadir import Directory
 from dengine.errors import Error
-from dengine.storage import Directory
 from dengine.store import Store
 
 KEYS = [b"k%07d" % i for i in range(10_000)]

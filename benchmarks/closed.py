@@ -17,8 +17,8 @@ if not __package__:
     sys.path[0] = str(Path(__file__).resolve().parent.parent)
 from benchmarks.client import HOST, Load, lua, measured
 from benchmarks.common import Figure, arguments, console, cpu_s, machine, report, scratch, table
-from dengine.certificates import Wanted, make
-from tests.cluster import Cluster, request
+from dengine._security.ca import Wanted, make
+from tests.support.cluster import Cluster, request
 
 WAYS = ("open", "TLS between the nodes", "TLS on all ports", "TLS and a token")
 JSON = '["Content-Type"] = "application/json"'

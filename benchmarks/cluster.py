@@ -31,7 +31,7 @@ from benchmarks.common import (
     scratch,
     table,
 )
-from tests.cluster import Cluster
+from tests.support.cluster import Cluster
 
 OPS = ("put", "linearizable", "lease", "eventual")
 CLIENTS = {"http": [1, 64, 256], "embedded": [1, 100, 1000]}

@@ -19,7 +19,7 @@ from benchmarks.common import arguments, console, cpu_s, machine, report, scratc
 from benchmarks.goals import spread
 from benchmarks.idle import resident_mib
 from dengine import AsyncClient
-from tests.cluster import Cluster
+from tests.support.cluster import Cluster
 
 HOST = "127.0.0.1"
 AT_ONCE = 200           # connections that are opened together

@@ -15,7 +15,7 @@ from pathlib import Path
 from benchmarks import client
 from benchmarks.client import HOST, Load
 from benchmarks.common import Figure
-from tests.cluster import eventually, free_ports, request
+from tests.support.cluster import eventually, free_ports, request
 
 START_S = 20.0
 STOP_S = 10.0

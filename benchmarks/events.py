@@ -29,8 +29,8 @@ from benchmarks import etcd, grpc
 from benchmarks.client import HOST, Connection, Load, Loop
 from benchmarks.common import Figure, arguments, console, machine, report, scratch, table
 from benchmarks.goals import spread
-from tests.cluster import Cluster
 from tests.etcd.clients.gateways import Gateways
+from tests.support.cluster import Cluster
 
 WATCHES, WRITERS = 100, 25
 WATCH = "/etcdserverpb.Watch/Watch"

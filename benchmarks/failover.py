@@ -16,7 +16,7 @@ from pathlib import Path
 if not __package__:
     sys.path[0] = str(Path(__file__).resolve().parent.parent)
 from benchmarks.common import arguments, console, machine, quantile, report, scratch
-from tests.cluster import Cluster, eventually
+from tests.support.cluster import Cluster, eventually
 
 GOAL_S = 2.0
 LIMIT_S = 15.0          # a trial that takes longer ends the run

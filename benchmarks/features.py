@@ -18,7 +18,7 @@ if not __package__:
 import dengine
 from benchmarks.common import arguments, console, machine, report, scratch, table
 from benchmarks.goals import spread
-from tests.cluster import Cluster
+from tests.support.cluster import Cluster
 
 KEYS = [f"key{i}" for i in range(3)]
 VALUE = b"v" * 64

@@ -38,7 +38,7 @@ from benchmarks.cluster import Embedded
 from benchmarks.common import arguments, comma, console, cpu_s, machine, report, scratch, table
 from benchmarks.goals import BARE_POST_NS, SPEED, spread
 from dengine._core.base.crc import checksum
-from tests.cluster import Cluster, free_ports
+from tests.support.cluster import Cluster, free_ports
 
 RECORD = 328                    # bytes of the record of a put of 256 B
 PREPARED = 16 << 20             # of a file whose blocks are there, as our log's are

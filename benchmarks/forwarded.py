@@ -14,7 +14,7 @@ if not __package__:
 from benchmarks import client
 from benchmarks.client import Load
 from benchmarks.common import Figure, arguments, console, machine, report, scratch, table
-from tests.cluster import Cluster
+from tests.support.cluster import Cluster
 
 GOAL = 1.5
 

@@ -12,7 +12,7 @@ from pathlib import Path
 if not __package__:
     sys.path[0] = str(Path(__file__).resolve().parent.parent)
 from benchmarks.common import arguments, console, cpu_s, machine, report, scratch, table
-from tests.cluster import Cluster
+from tests.support.cluster import Cluster
 
 SETTLE_S = 2.0          # after the start: imports, the election and the first syncs are over
 

@@ -22,7 +22,7 @@ if not __package__:
     sys.path[0] = str(Path(__file__).resolve().parent.parent)
 from benchmarks.client import HOST, Load, drive, measure
 from benchmarks.common import Figure, arguments, console, machine, report, scratch
-from tests.cluster import Cluster, eventually, request
+from tests.support.cluster import Cluster, eventually, request
 
 VALUE_BYTES = 4096
 FILL_S = 600.0

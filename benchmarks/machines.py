@@ -20,7 +20,7 @@ from benchmarks.client import Load
 from benchmarks.cluster import Embedded
 from benchmarks.common import arguments, console, machine, report, scratch, table
 from benchmarks.goals import spread
-from tests.cluster import free_ports
+from tests.support.cluster import free_ports
 
 TASKS = 100
 LOOK_S = 0.001

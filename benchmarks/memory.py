@@ -22,7 +22,7 @@ from benchmarks import etcd
 from benchmarks.common import arguments, console, machine, report, scratch, table
 from benchmarks.idle import resident_mib
 from dengine import Client
-from tests.cluster import Cluster, eventually, free_ports, request
+from tests.support.cluster import Cluster, eventually, free_ports, request
 
 START_S = 20.0
 SETTLE_S = 2.0          # after the start, and after the last write

@@ -27,7 +27,7 @@ if not __package__:
 from benchmarks.client import HOST, Connection, Load, Loop
 from benchmarks.common import arguments, console, machine, report, scratch, table
 from benchmarks.idle import resident_mib
-from tests.cluster import Cluster, request
+from tests.support.cluster import Cluster, request
 
 TIMES = 5
 GRACE_S = 30.0

@@ -1,7 +1,7 @@
 """The report: one page of HTML from the files that --json wrote, and the tables of a document.
 
     python -m benchmarks.page build/bench/*.json --out build/bench/index.html
-    python -m benchmarks.page build/bench/*.json --markdown docs/performance.md
+    python -m benchmarks.page build/bench/*.json --markdown docs/internals/benchmarks.md
 
 The page needs nothing but itself. In the document each table stands between two comments,
 `<!-- table: goals -->` and `<!-- end -->`, and is replaced. A file that cannot be read is named,

@@ -39,7 +39,7 @@ from benchmarks.common import (
     table,
 )
 from benchmarks.goals import spread
-from tests.cluster import Cluster, free_ports
+from tests.support.cluster import Cluster, free_ports
 
 Run = Callable[[Load], Figure]
 JUDGED = {("put", 1), ("put", 64), ("put", 256), ("linearizable", 64)}      # against etcd's gRPC

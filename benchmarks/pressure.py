@@ -15,7 +15,7 @@ if not __package__:
     sys.path[0] = str(Path(__file__).resolve().parent.parent)
 import dengine
 from benchmarks.common import arguments, console, machine, report, scratch, table
-from tests.cluster import Cluster
+from tests.support.cluster import Cluster
 
 FEW, TASKS, PART = 10, 250, 10_000
 

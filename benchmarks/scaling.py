@@ -27,7 +27,7 @@ from benchmarks.cluster import Embedded
 from benchmarks.common import arguments, comma, console, machine, report, scratch, table
 from benchmarks.sustained import ENTRY
 from dengine import config
-from dengine.storage import Directory
+from dengine._node.datadir import Directory
 from dengine.store import Store
 
 CLIENTS = [1, 4, 16, 64, 256, 1024]

@@ -29,7 +29,7 @@ from benchmarks.common import (
 )
 from benchmarks.others import stolen
 from dengine import config
-from dengine.storage import Directory
+from dengine._node.datadir import Directory
 from dengine.store import Store
 
 KEYS = 20_000

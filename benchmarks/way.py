@@ -1,7 +1,7 @@
 """The way of a put: where its microseconds go, from the client's await or request to the answer.
 
 Three nodes are under a closed loop while perf samples them. A sample belongs to the innermost
-function of the core that LEADER or FOLLOWER names, the steps of docs/architecture.md, "The way of a
+function of the core that LEADER or FOLLOWER names, the steps of docs/internals/architecture.md, "The way of a
 put"; the processor time of a process, counted by the kernel, is shared out by its samples. What a
 put waits without taking a processor is told apart by the scheduler's events: from a wake-up until
 the thread runs, by who woke whom, and how long a thread that syncs is blocked. Of the two followers
@@ -33,7 +33,7 @@ from benchmarks.client import Load
 from benchmarks.cluster import Embedded
 from benchmarks.common import Figure, arguments, console, cpu_s, machine, report, scratch, table
 from benchmarks.goals import number
-from tests.cluster import Cluster
+from tests.support.cluster import Cluster
 
 T = TypeVar("T")
 RUNS = {"embedded": [1, 100], "http": [1, 64]}

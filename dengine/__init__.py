@@ -18,27 +18,26 @@ from dengine import errors
 from dengine.version import VERSION
 
 if TYPE_CHECKING:
-    from dengine._core.base.borders import Change, Entry, Event
-    from dengine.async_client import AsyncClient
+    from dengine._core.base.interfaces import Change, Entry, Event
+    from dengine._machines.base import Machine, command, query
+    from dengine._model.types import Page
     from dengine.client import Client
+    from dengine.client._async import AsyncClient
     from dengine.engine import Engine, Leadership
     from dengine.errors import Refused
-    from dengine.machines import Machine, command, query
-    from dengine.page import Page
     from dengine.store import Store
     from dengine.store import open_store as open
 else:
     _PLACES = {"Engine": ("engine", "Engine"), "Leadership": ("engine", "Leadership"),
                "Store": ("store", "Store"), "open": ("store", "open_store"),
-               "Client": ("client", "Client"), "AsyncClient": ("async_client", "AsyncClient"),
-               "Entry": ("_core.base.borders", "Entry"),
-               "Event": ("_core.base.borders", "Event"), "Change": ("_core.base.borders", "Change"),
-               "Page": ("page", "Page"), "Refused": ("errors", "Refused"),
-               "Machine": ("machines", "Machine"), "command": ("machines", "command"),
-               "query": ("machines", "query")}
+               "Client": ("client", "Client"), "AsyncClient": ("client._async", "AsyncClient"),
+               "Entry": ("_core.base.interfaces", "Entry"),
+               "Event": ("_core.base.interfaces", "Event"), "Change": ("_core.base.interfaces", "Change"),
+               "Page": ("_model.types", "Page"), "Refused": ("errors", "Refused"),
+               "Machine": ("_machines.base", "Machine"), "command": ("_machines.base", "command"),
+               "query": ("_machines.base", "query")}
     # Modules that have to be there after `import dengine`, as if those above were loaded.
-    _MODULES = {"_core", "config", "engine", "join", "logs", "names", "node", "schema", "storage",
-                "store"}
+    _MODULES = {"_core", "config", "engine", "store"}
 
     def __getattr__(name):
         from importlib import import_module

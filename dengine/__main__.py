@@ -2,7 +2,7 @@
 
 import gc
 
-from dengine.streams import occupy
+from dengine._system.stdio import occupy
 
 GARBAGE = 100_000  # new objects until cycles are looked for: more than loading all modules makes
 

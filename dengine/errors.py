@@ -31,11 +31,13 @@
 """
 from typing import Self
 
+CLOSED = "the engine is closed: nothing was changed; open it again"
+
 
 class Error(Exception):
     """Base of all errors of dengine."""
 
-    outcome = ""  # the row of the table in dengine/outcome.py that it comes from, if from any
+    outcome = ""  # the row of the table in dengine/_model/outcomes.py that it comes from, if from any
 
     def again(self) -> Self:
         """A copy to raise: one exception that is raised often would keep the frames of all."""

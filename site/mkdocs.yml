@@ -9,7 +9,7 @@ site_dir: ../build/site
 strict: true
 hooks: [pages.py]
 
-# A new page of docs/ belongs into one of the four parts: tests/test_site.py compares them.
+# A new page of docs/ belongs into one of the four parts: tests/project/test_site.py compares them.
 nav:
   - Tutorial:
       - Start: index.md

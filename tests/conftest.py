@@ -17,23 +17,28 @@ from typing import Any
 import pytest
 
 import dengine
-from dengine import logs
-from tests.cluster import ROOT, eventually
-from tests.kv_peer import Peer, serving
+from dengine._system import logs
+from tests.support.cluster import ROOT, eventually
+from tests.support.fake_node import Peer, serving
 
 COMPILED = importlib.util.find_spec("tests.sim.live") is not None
-HELD_TO_IT = ("tests/core/", "tests/test_store")
+HELD_TO_IT = ("tests/core/", *(f"tests/store/test_{name}.py" for name in (
+    "store", "directory", "faults", "resources", "snapshots")))
 FAILED = pytest.StashKey[bool]()
 COLLECTIONS = 5
 GARBAGE = 50_000                # new objects until cycles among them are looked for
 # A debug run has the tests that its checks and failpoints are for: of the core, of what
 # embeds it, and of crashes at a chosen step. The rest is of processes, tools and text.
-DEBUGGED = ("tests/core/", "tests/http/", "tests/chaos/", "tests/test_torture.py::test_kills", *(
-    f"tests/test_{name}" for name in ("batch", "dialling", "engine.py", "engine_life", "failpoints",
-                                      "foreign_bytes", "live", "mapping", "next_version", "peer",
-                                      "ranges", "store")))
+DEBUGGED = (*HELD_TO_IT, "tests/http/", "tests/chaos/test_parts.py",
+            "tests/torture/test_torture.py::test_kills",
+            *(f"tests/store/test_{name}.py" for name in (
+                "batch", "foreign_files", "mapping", "ranges")),
+            *(f"tests/engine/test_{name}.py" for name in ("engine", "lifecycle")),
+            *(f"tests/node/test_{name}.py" for name in (
+                "failpoints", "format_upgrade", "peer", "peer_connections")))
 # Each worker begins with its share of the longest: else all wait for the one who ends with them.
-LONG = tuple(f"tests/test_{n}.py" for n in ("chaos", "corruption", "life", "membership", "torture"))
+LONG = ("tests/chaos/test_chaos.py", "tests/store/test_corruption.py", "tests/life/",
+        "tests/node/test_membership.py", "tests/torture/")
 WORKERS = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
 # A shell's background job ignores the one, and what nohup runs the other: so would the nodes.
 signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -29,12 +29,12 @@ from typing import Any
 from dengine import Client, Engine, errors
 from dengine._core.calls.writes import Write
 from dengine._core.store.scan import Part
-from dengine._core.store.script import txn_script, under
-from dengine.etcd.gateway import Gateway
-from dengine.etcd.messages import ENUMS, MESSAGES
-from dengine.http.handler import Answer, Request
-from dengine.http.txn import Transactions
-from dengine.schema import Limits
+from dengine._core.store.txn_builder import txn_script, under
+from dengine._server.etcd.gateway import Gateway
+from dengine._server.etcd.messages import ENUMS, MESSAGES
+from dengine._server.http.handler import Answer, Request
+from dengine._server.http.txn import Transactions
+from dengine.config._schema import Limits
 
 INPUTS = 300                # in one round
 HEADER = 25                 # bytes of a command that the node fills in

@@ -110,7 +110,7 @@ async def measure(directory: Path) -> None:
     """All operations, in the order of their names' listing."""
     import dengine
     from dengine._core.http.server import HttpServer
-    from tests.sim.fake_turn import FakeTurn
+    from tests.sim.fake_driver import FakeTurn
 
     count = counter()
     for name, n, operate in compiled():

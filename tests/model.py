@@ -20,10 +20,10 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import dengine
+from dengine._model.outcomes import OUTCOMES, Data, Outcome
 from dengine.errors import ConflictError, Error, RequestError, TooLargeError
-from dengine.outcome import OUTCOMES, Data, Outcome
-from tests.proofs import note
-from tests.range_model import select
+from tests.support.evidence import note
+from tests.support.range_model import select
 
 MOST_CHANGED, MOST_WALKED, MOST_GIVEN = 10_000, 100_000, 33 << 20       # of one transaction
 DIGITS = 24                     # bytes that a number counts for, before it is known

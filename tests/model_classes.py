@@ -19,9 +19,9 @@ from pathlib import Path
 from typing import Any
 
 from dengine import AsyncClient, Client, Engine
-from tests.cluster import Cluster
 from tests.model import Command, Generator, Model, perform, perform_async
-from tests.proofs import note
+from tests.support.cluster import Cluster
+from tests.support.evidence import note
 
 CLASSES = ("Engine", "Client", "AsyncClient")
 TMPFS = Path("/dev/shm")        # where syncs cost nothing: they are not what is looked at

@@ -75,7 +75,7 @@ def use(interpreter: str, wheel: Path, scratch: Path) -> None:
     run(interpreter, "-m", "venv", new)
     run(new / "bin/pip", "install", "--quiet", "--disable-pip-version-check", wheel)
     run(new / "bin/dengine", "--version", folder=scratch)
-    shutil.copy(ROOT / "tests" / "wheel_check.py", scratch)
+    shutil.copy(ROOT / "tests/project/wheel_check.py", scratch)
     for arguments in (["-c", WRITE], ["-c", READ], ["wheel_check.py"]):
         run(new / "bin/python", "-W", "error", *arguments, folder=scratch)
 

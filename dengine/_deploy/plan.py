@@ -11,11 +11,11 @@ import socket
 from dataclasses import dataclass
 from itertools import count
 
-from dengine import ports
+from dengine._deploy.program import PLAIN, is_hidden
+from dengine._node import ports
 from dengine.config import slip_in_address, slip_in_text
-from dengine.deploy.program import PLAIN, is_hidden
+from dengine.config._schema import ADDRESS, FIELDS, Strategy, is_host, split_address
 from dengine.errors import ConfigError
-from dengine.schema import ADDRESS, FIELDS, Strategy, is_host, split_address
 from dengine.version import VERSION
 
 LOCAL, SYSTEMD, COMPOSE, KUBERNETES = WAYS = ("local", "systemd", "compose", "kubernetes")

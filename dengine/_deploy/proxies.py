@@ -9,11 +9,11 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING
 
-from dengine.deploy.plan import FRONT
-from dengine.deploy.writing import filled
+from dengine._deploy.plan import FRONT
+from dengine._deploy.templates import filled
 
 if TYPE_CHECKING:
-    from dengine.deploy.plan import Node, Plan
+    from dengine._deploy.plan import Node, Plan
 
 NAMES = {"nginx": "nginx.conf", "haproxy": "haproxy.cfg"}
 FIRST = re.compile(r"127\.0\.0\.1:8081\b|\bn1\b|\bany1\b|port 10001|ETCD_NODE")

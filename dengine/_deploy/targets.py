@@ -9,11 +9,11 @@ import re
 import shlex
 from typing import TYPE_CHECKING, NamedTuple
 
-from dengine.deploy import program
-from dengine.deploy.plan import COMPOSE, COUNTS, KUBERNETES, LOCAL, SYSTEMD, Node, Plan
-from dengine.deploy.proxies import NAMES, proxy
-from dengine.deploy.settings import settings
-from dengine.deploy.writing import filled
+from dengine._deploy import program
+from dengine._deploy.plan import COMPOSE, COUNTS, KUBERNETES, LOCAL, SYSTEMD, Node, Plan
+from dengine._deploy.proxies import NAMES, proxy
+from dengine._deploy.settings import settings
+from dengine._deploy.templates import filled
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

@@ -23,7 +23,7 @@ KEY_MODE = 0o600
 def filled(file: str, /, **values: object) -> str:
     """A file of this folder, with a value for each <<word>> in it. A line that ends in `#if word`
     is kept only if that value is true. Values are never read as templates."""
-    text = (files("dengine.deploy") / file).read_text()
+    text = (files("dengine._deploy") / file).read_text()
     text = re.sub(r"(?m)^(.*)  #if (\w+)\n", lambda m: f"{m[1]}\n" if values[m[2]] else "", text)
     return re.sub(r"<<(\w+)>>", lambda word: str(values[word[1]]), text)
 

@@ -11,8 +11,8 @@ import stat
 from collections.abc import Callable
 
 from dengine._core.inspect.reader import Reader
-from dengine.findings import SEGMENT_NAME, SNAPSHOT_NAME, Severity
-from dengine.judge import Examination
+from dengine._fsck.findings import SEGMENT_NAME, SNAPSHOT_NAME, Severity
+from dengine._fsck.verify import Examination
 
 AGAIN = 10  # looks, while a node that runs removes what its snapshots hold
 

@@ -1,7 +1,7 @@
 """What a start would make of the files of a data directory, judged by reading them only.
 
 It decides what lives, what is proven and how much each finding weighs, by the rules that
-docs/decisions.md gives for a start, but shares no code with recovery: so each can be compared
+docs/internals/decisions.md gives for a start, but shares no code with recovery: so each can be compared
 with the other. Which bytes mean what is `_core/inspect`'s.
 """
 from __future__ import annotations
@@ -22,7 +22,7 @@ from dengine._core.inspect.reader import (
     mark,
     slot,
 )
-from dengine.findings import (
+from dengine._fsck.findings import (
     BLANK,
     END,
     FAULTS,

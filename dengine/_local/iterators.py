@@ -9,12 +9,12 @@ from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Generator
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from dengine.page import PAGE_BYTES, PAGE_ITEMS
+from dengine._model.types import PAGE_BYTES, PAGE_ITEMS
 
 if TYPE_CHECKING:
     from dengine._core.store.kv import Pin
     from dengine._core.store.scan import Scan
-    from dengine.ranges import Range
+    from dengine._local.ranges import Range
 
 T = TypeVar("T")
 

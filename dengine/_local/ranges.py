@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dengine._core.calls.store import as_bytes
 from dengine._core.store.scan import Part
-from dengine.page import PAGE_BYTES, PAGE_ITEMS, Page, check_limit
+from dengine._model.types import PAGE_BYTES, PAGE_ITEMS, Page, check_limit
 
 if TYPE_CHECKING:
     from dengine._core.store.batch import _Bytes as Bytes

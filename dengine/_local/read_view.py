@@ -6,7 +6,7 @@ from itertools import starmap
 
 from dengine._core.store.kv import Pin
 from dengine._core.store.scan import Part
-from dengine.transact import Reader, Seen
+from dengine._recipes.transact import Reader, Seen
 
 
 class PinReader:

@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import AsyncIterator, Coroutine, Iterator
 from typing import TYPE_CHECKING, Self
 
-from dengine._core.base.borders import Event
+from dengine._core.base.interfaces import Event
 from dengine._core.calls.watch import TaskWatcher, ThreadWatcher
 
 if TYPE_CHECKING:

@@ -13,8 +13,7 @@ import weakref
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from dengine import children
-from dengine._core.calls.orders import (
+from dengine._core.calls.machines import (
     give_up,
     level,
     made,
@@ -25,17 +24,17 @@ from dengine._core.calls.orders import (
     serve,
     voters,
 )
-from dengine.comparing import Comparison
-from dengine.errors import ClosedError, Error, RequestError, UnavailableError
-from dengine.home import CLOSED
-from dengine.machines import ENCODER, Machine, Method
-from dengine.outcome import failure
-from dengine.runner import ANNOUNCE, Runner, answer, key_of, lost, method_of
-from dengine.verdicts import CONFIRM, PIECE, PIECE_BYTES, REQUEST, VOTE
+from dengine._machines.base import ENCODER, Machine, Method
+from dengine._machines.divergence import Comparison
+from dengine._machines.runner import ANNOUNCE, Runner, answer, key_of, lost, method_of
+from dengine._machines.verdicts import CONFIRM, PIECE, PIECE_BYTES, REQUEST, VOTE
+from dengine._model.outcomes import failure
+from dengine._system import fork
+from dengine.errors import CLOSED, ClosedError, Error, RequestError, UnavailableError
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Consistency, Gate
-    from dengine._core.node.turn import Turn
+    from dengine._core.node.driver import Turn
 
 SLICE_S = 0.005                 # then others in the loop have a turn
 FRESH_S = 1.0                   # how long it is known which versions all members have
@@ -276,7 +275,7 @@ class AsyncRunner:
                 self.loop.call_soon_threadsafe(done, result)
 
         try:
-            children.fork(work, ended)
+            fork.fork(work, ended)
         except OSError as error:
             log.error("the states of two nodes could not be compared: %s", error)
 

@@ -39,11 +39,11 @@ from typing import (
 
 import msgspec
 
-from dengine import attributes
+from dengine._machines import serialization
 from dengine.errors import ConfigError, RequestError
 
 if TYPE_CHECKING:
-    from dengine._core.calls.running import Moment
+    from dengine._core.calls.machine_loop import Moment
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -106,13 +106,13 @@ class Machine:
     def save(self) -> bytes:
         """Returns the whole state. Override it, together with `load`, unless all attributes are
         plain data. Equal states must give equal bytes: sort what has no order, such as sets."""
-        return attributes.dumps(vars(self))
+        return serialization.dumps(vars(self))
 
     def load(self, data: bytes) -> None:
         """Replaces the state. An attribute that the data lacks gets its initial value."""
         initial = attachment(self).initial if id(self) in attachments else data
         vars(self).clear()
-        vars(self).update(attributes.loads(initial), **attributes.loads(data))
+        vars(self).update(serialization.loads(initial), **serialization.loads(data))
 
 
 class Call(Protocol[P, T_co]):

@@ -14,11 +14,11 @@ from dataclasses import dataclass, field
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any
 
-from dengine.machines import DECODER
-from dengine.runner import STATE, WAY
+from dengine._machines.base import DECODER
+from dengine._machines.runner import STATE, WAY
 
 if TYPE_CHECKING:
-    from dengine.runner import Runner
+    from dengine._machines.runner import Runner
 
 SAMPLES = 32                    # hashes of one round
 HASH = 8                        # bytes

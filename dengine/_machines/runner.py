@@ -6,7 +6,7 @@ not wait for it: a slow command delays those behind it, and no heartbeat.
 - A command that raises Refused has refused: it changed nothing before.
 - After any other exception the state is restored to what it was before the command: from the state
   that was saved last, and the orders since.
-- From cluster level 3 on, either is reported only when the log records it (dengine/verdicts.py).
+- From cluster level 3 on, either is reported only when the log records it (dengine/_machines/verdicts.py).
   Later commands run meanwhile, and their results are held back.
 - A node whose program lacks a command, or cannot decode its arguments, stops and says why.
 """
@@ -24,8 +24,11 @@ from functools import cache
 from reprlib import repr as shortened
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from dengine import attributes, children
-from dengine._core.calls.running import SLOW_S, Moment, Stop, look_ahead, settled_in
+from dengine._core.calls.machine_loop import SLOW_S, Moment, Stop, look_ahead, settled_in
+from dengine._machines import serialization
+from dengine._machines.base import DECODER, ENCODER, Machine, Method, attachment, methods, plain
+from dengine._machines.verdicts import CONFIRM, PIECE, REQUEST, VOTE, Verdicts
+from dengine._system import fork
 from dengine.errors import (
     ConfigError,
     Error,
@@ -34,11 +37,9 @@ from dengine.errors import (
     Refused,
     RequestError,
 )
-from dengine.machines import DECODER, ENCODER, Machine, Method, attachment, methods, plain
-from dengine.verdicts import CONFIRM, PIECE, REQUEST, VOTE, Verdicts
 
 if TYPE_CHECKING:
-    from dengine._core.store.orders import Orders
+    from dengine._core.store.machine_log import Orders
 
 SAVED_BYTES = 4 << 20           # of orders, behind the newest state: then it is saved again
 QUICK_S = 0.005                 # a state that takes no longer is saved at once, others by a child
@@ -137,7 +138,7 @@ class Runner:
         self.saved_bytes = SAVED_BYTES
         self.saving = False
         self.rests_until = 0.0                  # the state could not be saved
-        self.child: children.Child | None = None
+        self.child: fork.Child | None = None
         self.came: list[Saved] = []             # from a child, for the thread that runs orders
         self.wake: Callable[[], object] = ignored           # called, from any thread, when it came
         self.quick = True                       # the newest state was saved in QUICK_S
@@ -159,7 +160,7 @@ class Runner:
         if not automatic:
             return state
         *rest, states = DECODER.decode(state)
-        return ENCODER.encode((*rest, states | {name: states[name][:attributes.DIGEST]
+        return ENCODER.encode((*rest, states | {name: states[name][:serialization.DIGEST]
                                                 for name in automatic}))
 
     def load(self, state: bytes) -> None:
@@ -576,7 +577,7 @@ class Runner:
 
         if not self.quick:
             try:
-                self.child = children.fork(self.saved, ended)
+                self.child = fork.fork(self.saved, ended)
                 self.saving = True
                 return
             except OSError as error:

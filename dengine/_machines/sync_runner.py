@@ -10,16 +10,16 @@ from contextlib import suppress
 from threading import RLock, get_ident
 from typing import TYPE_CHECKING, Any
 
-from dengine._core.calls.orders import give_up, level, made, order_here, orders, serve
+from dengine._core.calls.machines import give_up, level, made, order_here, orders, serve
+from dengine._machines.base import ENCODER, Machine
+from dengine._machines.runner import Runner, answer, key_of, lost, method_of
+from dengine._machines.verdicts import CONFIRM, VOTE
+from dengine.client._commands.kv import check_policy
 from dengine.errors import Error, RequestError
-from dengine.machines import ENCODER, Machine
-from dengine.request import check_policy
-from dengine.runner import Runner, answer, key_of, lost, method_of
-from dengine.verdicts import CONFIRM, VOTE
 
 if TYPE_CHECKING:
     from dengine._core.calls.store import LocalStore
-    from dengine._core.node.turn import Turn
+    from dengine._core.node.driver import Turn
 
 
 class Every(dict[int, Any]):

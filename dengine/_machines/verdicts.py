@@ -18,7 +18,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from dengine.machines import DECODER
+from dengine._machines.base import DECODER
 
 VOTE = b"@vote"                 # node, refused orders, failed orders, nodes whose votes are needed
 CONFIRM = b"@confirm"           # nothing: it only carries the number

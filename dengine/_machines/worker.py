@@ -10,9 +10,9 @@ import sys
 import threading
 from collections.abc import Mapping
 
-from dengine.async_runner import AsyncRunner
+from dengine._machines.async_runner import AsyncRunner
+from dengine._machines.base import Machine
 from dengine.errors import ConfigError
-from dengine.machines import Machine
 
 
 def named(places: Mapping[str, str]) -> dict[str, Machine]:

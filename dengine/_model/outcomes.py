@@ -2,7 +2,7 @@
 
 The HTTP answers of a node, the exceptions of `Store`, `Engine` and `Client`, and what a client does
 next all come from a row of `OUTCOMES`. To add an outcome is to add a row; one that the core tells
-has a `Status` there (dengine/_core/base/borders.pxd), which the row names. This module knows no
+has a `Status` there (dengine/_core/base/interfaces.pxd), which the row names. This module knows no
 connection and loads only the errors.
 """
 from __future__ import annotations
@@ -82,7 +82,7 @@ def sentence(text: str) -> str:
     return text[:1].upper() + text[1:]
 
 
-# By the name that the core's `Problem` has for it (dengine/_core/http/answer.pxd). A row that only
+# By the name that the core's `Problem` has for it (dengine/_core/http/response.pxd). A row that only
 # a Status leads to needs none there. Of rows with the same code, a client goes by the first.
 OUTCOMES: dict[str, Meaning] = {
     # --------------------------------------------------------------- what the node did with it

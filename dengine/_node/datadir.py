@@ -24,21 +24,21 @@ from typing import TYPE_CHECKING, Any
 
 from dengine._core.base.digest import hashed
 from dengine._core.base.kernel import free_bytes
-from dengine._core.calls.orders import has_locks, level, orders
+from dengine._core.calls.machines import has_locks, level, orders
 from dengine._core.node import control, restore, status
 from dengine._core.node.open import open_turn, what_is_left
 from dengine._core.node.status import HIGHEST_LEVEL
 from dengine._core.snapshot.file import SnapshotWriter, snapshot_name
+from dengine._system.dirlock import Lock, make_durably, shown, sync_directory, unusable
+from dengine._system.logs import Seldom, counted
+from dengine.config._schema import FOLLOWER
 from dengine.errors import Error, StorageError, out_of_memory
-from dengine.lock import Lock, make_durably, shown, sync_directory, unusable
-from dengine.logs import Seldom, counted
-from dengine.schema import FOLLOWER
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from dengine._core.base.borders import Work
-    from dengine._core.node.turn import Turn
+    from dengine._core.base.interfaces import Work
+    from dengine._core.node.driver import Turn
     from dengine.config import Config
 
 log = logging.getLogger("dengine.storage")

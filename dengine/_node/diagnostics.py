@@ -14,7 +14,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from dengine.logs import Seldom, counted
+from dengine._system.logs import Seldom, counted
 
 if TYPE_CHECKING:
     from collections.abc import Hashable, Iterator

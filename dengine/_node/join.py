@@ -10,16 +10,16 @@ import logging
 from typing import TYPE_CHECKING
 
 from dengine._core.node.peer import answered, question
-from dengine.doors import dial
-from dengine.logs import Seldom, counted
-from dengine.names import reason
-from dengine.schema import LEARNER, split_address
-from dengine.storage import has_node
-from dengine.tls import identity_of
+from dengine._node.datadir import has_node
+from dengine._node.resolver import reason
+from dengine._node.transport import dial
+from dengine._security.tls import identity_of
+from dengine._system.logs import Seldom, counted
+from dengine.config._schema import LEARNER, split_address
 
 if TYPE_CHECKING:
+    from dengine._security.tls import Identity
     from dengine.config import Config
-    from dengine.tls import Identity
 
 log = logging.getLogger("dengine.join")
 

@@ -13,11 +13,17 @@ import random
 import re
 from typing import TYPE_CHECKING, Any, Protocol
 
-from dengine import logs, names, ports
-from dengine._core.calls.orders import orders
+from dengine._core.calls.machines import orders
 from dengine._core.node import change, control, status
 from dengine._core.node.peer import Peer
-from dengine.doors import dial, open_door
+from dengine._node import ports, resolver
+from dengine._node.datadir import Directory, Saving, setup_of, waiting_fixes
+from dengine._node.diagnostics import Troubles, opening
+from dengine._node.transport import dial, open_door
+from dengine._security.tls import hosts_in, identity_of, is_for, is_of_node
+from dengine._system import logs
+from dengine._system.dirlock import beyond_streams
+from dengine.config._schema import is_address, split_address
 from dengine.errors import (
     ConfigError,
     OutcomeUnknownError,
@@ -26,21 +32,16 @@ from dengine.errors import (
     UnavailableError,
     without_machines,
 )
-from dengine.lock import beyond_streams
-from dengine.schema import is_address, split_address
-from dengine.storage import Directory, Saving, setup_of, waiting_fixes
-from dengine.tls import hosts_in, identity_of, is_for, is_of_node
-from dengine.troubles import Troubles, opening
 from dengine.version import VERSION
 
 if TYPE_CHECKING:
     import socket
     from collections.abc import Callable, Sequence
 
-    from dengine._core.node.turn import Turn
+    from dengine._core.node.driver import Turn
+    from dengine._node.transport import Door
+    from dengine._security.tls import Identity
     from dengine.config import Config
-    from dengine.doors import Door
-    from dengine.tls import Identity
 
 log = logging.getLogger("dengine.node")
 
@@ -335,7 +336,7 @@ class Node:
                 self._strangers.discard(peer)
                 log.debug("node %d at %s is not reached: %s", node, address, error)
                 if not bulk and (node, False) not in self._peers:
-                    self.troubles.failed(node, address, names.reason(error), formed=self._formed())
+                    self.troubles.failed(node, address, resolver.reason(error), formed=self._formed())
             finally:
                 del self._lost[peer]
                 self._refused.discard(peer)

@@ -16,10 +16,10 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from dengine._node.resolver import addresses_of, reason
 from dengine.config import variable
+from dengine.config._schema import split_address
 from dengine.errors import ConfigError
-from dengine.names import addresses_of, reason
-from dengine.schema import split_address
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -15,12 +15,12 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from dengine.logs import Seldom, counted
-from dengine.names import connect
-from dengine.secure import meant
+from dengine._node.resolver import connect
+from dengine._system.logs import Seldom, counted
+from dengine._system.tls_errors import meant
 
 if TYPE_CHECKING:
-    from dengine.tls import Identity
+    from dengine._security.tls import Identity
 
 log = logging.getLogger("dengine.tls")
 

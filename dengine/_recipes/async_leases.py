@@ -10,8 +10,7 @@ from collections.abc import Awaitable, Collection, Coroutine
 from types import TracebackType
 from typing import Any, Protocol, Self
 
-from dengine.errors import ClosedError, Error
-from dengine.leases import (
+from dengine._recipes.leases import (
     ENDED,
     EXTRA_S,
     LAST_S,
@@ -24,6 +23,7 @@ from dengine.leases import (
     time_for,
     to_verify,
 )
+from dengine.errors import ClosedError, Error
 
 
 class AsyncHolder(Protocol):

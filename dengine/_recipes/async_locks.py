@@ -10,9 +10,9 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Any, Protocol, Self, TypeVar
 
-from dengine.async_leases import AsyncLease
-from dengine.errors import ConflictError, Error, LeaseLostError, RequestError, UnavailableError
-from dengine.locks import (
+from dengine._model.types import Bytes
+from dengine._recipes.async_leases import AsyncLease
+from dengine._recipes.locks import (
     AGAIN_S,
     IN_USE,
     LOOK_S,
@@ -25,7 +25,7 @@ from dengine.locks import (
     owner,
     queued,
 )
-from dengine.request import Bytes
+from dengine.errors import ConflictError, Error, LeaseLostError, RequestError, UnavailableError
 
 T = TypeVar("T")
 

@@ -20,6 +20,10 @@ from inspect import Parameter, isasyncgenfunction, iscoroutine, iscoroutinefunct
 from types import TracebackType
 from typing import Any, NamedTuple, Protocol, Self, TypeVar, cast
 
+from dengine._model.outcomes import OUTCOMES, Outcome, Steps, unfenced
+from dengine._model.types import Bytes, as_bytes, fence_of
+from dengine._recipes.leases import Lease
+from dengine._recipes.transact import Seen
 from dengine.errors import (
     ConflictError,
     Error,
@@ -28,10 +32,6 @@ from dengine.errors import (
     RequestError,
     UnavailableError,
 )
-from dengine.leases import Lease
-from dengine.outcome import OUTCOMES, Outcome, Steps, unfenced
-from dengine.request import Bytes, as_bytes, fence_of
-from dengine.transact import Seen
 
 log = logging.getLogger("dengine.locks")
 T = TypeVar("T")

@@ -27,7 +27,7 @@ from dengine import errors
 if TYPE_CHECKING:
     from asyncio import Future, Task
 
-    from dengine._core.base.borders import Change, Event
+    from dengine._core.base.interfaces import Change, Event
 
 AGAIN_S = 0.5  # after a node did not answer
 FAULT = "on_change of a mirror raised an error; the mirror goes on"
@@ -193,7 +193,7 @@ class Copy(Mapping[bytes, bytes]):
 
     def _renew(self, state: State) -> object:
         """After a gap. What came and went in it unseen is no difference."""
-        from dengine._core.base.borders import Change
+        from dengine._core.base.interfaces import Change
 
         items, revision = state
         before = self._items
@@ -205,7 +205,7 @@ class Copy(Mapping[bytes, bytes]):
         return self._tell(revision, changes)
 
     def _tell(self, revision: int, changes: list[Change]) -> object:
-        from dengine._core.base.borders import Event
+        from dengine._core.base.interfaces import Event
 
         if self._on_change is None or not changes:
             return None
@@ -297,7 +297,7 @@ def _follow(known: Callable[[], Mirror | None], read: Callable[[], State],
 def _next(watched: Watched,
           read: Callable[[], State]) -> Event | State | errors.UnavailableError | None:
     """An event, which has no changes if there were none; a new state after a gap; None: closed."""
-    from dengine._core.base.borders import Event
+    from dengine._core.base.interfaces import Event
 
     try:
         try:
@@ -382,7 +382,7 @@ class AsyncMirror(Copy):
         """See the function of this name."""
         from asyncio import sleep
 
-        from dengine._core.base.borders import Event
+        from dengine._core.base.interfaces import Event
 
         try:
             try:

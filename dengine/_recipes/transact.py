@@ -16,9 +16,8 @@ from contextlib import AsyncExitStack, ExitStack
 from contextvars import ContextVar
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
+from dengine._model.types import Bytes, are_apart, as_bytes
 from dengine.errors import ConflictError, RequestError
-from dengine.page import are_apart
-from dengine.request import Bytes, as_bytes
 
 RETRY_S = 60.0  # for all retries of a call without a timeout
 LEAST_RUNS = 5  # before a call gives up, however short its timeout is

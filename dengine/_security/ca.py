@@ -1,7 +1,7 @@
 """A private authority, and the certificates that it signs for nodes and clients.
 
 Decides what stands in them, and that no file is overwritten unasked. The library cryptography makes
-the bytes. Who trusts them, and when, is known to dengine/tls.py.
+the bytes. Who trusts them, and when, is known to dengine/_security/tls.py.
 """
 from __future__ import annotations
 

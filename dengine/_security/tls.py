@@ -16,9 +16,9 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from dengine._system.logs import Seldom, counted
+from dengine.config._schema import split_address
 from dengine.errors import ConfigError
-from dengine.logs import Seldom, counted
-from dengine.schema import split_address
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
@@ -259,7 +259,7 @@ def expiries(found: Mapping[str, list[Certificate]]) -> dict[str, float]:
 
 def chain(own: Certificate, pool: Iterable[Certificate]) -> list[Certificate]:
     """It and its issuers. Of an issuer that was renewed, the one that lasts longest."""
-    from dengine.certificates import is_issued_by
+    from dengine._security.ca import is_issued_by
 
     found, pool = [own], sorted(pool, key=end_of, reverse=True)
     while (issuer := next((c for c in pool if is_issued_by(found[-1], c)), own)) not in found:

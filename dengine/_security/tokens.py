@@ -21,8 +21,8 @@ from functools import lru_cache
 import msgspec
 
 from dengine._core.http.access import Holder, Right
+from dengine._model.names import OWN_FILE
 from dengine.errors import RequestError
-from dengine.login import OWN_FILE
 
 NAME = re.compile("[A-Za-z0-9_-]{1,64}")
 TOKEN = re.compile(rf"({NAME.pattern})\.[A-Za-z0-9_-]{{36}}")

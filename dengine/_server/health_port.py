@@ -1,7 +1,7 @@
 """The health port of a node that runs, of `dengine serve` and of an Engine alike.
 
 It decides when the port answers, and what it ends with. What its requests mean is known to
-dengine/http/health.
+dengine/_server/http/health.
 """
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
 from dengine._core.calls.engine import Gate
-from dengine.access import own_token
-from dengine.audit import Audit
+from dengine._node.ports import let_go
+from dengine._node.transport import open_door
+from dengine._security.audit import Audit
+from dengine._security.tokens import own_token
+from dengine._server.http.admission import Admission
+from dengine._server.http.health import STALLED_MS, Health
+from dengine._server.http.page.view import SAMPLE_S
 from dengine.config import Config, split_address
-from dengine.doors import open_door
-from dengine.http.admission import Admission
-from dengine.http.health import STALLED_MS, Health
-from dengine.http.page.shown import SAMPLE_S
-from dengine.ports import let_go
 
 if TYPE_CHECKING:
     from dengine._core.http.server import HttpServer
-    from dengine.doors import Door
-    from dengine.node import Node
+    from dengine._node.node import Node
+    from dengine._node.transport import Door
 
 log = logging.getLogger("dengine.server")
 

@@ -15,29 +15,30 @@ from typing import TYPE_CHECKING, Any
 
 import uvloop
 
-from dengine import logs, ports
 from dengine._core.http.access import Guard
 from dengine._core.http.server import HttpServer
-from dengine._core.node.turn import Turn
-from dengine.checks import BACKLOG, POLICIES, Checks, admission_to, gate_to, host_names
+from dengine._core.node.driver import Turn
+from dengine._node import ports
+from dengine._node.datadir import allow_files
+from dengine._node.join import cluster_to_join
+from dengine._node.node import Node
+from dengine._node.transport import open_door
+from dengine._security.tls import identity_of
+from dengine._server.health_port import BACKLOG, POLICIES, Checks, admission_to, gate_to, host_names
+from dengine._server.http.application import routes
+from dengine._server.http.idempotency import HANDSHAKES, patience
+from dengine._server.http.routes import Routes
+from dengine._system import logs
+from dengine._system.dirlock import Patience
+from dengine._system.stdio import has_terminal
+from dengine._system.systemd import Systemd
 from dengine.config import Config
-from dengine.doors import open_door
 from dengine.errors import ConfigError, Error, LockedError, RemovedError
-from dengine.http.application import routes
-from dengine.http.copies import HANDSHAKES, patience
-from dengine.http.routes import Routes
-from dengine.join import cluster_to_join
-from dengine.lock import Patience
-from dengine.node import Node
-from dengine.storage import allow_files
-from dengine.streams import has_terminal
-from dengine.systemd import Systemd
-from dengine.tls import identity_of
 
 if TYPE_CHECKING:
-    from dengine.async_runner import AsyncRunner
-    from dengine.doors import Door
-    from dengine.http.tracing import Spans
+    from dengine._machines.async_runner import AsyncRunner
+    from dengine._node.transport import Door
+    from dengine._server.http.tracing import Spans
 
 KEEPALIVE_S = 15            # of silence before a client is probed, and between probes
 ETCD_S = 2.0                # without a leader; clients of etcd then ask another node
@@ -193,7 +194,7 @@ class Service:
             listeners.append(await open_door(business, http, self.node.identity, backlog=BACKLOG))
             await checks.listen(health)
             for each in etcd:
-                from dengine.etcd.gateway import Gateway  # few nodes have one
+                from dengine._server.etcd.gateway import Gateway  # few nodes have one
 
                 gateway = Gateway(gate_to(self.node, self.config, ETCD_S), self.node, self.config,
                                   many, admission)
@@ -280,7 +281,7 @@ def patient(port: socket.socket, idle_timeout_ms: int) -> None:
 
 def runner_of(config: Config, held: contextlib.ExitStack) -> "AsyncRunner":
     """Raises ConfigError."""
-    from dengine.workshop import Workshop, named  # few nodes have one
+    from dengine._machines.worker import Workshop, named  # few nodes have one
 
     workshop = Workshop(named(config.machines))
     held.callback(workshop.close)
@@ -290,7 +291,7 @@ def runner_of(config: Config, held: contextlib.ExitStack) -> "AsyncRunner":
 def spans_of(config: Config, held: contextlib.ExitStack) -> "Spans":
     """Raises ConfigError."""
     try:
-        from dengine.http.tracing import Provider, Spans  # few nodes have it
+        from dengine._server.http.tracing import Provider, Spans  # few nodes have it
 
         provider = Provider(config.cluster.node_id)
     except ModuleNotFoundError as error:

@@ -14,8 +14,8 @@ import logging
 import os
 import time
 
+from dengine._system.stdio import STANDARD
 from dengine.errors import LockedError, StorageError
-from dengine.streams import STANDARD
 
 log = logging.getLogger("dengine.lock")
 

@@ -20,9 +20,9 @@ from contextvars import Context, copy_context
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from dengine._system.log_queue import Spool
+from dengine._system.stdio import write
 from dengine.errors import ConfigError
-from dengine.spool import Spool
-from dengine.streams import write
 
 if TYPE_CHECKING:
     from collections.abc import Hashable

@@ -19,7 +19,7 @@ import threading
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from dengine.logs import Seldom, counted
+from dengine._system.logs import Seldom, counted
 
 if TYPE_CHECKING:
     import asyncio

@@ -19,7 +19,7 @@ from dengine.cli.output import complain, status_of
 MODULES = {
     "init": "init", "serve": "serve", "cluster": "cluster",
     "put": "kv", "get": "kv", "delete": "kv",
-    "list": "listing", "watch": "watching", "status": "status", "config": "config",
+    "list": "listing", "watch": "watch", "status": "status", "config": "config",
     "check": "check", "repair": "repair", "recover": "recover", "rejoin": "rejoin", "log": "log",
     "snapshot": "backup", "backup": "backup", "restore": "backup", "transfer": "transfer",
     "member": "member", "run": "run", "lease": "lease", "upgrade": "upgrade", "token": "token",
@@ -70,7 +70,7 @@ class Root(Group):
 
 def without_secrets(message: str) -> str:
     """Messages quote arguments, and a token may have been given in place of a file or a name."""
-    from dengine.access import redacted  # loads the core
+    from dengine._security.tokens import redacted  # loads the core
 
     return redacted(message)
 

@@ -12,8 +12,8 @@ from urllib.parse import urlsplit
 
 from dengine import errors
 from dengine.client import LONGEST_S
-from dengine.exchange import RAFT
-from dengine.login import login
+from dengine.client._auth import login
+from dengine.client._connection import RAFT
 
 # What a request ends with that was sent and has no whole answer; one not sent is a URLError.
 LOST = (ConnectionError, TimeoutError, BadStatusLine, IncompleteRead)
@@ -90,7 +90,7 @@ def why(error: Exception) -> str:
     """Of a node that was not reached."""
     reason = getattr(error, "reason", error)
     if isinstance(reason, OSError) and hasattr(reason, "library"):  # only TLS has that
-        from dengine.secure import meant
+        from dengine._system.tls_errors import meant
 
         return meant(reason)  # type: ignore[arg-type]
     return str(getattr(reason, "strerror", None) or reason)

@@ -18,22 +18,23 @@ from contextlib import contextmanager, nullcontext, suppress
 import click
 
 from dengine import config as configuration
-from dengine import errors, streams
-from dengine._core.calls.orders import orders, serve
+from dengine import errors
+from dengine._core.calls.machines import orders, serve
 from dengine._core.calls.store import LocalStore
 from dengine._core.inspect.reader import Reader
 from dengine._core.node import control
 from dengine._core.node.restore import restore as make_from
+from dengine._fsck.scan import holder
+from dengine._node.datadir import Directory, Saving, Setup, setup_of
+from dengine._system import stdio
+from dengine._system.dirlock import FILE_MODE, sync_directory
+from dengine._system.paths import typed
 from dengine.cli.admin import opened, refuse_password, url_of
 from dengine.cli.arguments import SECONDS
 from dengine.cli.directory import signals_raise, writable
 from dengine.cli.folder import mistaken
 from dengine.cli.output import complain
 from dengine.cli.progress import Bar
-from dengine.examine import holder
-from dengine.lock import FILE_MODE, sync_directory
-from dengine.paths import typed
-from dengine.storage import Directory, Saving, Setup, setup_of
 
 HEALTH = "http://127.0.0.1:10001"
 PIECE = 1 << 20  # bytes
@@ -109,7 +110,7 @@ def require_source(source: str) -> None:
 
 
 def to_output(source: str, timeout: float) -> None:
-    if "stdout" in streams.closed or sys.stdout.isatty():
+    if "stdout" in stdio.closed or sys.stdout.isatty():
         raise click.UsageError("-: a backup is not for a terminal; write > FILE or | PROGRAM "
                                "behind the command.")
     out, total = sys.stdout.buffer, 0
@@ -273,7 +274,7 @@ def restore(file: str, directory: str, promise_ms: int | None) -> None:
                                   "first, then the new directory")
     require_empty(directory)
     if file == "-":
-        if "stdin" in streams.closed or sys.stdin.isatty():
+        if "stdin" in stdio.closed or sys.stdin.isatty():
             raise click.UsageError("-: no backup comes from standard input; write < FILE behind "
                                    "the command.")
     elif not os.path.isfile(file):

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import click
 
-from dengine.certificates import AUTHORITY, AUTHORITY_DAYS, Wanted, files, make
-from dengine.schema import is_host
+from dengine._security.ca import AUTHORITY, AUTHORITY_DAYS, Wanted, files, make
+from dengine.config._schema import is_host
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 FOLDER = Path("certs")

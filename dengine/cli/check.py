@@ -6,11 +6,11 @@ from dataclasses import asdict
 
 import click
 
+from dengine._fsck.findings import Finding, Severity
+from dengine._fsck.scan import bytes_in, examine, holder
+from dengine._fsck.verify import Examination
 from dengine.cli.folder import require_node
 from dengine.cli.progress import Bar
-from dengine.examine import bytes_in, examine, holder
-from dengine.findings import Finding, Severity
-from dengine.judge import Examination
 
 COLORS = {Severity.FINE: "green", Severity.REPAIRABLE: "yellow", Severity.CORRUPT: "red",
           Severity.UNREADABLE: "red"}

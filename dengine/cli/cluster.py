@@ -16,11 +16,13 @@ from pathlib import Path
 
 import click
 
-from dengine import config, ports, systemd
+from dengine import config
+from dengine._model.names import OWN_FILE
+from dengine._node import ports
+from dengine._system import systemd
+from dengine._system.log_queue import Spool
+from dengine._system.stdio import has_terminal, write
 from dengine.errors import ConfigError
-from dengine.login import OWN_FILE
-from dengine.spool import Spool
-from dengine.streams import has_terminal, write
 
 STOP_SECONDS = 12.0  # beyond the longest request; then what still runs is killed
 POLL_SECONDS = 0.1  # between two looks whether a node is up

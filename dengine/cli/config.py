@@ -6,13 +6,13 @@ from contextlib import suppress
 
 import click
 
-from dengine import ports
 from dengine._core.inspect.reader import PAGE, slot
+from dengine._fsck.scan import holder
+from dengine._node import ports
+from dengine._system.dirlock import ancestors
 from dengine.cli.serve import node_id_option
 from dengine.config import Config, load, reference
 from dengine.errors import ConfigError
-from dengine.examine import holder
-from dengine.lock import ancestors
 
 
 @click.group()
@@ -25,10 +25,10 @@ def config() -> None:
 @node_id_option
 def check(file: str, node_id: int | None) -> None:
     """Say whether a node would start with FILE and the environment, or what is wrong."""
-    from dengine import server
+    from dengine._server import service
 
     c = load(file, {"cluster.node_id": node_id})
-    server.check(c)
+    service.check(c)
     if (owner := owner_of(c.cluster.db_root_dir)) not in (0, c.cluster.node_id):
         raise ConfigError(f"cluster.db_root_dir = {c.cluster.db_root_dir}: belongs to node {owner},"
                           f" not to node {c.cluster.node_id}; name the directory of this node")

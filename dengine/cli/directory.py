@@ -14,9 +14,9 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
+from dengine._node.datadir import Directory, has_node
+from dengine._system.dirlock import ancestors
 from dengine.cli.output import complain
-from dengine.lock import ancestors
-from dengine.storage import Directory, has_node
 
 FOLDERS = ("log", "snapshot")
 

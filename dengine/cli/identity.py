@@ -1,6 +1,6 @@
 """The options by which each command that asks nodes says who it is, and whom it trusts.
 
-They go where clients look for them by default, into the environment: see dengine/login.py.
+They go where clients look for them by default, into the environment: see dengine/client/_auth.py.
 """
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import os
 
 import click
 
-from dengine.login import CA, CERTIFICATE, KEY, TOKEN, TOKEN_FILE
+from dengine.client._auth import CA, CERTIFICATE, KEY, TOKEN, TOKEN_FILE
 
 ASKING = {"endpoint", "health"}  # parameters of commands that ask nodes
 ASKS = {"backup"}  # by a URL that is an argument

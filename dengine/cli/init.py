@@ -1,7 +1,7 @@
 """`dengine init`: from the installed package to nodes that run.
 
 Decides what is asked, what is said, and that nothing is written which a node would refuse. Which
-files there are, `dengine.deploy` decides.
+files there are, `dengine._deploy` decides.
 """
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ import click
 from click.core import ParameterSource
 
 from dengine import config
-from dengine.deploy import program
-from dengine.deploy.plan import (
+from dengine._deploy import program
+from dengine._deploy.plan import (
     COMPOSE,
     CONTAINERS,
     FRONT,
@@ -29,10 +29,11 @@ from dengine.deploy.plan import (
     WAYS,
     Plan,
 )
-from dengine.deploy.ways import STATE, Way, ways
-from dengine.deploy.writing import write
-from dengine.login import CA, OWN_FILE
-from dengine.schema import Strategy
+from dengine._deploy.targets import STATE, Way, ways
+from dengine._deploy.templates import write
+from dengine._model.names import OWN_FILE
+from dengine.client._auth import CA
+from dengine.config._schema import Strategy
 
 CERTIFICATE_DAYS = 825
 STRATEGIES = get_args(Strategy)
@@ -145,7 +146,7 @@ def listed(text: str) -> tuple[str, ...]:
 
 def certificates(plan: Plan, made: list[Way]) -> dict[str, str]:
     """The files to write. The folder's authority stays, and so does each certificate that fits."""
-    from dengine.certificates import Wanted, is_usable, issue  # few need them
+    from dengine._security.ca import Wanted, is_usable, issue  # few need them
 
     hosts: dict[str, tuple[str, ...]] = {}
     for way in made:

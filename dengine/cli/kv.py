@@ -8,7 +8,8 @@ from typing import Any, TypeVar
 
 import click
 
-from dengine import errors, streams
+from dengine import errors
+from dengine._system import stdio
 from dengine.cli.arguments import SECONDS, TextCommand, bytes_of
 from dengine.cli.output import complain, standard_output
 from dengine.client import Client, Consistency
@@ -110,7 +111,7 @@ def asking(endpoint: str, timeout: float, *, write: bool) -> Iterator[Client]:
 
 def standard_input() -> bytes:
     """All of it, for a value of -."""
-    if "stdin" in streams.closed:
+    if "stdin" in stdio.closed:
         raise click.UsageError("-: standard input is closed; give the value itself, or a file with "
                                "< FILE")
     try:

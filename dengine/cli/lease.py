@@ -10,12 +10,12 @@ from typing import Any
 import click
 from rich.table import Table
 
-from dengine import grants
+from dengine._recipes.leases import LONGEST_S, SHORTEST_S
 from dengine.cli.arguments import Group, Seconds
 from dengine.cli.kv import asking, connection
 from dengine.cli.listing import shown
 from dengine.cli.output import complain, console
-from dengine.leases import LONGEST_S, SHORTEST_S
+from dengine.client._commands import leases
 
 
 class LeaseId(click.IntRange):
@@ -36,7 +36,7 @@ def lease() -> None:
 def grant(ttl: float, endpoint: str, timeout: float) -> None:
     """Make a lease and print its id. It ends after SECONDS, unless it is renewed."""
     with asking(endpoint, timeout, write=True) as client:
-        click.echo(client._ask(grants.grant(ttl), None))
+        click.echo(client._ask(leases.grant(ttl), None))
 
 
 @lease.command()
@@ -45,7 +45,7 @@ def grant(ttl: float, endpoint: str, timeout: float) -> None:
 def renew(ids: tuple[int, ...], endpoint: str, timeout: float) -> None:
     """Let the time of leases begin anew."""
     with asking(endpoint, timeout, write=True) as client:
-        gone = client._ask(grants.renew(ids), None)
+        gone = client._ask(leases.renew(ids), None)
     if gone:
         refuse(*gone)
 
@@ -56,7 +56,7 @@ def renew(ids: tuple[int, ...], endpoint: str, timeout: float) -> None:
 def end(lease: int, endpoint: str, timeout: float) -> None:
     """End a lease now, and delete its keys."""
     with asking(endpoint, timeout, write=True) as client:
-        if not client._ask(grants.revoke(lease), None):
+        if not client._ask(leases.revoke(lease), None):
             refuse(lease)
 
 
@@ -66,7 +66,7 @@ def end(lease: int, endpoint: str, timeout: float) -> None:
 def keys(lease: int, endpoint: str, timeout: float) -> None:
     """Print the keys of a lease, a line each, as `dengine list` does."""
     with asking(endpoint, timeout, write=False) as client:
-        found = client._ask(grants.look(lease), None)
+        found = client._ask(leases.look(lease), None)
     if found is None:
         refuse(lease)
     else:
@@ -84,7 +84,7 @@ def list_leases(endpoint: str, timeout: float, *, as_json: bool) -> None:
     start: int | None = 1
     with asking(endpoint, timeout, write=False) as client:
         while start is not None:
-            some, start = client._ask(grants.page(start), None)
+            some, start = client._ask(leases.page(start), None)
             rows += some
     if as_json:
         for row in rows:

@@ -14,7 +14,7 @@ from dengine.cli.arguments import TextCommand, bytes_of, needless_prefix
 from dengine.cli.kv import asking, connecting, consistency_option
 from dengine.cli.output import standard_output
 from dengine.client import Consistency, Items
-from dengine.rows import bounds
+from dengine.client._commands.ranges import bounds
 
 MOST = 10**18  # the highest limit that a node takes
 LITERALS = ("b'", 'b"')  # how bytes begin that are written as Python has them

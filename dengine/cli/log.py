@@ -10,12 +10,12 @@ from typing import Any
 import click
 
 from dengine import errors
+from dengine._fsck.findings import DAMAGED, Segment, Severity
+from dengine._fsck.scan import bytes_in, examine, holder
+from dengine._fsck.verify import MAX_INDEX, Examination
 from dengine.cli.check import state
 from dengine.cli.folder import require_node
 from dengine.cli.progress import Bar
-from dengine.examine import bytes_in, examine, holder
-from dengine.findings import DAMAGED, Segment, Severity
-from dengine.judge import MAX_INDEX, Examination
 
 HEADERS = ("ok", "blank", "damaged", "of a newer format")
 SLOTS = ("ok", "damaged", "of a newer format")

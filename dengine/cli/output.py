@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, BinaryIO
 
 import click
 
-from dengine import streams
+from dengine._system import stdio
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -25,7 +25,7 @@ FAILED = (errno.EPIPE, errno.ENOSPC, errno.EIO, errno.EDQUOT, errno.EFBIG, errno
 
 def standard_output() -> BinaryIO:
     """For bytes. Raises OSError where it was closed at the start: else all would seem well."""
-    if "stdout" in streams.closed:
+    if "stdout" in stdio.closed:
         raise OSError(errno.EBADF, "standard output is closed")
     return sys.stdout.buffer
 

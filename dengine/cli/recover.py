@@ -7,13 +7,13 @@ import click
 
 from dengine import config as configuration
 from dengine import errors
+from dengine._fsck.scan import bytes_in, examine, holder
+from dengine._node.datadir import Setup, setup_of
+from dengine._system.paths import typed
 from dengine.cli.backup import promise, require_empty
 from dengine.cli.directory import writable
 from dengine.cli.folder import mistaken
 from dengine.cli.progress import Bar
-from dengine.examine import bytes_in, examine, holder
-from dengine.paths import typed
-from dengine.storage import Setup, setup_of
 
 
 @click.command()

@@ -12,14 +12,14 @@ import click
 from dengine import config as configuration
 from dengine import errors
 from dengine._core.node.restore import rejoin as make_meta
+from dengine._fsck.findings import Severity
+from dengine._fsck.scan import bytes_in, examine, holder
+from dengine._fsck.verify import Examination
+from dengine._node.datadir import Setup, setup_of
 from dengine.cli.admin import opened, url_of
 from dengine.cli.directory import writable
 from dengine.cli.folder import mistaken
 from dengine.cli.progress import Bar
-from dengine.examine import bytes_in, examine, holder
-from dengine.findings import Severity
-from dengine.judge import Examination
-from dengine.storage import Setup, setup_of
 
 HEALTH_S = 5.0
 

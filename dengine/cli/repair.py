@@ -15,15 +15,15 @@ import click
 from dengine import config as configuration
 from dengine import errors
 from dengine._core.node import control, restore
+from dengine._fsck.findings import END, Severity
+from dengine._fsck.scan import bytes_in, examine, holder
+from dengine._fsck.verify import Examination
+from dengine._node.datadir import Setup, setup_of
+from dengine._system.paths import typed
 from dengine.cli.backup import synced
 from dengine.cli.check import line
 from dengine.cli.directory import writable
 from dengine.cli.progress import Bar
-from dengine.examine import bytes_in, examine, holder
-from dengine.findings import END, Severity
-from dengine.judge import Examination
-from dengine.paths import typed
-from dengine.storage import Setup, setup_of
 
 
 @click.command()

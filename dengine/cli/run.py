@@ -18,14 +18,14 @@ from types import FrameType
 
 import click
 
-from dengine.cli import keeper
+from dengine._recipes.leases import HELD, LONGEST_S, SHORTEST_S
+from dengine._recipes.locks import Lock
+from dengine.cli import watchdog
 from dengine.cli.arguments import Seconds, bytes_of
 from dengine.cli.kv import connecting
 from dengine.cli.output import complain
 from dengine.client import Client
 from dengine.errors import LeaseLostError
-from dengine.leases import HELD, LONGEST_S, SHORTEST_S
-from dengine.locks import Lock
 
 # Of the TTL after the last renewal was sent: then the command is dead. Somebody else may lead after
 # 0.9 of it, if the clock of a leader runs faster by a tenth.
@@ -56,7 +56,7 @@ def run(name: str, ttl: float, endpoint: str, timeout: float, command: tuple[str
         complain(f"{command[0]}: {'it cannot be executed' if there else 'no such command'}; "
                  "nothing was started")
         context.exit(NOT_EXECUTABLE if there else NOT_FOUND)
-    keeper.adopt()
+    watchdog.adopt()
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))  # and give up the place
     with Client(endpoint, timeout) as client:
         while True:
@@ -93,26 +93,26 @@ class Kept:
                 self.channel.close()  # then the keeper ends it all
                 process.wait()
         if not said:
-            keeper.kill_all()
+            watchdog.kill_all()
             complain(f"{self.command[0]} was killed, because its keeper was, process {process.pid}")
             return 128 + signal.SIGKILL
-        how, status = keeper.ENDED.unpack(said)
-        if how == keeper.NOT_STARTED:
+        how, status = watchdog.ENDED.unpack(said)
+        if how == watchdog.NOT_STARTED:
             complain(f"{self.command[0]}: {os.strerror(status)}; nothing was started")
             return NOT_EXECUTABLE
-        if how == keeper.LATE:
+        if how == watchdog.LATE:
             return 128 + self.stopped_by if self.stopped_by else None
         return int(128 - status if status < 0 else status)
 
     def start(self) -> subprocess.Popen[bytes]:
         name, token = self.lock.fence
         self.told = self.until()
-        before = signal.pthread_sigmask(signal.SIG_BLOCK, keeper.PASSED)  # until it is ready
+        before = signal.pthread_sigmask(signal.SIG_BLOCK, watchdog.PASSED)  # until it is ready
         try:
             with self.theirs:
                 self.theirs.set_inheritable(True)
                 return subprocess.Popen(
-                    [sys.executable, "-I", "-S", keeper.__file__, str(self.theirs.fileno()),
+                    [sys.executable, "-I", "-S", watchdog.__file__, str(self.theirs.fileno()),
                      str(self.told), str(min(GRACE * self.ttl, GRACE_MOST_S)), *self.command],
                     env={**os.environ, "DENGINE_LOCK": os.fsdecode(name),
                          "DENGINE_TOKEN": str(token)}, close_fds=False)
@@ -122,7 +122,7 @@ class Kept:
     def until(self) -> float:
         """When the command has to be dead."""
         renewed = self.lock.renewed
-        if self.lock.lost and keeper.now() < renewed + HELD * self.ttl:
+        if self.lock.lost and watchdog.now() < renewed + HELD * self.ttl:
             return 0.0  # somebody has ended the lease: another one may lead already
         return renewed + DEAD * self.ttl
 
@@ -133,16 +133,16 @@ class Kept:
 
     def last_word(self) -> bytes:
         try:
-            return self.channel.recv(keeper.ENDED.size)
+            return self.channel.recv(watchdog.ENDED.size)
         except ConnectionResetError:  # told once, if it ended without reading all that it was told
-            return self.channel.recv(keeper.ENDED.size)
+            return self.channel.recv(watchdog.ENDED.size)
 
     def tell_time(self) -> None:
         """The keeper counts for itself, should this process stand still."""
         until = self.until()
         if until != self.told:
             self.told = until
-            self.tell(keeper.UNTIL.pack(0, until))
+            self.tell(watchdog.UNTIL.pack(0, until))
 
     def tell(self, what: bytes) -> None:
         with suppress(OSError):  # it has ended
@@ -155,9 +155,9 @@ class Kept:
             if number in (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT):
                 self.stopped_by = number
             if number not in (signal.SIGINT, signal.SIGQUIT) or not in_foreground():
-                self.tell(keeper.SIGNAL.pack(1, number))
+                self.tell(watchdog.SIGNAL.pack(1, number))
 
-        before = {number: signal.signal(number, tell) for number in keeper.PASSED
+        before = {number: signal.signal(number, tell) for number in watchdog.PASSED
                   if signal.getsignal(number) is not signal.SIG_IGN}
         try:
             yield

@@ -10,7 +10,9 @@ from contextlib import suppress
 
 import click
 
-from dengine import config, logs, ports
+from dengine import config
+from dengine._node import ports
+from dengine._system import logs
 from dengine.errors import ConfigError
 
 
@@ -66,6 +68,6 @@ def serve(file: str | None, config_path: str | None, node_id: int | None, host: 
     logs.setup(level, settings.cluster.node_id)
     with suppress(ports.NoAddressError):  # reported by the server, with exit status 1
         ports.check(settings)
-    from dengine import server
+    from dengine._server import service
 
-    click.get_current_context().exit(server.run(settings, level))
+    click.get_current_context().exit(service.run(settings, level))

@@ -25,7 +25,7 @@ from dengine.cli import admin
 from dengine.cli.admin import why
 from dengine.cli.arguments import SECONDS, Seconds
 from dengine.cli.output import console
-from dengine.exchange import RAFT
+from dengine.client._connection import RAFT
 
 HEALTH = "http://127.0.0.1:10001,http://127.0.0.1:10002,http://127.0.0.1:10003"
 PORT = "health port"

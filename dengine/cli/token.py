@@ -15,12 +15,12 @@ import click
 from rich.table import Column, Table
 
 from dengine import errors
-from dengine.access import OWN, RIGHTS, check_name, hashed, new_token
+from dengine._security.tokens import OWN, RIGHTS, check_name, hashed, new_token
 from dengine.cli.admin import opened, url_of
 from dengine.cli.arguments import SECONDS, Group, bytes_of
 from dengine.cli.output import console
 from dengine.cli.status import HEALTH
-from dengine.login import login
+from dengine.client._auth import login
 
 PATH = "/admin/tokens"
 

@@ -15,10 +15,10 @@ from dengine.cli.kv import connecting
 from dengine.cli.listing import shown
 from dengine.cli.output import standard_output
 from dengine.client import Client, Watch
-from dengine.rows import bounds
+from dengine.client._commands.ranges import bounds
 
 if TYPE_CHECKING:
-    from dengine._core.base.borders import Event
+    from dengine._core.base.interfaces import Event
 
 
 @click.command(cls=TextCommand)

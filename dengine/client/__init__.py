@@ -1,7 +1,7 @@
 """A blocking client over HTTP: keys and ranges of a cluster, through any of its nodes.
 
-Decides how a thread waits. What is asked and what an answer is to the caller, `dengine.request` and
-`dengine.pages` know; who is asked, and what is repeated, `dengine.call`. It loads nothing of the
+Decides how a thread waits. What is asked and what an answer is to the caller, `dengine.client._commands.kv` and
+`dengine.pages` know; who is asked, and what is repeated, `dengine.client._retry`. It loads nothing of the
 engine.
 """
 from __future__ import annotations
@@ -14,29 +14,29 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, get_args, overload
 
-from dengine import grants, request, rows, transact, txn
-from dengine.batches import Batch
-from dengine.call import LONGEST_S, REPEAT_S
+from dengine._model.arguments import check_watch
+from dengine._model.outcomes import Outcome, Steps
+from dengine._model.types import MOST_ITEMS, Bytes, Item, Page
+from dengine._recipes import transact
+from dengine._recipes.leases import Lease, Renewer
+from dengine._recipes.locks import AGAIN_S, Lock, Place, ahead_in, fenced, lead
+from dengine._recipes.mirrors import QUIET_S, Mirror, State
+from dengine._recipes.transact import Seen, Transaction
+from dengine.client._auth import File
+from dengine.client._base import Nodes
+from dengine.client._commands import kv, leases, ranges, txn
+from dengine.client._commands.batch import Batch
+from dengine.client._commands.kv import Consistency, Request
+from dengine.client._commands.machines import RemoteCalls
+from dengine.client._commands.ranges import Pair, Rows, bounds
+from dengine.client._commands.watch import Feed
+from dengine.client._connection import Rest
+from dengine.client._retry import LONGEST_S, REPEAT_S
 from dengine.errors import RequestError
-from dengine.events import check_watch
-from dengine.exchange import Rest
-from dengine.feed import Feed
-from dengine.item import Item
-from dengine.leases import Lease, Renewer
-from dengine.locks import AGAIN_S, Lock, Place, ahead_in, fenced, lead
-from dengine.login import File
-from dengine.mirrors import QUIET_S, Mirror, State
-from dengine.nodes import Nodes
-from dengine.outcome import Outcome, Steps
-from dengine.page import MOST_ITEMS, Page
-from dengine.remote import RemoteCalls
-from dengine.request import Bytes, Consistency, Request
-from dengine.rows import Pair, Rows, bounds
-from dengine.transact import Seen, Transaction
 
 if TYPE_CHECKING:
-    from dengine._core.base.borders import Entry, Event
-    from dengine.machines import Machine
+    from dengine._core.base.interfaces import Entry, Event
+    from dengine._machines.base import Machine
 
 __all__ = ["LONGEST_S", "REPEAT_S", "Client", "Consistency", "Page"]
 POLL_MS = 1e6  # at most, at once
@@ -73,8 +73,8 @@ class Client(Nodes):
         there is no such key; else `ConflictError`. `ttl`: the key ends after so many seconds;
         `lease`: with that one. `fence`: only while that lock is held; else `LeaseLostError`.
         `if_match` and `if_none_match` are older names for `if_revision`."""
-        wanted = request.condition(if_revision, if_match, if_none_match)
-        return self._ask(request.put(key, value, wanted, ttl, lease, fence), timeout)
+        wanted = kv.condition(if_revision, if_match, if_none_match)
+        return self._ask(kv.put(key, value, wanted, ttl, lease, fence), timeout)
 
     @overload
     def get(self, key: Bytes, default: None = None, *, consistency: Consistency | None = None,
@@ -90,18 +90,18 @@ class Client(Nodes):
                           f"version on it is the default value: write consistency={default!r}",
                           DeprecationWarning, stacklevel=2)
             default, consistency = None, default
-        return self._ask(request.get(key, default, consistency), timeout)
+        return self._ask(kv.get(key, default, consistency), timeout)
 
     def entry(self, key: Bytes, consistency: Consistency | None = None, *,
               timeout: float | None = None) -> Entry | None:
         """The value with its revisions, or None."""
-        return self._ask(request.entry(key, consistency), timeout)
+        return self._ask(kv.entry(key, consistency), timeout)
 
     def delete(self, key: Bytes, *, if_revision: int | None = None, fence: Any = None,
                timeout: float | None = None, if_match: int | None = None) -> bool:
         """Whether there was such a key. `if_match` is an older name for `if_revision`."""
-        wanted = request.condition(if_revision, if_match, False)
-        return self._ask(request.delete(key, wanted, fence), timeout)
+        wanted = kv.condition(if_revision, if_match, False)
+        return self._ask(kv.delete(key, wanted, fence), timeout)
 
     # ------------------------------------------------------------------------------ transactions
     def add(self, key: Bytes, n: int = 1, *, ttl: float | None = None,
@@ -158,7 +158,7 @@ class Client(Nodes):
              timeout: float | None = None) -> Item | None:
         """All that is known of a key: Item(value, create_revision, mod_revision, version, lease,
         remaining), or None."""
-        return self._ask(grants.item(key, consistency), timeout)
+        return self._ask(leases.item(key, consistency), timeout)
 
     def lease(self, ttl: float = 10, *, timeout: float | None = None) -> Lease:
         """Keys that go when this process does: `with client.lease() as lease: client.put(key,
@@ -166,16 +166,16 @@ class Client(Nodes):
         return Lease(self, ttl, timeout)
 
     def _grant(self, ttl: float, timeout: float | None) -> int:
-        return self._ask(grants.grant(ttl), timeout)
+        return self._ask(leases.grant(ttl), timeout)
 
     def _renew(self, ids: Collection[int], timeout: float) -> Collection[int]:
-        return self._ask(grants.renew(ids), min(timeout, self._timeout))
+        return self._ask(leases.renew(ids), min(timeout, self._timeout))
 
     def _revoke(self, id: int, timeout: float | None) -> bool:
-        return self._ask(grants.revoke(id), timeout)
+        return self._ask(leases.revoke(id), timeout)
 
     def _keys_of(self, id: int, timeout: float | None) -> list[bytes]:
-        return self._ask(grants.look(id), timeout) or []
+        return self._ask(leases.look(id), timeout) or []
 
     # ------------------------------------------------------------------------------------- locks
     def lock(self, name: Bytes, ttl: float = 10, timeout: float | None = None) -> Lock:
@@ -192,8 +192,8 @@ class Client(Nodes):
     def _place(self, prefix: bytes, key: bytes, token: int, timeout: float) -> Place:
         seconds = min(timeout, self._timeout)
         with suppress(RequestError):  # a node of version 0.2 does not have the route
-            return self._ask(grants.place(key, token), seconds)
-        found = self._ask(rows.entries(bounds(prefix, b"", None, None, False, "linearizable")),
+            return self._ask(leases.place(key, token), seconds)
+        found = self._ask(ranges.entries(bounds(prefix, b"", None, None, False, "linearizable")),
                           seconds)
         return Place(ahead_in(Items(found, seconds), key, token), found.revision)
 
@@ -214,14 +214,14 @@ class Client(Nodes):
         are at this call, whatever is written then. `timeout`: for the first one, and for each
         silence afterwards."""
         wanted = bounds(prefix, start, end, limit, reverse, consistency)
-        return Items(self._ask(rows.items(wanted), timeout), self._seconds(timeout))
+        return Items(self._ask(ranges.items(wanted), timeout), self._seconds(timeout))
 
     def keys(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
              limit: int | None = None, reverse: bool = False,
              consistency: Consistency | None = None, timeout: float | None = None) -> Items[bytes]:
         """Keys in order; see `items`."""
         wanted = bounds(prefix, start, end, limit, reverse, consistency)
-        return Items(self._ask(rows.keys(wanted), timeout), self._seconds(timeout))
+        return Items(self._ask(ranges.keys(wanted), timeout), self._seconds(timeout))
 
     def values(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
                limit: int | None = None, reverse: bool = False,
@@ -229,14 +229,14 @@ class Client(Nodes):
                timeout: float | None = None) -> Items[bytes]:
         """Values in the order of their keys; see `items`."""
         wanted = bounds(prefix, start, end, limit, reverse, consistency)
-        return Items(self._ask(rows.values(wanted), timeout), self._seconds(timeout))
+        return Items(self._ask(ranges.values(wanted), timeout), self._seconds(timeout))
 
     def count(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
               limit: int | None = None, reverse: bool = False,
               consistency: Consistency | None = None, timeout: float | None = None) -> int:
         """How many keys `items` of the same arguments gives."""
         wanted = bounds(prefix, start, end, limit, reverse, consistency)
-        return self._ask(rows.count(wanted), timeout)
+        return self._ask(ranges.count(wanted), timeout)
 
     def scan(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
              limit: int | None = None, reverse: bool = False,
@@ -247,7 +247,7 @@ class Client(Nodes):
         `next` is the `start` of the next page or, in reverse, its `end`; None: nothing is left.
         """
         wanted = bounds(prefix, start, end, limit, reverse, consistency, MOST_ITEMS)
-        return self._ask(rows.page(wanted), timeout)
+        return self._ask(ranges.page(wanted), timeout)
 
     # ------------------------------------------------------------------------------------- changes
     def watch(self, key: Bytes | None = None, *, prefix: Bytes | None = None,
@@ -270,7 +270,7 @@ class Client(Nodes):
         """A read-only dict of the keys that begin with `prefix`, kept up to date: see Store.mirror.
         While no node answers, it stays as it is."""
         def read() -> State:
-            found = self._ask(rows.items(bounds(prefix, b"", None, None, False, None)), None)
+            found = self._ask(ranges.items(bounds(prefix, b"", None, None, False, None)), None)
             return State(dict(Items(found, self._timeout)), found.revision)
 
         return Mirror(read, lambda since: self.watch(prefix=prefix, since=since, timeout=QUIET_S),
@@ -318,7 +318,7 @@ class _Reader:
 
     def range(self, prefix: bytes, start: bytes, end: bytes) -> Iterator[Seen]:
         wanted = bounds(prefix, start, end, None, False, "linearizable")
-        return Items(self._client._ask(rows.entries(wanted), self._timeout),
+        return Items(self._client._ask(ranges.entries(wanted), self._timeout),
                      self._client._seconds(self._timeout))
 
 

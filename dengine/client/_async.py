@@ -21,30 +21,30 @@ from collections.abc import (
 )
 from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 
-from dengine import grants, request, rows, transact, txn
-from dengine.async_leases import AsyncLease, AsyncRenewer
-from dengine.async_locks import AsyncLock, lead
-from dengine.batches import DEFAULTS, LIMITS, AsyncBatch, Limits
-from dengine.call import LONGEST_S
+from dengine._model.arguments import check_watch
+from dengine._model.outcomes import Outcome, Steps
+from dengine._model.types import MOST_ITEMS, Bytes, Item, Page
+from dengine._recipes import transact
+from dengine._recipes.async_leases import AsyncLease, AsyncRenewer
+from dengine._recipes.async_locks import AsyncLock, lead
+from dengine._recipes.locks import AGAIN_S, Place, ahead_in, fenced
+from dengine._recipes.mirrors import QUIET_S, AsyncMirror, State
+from dengine._recipes.transact import AsyncTransaction, Seen
+from dengine.client._auth import File
+from dengine.client._base import Nodes
+from dengine.client._commands import kv, leases, ranges, txn
+from dengine.client._commands.batch import DEFAULTS, LIMITS, AsyncBatch, Limits
+from dengine.client._commands.kv import Consistency, Request
+from dengine.client._commands.machines import RemoteCalls
+from dengine.client._commands.ranges import Pair, Rows, bounds
+from dengine.client._commands.watch import Feed
+from dengine.client._connection import Rest
+from dengine.client._retry import LONGEST_S
 from dengine.errors import Error, OverloadedError, RequestError
-from dengine.events import check_watch
-from dengine.exchange import Rest
-from dengine.feed import Feed
-from dengine.item import Item
-from dengine.locks import AGAIN_S, Place, ahead_in, fenced
-from dengine.login import File
-from dengine.mirrors import QUIET_S, AsyncMirror, State
-from dengine.nodes import Nodes
-from dengine.outcome import Outcome, Steps
-from dengine.page import MOST_ITEMS, Page
-from dengine.remote import RemoteCalls
-from dengine.request import Bytes, Consistency, Request
-from dengine.rows import Pair, Rows, bounds
-from dengine.transact import AsyncTransaction, Seen
 
 if TYPE_CHECKING:
-    from dengine._core.base.borders import Entry, Event
-    from dengine.machines import Machine
+    from dengine._core.base.interfaces import Entry, Event
+    from dengine._machines.base import Machine
 
 TIMER_S = 1e6  # at most, at once
 LIMITS_S = 60.0  # for which the limits of the nodes are cached
@@ -82,7 +82,7 @@ class AsyncClient(Nodes):
         """The revision of the write. `if_revision`: only if this is the key's `mod_revision`, 0:
         there is no such key; else `ConflictError`. `ttl`: the key ends after so many seconds;
         `lease`: with that one. `fence`: only while that lock is held; else `LeaseLostError`."""
-        return await self._ask(request.put(key, value, if_revision, ttl, lease, fence), timeout)
+        return await self._ask(kv.put(key, value, if_revision, ttl, lease, fence), timeout)
 
     @overload
     async def get(self, key: Bytes, default: None = None, *,
@@ -94,17 +94,17 @@ class AsyncClient(Nodes):
     async def get(self, key: Bytes, default: Any = None, *,
                   consistency: Consistency | None = None, timeout: float | None = None) -> Any:
         """The value, or `default`. Without a consistency the node's default decides."""
-        return await self._ask(request.get(key, default, consistency), timeout)
+        return await self._ask(kv.get(key, default, consistency), timeout)
 
     async def entry(self, key: Bytes, *, consistency: Consistency | None = None,
                     timeout: float | None = None) -> Entry | None:
         """The value with its revisions, or None."""
-        return await self._ask(request.entry(key, consistency), timeout)
+        return await self._ask(kv.entry(key, consistency), timeout)
 
     async def delete(self, key: Bytes, *, if_revision: int | None = None, fence: Any = None,
                      timeout: float | None = None) -> bool:
         """Whether there was such a key."""
-        return await self._ask(request.delete(key, if_revision, fence), timeout)
+        return await self._ask(kv.delete(key, if_revision, fence), timeout)
 
     # ------------------------------------------------------------------------------ transactions
     async def add(self, key: Bytes, n: int = 1, *, ttl: float | None = None,
@@ -173,7 +173,7 @@ class AsyncClient(Nodes):
                    timeout: float | None = None) -> Item | None:
         """All that is known of a key: Item(value, create_revision, mod_revision, version, lease,
         remaining), or None."""
-        return await self._ask(grants.item(key, consistency), timeout)
+        return await self._ask(leases.item(key, consistency), timeout)
 
     def lease(self, ttl: float = 10, *, timeout: float | None = None) -> AsyncLease:
         """Keys that go when this task does: `async with client.lease() as lease: await
@@ -182,16 +182,16 @@ class AsyncClient(Nodes):
         return AsyncLease(self, ttl, timeout)
 
     async def _grant(self, ttl: float, timeout: float | None) -> int:
-        return await self._ask(grants.grant(ttl), timeout, for_lease=True)
+        return await self._ask(leases.grant(ttl), timeout, for_lease=True)
 
     async def _renew(self, ids: Collection[int], timeout: float) -> Collection[int]:
-        return await self._drive(grants.renew(ids), min(timeout, self._timeout))
+        return await self._drive(leases.renew(ids), min(timeout, self._timeout))
 
     async def _revoke(self, id: int, timeout: float | None) -> bool:
-        return await self._ask(grants.revoke(id), timeout, for_lease=True)
+        return await self._ask(leases.revoke(id), timeout, for_lease=True)
 
     async def _keys_of(self, id: int, timeout: float | None) -> list[bytes]:
-        return await self._ask(grants.look(id), timeout) or []
+        return await self._ask(leases.look(id), timeout) or []
 
     # ------------------------------------------------------------------------------------- locks
     def lock(self, name: Bytes, ttl: float = 10, timeout: float | None = None) -> AsyncLock:
@@ -209,9 +209,9 @@ class AsyncClient(Nodes):
     async def _place(self, prefix: bytes, key: bytes, token: int, timeout: float) -> Place:
         seconds = min(timeout, self._timeout)
         with contextlib.suppress(RequestError):  # a node of version 0.2 does not have the route
-            return await self._ask(grants.place(key, token), seconds, for_lease=True)
+            return await self._ask(leases.place(key, token), seconds, for_lease=True)
         wanted = bounds(prefix, b"", None, None, False, "linearizable")
-        found = AsyncItems(lambda: self._ask(rows.entries(wanted), seconds), seconds)
+        found = AsyncItems(lambda: self._ask(ranges.entries(wanted), seconds), seconds)
         return Place(ahead_in(await found, key, token), found.revision)
 
     def _watch_key(self, key: bytes, since: int, timeout: float) -> AsyncWatch:
@@ -219,7 +219,7 @@ class AsyncClient(Nodes):
         return AsyncWatch(feed, lambda wanted: self._drive(wanted, AGAIN_S), timeout)
 
     async def _lock_entry(self, key: bytes, timeout: float) -> Any:
-        return await self._drive(request.entry(key, "linearizable"), timeout)
+        return await self._drive(kv.entry(key, "linearizable"), timeout)
 
     # ------------------------------------------------------------------------------------- ranges
     def items(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
@@ -233,7 +233,7 @@ class AsyncClient(Nodes):
         when the first is asked for. `timeout`: for the first one, and for each silence afterwards.
         """
         wanted = bounds(prefix, start, end, limit, reverse, consistency)
-        return AsyncItems(lambda: self._ask(rows.items(wanted), timeout), self._seconds(timeout))
+        return AsyncItems(lambda: self._ask(ranges.items(wanted), timeout), self._seconds(timeout))
 
     def keys(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
              limit: int | None = None, reverse: bool = False,
@@ -241,7 +241,7 @@ class AsyncClient(Nodes):
              timeout: float | None = None) -> AsyncItems[bytes]:
         """Keys in order; see `items`."""
         wanted = bounds(prefix, start, end, limit, reverse, consistency)
-        return AsyncItems(lambda: self._ask(rows.keys(wanted), timeout), self._seconds(timeout))
+        return AsyncItems(lambda: self._ask(ranges.keys(wanted), timeout), self._seconds(timeout))
 
     def values(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
                limit: int | None = None, reverse: bool = False,
@@ -249,14 +249,14 @@ class AsyncClient(Nodes):
                timeout: float | None = None) -> AsyncItems[bytes]:
         """Values in the order of their keys; see `items`."""
         wanted = bounds(prefix, start, end, limit, reverse, consistency)
-        return AsyncItems(lambda: self._ask(rows.values(wanted), timeout), self._seconds(timeout))
+        return AsyncItems(lambda: self._ask(ranges.values(wanted), timeout), self._seconds(timeout))
 
     async def count(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
                     limit: int | None = None, reverse: bool = False,
                     consistency: Consistency | None = None, timeout: float | None = None) -> int:
         """How many keys `items` of the same arguments gives."""
         wanted = bounds(prefix, start, end, limit, reverse, consistency)
-        return await self._ask(rows.count(wanted), timeout)
+        return await self._ask(ranges.count(wanted), timeout)
 
     async def scan(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
                    limit: int | None = None, reverse: bool = False,
@@ -267,7 +267,7 @@ class AsyncClient(Nodes):
         `next` is the `start` of the next page or, in reverse, its `end`; None: nothing is left.
         """
         wanted = bounds(prefix, start, end, limit, reverse, consistency, MOST_ITEMS)
-        return await self._ask(rows.page(wanted), timeout)
+        return await self._ask(ranges.page(wanted), timeout)
 
     # ------------------------------------------------------------------------------------- changes
     def watch(self, key: Bytes | None = None, *, prefix: Bytes | None = None,
@@ -285,7 +285,7 @@ class AsyncClient(Nodes):
         with` lasts: see Store.mirror. While no node answers, it stays as it is."""
         async def read() -> State:
             wanted = bounds(prefix, b"", None, None, False, None)
-            found = await self._ask(rows.items(wanted), None)
+            found = await self._ask(ranges.items(wanted), None)
 
             async def taken() -> Rows[Pair]:
                 return found
@@ -378,7 +378,7 @@ class _Reader:
 
     async def range(self, prefix: bytes, start: bytes, end: bytes) -> list[Seen]:
         wanted = bounds(prefix, start, end, None, False, "linearizable")
-        return await AsyncItems(lambda: self._client._ask(rows.entries(wanted), self._timeout),
+        return await AsyncItems(lambda: self._client._ask(ranges.entries(wanted), self._timeout),
                                 self._client._seconds(self._timeout))
 
 

@@ -18,11 +18,11 @@ if TYPE_CHECKING:
     import ssl
     from socket import socket
 
-    from dengine.secure import Secure
+    from dengine.client._tls import Secure
 
 File = str | os.PathLike[str]
 TOKEN, TOKEN_FILE = "DENGINE_ACCESS_TOKEN", "DENGINE_TOKEN_FILE"
-OWN_FILE = "admin.token"  # of the operator of a node, in the directory of its data
+
 CA, CERTIFICATE, KEY = "DENGINE_CA", "DENGINE_CERTIFICATE", "DENGINE_KEY"
 
 
@@ -46,7 +46,7 @@ class Login(NamedTuple):
 
     def secure(self, host: str) -> Callable[[socket], Secure]:
         """What makes a connection to that host one with TLS. Raises ConfigError."""
-        from dengine.secure import Secure
+        from dengine.client._tls import Secure
 
         known = [context_of(self, *self.stamps())]
 

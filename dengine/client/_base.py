@@ -10,11 +10,12 @@ import weakref
 from collections.abc import Sequence
 from typing import TypeVar
 
-from dengine import errors, spans
-from dengine.call import Call, Steps, Usual
-from dengine.endpoint import Endpoint
-from dengine.login import File, login
-from dengine.request import Request
+from dengine import errors
+from dengine.client import _tracing
+from dengine.client._auth import File, login
+from dengine.client._commands.kv import Request
+from dengine.client._endpoint import Endpoint
+from dengine.client._retry import Call, Steps, Usual
 
 T = TypeVar("T")
 
@@ -51,7 +52,7 @@ class Nodes:
 
     def _steps(self, request: Request[T], timeout: float,
                poll: select.poll | select.epoll) -> Steps[T]:
-        return spans.steps(Call(self._endpoints, timeout, self._usual, request, poll))
+        return _tracing.steps(Call(self._endpoints, timeout, self._usual, request, poll))
 
     def _close(self) -> None:
         """Connections that are used now are closed when their calls end."""

@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 import httptools
 
-from dengine import streams
+from dengine._system import stdio
 from dengine.errors import ForkedError
 
 if TYPE_CHECKING:
-    from dengine.secure import Secure
+    from dengine.client._tls import Secure
 
 PIECE = 1 << 16  # bytes read at once
 KEEP_S = 10.0  # a connection that was idle for longer is not used again: nodes close it after 15 s
@@ -84,7 +84,7 @@ class Connection:
         self.process = os.getpid()
         self.used = time.monotonic()
         try:
-            streams.hold()
+            stdio.hold()
             sock = self.sock = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
         except OSError as error:  # no IPv6 here, or too many open files
             raise Lost(error.strerror or str(error)) from None

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from dengine import errors
-from dengine.exchange import Connection, Lookup, Lost, addresses_of
-from dengine.login import Login
+from dengine.client._auth import Login
+from dengine.client._connection import Connection, Lookup, Lost, addresses_of
 
 if TYPE_CHECKING:
-    from dengine.secure import Secure
+    from dengine.client._tls import Secure
 
 PORTS = {"http": 80, "https": 443}
 

@@ -10,8 +10,8 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from dengine import errors
-from dengine.exchange import Answer
-from dengine.outcome import OUTCOMES, Meaning, Then, sentence
+from dengine._model.outcomes import OUTCOMES, Meaning, Then, sentence
+from dengine.client._connection import Answer
 
 ERRORS = [row for row in OUTCOMES.values() if row.error is not None]
 # Where something between us answers, without a code of ours: the first row of a status counts.

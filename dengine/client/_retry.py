@@ -14,11 +14,20 @@ from collections.abc import Generator, Sequence
 from typing import Generic, TypeVar
 
 from dengine import errors
-from dengine.endpoint import Endpoint, Place
-from dengine.exchange import MALFORMED, Answer, Connection, Copies, Lookup, Lost, Rest, WrongPort
-from dengine.outcome import OUTCOMES, Data, Meaning, Then
-from dengine.reply import HTTP_PORT, error_of, refusal_in
-from dengine.request import Request
+from dengine._model.outcomes import OUTCOMES, Data, Meaning, Then
+from dengine.client._commands.kv import Request
+from dengine.client._connection import (
+    MALFORMED,
+    Answer,
+    Connection,
+    Copies,
+    Lookup,
+    Lost,
+    Rest,
+    WrongPort,
+)
+from dengine.client._endpoint import Endpoint, Place
+from dengine.client._response import HTTP_PORT, error_of, refusal_in
 
 REPEAT_S = 10.0
 # Who says nothing for so long may be dead: another is asked as well. Short enough that within the

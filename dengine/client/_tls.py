@@ -1,13 +1,15 @@
 """TLS for a client: a socket that never waits, with what is said on it encrypted.
 
 Decides when the handshake goes on, and what its failures are called. Whom to trust, and who this
-client is, `dengine.login` says.
+client is, `dengine.client._auth` says.
 """
 from __future__ import annotations
 
 import socket
 import ssl
 from contextlib import suppress
+
+from dengine._system.tls_errors import meant
 
 PIECE = 1 << 16  # bytes that are encrypted, or read, at once
 # What a server says that did not take the client: then it has read no request.
@@ -105,29 +107,3 @@ class Secure:
 
     def setsockopt(self, level: int, option: int, value: bytes) -> None:
         self.sock.setsockopt(level, option, value)
-
-
-def meant(error: ssl.SSLError, authority: str = "ca") -> str:
-    """What to do about a handshake that failed, for whoever knows no OpenSSL. `authority`: the
-    setting that says whom this side trusts."""
-    reason = str(getattr(error, "reason", None) or error).replace("_", " ").lower()
-    why = getattr(error, "verify_message", "").rstrip(".")
-    if why:
-        advice = next((advice for word, advice in (
-            ("has expired", "renew it, or set the clock of this machine"),
-            ("not yet valid", "set the clocks of both machines"),
-            ("mismatch, certificate is not valid for",
-             "use a name or address that is in the certificate, or issue one for this host"),
-            *((word, f"the file of the authority that signed it belongs to {authority}")
-              for word in ("issuer", "self-signed", "self signed", "signature", "first cert")),
-        ) if word in why), "the node needs another certificate")
-        return f"the certificate of the node is refused, {why}; {advice}"
-    if "wrong version number" in reason or "http request" in reason or "record layer" in reason:
-        return "it speaks no TLS; write http:// instead of https://"
-    if "certificate required" in reason:
-        return "it takes only clients with a certificate; name yours"
-    if "alert" in reason:
-        return f"it refuses the certificate of this client: {reason}"
-    if "eof" in reason:
-        return "it ended the TLS handshake; its log says why"
-    return f"TLS failed: {reason}"

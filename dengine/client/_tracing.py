@@ -8,30 +8,13 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING, TypeVar
 
+from dengine._model.names import route_of
 from dengine.version import VERSION
 
 if TYPE_CHECKING:
-    from dengine.call import Call, Steps
+    from dengine.client._retry import Call, Steps
 
-# What stands for all paths below; any other path stands for itself.
-ROUTES = {
-    "/kv/": "/kv/{key}",
-    "/item/": "/item/{key}",
-    "/leases/": "/leases/{id}",
-    "/machines/": "/machines/{machine}/{name}",
-}
-WHOLE = frozenset({"/kv", "/txn", "/watch", "/leases", "/leases/renew", "/machines",
-                   "/limits", "/waiter", "/openapi.json"})
 T = TypeVar("T")
-
-
-def route_of(path: str) -> str:
-    """Without keys and numbers, of which there are too many to group by; "": there is no such
-    path. What follows a question mark does not matter."""
-    path = path.partition("?")[0]
-    if path in WHOLE:
-        return path
-    return ROUTES.get(path[:path.find("/", 1) + 1], "")
 
 
 def steps(call: Call[T]) -> Steps[T]:

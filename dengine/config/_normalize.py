@@ -16,8 +16,8 @@ from typing import Any, get_args
 
 import msgspec
 
+from dengine.config._schema import FIELDS, KEYS, Batch, BatchPolicy, Member, Mmap, Policy, Strategy
 from dengine.errors import ConfigError
-from dengine.schema import FIELDS, KEYS, Batch, BatchPolicy, Member, Mmap, Policy, Strategy
 
 # In what order a token begins decides what it is: a brace in a string or a comment is none.
 TOKENS = re.compile(r'"""(?:[^\\]|\\.)*?"""|' r"'''.*?'''|" r'"(?:[^"\\\n]|\\.)*"|' r"'[^'\n]*'|"

@@ -29,15 +29,30 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Self, TypeVar, overload
 
 from dengine import config as configuration
-from dengine import ports, transact
 from dengine._core.calls import leases, writes
 from dengine._core.calls.engine import Gate
 from dengine._core.calls.store import as_bytes
 from dengine._core.node import status
 from dengine._core.store.scan import Part
-from dengine.async_leases import AsyncLease, AsyncRenewer
-from dengine.async_locks import AsyncLock, lead
+from dengine._local.iterators import Walk
+from dengine._local.ranges import range_of
+from dengine._local.read_view import Awaited, PinReader
+from dengine._local.watches import AsyncWatch
+from dengine._model.arguments import check_watch
+from dengine._model.outcomes import Outcome, Steps, partly
+from dengine._model.types import MOST_ITEMS, PAGE_BYTES, PAGE_ITEMS, Item, Page, awaited_item
+from dengine._node import ports
+from dengine._recipes import transact
+from dengine._recipes.async_leases import AsyncLease, AsyncRenewer
+from dengine._recipes.async_locks import AsyncLock, lead
+from dengine._recipes.locks import LOOK_S, Place, fenced
+from dengine._recipes.mirrors import QUIET_S, AsyncMirror, State
+from dengine._recipes.transact import AsyncTransaction
+from dengine._system.dirlock import Patience, shown
+from dengine._system.paths import typed
+from dengine.engine._thread import Home
 from dengine.errors import (
+    CLOSED,
     ClosedError,
     ConfigError,
     Error,
@@ -45,29 +60,15 @@ from dengine.errors import (
     RequestError,
     forked,
 )
-from dengine.events import check_watch
-from dengine.home import CLOSED, Home
-from dengine.item import Item, awaited_item
-from dengine.lock import Patience, shown
-from dengine.locks import LOOK_S, Place, fenced
-from dengine.mirrors import QUIET_S, AsyncMirror, State
-from dengine.outcome import Outcome, Steps, partly
-from dengine.page import MOST_ITEMS, PAGE_BYTES, PAGE_ITEMS, Page
-from dengine.paths import typed
-from dengine.pinned import Awaited, PinReader
-from dengine.ranges import range_of
-from dengine.transact import AsyncTransaction
-from dengine.walks import Walk
-from dengine.watches import AsyncWatch
 
 if TYPE_CHECKING:
-    from dengine._core.base.borders import Event
+    from dengine._core.base.interfaces import Event
     from dengine._core.calls.engine import Consistency
     from dengine._core.store.batch import _Bytes as Bytes
     from dengine._core.store.kv import Pin
-    from dengine.async_runner import AsyncCalls, AsyncRunner
-    from dengine.machines import Machine
-    from dengine.node import Node
+    from dengine._machines.async_runner import AsyncCalls, AsyncRunner
+    from dengine._machines.base import Machine
+    from dengine._node.node import Node
 
 log = logging.getLogger("dengine.engine")
 
@@ -158,7 +159,7 @@ class Engine(Gate):
         self._started = True
         try:
             if self._machines is not None:
-                from dengine.async_runner import AsyncRunner  # few programs have machines
+                from dengine._machines.async_runner import AsyncRunner  # few programs have machines
 
                 self._runner = self._home.machines = AsyncRunner(self._machines)
             await self._home.start(self._own_thread)
@@ -232,7 +233,7 @@ class Engine(Gate):
                 raise self.refusal()
             raise RequestError("this engine has no machines: nothing was changed; open it with "
                                "machines={name: object}")
-        from dengine.async_runner import AsyncCalls
+        from dengine._machines.async_runner import AsyncCalls
 
         return AsyncCalls(self._runner, name)
 

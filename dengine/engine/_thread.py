@@ -17,24 +17,25 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import uvloop
 
-from dengine import logs, ports
-from dengine.errors import ClosedError, ConfigError, LockedError
-from dengine.exiting import after_exit_handlers
-from dengine.join import cluster_to_join
-from dengine.node import Machines, Node
-from dengine.streams import hold
+from dengine._node import ports
+from dengine._node.join import cluster_to_join
+from dengine._node.node import Machines, Node
+from dengine._system import logs
+from dengine._system.exit_hooks import after_exit_handlers
+from dengine._system.stdio import hold
+from dengine.errors import CLOSED, ClosedError, ConfigError, LockedError
 
 if TYPE_CHECKING:
     import socket
     from contextlib import AbstractContextManager
 
-    from dengine.checks import Checks
+    from dengine._node.ports import Port
+    from dengine._server.health_port import Checks
+    from dengine._system.dirlock import Patience
     from dengine.config import Config
-    from dengine.lock import Patience
-    from dengine.ports import Port
 
 EXIT_S = 10.0  # for a node to close while the interpreter exits; its log survives less
-CLOSED = "the engine is closed: nothing was changed; open it again"
+
 
 Promise = concurrent.futures.Future[None]
 T = TypeVar("T")
@@ -143,7 +144,7 @@ class Home:
         node.failed.add_done_callback(lambda _: self._no_more())
         self._opened(node)
         if self._health_port is not None and port is not None:
-            from dengine.checks import Checks  # few engines have that port
+            from dengine._server.health_port import Checks  # few engines have that port
 
             ports.ready(port)
             self._checks = Checks(node, self._config, host=self._health_port.host)

@@ -28,12 +28,26 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 
 from dengine import config as configuration
-from dengine import transact
 from dengine._core.calls import leases, writes
-from dengine._core.calls.orders import orders
+from dengine._core.calls.machines import orders
 from dengine._core.calls.store import LocalStore, as_bytes
 from dengine._core.node import control, status
 from dengine._core.store.scan import Part
+from dengine._local.ranges import range_of
+from dengine._local.read_view import PinReader
+from dengine._local.watches import Watch
+from dengine._model.arguments import check_watch
+from dengine._model.outcomes import Outcome, Steps, partly
+from dengine._model.types import MOST_ITEMS, PAGE_BYTES, PAGE_ITEMS, Item, Page, item_of
+from dengine._node.datadir import Directory, Saving, setup_of, waiting_fixes
+from dengine._recipes import transact
+from dengine._recipes.leases import Lease, Renewer
+from dengine._recipes.locks import WAITERS, Lock, Place, fenced, is_lock_key, lead
+from dengine._recipes.mirrors import QUIET_S, Mirror, State
+from dengine._recipes.transact import Transaction
+from dengine._system.dirlock import Patience
+from dengine._system.exit_hooks import after_exit_handlers
+from dengine._system.paths import typed
 from dengine.errors import (
     BatchFullError,
     ConflictError,
@@ -44,29 +58,14 @@ from dengine.errors import (
     StorageError,
     without_machines,
 )
-from dengine.events import check_watch
-from dengine.exiting import after_exit_handlers
-from dengine.item import Item, item_of
-from dengine.leases import Lease, Renewer
-from dengine.lock import Patience
-from dengine.locks import WAITERS, Lock, Place, fenced, is_lock_key, lead
-from dengine.mirrors import QUIET_S, Mirror, State
-from dengine.outcome import Outcome, Steps, partly
-from dengine.page import MOST_ITEMS, PAGE_BYTES, PAGE_ITEMS, Page
-from dengine.paths import typed
-from dengine.pinned import PinReader
-from dengine.ranges import range_of
-from dengine.storage import Directory, Saving, setup_of, waiting_fixes
-from dengine.ticking import Ticking, keep_time
-from dengine.transact import Transaction
-from dengine.views import Items, Keys, Pinned, Values
-from dengine.watches import Watch
+from dengine.store._ticker import Ticking, keep_time
+from dengine.store._views import Items, Keys, Pinned, Values
 
 if TYPE_CHECKING:
-    from dengine._core.base.borders import Event
+    from dengine._core.base.interfaces import Event
     from dengine._core.store.batch import _Bytes as Bytes
-    from dengine.machines import Machine
-    from dengine.thread_runner import ThreadCalls, ThreadRunner
+    from dengine._machines.base import Machine
+    from dengine._machines.sync_runner import ThreadCalls, ThreadRunner
 else:
     Bytes = bytes
 
@@ -104,7 +103,7 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
             for note in turn.core.notes:
                 log.warning("%s", note)
             if machines is not None:
-                from dengine.thread_runner import ThreadRunner  # few programs have machines
+                from dengine._machines.sync_runner import ThreadRunner  # few programs have machines
 
                 runner = ThreadRunner(machines)
                 runner.attach(turn)
@@ -418,7 +417,7 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
         if self._runner is None:
             raise RequestError("this store has no machines: nothing was changed; open it with "
                                "machines={name: object}")
-        from dengine.thread_runner import ThreadCalls
+        from dengine._machines.sync_runner import ThreadCalls
 
         return ThreadCalls(self, self._runner, name)
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from dengine._core.calls.store import as_bytes
 from dengine._core.store.scan import Part
-from dengine.ranges import Range
+from dengine._local.ranges import Range
 
 if TYPE_CHECKING:
     from dengine._core.store.batch import _Bytes as Bytes

@@ -25,7 +25,7 @@ from tests.chaos import report
 from tests.chaos.ground import go_inside, missing, obey_signals, scratch
 from tests.chaos.net import Network
 from tests.chaos.run import MIN_OPERATIONS, Run, Verdict
-from tests.cluster import ROOT
+from tests.support.cluster import ROOT
 
 PREFIX = "dengine-chaos-"
 SECONDS = 24.0              # of faults in a run

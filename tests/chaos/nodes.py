@@ -20,7 +20,7 @@ from random import Random
 from tests.chaos.disk import Disk, freeze, stopped
 from tests.chaos.net import Network, sh
 from tests.chaos.plan import Plan
-from tests.cluster import ROOT, free_ports, shipped_with
+from tests.support.cluster import ROOT, free_ports, shipped_with
 
 HTTP, HEALTH, RAFT = 8081, 10001, 9081      # in every namespace
 BOOT_ID = "/proc/sys/kernel/random/boot_id"

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.chaos.run import Verdict
-from tests.proofs import add
+from tests.support.evidence import add
 
 
 def line(verdict: Verdict) -> str:

@@ -28,7 +28,7 @@ from tests.chaos.watch import ask as ask_port
 from tests.check import history as histories
 from tests.check.history import Operation
 from tests.check.witness import check
-from tests.cluster import ROOT
+from tests.support.cluster import ROOT
 
 WRITES = ("put", "cas", "delete")
 OURS = 1_000_000            # process numbers of our own operations, upwards

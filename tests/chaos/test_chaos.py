@@ -15,7 +15,7 @@ import pytest
 
 from tests.chaos.__main__ import PREFIX
 from tests.chaos.ground import missing
-from tests.cluster import ROOT, eventually
+from tests.support.cluster import ROOT, eventually
 
 WHY_NOT = missing()
 full = pytest.mark.skipif(bool(WHY_NOT) and not os.environ.get("DENGINE_CI"), reason=WHY_NOT)

@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 
 from dengine import Change, Event
-from tests import proofs
 from tests.chaos import changes, net, plan, report, run
 from tests.chaos.__main__ import one
 from tests.chaos.changes import Given
@@ -24,6 +23,7 @@ from tests.chaos.run import SILENCE_S, STALL_S, START_S, Run, Verdict, settle, s
 from tests.chaos.watch import Watch, pulse
 from tests.check.history import Operation
 from tests.check.witness import check
+from tests.support import evidence
 
 
 # ------------------------------------------------------------------------------------ plans
@@ -282,7 +282,7 @@ def test_void_runs_are_counted_apart_and_seeds_are_ranges():
     sums = report.total([passed, void, failed])
     assert (sums["runs"], sums["void"], sums["failed"]) == (2, 1, [3])
     assert sums["operations"] == 4000
-    again = proofs.merged(report.total([passed]), report.total([failed]))
+    again = evidence.merged(report.total([passed]), report.total([failed]))
     assert again == report.total([passed, failed])
-    assert proofs.ranges([1, 2, 3, 7, 9, 8]) == "1-3 7-9"
-    assert proofs.numbers("1-3 7-9") == [1, 2, 3, 7, 8, 9]
+    assert evidence.ranges([1, 2, 3, 7, 9, 8]) == "1-3 7-9"
+    assert evidence.numbers("1-3 7-9") == [1, 2, 3, 7, 8, 9]

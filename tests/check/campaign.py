@@ -29,8 +29,8 @@ from benchmarks.history_client import Totals, record
 from tests.check.history import Operation, read_with_offsets
 from tests.check.search import by_key, search
 from tests.check.witness import check_file
-from tests.cluster import ROOT, Cluster
-from tests.proofs import commit, core, load, save
+from tests.support.cluster import ROOT, Cluster
+from tests.support.evidence import commit, core, load, save
 
 NODES = 3
 CLIENTS, KEYS = 20, 8

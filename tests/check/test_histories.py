@@ -25,7 +25,7 @@ from tests.check.mutate import MUTATIONS
 from tests.check.oracle import register_explains, store_explains
 from tests.check.search import Key, by_key, search, search_all
 from tests.check.witness import check, check_file
-from tests.cluster import Cluster
+from tests.support.cluster import Cluster
 
 BAD = 30                # histories of each kind of fault
 TINY = 1500             # histories that are compared with the oracles

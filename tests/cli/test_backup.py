@@ -14,14 +14,14 @@ import pytest
 from click.testing import CliRunner, Result
 
 import dengine
-from dengine import storage
-from dengine._core.base.borders import Work
+from dengine._core.base.interfaces import Work
 from dengine._core.node import status
+from dengine._node import datadir
 from dengine.cli import backup, root
 from dengine.errors import CorruptionError, StorageError
 from examples.ledger import Ledger
-from tests.cluster import ROOT, Cluster
-from tests.kv_peer import Handler, Peer, drop
+from tests.support.cluster import ROOT, Cluster
+from tests.support.fake_node import Handler, Peer, drop
 
 JUMP = 10**9
 
@@ -242,7 +242,7 @@ def test_a_snapshot_is_taken_where_less_is_free_than_log_and_snapshots_take(
     """Else the log is never compacted again, and fills what is left."""
     with dengine.open(directory) as store:
         free = status.spare(store.turn) + store._directory._bytes() // 2
-        monkeypatch.setattr(storage, "free_bytes", lambda _: free)
+        monkeypatch.setattr(datadir, "free_bytes", lambda _: free)
         store["k1"] = "more"
         assert store.snapshot()
 
@@ -259,7 +259,7 @@ def test_a_snapshot_does_not_take_the_room_of_the_log(
 
     stepped: list[Arrived] = []
     with dengine.open(directory) as store:
-        monkeypatch.setattr(storage, "free_bytes", lambda _: 0)
+        monkeypatch.setattr(datadir, "free_bytes", lambda _: 0)
         store["k1"] = "more"
         with pytest.raises(StorageError, match="make room"):
             store.snapshot()

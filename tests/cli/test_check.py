@@ -16,18 +16,18 @@ import pytest
 from click.testing import CliRunner, Result
 
 import dengine
-from dengine import storage
 from dengine._core.base.crc import checksum
 from dengine._core.inspect.reader import SLOT_BYTES
+from dengine._fsck.findings import Severity
+from dengine._fsck.scan import examine
+from dengine._node import datadir
 from dengine.cli import root
 from dengine.errors import CorruptionError, FormatError, StorageError
-from dengine.examine import examine
-from dengine.findings import Severity
-from tests.cluster import ROOT, Cluster
 from tests.core.histories import COMMAND
 from tests.core.small_logs import of_format
-from tests.processes import WAIT_S, child, finish
 from tests.sim.bench_log import LogBench
+from tests.support.cluster import ROOT, Cluster
+from tests.support.processes import WAIT_S, child, finish
 
 PAGE = 4096
 JUMP = 1_000_000_000
@@ -168,7 +168,7 @@ def test_a_jump_of_the_revision_is_no_damage(
     with dengine.open(directory, strategy="MemFirst") as store:
         assert store.put("k", "same kernel") == 2
         again = Path(shutil.copytree(directory, tmp_path / "again"))
-    monkeypatch.setattr(storage, "kernel_boot_id", lambda: b"another kernel..")
+    monkeypatch.setattr(datadir, "kernel_boot_id", lambda: b"another kernel..")
     with dengine.open(again, strategy="MemFirst") as store:
         assert store["k"] == b"same kernel"
         assert store.put("k", "after it") == JUMP + 3

@@ -15,13 +15,15 @@ import click
 import pytest
 from click.testing import CliRunner, Result
 
-from dengine import errors, logs, schema
-from dengine._core.http.answer import Problem, problem
+from dengine import errors
+from dengine._core.http.response import Problem, problem
+from dengine._system import logs
 from dengine.cli import kv, root
-from dengine.exchange import RAFT
-from tests.kv_peer import Handler, Peer, drop
+from dengine.client._connection import RAFT
+from dengine.config import _schema
+from tests.support.fake_node import Handler, Peer, drop
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 NODES = [str(ROOT / f"config/n{n}") for n in (1, 2, 3)]
 
 
@@ -257,12 +259,12 @@ def test_version():
 # ------------------------------------------------------------------------------ serve, cluster
 @pytest.fixture
 def server(monkeypatch):
-    """Stands in for dengine.server, and leaves the logger as it was."""
-    module = types.ModuleType("dengine.server")
+    """Stands in for dengine._server.service, and leaves the logger as it was."""
+    module = types.ModuleType("dengine._server.service")
     module.calls = []
     module.run = lambda config, level: module.calls.append((config, level)) or 7
-    monkeypatch.setitem(sys.modules, "dengine.server", module)
-    monkeypatch.setattr("dengine.server", module, raising=False)
+    monkeypatch.setitem(sys.modules, "dengine._server.service", module)
+    monkeypatch.setattr("dengine._server.service", module, raising=False)
     yield module
     logs.logging.getLogger("dengine").removeHandler(logs.HANDLER)
 
@@ -291,7 +293,7 @@ def test_serve_hands_over_configuration_and_level(server):
 
 
 def test_flags_of_the_reference_are_those_of_serve():
-    flags = {f.extra("flag") for f in schema.FIELDS.values()} - {""}
+    flags = {f.extra("flag") for f in _schema.FIELDS.values()} - {""}
     serve = root.get_command(click.Context(root), "serve")
     assert serve is not None
     assert flags <= {o for p in serve.params if isinstance(p, click.Option) for o in p.opts}
@@ -330,13 +332,13 @@ def run(config, level):
         while True:
             signal.pause()
 
-import dengine
-dengine.server = sys.modules["dengine.server"] = types.SimpleNamespace(run=run)
+import dengine._server
+dengine._server.service = sys.modules["dengine._server.service"] = types.SimpleNamespace(run=run)
 """
 
 
 def start_cluster(tmp_path: Path, failing: int) -> subprocess.Popen[str]:
-    """`dengine cluster` of three children whose `dengine.server` is SERVER."""
+    """`dengine cluster` of three children whose `dengine._server.service` is SERVER."""
     ports = free_ports(9)
     (tmp_path / "sitecustomize.py").write_text(SERVER.format(failing=failing))
     members = ", ".join(f'{{ id = {n}, address = "127.0.0.1:{ports[n]}" }}' for n in range(1, 4))

@@ -12,7 +12,7 @@ import dengine
 from dengine.cli import root
 from dengine.cli.status import advice
 from dengine.errors import ConfigError, RequestError
-from tests.cluster import Cluster, free_ports
+from tests.support.cluster import Cluster, free_ports
 
 
 def said(*arguments: object, status: int = 0) -> str:

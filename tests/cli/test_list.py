@@ -10,10 +10,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dengine.cli import listing
-from tests.cluster import ROOT
-from tests.kv_peer import Handler, Peer
-from tests.test_cli import dengine
-from tests.test_client_ranges import ITEM, stream
+from tests.cli.test_cli import dengine
+from tests.client.test_ranges import ITEM, stream
+from tests.support.cluster import ROOT
+from tests.support.fake_node import Handler, Peer
 
 STORE = {b"a": b"one", b"b/1": b"", b"b/2": b"two\n", b"b/\xff": b"\x1b[2J", b"c": b"b'x'"}
 

@@ -19,8 +19,8 @@ from dengine import config
 from dengine.cli import root
 from dengine.client import Client
 from dengine.errors import ConfigError, CorruptionError
-from tests.processes import WAIT_S
-from tests.test_store_directory import change, filled
+from tests.store.test_directory import change, filled
+from tests.support.processes import WAIT_S
 
 PAGE = 4096
 

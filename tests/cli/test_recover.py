@@ -7,7 +7,7 @@ from click.testing import CliRunner, Result
 
 import dengine
 from dengine.cli import root
-from tests.cluster import Cluster
+from tests.support.cluster import Cluster
 
 JUMP = 1_000_000_000
 

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
+from dengine._fsck.scan import examine
 from dengine.cli import root
-from dengine.examine import examine
-from tests.cluster import Cluster, eventually
+from tests.support.cluster import Cluster, eventually
 
 SETTLE_S = 5.0
 ELECTION_S = 3.0        # more than two of the longest election time-outs

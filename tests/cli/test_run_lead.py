@@ -15,10 +15,10 @@ from typing import Any
 import pytest
 
 from dengine import Client
-from dengine.cli import keeper
+from dengine.cli import watchdog
 from dengine.cli.run import Kept
-from tests.cluster import ROOT, Cluster, eventually
-from tests.processes import finish
+from tests.support.cluster import ROOT, Cluster, eventually
+from tests.support.processes import finish
 
 SOON_S = 15.0
 # It writes its token again and again, here and in a session of its own, and obeys no SIGTERM.
@@ -150,9 +150,9 @@ def test_ctrl_c_is_for_the_command(url: str) -> None:
 
 def test_a_keeper_may_end_while_it_is_told_of_a_renewal() -> None:
     kept = Kept(None, 1.0, ("true",))
-    ended = keeper.ENDED.pack(keeper.BY_ITSELF, 7)
+    ended = watchdog.ENDED.pack(watchdog.BY_ITSELF, 7)
     with kept.channel:
         with kept.theirs:
-            kept.tell(keeper.UNTIL.pack(0, 1.0))
+            kept.tell(watchdog.UNTIL.pack(0, 1.0))
             kept.theirs.send(ended)
         assert kept.last_word() == ended

@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from tests.cluster import ROOT, Cluster, Node, eventually, request
+from tests.support.cluster import ROOT, Cluster, Node, eventually, request
 
 PIPE_BYTES = 4096
 WAIT_S = 20.0

@@ -1,9 +1,9 @@
 """`dengine watch`: what a line looks like, what is asked, and how it ends."""
 import pytest
 
-from tests.kv_peer import Peer
-from tests.test_cli import dengine
-from tests.test_client_watches import at, compacted, one, says
+from tests.cli.test_cli import dengine
+from tests.client.test_watches import at, compacted, one, says
+from tests.support.fake_node import Peer
 
 
 def test_what_is_printed(peer: Peer) -> None:

@@ -1,15 +1,15 @@
 """AsyncClient: what holds of `Client` holds of it, and what only tasks do. Real nodes have their
-part in tests/test_async_nodes.py."""
+part in tests/client/test_async_cluster.py."""
 import asyncio
 import threading
 
 import pytest
 
 from dengine import AsyncClient, errors
-from tests import test_client
-from tests.awaited import RUNS, Awaited
-from tests.engines import run, until
-from tests.kv_peer import Handler, Peer, drop
+from tests.client import test_client
+from tests.support.blocking_client import RUNS, Awaited
+from tests.support.engines import run, until
+from tests.support.fake_node import Handler, Peer, drop
 
 # Each of these runs here with an AsyncClient. What is missing is of threads, or of older names.
 SHARED = [
@@ -49,7 +49,7 @@ def test_as_the_blocking_one(name: str, loop: str, request: pytest.FixtureReques
 def test_no_copy_is_sent_after_the_loop_stood_still(
         peer: Peer, monkeypatch: pytest.MonkeyPatch) -> None:
     """A handler that blocks may hold up a copy for longer than nodes know its key."""
-    monkeypatch.setattr("dengine.call.REPEAT_S", 0.3)
+    monkeypatch.setattr("dengine.client._retry.REPEAT_S", 0.3)
     asked = threading.Event()
     peer.fail = lambda h: asked.set() or drop(h)  # type: ignore[func-returns-value]
 

@@ -8,9 +8,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from dengine import AsyncClient, Client, errors
-from tests.cluster import Cluster, eventually
-from tests.engines import run, until
-from tests.processes import in_fork
+from tests.support.cluster import Cluster, eventually
+from tests.support.engines import run, until
+from tests.support.processes import in_fork
 
 WRITERS, CALLS = 8, 40
 

@@ -14,14 +14,14 @@ from contextlib import suppress
 import pytest
 
 from dengine import errors
-from dengine._core.http.answer import Problem, problem
+from dengine._core.http.response import Problem, problem
 from dengine._core.node.peer import FAULTS
-from dengine.call import REPEAT_S
 from dengine.client import Client
-from dengine.exchange import RAFT, UNACKNOWLEDGED_MS, Connection, Copies, Lost
-from tests.cluster import eventually
-from tests.kv_peer import Handler, drop, serving
-from tests.processes import in_fork
+from dengine.client._connection import RAFT, UNACKNOWLEDGED_MS, Connection, Copies, Lost
+from dengine.client._retry import REPEAT_S
+from tests.support.cluster import eventually
+from tests.support.fake_node import Handler, drop, serving
+from tests.support.processes import in_fork
 
 
 def test_put_get_delete(peer):
@@ -167,7 +167,7 @@ def test_a_proxy_may_have_sent_it_before(peer):
 
 
 def test_a_write_is_not_repeated_once_its_result_may_be_forgotten(peer, monkeypatch):
-    monkeypatch.setattr("dengine.call.REPEAT_S", 0.0)
+    monkeypatch.setattr("dengine.client._retry.REPEAT_S", 0.0)
     with serving() as other, Client([peer.url, other.url]) as client:
         peer.fail = drop
         with pytest.raises(errors.OutcomeUnknownError):
@@ -217,7 +217,7 @@ def test_an_interrupted_answer_is_not_taken_for_the_next(peer, monkeypatch):
 
 def test_a_timeout_without_end(peer, closed, monkeypatch):
     """Is one for the answer: who is not there is not asked for ever."""
-    monkeypatch.setattr("dengine.call.ENDLESS_ASK_S", 0.2)
+    monkeypatch.setattr("dengine.client._retry.ENDLESS_ASK_S", 0.2)
     with Client([closed, peer.url], timeout=math.inf) as client:
         assert client.put("k", "v") == 1
     with Client(closed, timeout=math.inf) as client, pytest.raises(errors.NotProposedError):
@@ -288,14 +288,14 @@ def test_a_silent_node_does_not_eat_the_time_of_the_others(peer, silent):
 
 def test_an_answer_that_is_late_still_counts(peer, silent, monkeypatch):
     """Who is silent for a moment is not given up when another is asked."""
-    monkeypatch.setattr("dengine.call.PATIENCE_S", 0.01)
+    monkeypatch.setattr("dengine.client._retry.PATIENCE_S", 0.01)
     peer.fail = lambda _: select.select([silent], [], [], 10) and False  # until that one is asked
     with Client([peer.url, url_of(silent)], timeout=60) as client:
         assert client.put("k", "v") == 1
 
 
 def test_a_cluster_that_is_usually_slow_gets_no_copies(peer, monkeypatch):
-    monkeypatch.setattr("dengine.call.PATIENCE_S", 0.0)
+    monkeypatch.setattr("dengine.client._retry.PATIENCE_S", 0.0)
     with serving() as other, Client([peer.url, other.url], timeout=60) as client:
         client._usual.seconds = 10.0
         peer.fail = lambda _: threading.Event().wait(0.05)
@@ -305,7 +305,7 @@ def test_a_cluster_that_is_usually_slow_gets_no_copies(peer, monkeypatch):
 
 def test_without_a_leader_it_is_known_that_nothing_was_changed(peer, monkeypatch):
     """All say so at their deadline, and nobody is asked whose answer would come too late."""
-    monkeypatch.setattr("dengine.call.PATIENCE_S", 0.05)
+    monkeypatch.setattr("dengine.client._retry.PATIENCE_S", 0.05)
 
     def no_leader(handler: Handler) -> bool:
         threading.Event().wait(0.6)
@@ -360,7 +360,7 @@ def test_a_node_that_is_not_there_yet_is_waited_for():
 
 def test_no_copy_is_sent_late(peer, monkeypatch):
     """However much time is left, and also where a connection takes its time."""
-    monkeypatch.setattr("dengine.call.REPEAT_S", 0.3)
+    monkeypatch.setattr("dengine.client._retry.REPEAT_S", 0.3)
     times = []
     peer.fail = lambda h: times.append(time.monotonic()) or drop(h)
     with Client(peer.url, timeout=60) as client, pytest.raises(errors.OutcomeUnknownError):
@@ -379,7 +379,7 @@ def test_no_copy_is_sent_late(peer, monkeypatch):
 def test_the_kernel_does_not_keep_what_never_arrives(silent, monkeypatch):
     """Else it would go on sending after the client, and its process, have given up."""
     assert REPEAT_S + UNACKNOWLEDGED_MS / 1000 < 30         # for so long nodes know the key
-    monkeypatch.setattr("dengine.exchange.UNACKNOWLEDGED_MS", 300)
+    monkeypatch.setattr("dengine.client._connection.UNACKNOWLEDGED_MS", 300)
     connection = Connection(socket.AF_INET, silent.getsockname(), [])
     connection.ask(bytes(50 << 20), Copies(None))
 

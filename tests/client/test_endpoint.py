@@ -4,7 +4,7 @@ import pytest
 
 from dengine import errors
 from dengine.client import Client
-from dengine.endpoint import Endpoint
+from dengine.client._endpoint import Endpoint
 
 
 @pytest.mark.parametrize(("text", "url"), [

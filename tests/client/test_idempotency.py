@@ -4,7 +4,7 @@ from __future__ import annotations
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from tests.cluster import Answer, Cluster, request
+from tests.support.cluster import Answer, Cluster, request
 
 
 def put(cluster: Cluster, node: int, key: str, value: str, **headers: str) -> Answer:

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from dengine import Client, Page, errors
-from tests.awaited import Awaited
-from tests.kv_peer import Handler, Peer, drop, serving
+from tests.support.blocking_client import Awaited
+from tests.support.fake_node import Handler, Peer, drop, serving
 
 PAIRS = [(b"a", b"0"), (b"b/1", b"1"), (b"b/2", b"2"), (b"b/3", b"\xff\n"), (b"b/\xff", b""),
          (b"c", b"4")]

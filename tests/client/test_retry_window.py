@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from dengine import AsyncClient, client
-from dengine.http import copies
-from dengine.schema import Http
+from dengine._server.http import idempotency
+from dengine.config._schema import Http
 from tests.chaos.ground import missing
-from tests.cluster import ROOT
+from tests.support.cluster import ROOT
 
 HTTP = Http()
 
@@ -25,17 +25,17 @@ def seconds(config: str, name: str) -> float:
 
 
 def test_results_outlive_all_copies() -> None:
-    idle, late = copies.patience(HTTP.idle_timeout_ms, HTTP.idempotency_retention_ms)
-    sent = copies.CLIENT_MS + copies.PROXY_MS
-    assert (sent + copies.HANDSHAKE_MS + late + copies.LINK_MS < HTTP.idempotency_retention_ms)
+    idle, late = idempotency.patience(HTTP.idle_timeout_ms, HTTP.idempotency_retention_ms)
+    sent = idempotency.CLIENT_MS + idempotency.PROXY_MS
+    assert (sent + idempotency.HANDSHAKE_MS + late + idempotency.LINK_MS < HTTP.idempotency_retention_ms)
     assert idle == HTTP.idle_timeout_ms, "as configured"
     assert late >= idle + 2000, "whoever pauses for less than that has time for a new leader"
-    assert 1000 * sum(2 ** n for n in range(copies.HANDSHAKES + 1)) == copies.HANDSHAKE_MS
+    assert 1000 * sum(2 ** n for n in range(idempotency.HANDSHAKES + 1)) == idempotency.HANDSHAKE_MS
 
 
 @pytest.mark.parametrize("retention", [20_000, 30_000, 3_600_000])
 def test_a_configured_time_is_kept_as_far_as_it_is_safe(retention: int) -> None:
-    idle, late = copies.patience(75_000, retention)
+    idle, late = idempotency.patience(75_000, retention)
     assert idle <= 75_000
     assert idle < late < retention / 2
 
@@ -43,7 +43,7 @@ def test_a_configured_time_is_kept_as_far_as_it_is_safe(retention: int) -> None:
 def test_nginx_sends_no_copy_later() -> None:
     last = (seconds("nginx.conf", "proxy_next_upstream_timeout")
             + seconds("nginx.conf", "proxy_connect_timeout"))
-    assert last * 1000 <= copies.PROXY_MS
+    assert last * 1000 <= idempotency.PROXY_MS
     assert seconds("nginx.conf", "proxy_read_timeout") * 1000 > HTTP.request_timeout_ms
     kept = re.search(r"upstream nodes \{.*?keepalive_timeout (\d+)s", (
         ROOT / "config/nginx.conf").read_text(), re.S)
@@ -55,13 +55,13 @@ def test_haproxy_sends_no_copy_later() -> None:
     retries = re.search(r"^\s*retries (\d+)", (ROOT / "config/haproxy.cfg").read_text(), re.M)
     assert retries is not None
     attempt = seconds("haproxy.cfg", "timeout server") + seconds("haproxy.cfg", "timeout connect")
-    assert int(retries[1]) * attempt * 1000 <= copies.PROXY_MS
+    assert int(retries[1]) * attempt * 1000 <= idempotency.PROXY_MS
     assert seconds("haproxy.cfg", "timeout server") * 1000 > HTTP.request_timeout_ms
 
 
 def test_the_clients_send_no_copy_later() -> None:
-    """One plan for both; tests/test_client.py has the call that keeps to it."""
-    assert client.REPEAT_S * 1000 <= copies.CLIENT_MS
+    """One plan for both; tests/client/test_client.py has the call that keeps to it."""
+    assert client.REPEAT_S * 1000 <= idempotency.CLIENT_MS
     assert client.Client._steps is AsyncClient._steps
 
 

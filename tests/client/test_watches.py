@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from dengine import AsyncClient, Client, Event, errors
-from tests.cluster import Cluster, eventually
-from tests.engines import run
-from tests.kv_peer import Handler, Peer, drop, serving
+from tests.support.cluster import Cluster, eventually
+from tests.support.engines import run
+from tests.support.fake_node import Handler, Peer, drop, serving
 
 KEYS = 8
 

@@ -7,10 +7,11 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from dengine import config, schema
+from dengine import config
+from dengine.config import _schema
 from dengine.errors import ConfigError
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 FILE = """
 [cluster]
 node_id = 1
@@ -47,7 +48,7 @@ def test_shipped_files(name, n):
     assert (c.cluster.node_id, c.http.port, c.http.health_port) == (n, 8080 + n, 10000 + n)
     assert c.cluster.listen_address == f"127.0.0.1:{9080 + n}"
     assert c.raft.persistence.strategy == "MemFirst"
-    assert c.raft.persistence.batch == schema.Batch(threshold=100, interval_ms=20)
+    assert c.raft.persistence.batch == _schema.Batch(threshold=100, interval_ms=20)
     assert c.raft.persistence.max_unflushed_ms == 200
     assert c.raft.read_consistency.default_policy == "LeaseRead"
     assert c.raft.read_consistency.lease_duration_ms == 500
@@ -75,7 +76,7 @@ def test_environment_speaks_toml():
     }
     c = config.loads(FILE, "n1.toml", {}, environ)
     assert c.cluster.name == "7"
-    assert c.raft.persistence.batch == schema.Batch(threshold=100, interval_ms=20)
+    assert c.raft.persistence.batch == _schema.Batch(threshold=100, interval_ms=20)
 
 
 def as_toml(value: object) -> str:
@@ -127,7 +128,7 @@ def test_values_in_small_letters():
             "[raft.read_consistency]\ndefault_policy = 'leaseread'")
     c = config.loads(FILE + text, "n1.toml")
     assert c.raft.persistence.strategy == "MemFirst"
-    assert c.raft.persistence.batch == schema.Batch(threshold=5, interval_ms=9)
+    assert c.raft.persistence.batch == _schema.Batch(threshold=5, interval_ms=9)
     assert c.raft.read_consistency.default_policy == "LeaseRead"
     for twice in ("[http]\nport = 1\nPORT = 2", "[HTTP]\nPORT = 1\n[http]\nport = 2"):
         assert "PORT: did you mean http.port? That is given as well" in refusal(twice)
@@ -144,7 +145,7 @@ def test_the_environment_as_people_fill_it(caplog):
     assert len(c.cluster.initial_cluster) == 2
     assert (c.http.host, c.http.port, c.http.health_port) == ("127.0.0.1", 8085, 9001)
     assert c.cluster.name == "7"
-    assert c.raft.persistence.batch == schema.Batch(threshold=5, interval_ms=9)
+    assert c.raft.persistence.batch == _schema.Batch(threshold=5, interval_ms=9)
     assert [r.getMessage() for r in caplog.records] == [
         "$DENGINE_HTTP_PORT is not read: the variable of http.port is DENGINE__HTTP__PORT"]
 
@@ -307,7 +308,7 @@ def test_reference_is_current():
 
 
 def test_every_key_has_a_meaning_and_a_valid_default():
-    for path, field in schema.FIELDS.items():
+    for path, field in _schema.FIELDS.items():
         assert field.meta.description, path
         if field.default is not msgspec.NODEFAULT and not field.extra("default"):
             msgspec.convert(field.default, field.type)

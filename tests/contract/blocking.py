@@ -5,8 +5,8 @@ import threading
 from concurrent.futures import Future
 from contextlib import contextmanager
 
-from dengine.async_runner import AsyncCalls
-from dengine.remote import RemoteCalls
+from dengine._machines.async_runner import AsyncCalls
+from dengine.client._commands.machines import RemoteCalls
 
 WAIT_S = 60
 

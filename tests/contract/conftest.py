@@ -4,11 +4,11 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 import dengine
-from dengine.certificates import Wanted, make
-from tests.cluster import Cluster, request
+from dengine._security.ca import Wanted, make
 from tests.contract.bank import Bank
 from tests.contract.blocking import Blocking, loop_in_thread, run
-from tests.test_proxies import running
+from tests.deploy.test_proxies import running
+from tests.support.cluster import Cluster, request
 
 MACHINES = {"machines": {"bank": "tests.contract.bank:Bank"}}
 WAYS = ["Store", "Engine", *(f"{kind}-{route}" for route in ("plain", "secure", "nginx")

@@ -5,8 +5,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from dengine import errors
-from tests.cluster import eventually
 from tests.model import Generator, Model, perform
+from tests.support.cluster import eventually
 
 SOON_S = 20
 
@@ -145,8 +145,8 @@ def test_a_transaction_that_always_conflicts_gives_up(db, monkeypatch):
         db.add("k")
         t["report"] = "never"
 
-    monkeypatch.setattr("dengine.transact.RETRY_S", 0.01)
-    monkeypatch.setattr("dengine.transact.LONGEST_PAUSE_S", 0.01)
+    monkeypatch.setattr("dengine._recipes.transact.RETRY_S", 0.01)
+    monkeypatch.setattr("dengine._recipes.transact.LONGEST_PAUSE_S", 0.01)
     with pytest.raises(errors.ConflictError, match="were changed during each of its"):
         db.transact(interfere)
     assert db.get("report") is None

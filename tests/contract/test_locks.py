@@ -3,9 +3,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from dengine import errors, locks
-from dengine._core.store import script
-from tests.cluster import eventually
+from dengine import errors
+from dengine._core.store import txn_builder
+from dengine._recipes import locks
+from tests.support.cluster import eventually
 
 SOON_S = 20
 
@@ -126,7 +127,7 @@ def test_no_lock_is_under_another(db):
 
 
 def test_the_limits_of_a_name_and_a_ttl(db):
-    assert script.WAITERS == locks.WAITERS
+    assert txn_builder.WAITERS == locks.WAITERS
     with db.lock(b"\xff" * locks.MOST_NAME) as lock:
         db.put("k" * 1000, "v", fence=lock)
     for name in ("", "n" * (locks.MOST_NAME + 1), "a/lock@b"):

@@ -12,15 +12,15 @@ import pytest
 
 import dengine
 from dengine import Engine, errors
-from dengine._core.base.borders import Status
-from dengine._core.http.answer import NUMBERS, Problem, problem, title
+from dengine._core.base.interfaces import Status
+from dengine._core.http.response import NUMBERS, Problem, problem, title
+from dengine._model.outcomes import OUTCOMES, Data, Meaning, Then, conflict, failure
 from dengine.client import Client
-from dengine.outcome import OUTCOMES, Data, Meaning, Then, conflict, failure
-from tests.cluster import ROOT
 from tests.http.harness import Server, request, serving
-from tests.kv_peer import Peer, drop
-from tests.kv_peer import serving as serving_kv
 from tests.sim import told
+from tests.support.cluster import ROOT
+from tests.support.fake_node import Peer, drop
+from tests.support.fake_node import serving as serving_kv
 
 GET, PUT = 0, 1
 TOLD = {row.status: name for name, row in OUTCOMES.items() if row.status}

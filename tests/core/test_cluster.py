@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from dengine._core.base.borders import Status
+from dengine._core.base.interfaces import Status
 from dengine._core.inspect.reader import SEGMENT_DATA
 from dengine._core.node import status
 from dengine.errors import ConfigError, StorageError

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from dengine._core.base.digest import hashed
-from tests.cluster import ROOT
+from tests.support.cluster import ROOT
 
 EDGES = [0, 1, 7, 8, 127, 128, 129, 255, 256, 257, 384, 1000, (1 << 20) + 5]
 
@@ -37,8 +37,8 @@ import hashlib
 def refuse(*_, **__):
     raise ValueError("disabled for FIPS")
 hashlib.blake2b = refuse
-import dengine.server
-from dengine.storage import cluster_id
+import dengine._server.service
+from dengine._node.datadir import cluster_id
 print(cluster_id("dengine", [3, 1, 2]))
 """
     said = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True,

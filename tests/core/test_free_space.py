@@ -3,7 +3,7 @@ import random
 
 import pytest
 
-from dengine._core.base.borders import Status
+from dengine._core.base.interfaces import Status
 from tests.core.clusters import done, followers
 from tests.sim.history import OK
 

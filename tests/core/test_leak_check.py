@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster import ROOT
+from tests.support.cluster import ROOT
 
 live = pytest.importorskip("tests.sim.live")
 PLANTED = '''

@@ -5,8 +5,8 @@ import random
 
 import pytest
 
-from dengine._core.base.borders import Status
-from dengine._core.store.script import put_script
+from dengine._core.base.interfaces import Status
+from dengine._core.store.txn_builder import put_script
 from tests.core.clusters import done, followers
 
 MS, SECOND = 1000, 1_000_000

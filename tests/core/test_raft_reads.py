@@ -1,6 +1,6 @@
 """Reads and leases, sentence by sentence.
 
-The Raft paper is R, Ongaro's dissertation D, the rest is docs/decisions.md. One node at a
+The Raft paper is R, Ongaro's dissertation D, the rest is docs/internals/decisions.md. One node at a
 time, alone.
 """
 from __future__ import annotations

@@ -13,7 +13,7 @@ import pytest
 import dengine
 from dengine import Store
 from dengine._core.calls.writes import Told, Write
-from dengine._core.store.script import txn_script, under
+from dengine._core.store.txn_builder import txn_script, under
 from dengine.errors import ConflictError, FormatError, InvariantError, RequestError, TooLargeError
 from tests.sim.slices import Slices, put
 from tests.sim.store import check

@@ -1,6 +1,6 @@
-# When each alert of dengine/monitoring/alerts.yml fires: `promtool test rules tests/alerts.yml`.
+# When each alert of dengine/monitoring/alerts.yml fires: `promtool test rules tests/deploy/alerts.yml`.
 # Job a has the trouble, job b is well.
-rule_files: [../dengine/monitoring/alerts.yml]
+rule_files: [../../dengine/monitoring/alerts.yml]
 evaluation_interval: 15s
 
 tests:

@@ -1,5 +1,5 @@
 # As alerts.yml, for what takes more than a day.
-rule_files: [../dengine/monitoring/alerts.yml]
+rule_files: [../../dengine/monitoring/alerts.yml]
 evaluation_interval: 4m
 
 tests:

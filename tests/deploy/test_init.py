@@ -26,12 +26,12 @@ import pytest
 import yaml
 from click.testing import CliRunner, Result
 
+from dengine._deploy import program, templates
 from dengine.cli import root
 from dengine.config import load, loads
-from dengine.deploy import program, writing
 from dengine.errors import ConfigError
-from tests.cluster import ROOT, eventually, free_ports, request
-from tests.test_systemd import Manager
+from tests.support.cluster import ROOT, eventually, free_ports, request
+from tests.system.test_systemd import Manager
 
 WAIT_S = 20.0
 SBIN = "/usr/sbin:/usr/bin:/usr/local/sbin"
@@ -365,10 +365,10 @@ def test_all_files_or_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
 
     monkeypatch.setattr(os, "replace", full)
     with pytest.raises(ConfigError, match="No space left on device; nothing was written"):
-        writing.write(str(tmp_path), {"first": "1", "second": "2", "third": "3"}, force=False)
+        templates.write(str(tmp_path), {"first": "1", "second": "2", "third": "3"}, force=False)
     assert [path.name for path in tmp_path.iterdir()] == ["old"]
     with pytest.raises(ConfigError, match="name a folder where this user may write"):
-        writing.write(str(tmp_path / "old" / "new"), {"first": "1"}, force=False)
+        templates.write(str(tmp_path / "old" / "new"), {"first": "1"}, force=False)
 
 
 def test_nodes_on_loopback_addresses_listen_on_their_own(tmp_path: Path) -> None:

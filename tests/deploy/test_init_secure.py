@@ -23,10 +23,10 @@ import pytest
 import yaml
 
 import dengine
-from dengine.certificates import Wanted, is_usable, make
-from dengine.deploy import plan
-from tests.cluster import CONTEXTS, ROOT, eventually, free_ports, request
-from tests.test_init import SBIN, WAIT_S, commands, elsewhere, running, written
+from dengine._deploy import plan
+from dengine._security.ca import Wanted, is_usable, make
+from tests.deploy.test_init import SBIN, WAIT_S, commands, elsewhere, running, written
+from tests.support.cluster import CONTEXTS, ROOT, eventually, free_ports, request
 
 MIB = 1 << 20
 

@@ -12,8 +12,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from dengine.http.metrics import BASE
-from tests.cluster import ROOT, Cluster, request
+from dengine._server.http.metrics import BASE
+from tests.support.cluster import ROOT, Cluster, request
 
 FILES = ROOT / "dengine" / "monitoring"
 ALERTS = (FILES / "alerts.yml").read_text()
@@ -65,14 +65,14 @@ def test_prometheus_finds_no_fault_in_the_names(metrics: str) -> None:
 
 def test_alerts_fire_when_they_should() -> None:
     for command in (("check", "rules", str(FILES / "alerts.yml")),
-                    ("test", "rules", "tests/alerts.yml", "tests/alerts_slow.yml")):
+                    ("test", "rules", "tests/deploy/alerts.yml", "tests/deploy/alerts_slow.yml")):
         done = promtool(*command)
         assert done.returncode == 0, done.stdout + done.stderr
 
 
 def test_every_alert_is_tested_and_has_a_section_in_the_manual() -> None:
     names = re.findall(r"- alert: (\w+)", ALERTS)
-    tests = (ROOT / "tests" / "alerts.yml").read_text()
+    tests = (ROOT / "tests/deploy/alerts.yml").read_text()
     manual = (ROOT / "docs" / "trouble.md").read_text()
     assert len(names) == len({*names}) >= 10
     assert re.findall(r"runbook: (\S+)", ALERTS) == [

@@ -12,9 +12,9 @@ from select import POLLRDHUP, poll
 import pytest
 
 from dengine import Client
-from tests.cluster import Cluster, eventually, free_ports, request
-from tests.kv_peer import Handler, Peer
-from tests.test_proxies import proxies, running
+from tests.deploy.test_proxies import proxies, running
+from tests.support.cluster import Cluster, eventually, free_ports, request
+from tests.support.fake_node import Handler, Peer
 
 NDJSON = {"Accept": "application/x-ndjson"}
 SILENCE = {"6s": "1s"}          # what the proxies allow a node, shortened

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from dengine import Client
-from tests.cluster import Cluster, free_ports
-from tests.kv_peer import Handler, Peer, drop
-from tests.test_proxies import proxies, running
+from tests.deploy.test_proxies import proxies, running
+from tests.support.cluster import Cluster, free_ports
+from tests.support.fake_node import Handler, Peer, drop
 
 SHORT = {"nginx": {"6s": "500ms", "10s": "500ms", "15s": "500ms"},
          "haproxy": {"6s": "500ms", "10s": "500ms", "15s": "500ms", "30s": "500ms"}}

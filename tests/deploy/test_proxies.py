@@ -19,7 +19,7 @@ from typing import Self
 
 import pytest
 
-from tests.cluster import ROOT, Answer, Cluster, eventually, free_ports, get, put, request
+from tests.support.cluster import ROOT, Answer, Cluster, eventually, free_ports, get, put, request
 
 SHIPPED = [8081, 8082, 8083, 10001, 10002, 10003]
 FRONT = {"nginx": 8080, "haproxy": 8090}

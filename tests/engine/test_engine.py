@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from dengine import Engine, Leadership
-from dengine._core.base.borders import Entry
+from dengine._core.base.interfaces import Entry
 from dengine._core.calls import engine as task
 from dengine.engine import CHANGES
 from dengine.errors import (
@@ -29,8 +29,8 @@ from dengine.errors import (
     TooLargeError,
     UnavailableError,
 )
-from tests.cluster import Cluster
-from tests.engines import Loop, others, run, three, until
+from tests.support.cluster import Cluster
+from tests.support.engines import Loop, others, run, three, until
 
 
 @pytest.fixture(params=["own", "current"])

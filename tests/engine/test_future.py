@@ -19,7 +19,7 @@ from typing import Any
 import pytest
 
 from dengine import Engine
-from tests.engines import run
+from tests.support.engines import run
 
 Make = Callable[[Any], "asyncio.Future[Any]"]       # a future of the running loop, with that result
 Run = Callable[[Coroutine[Any, Any, Any]], Any]

@@ -12,12 +12,12 @@ from click.testing import CliRunner
 
 import dengine
 from dengine import Engine, errors
+from dengine._node.node import Node
 from dengine.cli import root
-from dengine.node import Node
-from tests.cluster import Answer, Cluster, free_ports, request
-from tests.engines import Loop, others, run, three, until
-from tests.processes import child, finish, waiting_fork
-from tests.test_engine_life import fail_log
+from tests.engine.test_lifecycle import fail_log
+from tests.support.cluster import Answer, Cluster, free_ports, request
+from tests.support.engines import Loop, others, run, three, until
+from tests.support.processes import child, finish, waiting_fork
 
 
 @pytest.fixture(params=["own", "current"])

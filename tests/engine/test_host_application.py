@@ -10,12 +10,14 @@ from typing import Any
 import pytest
 
 import dengine
-from dengine import Engine, Store, names, server, storage
+from dengine import Engine, Store
+from dengine._node import datadir, resolver
+from dengine._node.datadir import Saving
+from dengine._server import service
+from dengine._system.dirlock import Lock
 from dengine.errors import ClosedError, RequestError
-from dengine.lock import Lock
-from dengine.storage import Saving
-from tests.cluster import Cluster
-from tests.engines import run, three
+from tests.support.cluster import Cluster
+from tests.support.engines import run, three
 
 
 def test_cancelled_with_its_loop_while_it_closes(tmp_path: Path) -> None:
@@ -38,7 +40,7 @@ def test_closed_while_its_loop_stands_still(tmp_path: Path) -> None:
     engine = Engine.open(node.config, loop="current")
     home.run_until_complete(engine.start())
     run(asyncio.wait_for(engine.close(), 10))
-    storage.Directory(node.data).close()
+    datadir.Directory(node.data).close()
     _, left = home.run_until_complete(asyncio.wait(asyncio.all_tasks(home), timeout=10))
     home.close()
     assert not left
@@ -93,15 +95,15 @@ def test_a_name_that_hangs_holds_up_no_other(monkeypatch: pytest.MonkeyPatch) ->
         return ask(host, *more, **options)
 
     async def main() -> None:
-        silent = [asyncio.ensure_future(names.addresses_of("silent")) for _ in range(50)]
-        assert await names.addresses_of("quick") == ["127.0.0.1"]
-        assert await names.addresses_of("::1") == ["::1"]
+        silent = [asyncio.ensure_future(resolver.addresses_of("silent")) for _ in range(50)]
+        assert await resolver.addresses_of("quick") == ["127.0.0.1"]
+        assert await resolver.addresses_of("::1") == ["::1"]
         silent.pop().cancel()
         answers.set()
         assert await asyncio.gather(*silent) == [["127.0.0.1"]] * 49
         monkeypatch.undo()
         with pytest.raises(OSError, match=r"Name or service|failure"):
-            await names.addresses_of("no.such.name.invalid")
+            await resolver.addresses_of("no.such.name.invalid")
 
     monkeypatch.setattr(socket, "getaddrinfo", slowly)
     run(main())
@@ -115,7 +117,7 @@ def test_a_store_is_never_without_a_core(tmp_path: Path) -> None:
             super().__init__(*arguments)
 
     settings = dengine.config.single(tmp_path / "n")
-    with Early(storage.Directory(tmp_path / "n"), settings) as store:
+    with Early(datadir.Directory(tmp_path / "n"), settings) as store:
         assert store.found is None
     with pytest.raises(TypeError):
         Store.__new__(Store)            # type: ignore[call-arg]
@@ -146,5 +148,5 @@ def test_a_python_that_was_built_with_old_headers(monkeypatch: pytest.MonkeyPatc
     """Those of conda do not name each option of sockets that Linux has had for long."""
     monkeypatch.delattr(socket, "TCP_NOTSENT_LOWAT")
     with socket.socket() as port:
-        server.patient(port, 1000)
-        assert port.getsockopt(socket.IPPROTO_TCP, server.TCP_NOTSENT_LOWAT) == server.UNSENT
+        service.patient(port, 1000)
+        assert port.getsockopt(socket.IPPROTO_TCP, service.TCP_NOTSENT_LOWAT) == service.UNSENT

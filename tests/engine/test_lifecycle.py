@@ -23,9 +23,9 @@ from dengine.errors import (
     OutcomeUnknownError,
     StorageError,
 )
-from tests.cluster import Cluster, free_ports
-from tests.engines import Loop, others, run, three, until
-from tests.processes import child, finish, in_fork
+from tests.support.cluster import Cluster, free_ports
+from tests.support.engines import Loop, others, run, three, until
+from tests.support.processes import child, finish, in_fork
 
 
 @pytest.fixture(params=["own", "current"])

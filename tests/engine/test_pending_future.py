@@ -8,7 +8,7 @@ import weakref
 import pytest
 
 from dengine import Engine, errors
-from tests.engines import others, run, three
+from tests.support.engines import others, run, three
 
 WHO = contextvars.ContextVar("who", default="nobody")
 

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 import dengine
-from tests.cluster import Cluster
-from tests.processes import WAIT_S, child, finish
+from tests.support.cluster import Cluster
+from tests.support.processes import WAIT_S, child, finish
 
 FORGOTTEN = """
 import asyncio, sys

@@ -18,13 +18,13 @@ from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 
 from tests.chaos.ground import obey_signals
-from tests.cluster import request
 from tests.etcd import watches
 from tests.etcd.compare import Comparison, Difference, comparing, shrunk
 from tests.etcd.oracle import etcd, missing
 from tests.etcd.requests import Generator, Request
 from tests.etcd.tested import gateway
-from tests.proofs import add, commit
+from tests.support.cluster import request
+from tests.support.evidence import add, commit
 
 OF_A_RUN = 2000
 Start = Callable[[], AbstractContextManager[int]]

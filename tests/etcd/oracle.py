@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.cluster import eventually, free_ports, request
+from tests.support.cluster import eventually, free_ports, request
 
 HOST = "127.0.0.1"
 START_S = 20.0

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from tests.cluster import eventually, request
 from tests.etcd.clients.gateways import Gateways
 from tests.etcd.test_gateway import WITHIN_S, Stream
+from tests.support.cluster import eventually, request
 
 ZEROS = {"limit": 0, "revision": 0, "sort_order": "NONE", "sort_target": "KEY",
          "serializable": False, "keys_only": False, "count_only": False, "min_mod_revision": 0,

@@ -16,13 +16,13 @@ import pytest
 
 from dengine import Client, Engine
 from dengine._core.calls import leases
+from dengine._server.etcd.cluster import Quorum
+from dengine._server.etcd.locks import Locks
+from dengine.config._schema import Limits
 from dengine.errors import UnavailableError
-from dengine.etcd.cluster import Quorum
-from dengine.etcd.locks import Locks
-from dengine.schema import Limits
-from tests.cluster import Answer, eventually, request
-from tests.engines import run
 from tests.etcd.clients.gateways import Gateways
+from tests.support.cluster import Answer, eventually, request
+from tests.support.engines import run
 
 WITHIN_S = 10.0
 SOON_S = 2.5                    # a client of etcd asks the next node after about 3 s

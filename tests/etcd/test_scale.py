@@ -19,17 +19,17 @@ import pytest
 
 from dengine import Engine
 from dengine._core.calls import leases
-from dengine.etcd import gateway as gateways
-from dengine.etcd.kv import check
-from dengine.etcd.messages import decoded
-from dengine.etcd.refusals import Refused
-from dengine.http.handler import INLINE_BYTES, Request
-from dengine.schema import Limits
-from dengine.server import patient
-from tests.cluster import eventually, request
-from tests.engines import run
+from dengine._server.etcd import gateway as gateways
+from dengine._server.etcd.errors import Refused
+from dengine._server.etcd.kv import check
+from dengine._server.etcd.messages import decoded
+from dengine._server.http.handler import INLINE_BYTES, Request
+from dengine._server.service import patient
+from dengine.config._schema import Limits
 from tests.etcd.clients.gateways import Gateways
 from tests.etcd.test_gateway import WITHIN_S, Stream, ask, b64, locks_of
+from tests.support.cluster import eventually, request
+from tests.support.engines import run
 
 
 class Port:

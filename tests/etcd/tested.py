@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.cluster import Cluster, free_ports
+from tests.support.cluster import Cluster, free_ports
 
 
 @contextmanager

@@ -23,7 +23,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from tests.chaos.net import HOST, Network
-from tests.cluster import ROOT, START_S, eventually, shipped_with
+from tests.support.cluster import ROOT, START_S, eventually, shipped_with
 
 HTTP, HEALTH, RAFT, FRONT, BALANCER = 8081, 10001, 9081, 8080, 8090
 RETENTION_MS = 5000             # a tenth, below what a configuration may say
@@ -33,8 +33,9 @@ CUT = "tcp flags & (syn | ack) != syn drop"
 NODE = f"""
 import sys
 from msgspec.structs import replace
-from dengine import config, server
-from dengine.http.copies import Patience
+from dengine import config
+from dengine._server import service as server
+from dengine._server.http.idempotency import Patience
 if sys.argv[2] == "bare":
     server.patience = lambda *_: Patience(75_000, 75_000)
     server.HANDSHAKES = 5

@@ -14,10 +14,10 @@ import uvloop
 from dengine import config
 from dengine._core.calls.engine import Gate
 from dengine._core.http.server import HttpServer
-from dengine.http.application import routes
-from dengine.http.handler import Handler
-from dengine.http.routes import Routes
-from tests.sim.fake_turn import FakeTurn
+from dengine._server.http.application import routes
+from dengine._server.http.handler import Handler
+from dengine._server.http.routes import Routes
+from tests.sim.fake_driver import FakeTurn
 
 PATIENCE_S = 10             # a test that waits longer has failed
 HOST = b"Host: x\r\n"

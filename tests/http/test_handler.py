@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from dengine import logs
-from dengine._core.http.answer import Problem
-from dengine.http.handler import Answer, Request, as_json, refusal
+from dengine._core.http.response import Problem
+from dengine._server.http.handler import Answer, Request, as_json, refusal
+from dengine._system import logs
 from tests.http.harness import PATIENCE_S, Client, Server, get, request, serving
 
 PIECE = b"x" * 100_000

@@ -11,15 +11,16 @@ from typing import Any
 import pytest
 import uvloop
 
-from dengine import config, ports
-from dengine import server as serving_module
+from dengine import config
+from dengine._node import ports
+from dengine._server import service as serving_module
+from dengine._server.http import health as health_module
+from dengine._server.http.health import Health
+from dengine._server.http.metrics import COUNTERS, LATENCY, NOW
 from dengine.errors import RequestError, StorageError
-from dengine.http import health as health_module
-from dengine.http.health import Health
-from dengine.http.metrics import COUNTERS, LATENCY, NOW
-from tests.cluster import free_ports
 from tests.http.harness import Client, Server, get, request, serving
-from tests.sim.fake_turn import FakeTurn
+from tests.sim.fake_driver import FakeTurn
+from tests.support.cluster import free_ports
 
 
 class FakeNode:

@@ -17,15 +17,15 @@ from typing import Any
 import pytest
 
 import dengine
-from dengine._core.store.script import txn_script
-from dengine.access import OWN_FILE
+from dengine._core.store.txn_builder import txn_script
+from dengine._security.tokens import OWN_FILE
+from dengine._server.http.handler import MAX_JSON_VALUES, check_json_size
 from dengine.errors import RequestError, TooLargeError
-from dengine.http.handler import MAX_JSON_VALUES, check_json_size
-from tests.cluster import Answer, Cluster, eventually, free_ports, request
 from tests.etcd.clients.gateways import Gateways
 from tests.released import versions
-from tests.test_large_values import command
-from tests.test_released import unpacked
+from tests.released.test_released import unpacked
+from tests.store.test_large_values import command
+from tests.support.cluster import Answer, Cluster, eventually, free_ports, request
 
 MIB = 1 << 20
 EDGE = (-1, 0, 1)

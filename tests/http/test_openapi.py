@@ -11,8 +11,8 @@ from hypothesis import HealthCheck, Phase, given, seed, settings
 from schemathesis import Case
 from schemathesis.checks import positive_data_acceptance
 
-from dengine.http.openapi import description
-from tests.cluster import Cluster
+from dengine._server.http.openapi import description
+from tests.support.cluster import Cluster
 
 EXAMPLES = 40
 SCHEMA = schemathesis.openapi.from_file(description().decode())

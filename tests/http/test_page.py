@@ -16,12 +16,12 @@ from typing import Any
 import pytest
 
 from dengine import Engine
-from dengine.http import page
-from dengine.http.health import CONNECTIONS
-from dengine.http.page.shown import HISTORY_S, SAMPLE_S, Past, quantile, shown
-from tests.cluster import Answer, free_ports, request
-from tests.engines import run, until
+from dengine._server.http import page
+from dengine._server.http.health import CONNECTIONS
+from dengine._server.http.page.view import HISTORY_S, SAMPLE_S, Past, quantile, shown
 from tests.page.browser import PROGRAM, Browser
+from tests.support.cluster import Answer, free_ports, request
+from tests.support.engines import run, until
 
 ODD = "<script>alert(1)</script> & <b data-text='x'>"
 STATE: dict[str, Any] = {

@@ -9,11 +9,11 @@ from urllib.parse import urlencode
 
 import pytest
 
-from dengine._core.base.borders import Status
-from dengine.http import ranges
-from dengine.page import Page
+from dengine._core.base.interfaces import Status
+from dengine._model.types import Page
+from dengine._server.http import ranges
 from tests.http.harness import Answer, Client, Server, get, request, serving
-from tests.range_model import Pairs, after, arguments, content, select
+from tests.support.range_model import Pairs, after, arguments, content, select
 
 LINES = b"Accept: application/x-ndjson"
 

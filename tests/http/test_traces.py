@@ -7,9 +7,9 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace import SpanKind, StatusCode
 
-from dengine.http.handler import Answer
-from dengine.http.tracing import Spans
-from dengine.spans import ROUTES, WHOLE, route_of
+from dengine._model.names import ROUTES, WHOLE, route_of
+from dengine._server.http.handler import Answer
+from dengine._server.http.tracing import Spans
 from tests.http.harness import Server, get, request, serving
 
 TRACE, PARENT = "0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331"

@@ -14,7 +14,7 @@ import pytest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 from opentelemetry.proto.trace.v1.trace_pb2 import Span
 
-from tests.cluster import ROOT, Cluster, eventually
+from tests.support.cluster import ROOT, Cluster, eventually
 
 # As a user writes it; sys.argv has the address of a node.
 PROGRAM = textwrap.dedent("""
@@ -23,7 +23,7 @@ PROGRAM = textwrap.dedent("""
     from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
     from opentelemetry.sdk.trace import TracerProvider
     from opentelemetry.sdk.trace.export import BatchSpanProcessor
-    from dengine.async_client import AsyncClient
+    from dengine.client._async import AsyncClient
     from dengine.client import Client
     from dengine.errors import ConflictError
 
@@ -122,7 +122,8 @@ def test_what_tracing_needs_is_named(tmp_path: Path, module: str, propagators: s
     code = f"""if True:
         import contextlib, sys
         sys.modules[{module!r}] = None
-        from dengine import config, server
+        from dengine import config
+        from dengine._server import service as server
         server.spans_of(config.single("."), contextlib.ExitStack())"""
     done = subprocess.run([sys.executable, "-c", code], text=True, capture_output=True,
                           env={**os.environ, "OTEL_PROPAGATORS": propagators, "PYTHONPATH":

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from dengine._core.base.borders import Status
+from dengine._core.base.interfaces import Status
 from dengine._core.calls import writes
 from tests.http.harness import Answer, Client, Server, get, request, serving
 

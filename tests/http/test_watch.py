@@ -14,8 +14,8 @@ import uvloop
 from dengine import Engine
 from dengine._core.http.server import HttpServer
 from dengine._core.node import status
-from dengine.http.routes import Routes
-from dengine.http.watching import Watching
+from dengine._server.http.routes import Routes
+from dengine._server.http.watch import Watching
 from tests.http.harness import PATIENCE_S, Client, Server, get, request
 
 MOST = 3                    # watches at once

@@ -16,8 +16,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.cluster import ROOT, eventually
 from tests.image.build import Image, base, build, unshared
+from tests.support.cluster import ROOT, eventually
 
 NEEDED = {"debootstrap": "debootstrap", "ip": "iproute2", "unshare": "util-linux"}
 START_S, STOP_S = 60.0, 20.0

@@ -19,9 +19,9 @@ from pathlib import Path
 from typing import Any
 
 from dengine import Client, errors
-from dengine.certificates import Wanted, make
-from tests import proofs
-from tests.cluster import CONTEXTS, Cluster, request
+from dengine._security.ca import Wanted, make
+from tests.support import evidence
+from tests.support.cluster import CONTEXTS, Cluster, request
 
 REST_S = 1.0                # of steady load between two steps
 SOON_S = 1.0                # within which a revoked token is worth nothing
@@ -149,7 +149,7 @@ def main() -> int:
     a = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="dengine-closing-") as root:
         result = campaign(Path(root), a.writers, a.revoked)
-    proofs.note(a.evidence, result)
+    evidence.note(a.evidence, result)
     return 1 if result["violations"] else 0
 
 

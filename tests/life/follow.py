@@ -20,9 +20,9 @@ from typing import Any
 
 from benchmarks.common import quantile
 from dengine import Client, errors
-from tests import proofs
 from tests.chaos.changes import Changes, Given
-from tests.cluster import Cluster, eventually, request
+from tests.support import evidence
+from tests.support.cluster import Cluster, eventually, request
 
 PREFIX = b"followed/"
 MARK, END = PREFIX + b"mark", PREFIX + b"the end"
@@ -149,7 +149,7 @@ def main() -> int:
     a = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="dengine-follow-") as root:
         result = campaign(Path(root), a.kills)
-    proofs.note(a.evidence, result)
+    evidence.note(a.evidence, result)
     return 1 if result["violations"] else 0
 
 

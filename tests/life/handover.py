@@ -18,9 +18,9 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.common import quantile
-from tests import proofs
-from tests.cluster import Cluster
 from tests.life.load import Clients, Told
+from tests.support import evidence
+from tests.support.cluster import Cluster
 
 CLIENTS = 16
 KEYS = 1000                 # of each: a node that is started again has no growing store to load
@@ -90,7 +90,7 @@ def main() -> int:
         with tempfile.TemporaryDirectory(prefix="dengine-handover-") as root:
             result = asyncio.run(campaign(Path(root), a.strategy, how, blows))
         wrong |= bool(result["violations"])
-        proofs.note(a.evidence, result)
+        evidence.note(a.evidence, result)
     return 1 if wrong else 0
 
 

@@ -17,12 +17,12 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.common import quantile
-from tests import proofs
 from tests.chaos.ground import go_inside, missing, obey_signals, scratch
 from tests.chaos.net import Network
 from tests.chaos.nodes import Node, build
 from tests.chaos.plan import Plan
 from tests.chaos.watch import Watch, ask, follow
+from tests.support import evidence
 
 FORM_S = 20.0
 NEXT_S = 10.0
@@ -115,7 +115,7 @@ def main() -> int:
     obey_signals()
     with scratch("dengine-isolate-") as root:
         result = asyncio.run(campaign(root, a.times))
-    proofs.note(a.evidence, result)
+    evidence.note(a.evidence, result)
     return 1 if result["violations"] else 0
 
 

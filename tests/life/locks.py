@@ -25,9 +25,9 @@ from typing import Any
 
 from benchmarks.common import quantile
 from dengine import Client, errors
-from tests import proofs
 from tests.chaos.changes import falls, overlaps
-from tests.cluster import ROOT, Cluster, eventually
+from tests.support import evidence
+from tests.support.cluster import ROOT, Cluster, eventually
 
 ASKING = 6
 RATES = ("1.0", "1.045", "1.09")
@@ -224,7 +224,7 @@ def main() -> int:
     a = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="dengine-locks-") as root:
         result = campaign(Path(root), a.times, a.seed)
-    proofs.note(a.evidence, result)
+    evidence.note(a.evidence, result)
     return 1 if result["violations"] else 0
 
 

@@ -18,10 +18,10 @@ from pathlib import Path
 from typing import Any
 
 from dengine.cli.member import change, members, wait_for_voter
-from tests import proofs
-from tests.cluster import Cluster
 from tests.life.load import Clients
 from tests.life.once import violations
+from tests.support import evidence
+from tests.support.cluster import Cluster
 
 CLIENTS = 16
 WITHIN_S = 60.0             # one change
@@ -111,7 +111,7 @@ def main() -> int:
     a = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="dengine-members-") as root:
         result = asyncio.run(campaign(Path(root), a.strategy, a.pause))
-    proofs.note(a.evidence, result)
+    evidence.note(a.evidence, result)
     return 1 if result["violations"] else 0
 
 

@@ -18,10 +18,10 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from tests import proofs
-from tests.cluster import Cluster
+from tests.deploy.test_proxies import proxy
 from tests.life.load import Clients, Told
-from tests.test_proxies import proxy
+from tests.support import evidence
+from tests.support.cluster import Cluster
 
 CLIENTS = 32
 BETWEEN_S = 0.3             # from one leader's return to the death of the next
@@ -104,7 +104,7 @@ def main() -> int:
     a = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="dengine-once-") as root:
         result = asyncio.run(campaign(Path(root), a.strategy, a.writes, a.kills, a.nginx))
-    proofs.note(a.evidence, result)
+    evidence.note(a.evidence, result)
     return 1 if result["violations"] else 0
 
 

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.ground import missing
-from tests.cluster import ROOT, Cluster, eventually, request
 from tests.life import closing, follow, handover, locks, once
+from tests.support.cluster import ROOT, Cluster, eventually, request
 
 CI = os.environ.get("DENGINE_CI") == "1"
 

@@ -21,8 +21,8 @@ import uvloop
 
 from benchmarks.common import quantile
 from dengine import AsyncClient, errors
-from tests import proofs
-from tests.cluster import Cluster
+from tests.support import evidence
+from tests.support.cluster import Cluster
 
 TASKS = 30                      # of each node
 RISEN_S = 1.0                   # between a start and the next kill, at least
@@ -111,7 +111,7 @@ def main() -> int:
             found = uvloop.run(Run(cluster, options.transfers, options.kills).go())
     finally:
         shutil.rmtree(root)
-    proofs.note(options.evidence, {"what": "transfers on a state machine", **found})
+    evidence.note(options.evidence, {"what": "transfers on a state machine", **found})
     return 1 if found["wrong"] else 0
 
 

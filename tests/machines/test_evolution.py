@@ -3,8 +3,8 @@ import threading
 from collections import Counter
 
 from dengine import Client, errors
-from tests.cluster import eventually, request
 from tests.machines.test_upgrade import WAIT_S, Programs
+from tests.support.cluster import eventually, request
 
 FIRST = """
 from dataclasses import dataclass

@@ -13,11 +13,11 @@ import pytest
 
 import dengine
 from dengine import Engine, errors
-from dengine.http.handler import refused
-from dengine.runner import Runner, lost
-from tests.cluster import eventually
-from tests.engines import run
+from dengine._machines.runner import Runner, lost
+from dengine._server.http.handler import refused
 from tests.machines.ledger import Ledger
+from tests.support.cluster import eventually
+from tests.support.engines import run
 
 WAIT_S = 10.0
 CYCLE: list[Any] = []
@@ -255,7 +255,7 @@ def test_who_waits_is_told_when_the_machines_stop_the_node(tmp_path: Path) -> No
 
 def test_commands_are_refused_while_too_many_cannot_be_saved(tmp_path: Path,
                                                              monkeypatch: Any) -> None:
-    monkeypatch.setattr("dengine.runner.UNSAVED_BYTES", 10_000)
+    monkeypatch.setattr("dengine._machines.runner.UNSAVED_BYTES", 10_000)
     notes = Notes()
     with opened(tmp_path / "s", notes=notes) as store:
         store._runner.runner.saved_bytes, notes.unsaved = 1, True

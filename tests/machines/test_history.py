@@ -12,11 +12,12 @@ import msgspec
 import pytest
 
 import dengine
-from dengine import attributes, errors
-from tests.cluster import Cluster
+from dengine import errors
+from dengine._machines import serialization
 from tests.contract.blocking import Blocking, loop_in_thread
-from tests.engines import run, three
-from tests.processes import in_fork
+from tests.support.cluster import Cluster
+from tests.support.engines import run, three
+from tests.support.processes import in_fork
 
 
 class Till(dengine.Machine):
@@ -117,7 +118,7 @@ def test_a_verdict_that_is_read_after_its_command_has_run(tmp_path):
     with dengine.open(tmp_path, strategy="MemFirst", machines={"till": Till()}) as db:
         pay(db, *[1, -1] * 3000)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("dengine.runner.SAVED_BYTES", 1)
+        patch.setattr("dengine._machines.runner.SAVED_BYTES", 1)
         with dengine.open(tmp_path, machines={"till": Lenient()}) as db:
             assert db.machine("till").all() == [100] * 3000
 
@@ -213,7 +214,7 @@ def test_plain_attributes_keep_their_types():
     state = {"a": {1: Decimal("1.10"), (2, 3): {Seat(1), Seat(2)}}, "c": shared,
              "b": defaultdict(list, x=shared), "d": datetime.now(UTC), "e": 10**30,
              "f": Counter("aab")}
-    loaded = attributes.loads(attributes.dumps(state))
+    loaded = serialization.loads(serialization.dumps(state))
     assert loaded == state
     assert [type(each) for each in loaded.values()] == [type(each) for each in state.values()]
     assert loaded["b"]["x"] is loaded["c"]
@@ -230,9 +231,9 @@ def test_a_new_field_of_a_saved_object_gets_its_default(define, monkeypatch):
         monkeypatch.setitem(globals(), "Row", kind)
         return kind
 
-    saved = attributes.dumps({"row": defined("a", "c")(1, 7)})
+    saved = serialization.dumps({"row": defined("a", "c")(1, 7)})
     kind = defined("a", "b", "c")
-    assert attributes.loads(saved) == {"row": kind(1, 5, 7)}
+    assert serialization.loads(saved) == {"row": kind(1, 5, 7)}
 
 
 def test_state_in_a_class_attribute_is_refused(tmp_path):
@@ -242,7 +243,7 @@ def test_state_in_a_class_attribute_is_refused(tmp_path):
 
 def test_equal_attributes_have_equal_digests():
     def digest(**state):
-        return attributes.dumps(state)[:attributes.DIGEST]
+        return serialization.dumps(state)[:serialization.DIGEST]
 
     word = "".join(["a", "b"])
     assert digest(s={0, 8, 16}, t=["ab", "ab"]) == digest(t=["ab", word], s={16, 8, 0})
@@ -268,7 +269,7 @@ def test_only_plain_data_is_saved_or_loaded(tmp_path):
     with pytest.raises(errors.ConfigError, match="the attribute output cannot be saved"):
         dengine.open(tmp_path, machines={"till": till})
     with pytest.raises(TypeError, match=r"needs the class builtins\.print"):
-        attributes.loads(bytes(attributes.DIGEST) + pickle.dumps({"output": print}))
+        serialization.loads(bytes(serialization.DIGEST) + pickle.dumps({"output": print}))
 
 
 def test_an_async_command_is_refused(tmp_path):

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from dengine import Client, Refused, errors
-from tests.cluster import Answer, Cluster, request
+from tests.support.cluster import Answer, Cluster, request
 
 MACHINES = {"machines": {"ledger": "tests.machines.ledger:Ledger"}}
 

@@ -12,12 +12,12 @@ import pytest
 
 import dengine
 from dengine import Engine, config
-from dengine.comparing import Comparison, Trail
+from dengine._machines.divergence import Comparison, Trail
+from dengine._machines.runner import Runner
 from dengine.errors import OutcomeUnknownError, RequestError
-from dengine.runner import Runner
-from tests.cluster import Cluster, free_ports, shipped_with
-from tests.engines import run, until
 from tests.machines.ledger import Ledger
+from tests.support.cluster import Cluster, free_ports, shipped_with
+from tests.support.engines import run, until
 
 WAIT_S = 10.0
 

@@ -15,8 +15,8 @@ from click.testing import CliRunner
 import dengine
 from dengine import Store, errors
 from dengine.cli import root
-from tests.cluster import ROOT
 from tests.machines.ledger import Ledger
+from tests.support.cluster import ROOT
 
 
 def opened(directory: Path, machine: Any = None, **settings: Any) -> Store:

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from dengine import Client, errors
-from tests.cluster import Cluster, eventually
+from tests.support.cluster import Cluster, eventually
 
 WAIT_S = 15.0
 OLD = """

@@ -1,6 +1,6 @@
 """Which votes make the failure of a command final."""
-from dengine.machines import ENCODER
-from dengine.verdicts import VOTE, Verdicts
+from dengine._machines.base import ENCODER
+from dengine._machines.verdicts import VOTE, Verdicts
 
 
 def vote(verdicts, node, needed):

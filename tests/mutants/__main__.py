@@ -25,8 +25,8 @@ from typing import Any
 
 from tests.conftest import DEBUGGED
 from tests.mutants.table import MUTANTS
-from tests.proofs import commit, core, load, save
-from tests.trees import PLANTED, ROOT, build_apart
+from tests.support.builds import PLANTED, ROOT, build_apart
+from tests.support.evidence import commit, core, load, save
 
 ENOUGH = 0.95
 RUN_S = 900.0

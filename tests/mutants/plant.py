@@ -1,15 +1,16 @@
-"""Plants bugs in a copy of the core. It decides what a patch is and where it fits.
+"""Applies the mutant patches to a copy of the source tree.
 
     python -m tests.mutants.plant TREE
 
-The core that ships has no planted bugs: they are patches, `patches/ROOM/MODULE.diff`, and for the
-Python around it `patches/python/MODULE.diff`. Each hunk
-begins with a line `@@`. A line of it begins with a space (it stays), a minus (it goes) or a plus
-(it comes), like those of a diff; there are no line numbers. What a hunk finds must stand exactly
-once in the module. Each bug acts only where `MUTANT(n)` is true: see mutant.h.
+The shipped code contains no mutants. They are patches: `patches/PACKAGE/MODULE.diff` for a module
+of the core, and `patches/_PACKAGE/MODULE.diff` for a Python module of `dengine/_PACKAGE`. Each hunk
+begins with a line `@@`. Its lines begin with a space, a minus or a plus, as in a diff, and there
+are no line numbers. A hunk must match exactly once; comments are ignored. A mutant is active only
+where `MUTANT(n)` is true: see mutant.h.
 """
 from __future__ import annotations
 
+import re
 import sys
 from pathlib import Path
 
@@ -27,7 +28,7 @@ DEFINED = """
 def MUTANT(n):
     return __import__("os").environ.get("DENGINE_MUTANT") == str(n)
 """
-PYTHON = "python"               # the folder of patches for modules of dengine/ itself
+COMMENT = re.compile(r"(?:^\s*|  +)#(?: .*)?$")
 
 
 class DoesNotFit(Exception):
@@ -38,8 +39,8 @@ def patch_of(module: Path) -> Path | None:
     """The patch for a file, named as in a checkout; None: it stays as it is."""
     if module.suffix == ".pyx" and module.is_relative_to(CORE):
         patch = PATCHES / module.relative_to(CORE).with_suffix(".diff")
-    elif module.suffix == ".py" and module.parent == CORE.parent:
-        patch = PATCHES / PYTHON / f"{module.stem}.diff"
+    elif module.suffix == ".py" and module.is_relative_to(CORE.parent):
+        patch = PATCHES / module.relative_to(CORE.parent).with_suffix(".diff")
     else:
         return None
     return patch if patch.exists() else None
@@ -47,23 +48,33 @@ def patch_of(module: Path) -> Path | None:
 
 def module_of(patch: Path) -> Path:
     """The file that it is for, as in a checkout."""
-    if patch.parent.name == PYTHON:
-        return CORE.parent / f"{patch.stem}.py"
+    if is_python(patch):
+        return CORE.parent / patch.relative_to(PATCHES).with_suffix(".py")
     return CORE / patch.relative_to(PATCHES).with_suffix(".pyx")
+
+
+def is_python(patch: Path) -> bool:
+    return patch.parent.name.startswith("_")
+
+
+def code(lines: list[str], marker: int = 0) -> list[str]:
+    """Return the lines without their comments. The first `marker` characters are not code."""
+    return [line[:marker] + COMMENT.sub("", line[marker:]) for line in lines
+            if not COMMENT.match(line[marker:])]
 
 
 def planted(text: str, patch: Path) -> str:
     """The text of a module with all of its bugs. Raises DoesNotFit."""
-    clean = text.splitlines()
+    clean = code(text.splitlines())
     changes = [change(clean, hunk, patch) for hunk in hunks(patch)]
     for start, end, new in sorted(changes, key=lambda c: c[:2], reverse=True):
         clean[start:end] = new
-    return "\n".join(clean) + (DEFINED if patch.parent.name == PYTHON else DECLARED)
+    return "\n".join(clean) + (DEFINED if is_python(patch) else DECLARED)
 
 
 def hunks(patch: Path) -> list[list[str]]:
     parts = ("\n" + patch.read_text()).split("\n@@\n")[1:]
-    return [part.rstrip("\n").split("\n") for part in parts]
+    return [code(part.rstrip("\n").split("\n"), 1) for part in parts]
 
 
 def change(clean: list[str], hunk: list[str], patch: Path) -> tuple[int, int, list[str]]:

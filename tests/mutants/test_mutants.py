@@ -12,7 +12,7 @@ from tests.mutants import plant
 from tests.mutants.__main__ import drawn, failed
 from tests.mutants.table import MUTANTS
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).resolve().parents[2]
 CORE = ROOT / "dengine" / "_core"
 SITE = re.compile(r"MUTANT\((\d+)\)")
 FAILPOINT = re.compile(r" or FAILPOINT\([^)]+\)|FAILPOINT\([^)]+\) or |^ +FAILPOINT\([^)]+\)$",

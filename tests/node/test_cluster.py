@@ -15,7 +15,7 @@ from threading import Event, Thread
 
 import pytest
 
-from tests.cluster import Answer, Cluster, eventually, put, request
+from tests.support.cluster import Answer, Cluster, eventually, put, request
 
 IDS = (1, 2, 3)
 FAILOVER_S = 2.0

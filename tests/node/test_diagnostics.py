@@ -8,11 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from dengine import Engine, troubles
-from dengine.node import Node
-from dengine.troubles import Troubles
-from tests.cluster import Cluster, eventually, free_ports
-from tests.engines import run, three, until
+from dengine import Engine
+from dengine._node import diagnostics
+from dengine._node.diagnostics import Troubles
+from dengine._node.node import Node
+from tests.support.cluster import Cluster, eventually, free_ports
+from tests.support.engines import run, three, until
 
 
 def node_of(engine: Engine) -> Node:
@@ -23,7 +24,7 @@ def node_of(engine: Engine) -> Node:
 def test_a_cluster_that_waits_names_the_node_the_address_and_the_reason(
         tmp_path: Path, caplog: pytest.LogCaptureFixture,
         monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(troubles, "PATIENCE_S", 0.5)
+    monkeypatch.setattr(diagnostics, "PATIENCE_S", 0.5)
     cluster = Cluster(tmp_path)
     named = f"127.0.0.1:{cluster.nodes[3].raft}"
 
@@ -46,7 +47,7 @@ def test_a_cluster_that_waits_names_the_node_the_address_and_the_reason(
 def test_another_cluster_and_another_program_are_named(
         tmp_path: Path, caplog: pytest.LogCaptureFixture,
         monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(troubles, "PATIENCE_S", 0.5)
+    monkeypatch.setattr(diagnostics, "PATIENCE_S", 0.5)
     cluster = Cluster(tmp_path)
     file = cluster.nodes[2].config
     file.write_text(file.read_text().replace('name = "dengine"', 'name = "other"'))
@@ -88,7 +89,7 @@ def test_a_port_that_is_taken_later_is_said_once(
         tmp_path: Path, caplog: pytest.LogCaptureFixture,
         monkeypatch: pytest.MonkeyPatch) -> None:
     """A node alone gets a second member, and cannot listen."""
-    monkeypatch.setattr("dengine.node.LISTEN_AGAIN_S", 0.01)
+    monkeypatch.setattr("dengine._node.node.LISTEN_AGAIN_S", 0.01)
     cluster = Cluster(tmp_path, n=1)
 
     async def main() -> None:
@@ -108,7 +109,7 @@ def test_a_port_that_is_taken_later_is_said_once(
 def test_a_slow_disk_and_a_pause_are_named(caplog: pytest.LogCaptureFixture,
                                            monkeypatch: pytest.MonkeyPatch) -> None:
     now = [100.0]
-    monkeypatch.setattr(troubles.time, "monotonic", lambda: now[0])
+    monkeypatch.setattr(diagnostics.time, "monotonic", lambda: now[0])
     said = Troubles()
     for disk_s in (0.0, 0.9, 1.2, 1.4, 0.0, 1.1, 0.0):
         said.look(0.25, disk_s, "/data/n1")
@@ -124,7 +125,7 @@ def test_a_slow_disk_and_a_pause_are_named(caplog: pytest.LogCaptureFixture,
 
 def test_a_pause_is_not_blamed_on_the_disk(monkeypatch: pytest.MonkeyPatch) -> None:
     now = [100.0]
-    monkeypatch.setattr(troubles.time, "monotonic", lambda: now[0])
+    monkeypatch.setattr(diagnostics.time, "monotonic", lambda: now[0])
     said = Troubles()
     said.look(0.25, 0.0, "/data/n1")
     now[0] += 3.25
@@ -135,9 +136,9 @@ def test_a_pause_is_not_blamed_on_the_disk(monkeypatch: pytest.MonkeyPatch) -> N
 
 def test_a_start_that_takes_long_says_so_meanwhile(
         caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(troubles, "PATIENCE_S", 0.01)
-    with troubles.opening("/data/n1"):
+    monkeypatch.setattr(diagnostics, "PATIENCE_S", 0.01)
+    with diagnostics.opening("/data/n1"):
         eventually("it is said", lambda: "/data/n1 has been opened for" in caplog.text, 10)
-    with troubles.opening("/data/n2"):
+    with diagnostics.opening("/data/n2"):
         pass
     assert "n2" not in caplog.text

@@ -13,16 +13,16 @@ from pathlib import Path
 import pytest
 
 import dengine
-from tests import cluster
-from tests.cluster import Cluster, eventually
-from tests.processes import WAIT_S
-from tests.trees import FAILING, why_not
+from tests.support import cluster
+from tests.support.builds import FAILING, why_not
+from tests.support.cluster import Cluster, eventually
+from tests.support.processes import WAIT_S
 
 # Puts until it ends, and says what was acknowledged: some KB each, so that segments are filled.
 WRITER = """
 import sys
 from dengine import config
-from dengine.storage import Directory
+from dengine._node.datadir import Directory
 from dengine.store import Store
 directory, strategy, count = sys.argv[1:]
 small = {"raft.snapshot.entries": 20, "log.segment_bytes": 1 << 20}

@@ -14,12 +14,12 @@ import pytest
 
 import dengine
 from dengine import config
+from dengine._node.datadir import Directory
 from dengine.errors import FormatError
-from dengine.storage import Directory
 from dengine.store import Store
-from tests.processes import WAIT_S
+from tests.support.builds import FAILING, why_not
+from tests.support.processes import WAIT_S
 from tests.torture.directories import contents
-from tests.trees import FAILING, why_not
 
 pytestmark = pytest.mark.skipif(bool(why_not()), reason=why_not())
 
@@ -27,7 +27,7 @@ SMALL = {"raft.snapshot.entries": 1 << 40, "log.segment_bytes": 1 << 20}
 PROGRAM = """
 import sys
 from dengine import config
-from dengine.storage import Directory
+from dengine._node.datadir import Directory
 from dengine.store import Store
 directory, first, count, snapshot = sys.argv[1], *map(int, sys.argv[2:])
 settings = config.single(directory, strategy="DiskFirst",

@@ -12,8 +12,8 @@ from click.testing import CliRunner
 import dengine
 from dengine.cli import root
 from dengine.errors import RequestError, UnavailableError
-from tests.cluster import START_S, Cluster, eventually, request
-from tests.engines import Loop, leader_of, others, run, three, until
+from tests.support.cluster import START_S, Cluster, eventually, request
+from tests.support.engines import Loop, leader_of, others, run, three, until
 
 STEP_S = 0.5            # to wait for what takes some milliseconds
 

@@ -11,8 +11,8 @@ from click.testing import CliRunner, Result
 import dengine
 from dengine.cli import root
 from dengine.errors import FormatError
-from tests.cluster import Cluster, eventually
 from tests.life import members
+from tests.support.cluster import Cluster, eventually
 
 SETTLE_S = 20.0
 

@@ -14,12 +14,12 @@ import pytest
 
 from dengine import Engine
 from dengine._core.node.peer import Peer, answered, question
+from dengine._node.datadir import cluster_id
 from dengine.config import loads
-from dengine.storage import cluster_id
-from tests.cluster import free_ports
-from tests.engines import until
 from tests.sim import views
 from tests.sim.cluster import Cluster
+from tests.support.cluster import free_ports
+from tests.support.engines import until
 
 HELLO, VOTE, APPEND, FORWARD, PING, BYE, OFFER, FETCH, PIECE = 1, 2, 4, 7, 11, 12, 13, 14, 15
 BULK = OUTDATED = 1

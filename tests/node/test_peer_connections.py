@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from dengine import Engine
-from tests.cluster import free_ports
-from tests.engines import run, three, until
+from tests.support.cluster import free_ports
+from tests.support.engines import run, three, until
 
 
 def test_the_end_of_a_connection_that_was_replaced_ends_no_other(tmp_path: Path) -> None:

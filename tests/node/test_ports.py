@@ -13,11 +13,11 @@ from pathlib import Path
 
 import pytest
 
-from dengine import names, ports
+from dengine._node import ports, resolver
 from dengine.config import Config, loads
 from dengine.errors import ConfigError
-from tests.cluster import ROOT, free_ports
-from tests.engines import run
+from tests.support.cluster import ROOT, free_ports
+from tests.support.engines import run
 
 HERE = "127.0.0.1"
 
@@ -154,7 +154,7 @@ def test_a_name_is_waited_for(monkeypatch: pytest.MonkeyPatch,
 def test_all_addresses_of_a_name_are_tried(monkeypatch: pytest.MonkeyPatch) -> None:
     """One is silent, one refuses, one is that of a node."""
     numbers = ["192.0.2.7", "127.0.0.2", HERE]
-    connect = names._connect
+    connect = resolver._connect
 
     async def addresses(_: str) -> list[str]:
         return list(numbers)
@@ -168,15 +168,15 @@ def test_all_addresses_of_a_name_are_tried(monkeypatch: pytest.MonkeyPatch) -> N
         with socket.create_server((HERE, 0)) as server:
             port = server.getsockname()[1]
             async with asyncio.timeout(5):
-                connection = await names.connect("several", port)
+                connection = await resolver.connect("several", port)
             assert connection.getpeername() == (HERE, port)
             connection.close()
         del numbers[0]
         with pytest.raises(ConnectionRefusedError):
-            await names.connect("several", port)
+            await resolver.connect("several", port)
 
-    monkeypatch.setattr(names, "addresses_of", addresses)
-    monkeypatch.setattr(names, "_connect", one)
+    monkeypatch.setattr(resolver, "addresses_of", addresses)
+    monkeypatch.setattr(resolver, "_connect", one)
     run(main())
 
 
@@ -190,4 +190,4 @@ def test_all_addresses_of_a_name_are_tried(monkeypatch: pytest.MonkeyPatch) -> N
     (ValueError("no dengine peer"), "no dengine peer"),
 ])
 def test_reasons_are_words(error: Exception, words: str) -> None:
-    assert words in names.reason(error)
+    assert words in resolver.reason(error)

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from dengine._core.inspect.reader import SEGMENT_DATA
-from dengine.examine import examine
-from tests.cluster import Cluster, eventually
+from dengine._fsck.scan import examine
+from tests.support.cluster import Cluster, eventually
 
 KEYS = 60
 SETTLE_S = 5.0

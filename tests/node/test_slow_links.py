@@ -4,8 +4,8 @@ import sys
 
 import pytest
 
-from tests.cluster import ROOT
-from tests.volumes import RUN_S, needs_mounts
+from tests.support.cluster import ROOT
+from tests.support.volumes import RUN_S, needs_mounts
 
 SLOW_LOOPBACK = ("ip link set lo up mtu 1500; "
                  "tc qdisc add dev lo root tbf rate 32mbit burst 64k latency 20ms")
@@ -13,7 +13,7 @@ PROGRAM = """
 import sys
 from pathlib import Path
 from dengine import Client
-from tests.cluster import Cluster
+from tests.support.cluster import Cluster
 
 settings = {"limits.value_bytes": 16 << 20, "http.request_timeout_ms": 12_000}
 with Cluster(Path(sys.argv[1]), settings=settings) as cluster:

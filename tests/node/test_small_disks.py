@@ -3,7 +3,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.volumes import needs_mounts, run_on_volume
+from tests.support.volumes import needs_mounts, run_on_volume
 
 KEYS, SIZE = 10, 100_000
 REFUSED_S = 10.0                # at most, while a snapshot makes room: a moment, mostly
@@ -56,7 +56,7 @@ assert taken() == 1, taken()
 EMPTIED = """
 import os, subprocess, sys, dengine
 from dengine.errors import NoSpaceError
-from tests.cluster import eventually
+from tests.support.cluster import eventually
 
 path, strategy, how = sys.argv[1] + "/store", sys.argv[2], sys.argv[3]
 
@@ -107,7 +107,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from dengine import Client
 from dengine.errors import NoSpaceError, NotProposedError, OutcomeUnknownError
-from tests.cluster import Cluster, eventually
+from tests.support.cluster import Cluster, eventually
 
 cluster = Cluster(Path(sys.argv[1]))
 for node in cluster.nodes.values():
@@ -134,7 +134,7 @@ with cluster:
 SHARED_BLOCKS = """
 import os, subprocess, sys, time, dengine
 from dengine.errors import NoSpaceError
-from tests.cluster import eventually
+from tests.support.cluster import eventually
 
 volume, strategy, mmap = sys.argv[1:]
 store = dengine.open(volume + "/store", strategy=strategy, mmap=mmap)

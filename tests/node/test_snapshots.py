@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from dengine.examine import examine
-from dengine.findings import Severity
-from tests.cluster import Cluster, eventually
+from dengine._fsck.findings import Severity
+from dengine._fsck.scan import examine
+from tests.support.cluster import Cluster, eventually
 
 SETTLE_S = 20.0
 VALUE = "v" * 2000

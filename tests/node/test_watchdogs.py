@@ -13,10 +13,10 @@ import pytest
 import dengine
 from dengine import Store
 from dengine._core.node import status
-from dengine.http.metrics import COUNTERS, NOW, Metrics
+from dengine._server.http.metrics import COUNTERS, NOW, Metrics
 from tests.chaos import report
 from tests.chaos.run import Verdict, take_metrics
-from tests.cluster import ROOT
+from tests.support.cluster import ROOT
 
 PAGE = 4096
 MIB = 1 << 20

@@ -20,7 +20,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
-from tests.cluster import eventually
+from tests.support.cluster import eventually
 
 WAIT_S = 20.0
 PROGRAM = shutil.which("chromium") or ""

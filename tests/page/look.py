@@ -19,8 +19,8 @@ from typing import Any
 
 import dengine
 from dengine.errors import Error
-from tests.cluster import Cluster
 from tests.page.browser import WAIT_S, Browser, Tab
+from tests.support.cluster import Cluster
 
 AXE = "axe-core@4"
 CHECK = """

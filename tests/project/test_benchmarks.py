@@ -24,7 +24,7 @@ from benchmarks.embedded import Trace, open_loop
 from benchmarks.goals import GOALS, Goal, judged, rows
 from benchmarks.open_loop import goals, undisturbed
 from benchmarks.steps import step
-from tests.cluster import ROOT
+from tests.support.cluster import ROOT
 
 FIGURE = {"requests": 200, "errors": 0, "seconds": 2.0, "p50_us": 10.0, "p99_us": None}
 

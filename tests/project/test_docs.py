@@ -28,7 +28,7 @@ from typing import NamedTuple
 import pytest
 
 from dengine import errors
-from tests.cluster import ROOT, eventually, free_ports, request
+from tests.support.cluster import ROOT, eventually, free_ports, request
 
 README = ROOT / "README.md"
 # In docs/: their examples are run.
@@ -75,7 +75,7 @@ def blocks(text: str) -> list[Block]:
 
 
 BLOCKS = blocks(README.read_text())
-HYPOTHETICAL = {"encode_append"}        # what docs/architecture.md invents as an example
+HYPOTHETICAL = {"encode_append"}        # what docs/internals/architecture.md invents as an example
 
 
 class Reader:
@@ -245,7 +245,7 @@ def test_blocks_of_a_page(page: str, reader: Reader) -> None:
 
 
 def test_every_error_is_explained() -> None:
-    """Of the answers over HTTP, tests/test_outcomes.py shows it."""
+    """Of the answers over HTTP, tests/contract/test_outcomes.py shows it."""
     python = (ROOT / "docs" / "python.md").read_text()
     for name, error in vars(errors).items():
         if isinstance(error, type) and issubclass(error, errors.Error):

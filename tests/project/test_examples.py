@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster import ROOT, Cluster, eventually, free_ports, request
+from tests.support.cluster import ROOT, Cluster, eventually, free_ports, request
 
 START_S = 15.0
 FAILOVER_S = 5.0

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests import guard
-from tests.cluster import ROOT
+from tests.support.cluster import ROOT
 
 PLANTED = """
 from tests import guard

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from Cython.Compiler.Main import CompilationOptions, compile_single
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 CORE = ROOT / "dengine" / "_core"
 DIRECTIVES = {"boundscheck": False, "wraparound": False, "initializedcheck": False,
               "nonecheck": False, "cdivision": True}

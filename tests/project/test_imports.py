@@ -7,7 +7,7 @@ import sys
 import pytest
 
 import dengine
-from tests.cluster import ROOT
+from tests.support.cluster import ROOT
 
 # Each takes tens of milliseconds or more, which a client has no use for.
 HEAVY = {"uvloop", "asyncio", "http.client", "email", "ssl", "msgspec", "prometheus_client", "rich",
@@ -38,7 +38,7 @@ def test_a_client_loads_no_engine(code: str) -> None:
 
 def test_an_entry_loads_one_module_of_the_core() -> None:
     assert core(loaded("import dengine; dengine.Entry")) == {
-        "dengine._core", "dengine._core.base", "dengine._core.base.borders"}
+        "dengine._core", "dengine._core.base", "dengine._core.base.interfaces"}
 
 
 def test_all_is_there_when_it_is_asked_for() -> None:
@@ -47,7 +47,7 @@ def test_all_is_there_when_it_is_asked_for() -> None:
                  "import dengine; dengine.open; dengine.Engine.open; dengine.config.load",
                  "import dengine; dengine.store.Store is dengine.Store or 1 / 0",
                  "import dengine.engine; dengine.Store"):
-        assert "dengine._core.node.turn" in loaded(code)
+        assert "dengine._core.node.driver" in loaded(code)
     assert set(dengine.__all__) <= set(dir(dengine))
     assert dengine.Entry.__module__ == "dengine"
     for name in ("Nothing", "__wrapped__", "client.Client"):

@@ -9,7 +9,7 @@ import pytest
 
 import dengine
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 TARGETS = [
     "help", "install", "start-cluster", "start-node1", "start-node2", "start-node3", "start-nginx",
     "test", "sanitize", "guard", "chaos", "torture", "histories", "lint", "bench", "bench-quick",

@@ -12,12 +12,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster import ROOT
 from tests.image.dockerfile import context, steps
+from tests.support.cluster import ROOT
 
 MADE = shutil.ignore_patterns("*.c", "*.so", "*.html", "__pycache__", "db", "logs")
 FOR_PEOPLE = ("CHANGELOG.md", "Dockerfile", "LICENSE", "README.md", "SECURITY.md",
-              "tests/wheel_check.py")
+              "tests/project/wheel_check.py")
 
 
 def build(tmp_path: Path, **environment: str) -> "subprocess.CompletedProcess[str]":
@@ -71,14 +71,14 @@ def test_the_source_distribution_holds_all_that_is_named(tmp_path: Path) -> None
         shutil.copytree(ROOT / folder, checkout / folder, ignore=MADE)
     (checkout / "tests").mkdir()
     for name in (*FOR_PEOPLE, ".dockerignore", "MANIFEST.in", "pyproject.toml", "setup.py",
-                 "tests/test_packages.py"):
+                 "tests/project/test_packages.py"):
         shutil.copy(ROOT / name, checkout / name)
     command = [sys.executable, "setup.py", "-q", "sdist", "--dist-dir", str(tmp_path)]
     subprocess.run(command, cwd=checkout, check=True, capture_output=True, timeout=60)
     with tarfile.open(next(tmp_path.glob("dengine-*.tar.gz"))) as packed:
         held = {name.partition("/")[2] for name in packed.getnames()}
     assert files(checkout, "config", "dengine", "docs", "examples") | {*FOR_PEOPLE} <= held
-    assert {name for name in held if name.startswith("tests/")} == {"tests/wheel_check.py"}
+    assert {name for name in held if name.startswith("tests/")} == {"tests/project/wheel_check.py"}
 
 
 def test_wheels_are_built_for_each_python_that_is_named() -> None:

@@ -3,7 +3,7 @@
 import re
 from collections import Counter
 
-from tests.cluster import ROOT
+from tests.support.cluster import ROOT
 
 PARTS = ["Tutorial", "How-to", "Reference", "Explanation"]
 MADE = {"index.md", "changelog.md", "policy.md", "examples/index.md"}   # site/pages.py makes them

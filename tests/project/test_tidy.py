@@ -14,40 +14,23 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 CORE = ROOT / "dengine" / "_core"
 
-# The rooms of the core, from the bottom up: a module imports only from its own room and from those
-# before it. docs/architecture.md says what each is for.
-ROOMS = ["base", "raft", "disk", "store", "snapshot", "node", "http", "calls", "inspect"]
-# The Python around it, likewise: a module imports only what stands on a line above its own.
+# The packages of the core, from the bottom up: each imports only from those before it.
+CORE_LAYERS = ["base", "raft", "disk", "store", "snapshot", "node", "http", "calls", "inspect"]
+# The packages of dengine: each imports only from the lines above its own.
 LAYERS = """
-    _core attributes audit children cli.arguments cli.keeper cli.progress deploy errors etcd exiting
-    http http.copies http.page.shown http.page.template item names schema secure spool streams
-    version
-    certificates cli.output deploy.program deploy.writing events exchange findings leases lock login
-    logs machines mirrors outcome page paths spelling ticking watches
-    access async_leases cli.certificates cli.folder cli.identity config endpoint http.handler judge
-    ranges reply systemd troubles verdicts
-    cli etcd.cluster etcd.refusals examine http.limits http.openapi http.page http.respond ports
-    request runner storage tls views walks
-    __main__ call cli.check cli.cluster cli.directory comparing deploy.plan doors etcd.leases
-    etcd.locks etcd.messages etcd.rows feed http.admission http.metrics remote thread_runner
-    transact
-    cli.log deploy.proxies deploy.settings etcd.rights etcd.watching http.ranges http.routes join
-    locks node pinned rows spans
-    async_locks deploy.ways etcd.kv grants http.leases http.locks http.tokens http.tracing http.txn
-    http.watching nodes store txn
-    batches cli.init etcd.gateway http.health
-    async_client checks client
-    cli.admin cli.kv home
-    async_runner cli.backup cli.listing cli.rejoin cli.run cli.status
-    cli.lease cli.recover cli.repair cli.token cli.transfer cli.upgrade cli.watching engine
-    http.machines workshop
-    __init__ cli.member http.application
-    server
-    cli.serve
-    cli.config
+    errors version
+    _model _system
+    _core config
+    _fsck _machines _recipes _security
+    _local _node
+    _server client
+    engine store
+    __init__ _deploy
+    cli
+    __main__
 """
 HEIGHT = {name: height for height, line in enumerate(LAYERS.strip().splitlines())
           for name in line.split()}
@@ -71,7 +54,7 @@ def name_of(path: Path) -> str:
 
 
 def module_of(path: Path) -> str:
-    """dengine/http/health.py -> http.health; a package is its __init__."""
+    """dengine/_server/http/health.py -> http.health; a package is its __init__."""
     parts = list(path.relative_to(ROOT / "dengine").with_suffix("").parts)
     if parts[-1] == "__init__" and len(parts) > 1:
         parts.pop()
@@ -126,31 +109,25 @@ def used_by(path: Path) -> set[str]:
 
 @pytest.mark.parametrize("path", SOURCES, ids=name_of)
 def test_imports_go_downwards(path: Path) -> None:
-    own = module_of(path)
-    if own.startswith("_core"):
-        room = (*own.split("."), "")[1]
-        for other in used_by(path) - {"errors", "outcome"}:
-            assert other.startswith("_core."), f"{own} imports {other}"
-            assert ROOMS.index(other.split(".")[1]) <= ROOMS.index(room), f"{own} imports {other}"
-        return
-    assert own in HEIGHT, f"{own} has no layer: give it one in LAYERS"
-    for other in used_by(path):
-        layer = "_core" if other.startswith("_core") else other
-        assert layer in HEIGHT, f"{other} has no layer"
-        assert HEIGHT[layer] < HEIGHT[own], f"{own} imports {other}"
+    own = module_of(path).split(".")
+    for other in (name.split(".") for name in used_by(path)):
+        message = f"{name_of(path)} imports {'.'.join(other)}"
+        if own[0] != other[0]:
+            assert HEIGHT[other[0]] < HEIGHT[own[0]], message
+        elif own[0] == "_core" and len(other) > 2:
+            assert CORE_LAYERS.index(other[1]) <= CORE_LAYERS.index(own[1]), message
 
 
-def test_no_module_of_a_room_needs_itself() -> None:
+def test_modules_import_each_other_without_cycles() -> None:
     graph: dict[str, set[str]] = {}
     for path in SOURCES:
-        if module_of(path).startswith("_core."):
-            graph.setdefault(module_of(path), set()).update(used_by(path))
+        graph.setdefault(module_of(path), set()).update(used_by(path))
     graphlib.TopologicalSorter(graph).prepare()         # raises CycleError, which names them
 
 
-def test_every_layer_exists() -> None:
-    assert {name for name in MODULES if not name.startswith("_core.")} == set(HEIGHT)
-    assert {path.parent.name for path in CORE.rglob("*.pyx")} == {*ROOMS}
+def test_every_package_has_a_layer() -> None:
+    assert {name.partition(".")[0] for name in MODULES} == set(HEIGHT)
+    assert {path.parent.name for path in CORE.rglob("*.pyx")} == {*CORE_LAYERS}
 
 
 # ------------------------------------------------------------------------------------------- sizes
@@ -261,12 +238,12 @@ def test_no_error_is_swallowed() -> None:
 
 
 POLLS = {
-    "tests/test_leases.py": "time that does not count, and time that a lease outlives",
-    "tests/cluster.py": "eventually: the one poll",
-    "tests/engines.py": "until: the same in a loop",
+    "tests/recipes/test_leases.py": "time that does not count, and time that a lease outlives",
+    "tests/support/cluster.py": "eventually: the one poll",
+    "tests/support/engines.py": "until: the same in a loop",
     "tests/released/uses.py": "a program of a user, which has no `eventually`",
-    "tests/test_engine_life.py": "a handler that blocks",
-    "tests/test_store.py": "the moment of a crash is the test",
+    "tests/engine/test_lifecycle.py": "a handler that blocks",
+    "tests/store/test_store.py": "the moment of a crash is the test",
 }
 
 

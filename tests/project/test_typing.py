@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from tests import typed_program
-from tests.cluster import ROOT
+from tests.project import typed_program
+from tests.support.cluster import ROOT
 
 STUBS = sorted((ROOT / "dengine" / "_core").rglob("*.pyi"))
 OWN = {"__init__", "__iter__", "__next__", "__len__", "__getitem__", "__setitem__", "__delitem__",
@@ -29,7 +29,7 @@ def test_the_typed_program_runs(tmp_path: Path, capsys: pytest.CaptureFixture[st
 
 def test_mypy_accepts_it() -> None:
     pytest.importorskip("mypy")
-    files = ["dengine", "tests/typed_program.py", "tests/wheel_check.py"]
+    files = ["dengine", "tests/project/typed_program.py", "tests/project/wheel_check.py"]
     done = subprocess.run([sys.executable, "-m", "mypy", "--strict", *files], cwd=ROOT, text=True,
                           capture_output=True)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -1,6 +1,6 @@
-"""A program that uses the whole public API; `mypy --strict` must accept it (tests/test_typing.py).
+"""A program that uses the whole public API; `mypy --strict` must accept it (tests/project/test_typing.py).
 
-It also runs: `python -m tests.typed_program DIRECTORY`.
+It also runs: `python -m tests.project.typed_program DIRECTORY`.
 """
 
 import asyncio

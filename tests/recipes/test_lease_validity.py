@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from dengine import leases
+from dengine._recipes import leases
 from dengine.errors import LeaseLostError
 
 SOURCE = Path(leases.__file__).read_text()

@@ -19,12 +19,12 @@ from click.testing import CliRunner
 import dengine
 from dengine import AsyncClient, Client, Engine, Store
 from dengine._core.calls import leases as calls
-from dengine.async_leases import AsyncLease, AsyncRenewer
+from dengine._recipes.async_leases import AsyncLease, AsyncRenewer
+from dengine._recipes.leases import ENDED, HELD, LONGEST_S, now
 from dengine.cli import root
 from dengine.errors import LeaseLostError, RequestError
-from dengine.leases import ENDED, HELD, LONGEST_S, now
-from tests.cluster import ROOT, Cluster, eventually, request
-from tests.engines import run, until
+from tests.support.cluster import ROOT, Cluster, eventually, request
+from tests.support.engines import run, until
 
 WAIT_S = 10.0
 EXIT = """

@@ -16,15 +16,15 @@ from typing import Any
 
 import pytest
 
-from dengine import locks
-from dengine.cli import keeper
+from dengine._recipes import locks
+from dengine._recipes.transact import Seen
+from dengine.cli import watchdog
 from dengine.errors import LeaseLostError
-from dengine.transact import Seen
-from tests.cluster import eventually
+from tests.support.cluster import eventually
 
 SOON_S = 10.0
 CAUGHT = (AssertionError, pytest.fail.Exception, TimeoutError)
-LOCKS, KEEPER = Path(locks.__file__).read_text(), Path(keeper.__file__).read_text()
+LOCKS, KEEPER = Path(locks.__file__).read_text(), Path(watchdog.__file__).read_text()
 LOCK_BUGS = {
     "the newest one holds it": ("if each.revision <= token", "if each.revision >= token"),
     "whoever has no key any more holds it": (
@@ -140,7 +140,7 @@ def kept(source: str, folder: Path, seconds: float) -> Iterator[tuple[list[int],
     with ours, theirs:
         process = subprocess.Popen(
             [sys.executable, "-I", "-S", str(file), str(theirs.fileno()),
-             str(keeper.now() + seconds), "0.05", "sh", "-c",
+             str(watchdog.now() + seconds), "0.05", "sh", "-c",
              "trap '' TERM; (setsid sleep 100 & echo $! >> pids); echo $$ >> pids; "
              "while :; do sleep 0.01; done"], cwd=folder, pass_fds=[theirs.fileno()])
         theirs.close()
@@ -169,7 +169,7 @@ def check_keeper(source: str, folder: Path) -> None:
     with kept(source, folder, 0.5) as (pids, channel):
         channel.settimeout(1.5)
         with suppress(TimeoutError):
-            channel.recv(keeper.ENDED.size)
+            channel.recv(watchdog.ENDED.size)
         assert not any(map(runs, pids))
 
 

@@ -15,11 +15,12 @@ from typing import Any
 import pytest
 
 import dengine
-from dengine import AsyncClient, Client, Engine, errors, locks
+from dengine import AsyncClient, Client, Engine, errors
+from dengine._recipes import locks
 from dengine.errors import LeaseLostError, OutcomeUnknownError
-from tests.cluster import Cluster, eventually
-from tests.engines import run
-from tests.processes import child, finish, in_fork
+from tests.support.cluster import Cluster, eventually
+from tests.support.engines import run
+from tests.support.processes import child, finish, in_fork
 
 SOON_S = 10.0
 
@@ -458,7 +459,7 @@ def test_a_lead_waits_for_its_nodes(holder: Any, monkeypatch: pytest.MonkeyPatch
 
 def test_the_main_of_a_lost_lead_is_cancelled(opened: Callable[[], Any],
                                               monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dengine.async_locks.AGAIN_S", 0.01)
+    monkeypatch.setattr("dengine._recipes.async_locks.AGAIN_S", 0.01)
 
     async def main() -> None:
         async with opened() as e:
@@ -497,7 +498,7 @@ def test_the_main_of_a_lost_lead_is_cancelled(opened: Callable[[], Any],
 def test_a_task_that_lost_its_place_asks_again(opened: Callable[[], Any],
                                                monkeypatch: pytest.MonkeyPatch) -> None:
     """It is not cancelled: it has lost nothing that it had."""
-    monkeypatch.setattr("dengine.async_locks.AGAIN_S", 0.01)
+    monkeypatch.setattr("dengine._recipes.async_locks.AGAIN_S", 0.01)
 
     async def main() -> None:
         async with opened() as e:

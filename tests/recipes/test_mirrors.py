@@ -12,7 +12,7 @@ import dengine
 from dengine import Change, Engine, Event
 from dengine._core.node import status
 from dengine.errors import ClosedError
-from tests.engines import run
+from tests.support.engines import run
 
 SMALL = {"watch.history_bytes": 64 << 10}
 

@@ -14,9 +14,9 @@ import pytest
 
 import dengine
 from dengine import AsyncClient, Client, Engine, errors
-from tests.cluster import Cluster, eventually, free_ports, request
-from tests.engines import others, run, three, until
-from tests.processes import in_fork
+from tests.support.cluster import Cluster, eventually, free_ports, request
+from tests.support.engines import others, run, three, until
+from tests.support.processes import in_fork
 
 SOON_S = 20
 
@@ -276,7 +276,7 @@ def test_an_interrupt_inside_the_http_parser_reaches_the_caller(url, monkeypatch
     def interrupt(*_):
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("dengine.exchange.Connection.on_header", interrupt)
+    monkeypatch.setattr("dengine.client._connection.Connection.on_header", interrupt)
     with Client(url, timeout=1) as client, pytest.raises(KeyboardInterrupt):
         client.get("k")
 

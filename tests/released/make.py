@@ -13,8 +13,8 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.cluster import eventually, kv_path, request
 from tests.released import versions
+from tests.support.cluster import eventually, kv_path, request
 
 CONTENT = Path(__file__).with_name("content.py")
 ALONE = {"disk-closed": ("DiskFirst", "closed"), "disk-killed": ("DiskFirst", "killed"),

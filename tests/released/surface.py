@@ -9,8 +9,9 @@ import click
 import msgspec
 
 import dengine
-from dengine import client, config, errors, schema
+from dengine import client, config, errors
 from dengine.cli import root
+from dengine.config import _schema
 
 CALLABLES = {
     "dengine.open": dengine.open, "Engine": dengine.Engine, "Engine.open": dengine.Engine.open,
@@ -54,7 +55,7 @@ def settings() -> dict[str, object]:
         return None if value is msgspec.NODEFAULT else msgspec.to_builtins(value)
 
     return {key: {"default": plain(field.default), "from": field.meta.ge, "to": field.meta.le}
-            for key, field in schema.FIELDS.items()}
+            for key, field in _schema.FIELDS.items()}
 
 
 def surface() -> dict[str, object]:

@@ -7,9 +7,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from dengine import Client, Refused, errors
-from tests.cluster import eventually, request
 from tests.machines import ledger
 from tests.released import versions
+from tests.support.cluster import eventually, request
 
 SOON_S = 20
 COUNTS = """

@@ -1,7 +1,7 @@
 """What the released versions promised: their programs work, their directories open, and each runs
 beside this version. `make released` runs all of it; without it what needs their code is left out.
 
-    DENGINE_TREE=/another/checkout python -m pytest tests/test_released.py
+    DENGINE_TREE=/another/checkout python -m pytest tests/released/test_released.py
 """
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ import pytest
 import dengine
 from dengine.client import Client
 from dengine.errors import BatchFullError
-from tests.cluster import Answer, eventually, kv_path, request
 from tests.released import versions
 from tests.released.make import ALONE, CONTENT, KEYS, archive, fill, fill_cluster
+from tests.support.cluster import Answer, eventually, kv_path, request
 from tests.torture.directories import contents
 
 JUMP = 1_000_000_000
-HERE = Path(__file__).parent / "released"
-# What may stand in a place of another name: a policy there is still taken (tests/test_client.py).
+HERE = Path(__file__).parent
+# What may stand in a place of another name: a policy there is still taken (tests/client/test_client.py).
 RENAMED = {("Client.get", "default"): "consistency"}
 SURFACES = {"e12d8fd": HERE / "surface.json", "72aac04": HERE / "surface-0.2.json"}
 MIB = 1 << 20

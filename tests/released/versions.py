@@ -14,7 +14,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from tests.cluster import ROOT, Cluster
+from tests.support.cluster import ROOT, Cluster
 
 LEVELS = {"e12d8fd": 1, "72aac04": 2}        # the highest cluster level of each released commit
 RELEASED = {commit: ROOT / "build" / "released" / commit for commit in LEVELS}

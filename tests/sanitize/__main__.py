@@ -16,21 +16,21 @@ import time
 from pathlib import Path
 
 from tests.sim.live import COUNTED
-from tests.trees import ROOT, build
+from tests.support.builds import ROOT, build
 
 TREE = ROOT / "build" / "sanitize"
 # What reads bytes that others wrote, and everything of _core that runs without processes.
-ASAN_TESTS = ["tests/core", "tests/http", "tests/test_peer.py", "tests/test_store.py",
-              "tests/test_store_directory.py", "--numprocesses", "2", "--dist", "worksteal",
+ASAN_TESTS = ["tests/core", "tests/http", "tests/node/test_peer.py", "tests/store/test_store.py",
+              "tests/store/test_directory.py", "--numprocesses", "2", "--dist", "worksteal",
               "-k", "not leave_no_more_behind and not no_border"]   # they would measure ASan
 ASAN_SHORT = [*(f"tests/core/test_{name}.py" for name in
                 ("codec", "frames", "meta", "recovery", "snapshot", "wire")),
-              "tests/http/test_fuzz.py", "tests/http/test_vectors.py", "tests/test_peer.py",
+              "tests/http/test_fuzz.py", "tests/http/test_vectors.py", "tests/node/test_peer.py",
               "-k", "not every_flipped and not every_truncation and not invents_an_entry"]
 # The short form watches these modules, which take such bytes apart.
 DECODERS = """base/crc raft/wire raft/members disk/record disk/recovery disk/segments disk/jobs
-    disk/hard_state store/command store/steps store/orders store/tokens
-    snapshot/file snapshot/items snapshot/engine snapshot/terms node/peer node/inbound http/request
+    disk/hard_state store/command store/txn_codec store/machine_log store/tokens
+    snapshot/file snapshot/items snapshot/metadata snapshot/leases node/peer node/inbound http/request
     http/headers http/body http/server"""
 # Of the tests, to be compiled.
 MODULES = {"asan": "sanitize/* sim/* torture/*", "tsan": "sanitize/* sim/store"}

@@ -9,7 +9,7 @@ from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free, malloc
 from libc.string cimport memcpy, memset
 
-from dengine._core.base.borders cimport JOB_SYNC, JOB_WRITE, Io, Item, Job, Position, iovec
+from dengine._core.base.interfaces cimport JOB_SYNC, JOB_WRITE, Io, Item, Job, Position, iovec
 from dengine._core.disk.jobs cimport Marks, load_acquire, publish, store_release
 from dengine._core.disk.worker cimport JOBS, Ring, Worker, pthread_t
 from dengine._core.store.kv cimport KV, Pin

@@ -1,4 +1,4 @@
-"""Plays a scenario file: commands in, what happened out, as docs/testing.md specifies them.
+"""Plays a scenario file: commands in, what happened out, as docs/internals/testing.md specifies them.
 
 It decides what the commands mean and how a cluster is shown. The cluster is the simulator's, with
 the shipping core in it and every invariant checked after each step, but without chance.

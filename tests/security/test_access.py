@@ -15,14 +15,14 @@ from typing import Any, NamedTuple
 import pytest
 
 from dengine import Engine
-from dengine.async_runner import AsyncRunner
-from dengine.etcd.gateway import Gateway
-from dengine.http import application
-from dengine.http.admission import NEEDS
-from dengine.http.health import Health
-from dengine.http.openapi import description
+from dengine._machines.async_runner import AsyncRunner
+from dengine._server.etcd.gateway import Gateway
+from dengine._server.http import application
+from dengine._server.http.admission import NEEDS
+from dengine._server.http.health import Health
+from dengine._server.http.openapi import description
 from examples.ledger import Ledger
-from tests.cluster import ROOT, Answer, Cluster, free_ports, request
+from tests.support.cluster import ROOT, Answer, Cluster, free_ports, request
 
 RIGHTS = ("read", "write", "watch", "admin", "backup")
 PORTS = {"HTTP": "http", "health": "health", "etcd": "etcd"}

@@ -14,14 +14,15 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from dengine import Client, certificates, config, errors
+from dengine import Client, config, errors
 from dengine import open as open_store
-from dengine.certificates import Signer, Wanted, make
+from dengine._security import ca
+from dengine._security.ca import Signer, Wanted, make
+from dengine._security.tls import Identity, peer_refusal
+from dengine._system.tls_errors import meant
 from dengine.cli import root
-from dengine.login import Login
-from dengine.secure import meant
-from dengine.tls import Identity, peer_refusal
-from tests.cluster import CONTEXTS, Cluster, free_ports, request
+from dengine.client._auth import Login
+from tests.support.cluster import CONTEXTS, Cluster, free_ports, request
 
 HOST = "127.0.0.1"
 OWN = {"certificate": "n1.crt", "key": "n1.key", "authority": "ca.crt"}
@@ -37,11 +38,11 @@ def dengine(*words: str) -> Result:
 
 
 def authority(name: str, days: float, by: Signer | None = None) -> Signer:
-    key, subject = ec.generate_private_key(ec.SECP256R1()), certificates.named(name)
-    begun = certificates.begun(subject, by.certificate.subject if by else subject,
+    key, subject = ec.generate_private_key(ec.SECP256R1()), ca.named(name)
+    begun = ca.begun(subject, by.certificate.subject if by else subject,
                                key.public_key(), days)
     return Signer(begun.add_extension(x509.BasicConstraints(True, None), True).add_extension(
-        certificates.usage(signs=True), True).sign(by.key if by else key, hashes.SHA256()), key)
+        ca.usage(signs=True), True).sign(by.key if by else key, hashes.SHA256()), key)
 
 
 def pem(*signers: Signer) -> bytes:
@@ -49,7 +50,7 @@ def pem(*signers: Signer) -> bytes:
 
 
 def sign_with(signer: Signer) -> None:
-    for name, text in certificates.encoded("ca", *signer).items():
+    for name, text in ca.encoded("ca", *signer).items():
         Path(name).write_text(text)
     make(Path(), [Wanted("n1", (HOST,))], 90)
 

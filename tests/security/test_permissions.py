@@ -13,14 +13,14 @@ from click.testing import CliRunner
 
 from dengine import Client, Engine
 from dengine._core.calls import tokens
-from dengine.access import decoded, hashed, holder_of, new_token, record_of, redacted
+from dengine._security.tokens import decoded, hashed, holder_of, new_token, record_of, redacted
+from dengine._server.http.handler import Request
+from dengine._server.http.tokens import Tokens
 from dengine.cli import root
-from dengine.http.handler import Request
-from dengine.http.tokens import Tokens
-from tests.cluster import Answer, eventually, request
-from tests.engines import run
 from tests.released import versions
-from tests.test_access import Side, made, started, token
+from tests.security.test_access import Side, made, started, token
+from tests.support.cluster import Answer, eventually, request
+from tests.support.engines import run
 
 SECRET = "session/9f8e7d"
 

@@ -11,11 +11,12 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from dengine import Client, certificates, config, errors
-from dengine.certificates import Wanted, make
+from dengine import Client, config, errors
+from dengine._security import ca as certificates
+from dengine._security.ca import Wanted, make
+from dengine._security.tls import Identity, is_for
 from dengine.cli import root
-from dengine.tls import Identity, is_for
-from tests.cluster import CONTEXTS, Cluster, eventually, request
+from tests.support.cluster import CONTEXTS, Cluster, eventually, request
 
 HOST = "127.0.0.1"
 

@@ -17,11 +17,11 @@ from click.testing import CliRunner
 from dengine import Client, Engine, errors
 from dengine._core.calls import tokens
 from dengine._core.http.access import Right, behind
-from dengine.access import NOBODY, fault_in, holder_of, new_token, record_of
+from dengine._security.tokens import NOBODY, fault_in, holder_of, new_token, record_of
 from dengine.cli import root
 from dengine.errors import RequestError
-from tests.cluster import Answer, Cluster, eventually, request
-from tests.engines import run
+from tests.support.cluster import Answer, Cluster, eventually, request
+from tests.support.engines import run
 
 HOST = "127.0.0.1"
 SOON_S = 1.0

@@ -22,10 +22,10 @@ from itertools import islice
 from pathlib import Path
 from typing import Any
 
-from tests.proofs import commit, core, load, save
 from tests.sim.plan import Plan, plan
 from tests.sim.run import replay, run, totals
 from tests.sim.shrink import shrink
+from tests.support.evidence import commit, core, load, save
 
 TWICE = 100                     # every so many seeds one runs twice
 ENOUGH = 10                     # failures after which a campaign goes no further

@@ -4,9 +4,9 @@ from libc.string cimport memcpy
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 
-from dengine._core.base.borders cimport Outcome, Waiter
+from dengine._core.base.interfaces cimport Outcome, Waiter
 from dengine._core.disk.record cimport ENTRY_COMMAND, Record, record_encode
-from dengine._core.node.turn cimport APPLY_ENTRIES
+from dengine._core.node.driver cimport APPLY_ENTRIES
 from dengine._core.store.command cimport PUT, encode_put
 from dengine._core.store.kv cimport KV
 from dengine._core.store.machine cimport Machine

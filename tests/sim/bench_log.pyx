@@ -8,7 +8,7 @@ from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.string cimport memset
 from libc.stdlib cimport free
 
-from dengine._core.base.borders cimport (CLAIM_WRITING, JOB_META, JOB_SYNC, JOB_WRITE, JOB_ZEROS,
+from dengine._core.base.interfaces cimport (CLAIM_WRITING, JOB_META, JOB_SYNC, JOB_WRITE, JOB_ZEROS,
                                          PAGE, Io, Job)
 from dengine._core.base.fields cimport padded
 from dengine._core.base.kernel cimport kernel

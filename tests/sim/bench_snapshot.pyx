@@ -2,7 +2,7 @@
 from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memset
 
-from dengine._core.base.borders cimport MAX_KEY, MAX_VALUE, Io, Item
+from dengine._core.base.interfaces cimport MAX_KEY, MAX_VALUE, Io, Item
 from dengine._core.base.kernel cimport kernel
 from dengine._core.snapshot.file cimport (SNAPSHOT_ENGINE, SNAPSHOT_SYNC, SnapshotHeader,
                                           SnapshotReader, SnapshotWriter, remove)

@@ -2,8 +2,8 @@
 # and from the bytes on their disks. A node's word for what it wrote or synced is not taken.
 from libc.stdint cimport uint32_t, uint64_t
 
-from dengine._core.base.borders cimport MAX_MEMBERS
-from dengine._core.node.turn cimport Turn
+from dengine._core.base.interfaces cimport MAX_MEMBERS
+from dengine._core.node.driver cimport Turn
 from dengine._core.raft.members cimport Members
 from dengine._core.raft.quorum cimport Config
 from tests.sim.holdings cimport Holdings

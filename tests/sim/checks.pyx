@@ -5,7 +5,7 @@ It decides what is a violation. It reads the nodes and changes nothing; node i h
 from libc.stdlib cimport free
 from libc.string cimport memset
 
-from dengine._core.base.borders cimport RECORD_HEADER
+from dengine._core.base.interfaces cimport RECORD_HEADER
 from dengine._core.base.crc cimport crc32c
 from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_NOOP, ENTRY_RENEWAL,
                                         ENTRY_TICK, Record, is_switch)

@@ -1,8 +1,8 @@
 # The in-memory cluster as tests use it: clients that submit, and what the nodes show.
 from libc.stdint cimport uint64_t
 
-from dengine._core.base.borders cimport STATUSES, Item, Waiter
-from dengine._core.node.turn cimport Turn
+from dengine._core.base.interfaces cimport STATUSES, Item, Waiter
+from dengine._core.node.driver cimport Turn
 from tests.sim.operated cimport Operated
 
 

@@ -2,21 +2,21 @@
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport int64_t, uint64_t
 
-from dengine._core.base.borders cimport (CONFLICT, EVENTUAL, MISSING, NOT_PROPOSED, NO_MEMORY,
+from dengine._core.base.interfaces cimport (CONFLICT, EVENTUAL, MISSING, NOT_PROPOSED, NO_MEMORY,
                                          NOT_UPGRADED, NO_SPACE, OK, OVERLOADED, RENEWAL, STATUSES,
                                          UNKNOWN,
                                          Item, Outcome)
 from dengine._core.disk.record cimport ENTRY_TICK
 from dengine._core.disk.segments cimport offset_of
-from dengine._core.disk.supply cimport Segment
+from dengine._core.disk.preallocation cimport Segment
 from dengine._core.http.request cimport under
 from dengine._core.node cimport inbound as frames
-from dengine._core.node.turn cimport Turn
+from dengine._core.node.driver cimport Turn
 from dengine._core.raft.members cimport slot_in
 from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.raft cimport Raft
 from dengine._core.raft.wire cimport FRAME_OK, Frame, frame_check
-from dengine._core.snapshot.engine cimport RESERVED, engine_encode
+from dengine._core.snapshot.metadata cimport RESERVED, engine_encode
 from dengine._core.store.command cimport (BATCH, COMMAND_HEADER, DELETE, DELETE_IF, EXISTS, GET,
                                           GRANT, IS_REVISION, ORDER, PUT, PUT_IF, REVOKE, RISE,
                                           TXN, encode_delete, encode_delete_if, encode_grant,
@@ -25,7 +25,7 @@ from dengine._core.store.command cimport (BATCH, COMMAND_HEADER, DELETE, DELETE_
 from dengine._core.store.idempotency cimport CHUNK, Answers, Idempotency, Kept
 from dengine._core.store.kv cimport KV
 from dengine._core.store.leases cimport Leases
-from dengine._core.store.steps cimport TIME_BYTES
+from dengine._core.store.txn_codec cimport TIME_BYTES
 from tests.sim.platter cimport clock_us
 from tests.sim.events cimport EV_CLIENT
 from tests.sim.holdings cimport crc_of, entry_of, level_of_command
@@ -33,10 +33,10 @@ from tests.sim.leases cimport Table
 from tests.sim.network cimport MemLink
 from tests.sim.nodes cimport SimNode
 
-from dengine._core.base.borders import Status
+from dengine._core.base.interfaces import Status
 from dengine._core.calls import writes
 from dengine._core.node.status import report
-from dengine._core.store.script import txn_script
+from dengine._core.store.txn_builder import txn_script
 from tests.sim.checks import Violation
 from tests.sim.nodes import PATH
 from tests.sim.views import encode_batch

@@ -1,5 +1,5 @@
 # A disk behind the border Io: platter.pxd's files, as a process calls them and as tests see them.
-from dengine._core.base.borders cimport Io
+from dengine._core.base.interfaces cimport Io
 from tests.sim.platter cimport State
 
 

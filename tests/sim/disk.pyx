@@ -4,7 +4,7 @@ from libc.stdint cimport int64_t, uint64_t
 from libc.stdlib cimport calloc, free
 from libc.string cimport memcmp, memcpy, memset
 
-from dengine._core.base.borders cimport PAGE, Mapping, iovec
+from dengine._core.base.interfaces cimport PAGE, Mapping, iovec
 from tests.sim.platter cimport (CALL_CLOSE, CALL_DROP, CALL_OPEN, CALL_READ, CALL_RENAME,
                                 CALL_SIZE, CALL_SYNC, CALL_SYNC_DIR, CALL_UNLINK,
                                 CALL_WRITE, CLEAN, DIRTY, FILES, HANDLES, LIE, SECTOR, Fault,

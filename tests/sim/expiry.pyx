@@ -2,7 +2,7 @@
 from libc.stdint cimport uint64_t
 from libc.string cimport memset
 
-from dengine._core.base.borders cimport Item
+from dengine._core.base.interfaces cimport Item
 from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_RENEWAL, ENTRY_TICK, record_encode)
 from dengine._core.store.command cimport (DELETE, PUT, Command, encode_grant, encode_revoke,
                                           encode_tick, stamp_time)

@@ -1,6 +1,6 @@
 from collections.abc import Iterable
 
-from dengine._core.node.turn import Turn
+from dengine._core.node.driver import Turn
 
 class FakeTurn(Turn):
     hold: bool

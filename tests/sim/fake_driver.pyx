@@ -8,10 +8,10 @@ import asyncio
 from libc.stdint cimport uint8_t, uint64_t
 from libc.string cimport memset
 
-from dengine._core.base.borders cimport CONFLICT, EVENTUAL, MISSING, OK, Item, Outcome, Waiter
+from dengine._core.base.interfaces cimport CONFLICT, EVENTUAL, MISSING, OK, Item, Outcome, Waiter
 from dengine._core.base.kernel cimport kernel
 from dengine._core.node.core cimport Core
-from dengine._core.node.turn cimport Turn
+from dengine._core.node.driver cimport Turn
 from dengine._core.store.command cimport (DELETE, DELETE_IF, EXISTS, GET, PUT_IF, TXN, Command,
                                           command_decode)
 from dengine._core.store.kv cimport KV

@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Any
 
-from dengine._core.base.borders import Status
+from dengine._core.base.interfaces import Status
+from dengine._model.outcomes import OUTCOMES, Data, Outcome
 from dengine.errors import RequestError
-from dengine.outcome import OUTCOMES, Data, Outcome
 from tests.model import Model
 from tests.sim.leases import FIRST_OWN
 from tests.sim.views import decode_command, idempotency_of

@@ -2,11 +2,11 @@
 # wrote or synced is not taken.
 from libc.stdint cimport uint32_t, uint64_t
 
-from dengine._core.base.borders cimport MAX_MEMBERS
+from dengine._core.base.interfaces cimport MAX_MEMBERS
 from dengine._core.disk.hard_state cimport MetaSlot
 from dengine._core.disk.log cimport Log
 from dengine._core.disk.record cimport Record
-from dengine._core.node.turn cimport Turn
+from dengine._core.node.driver cimport Turn
 from dengine._core.raft.members cimport Members
 from dengine._core.raft.quorum cimport Config
 from tests.sim.maps cimport Map, Words

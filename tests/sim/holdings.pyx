@@ -3,11 +3,11 @@ from libc.stdint cimport uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcmp
 
-from dengine._core.base.borders cimport MEM_FIRST, PAGE
+from dengine._core.base.interfaces cimport MEM_FIRST, PAGE
 from dengine._core.base.crc cimport crc32c
 from dengine._core.disk.record cimport is_switch
 from dengine._core.disk.segments cimport offset_of
-from dengine._core.disk.supply cimport Segment
+from dengine._core.disk.preallocation cimport Segment
 from dengine._core.raft.quorum cimport quorum_has
 from dengine._core.store.command cimport Command, command_decode, level_of
 from tests.sim.maps cimport Map, push

@@ -3,7 +3,7 @@ import time
 
 from libc.stdint cimport uint32_t, uint64_t
 
-from dengine._core.base.borders cimport MAX_KEY, Item
+from dengine._core.base.interfaces cimport MAX_KEY, Item
 from dengine._core.store.leases cimport (OWN_LEASES, Leases, PinnedLeases, deadline_of, id_of,
                                          keys_of, ttl_of)
 from dengine._core.store.tree cimport FANOUT, Cursor, Node, item_bytes, tree_next, tree_seek

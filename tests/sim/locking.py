@@ -1,6 +1,6 @@
 """Programs that take turns at a lock while the cluster meets its faults.
 
-They send what dengine/locks.py sends, and some stand still for longer than their lease lasts. Who
+They send what dengine/_recipes/locks.py sends, and some stand still for longer than their lease lasts. Who
 holds a lock writes behind its fence. What must hold: tokens grow with each holder, nobody believes
 to hold a lock that another one has, and no write of an earlier holder is made after the next one
 has the lock.
@@ -13,10 +13,10 @@ from collections.abc import Callable, Generator
 from itertools import pairwise
 from typing import Any
 
+from dengine._local.read_view import PinReader
+from dengine._recipes.locks import Name, ahead_in
+from dengine._recipes.transact import Seen
 from dengine.errors import CompactedError, LeaseLostError
-from dengine.locks import Name, ahead_in
-from dengine.pinned import PinReader
-from dengine.transact import Seen
 from tests.sim.checks import Violation
 from tests.sim.history import CONFLICT, MISSING, OK, Replay
 from tests.sim.seer import Seer

@@ -5,7 +5,7 @@
 # repeats and reorders single frames, as no TCP would.
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 
-from dengine._core.base.borders cimport MAX_MEMBERS, Io, Item, Link, Waiter, iovec
+from dengine._core.base.interfaces cimport MAX_MEMBERS, Io, Item, Link, Waiter, iovec
 from dengine._core.raft.wire cimport Frame
 from tests.sim.nodes cimport Nodes, SimNode
 

@@ -5,7 +5,7 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from libc.stdint cimport uint32_t
 from libc.string cimport memcpy
 
-from dengine._core.base.borders cimport RECORD_HEADER
+from dengine._core.base.interfaces cimport RECORD_HEADER
 from dengine._core.base.fields cimport padded
 from dengine._core.disk.record cimport ENTRY_COMMAND, Record
 from dengine._core.node cimport inbound as frames

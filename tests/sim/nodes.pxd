@@ -4,8 +4,8 @@
 # connected is network.pxd's.
 from libc.stdint cimport uint8_t, uint64_t
 
-from dengine._core.base.borders cimport Work
-from dengine._core.node.turn cimport Turn
+from dengine._core.base.interfaces cimport Work
+from dengine._core.node.driver cimport Turn
 from tests.sim.checks cimport Checks
 from tests.sim.disk cimport Disk
 from tests.sim.events cimport Event, Events

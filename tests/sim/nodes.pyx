@@ -2,7 +2,7 @@
 from libc.errno cimport EIO
 from libc.stdint cimport int64_t, uint64_t
 
-from dengine._core.base.borders cimport JOB_META, UNKNOWN, Job, Outcome, Waiter
+from dengine._core.base.interfaces cimport JOB_META, UNKNOWN, Job, Outcome, Waiter
 from dengine._core.disk.jobs cimport refresh
 from dengine._core.disk.worker cimport JOBS, Ring
 from dengine._core.node.open cimport open_with
@@ -16,7 +16,7 @@ from tests.sim.platter cimport (CALL_SYNC, CALL_SYNC_DIR, CALL_WRITE, arm, clock
 
 from dengine._core.node import control
 from dengine.errors import CorruptionError, Error, RemovedError, StorageError
-from dengine.storage import Setup
+from dengine._node.datadir import Setup
 from tests.sim.checks import Violation
 
 CAPACITY = 4 << 20              # bytes of a file

@@ -1,14 +1,14 @@
 """What operators and bad disks do to the in-memory cluster. It judges nothing."""
 from libc.stdint cimport uint64_t
 
-from dengine._core.base.borders cimport PAGE
+from dengine._core.base.interfaces cimport PAGE
 from dengine._core.node.restore cimport renew
 from tests.sim.disk cimport Disk
 from tests.sim.nodes cimport SimNode
 
 from dengine._core.node import change, control, status
 from dengine.errors import RequestError, UnavailableError
-from dengine.judge import Examination
+from dengine._fsck.verify import Examination
 from tests.sim.nodes import PATH
 from tests.torture.start import names_of, reader_of
 

@@ -14,8 +14,8 @@ from typing import Any
 import msgspec
 
 import dengine
-from dengine._core.calls.orders import made, orders, serve
-from dengine.runner import Runner, key_of, log
+from dengine._core.calls.machines import made, orders, serve
+from dengine._machines.runner import Runner, key_of, log
 from tests.sim.checks import Violation
 from tests.sim.history import OK, UNKNOWN, Replay
 

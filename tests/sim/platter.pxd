@@ -8,7 +8,7 @@
 # takes the GIL or reads a clock.
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 
-from dengine._core.base.borders cimport PAGE
+from dengine._core.base.interfaces cimport PAGE
 
 cdef enum:
     SECTOR = 512                # bytes that a power cut keeps or loses together

@@ -12,7 +12,7 @@ from collections import Counter, deque
 from collections.abc import Callable
 from typing import Any
 
-import tests.assertions  # noqa: F401
+import tests.support.assertions  # noqa: F401
 from dengine._core.node import status
 from dengine.errors import StorageError
 from tests.sim import history

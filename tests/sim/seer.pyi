@@ -1,5 +1,5 @@
 from dengine import Event
-from dengine._core.node.turn import Turn
+from dengine._core.node.driver import Turn
 
 class Seer:
     """A watcher of a node that nobody has to wait for: what it is given, and when it is woken."""

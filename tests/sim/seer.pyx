@@ -1,5 +1,5 @@
 """A watcher of a node that nobody has to wait for: what it is given, and when it is woken."""
-from dengine._core.node.turn cimport Turn
+from dengine._core.node.driver cimport Turn
 from dengine._core.store.watchers cimport Watcher
 
 

@@ -3,7 +3,7 @@ from libc.stdint cimport uint64_t
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 
-from dengine._core.base.borders cimport RECORD_HEADER
+from dengine._core.base.interfaces cimport RECORD_HEADER
 from dengine._core.base.fields cimport padded
 from dengine._core.disk.record cimport ENTRY_COMMAND, record_encode
 from dengine._core.store.command cimport (LEVEL, encode_delete, encode_delete_if, encode_put,

@@ -2,7 +2,7 @@
 from libc.stdint cimport INT64_MAX, int64_t, uint64_t
 
 cimport dengine._core.store.tree as tree
-from dengine._core.base.borders cimport Item
+from dengine._core.base.interfaces cimport Item
 from dengine._core.store.kv cimport BUCKET_KEYS, BUCKET_SLOTS, KV, Bucket
 from dengine._core.store.tree cimport FANOUT, Cursor, Node, item_bytes, tree_next, tree_seek
 

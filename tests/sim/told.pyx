@@ -2,7 +2,7 @@
 write that only a cluster of level 2 takes."""
 from libc.stdint cimport uint64_t
 
-from dengine._core.base.borders cimport EVENTUAL, Outcome
+from dengine._core.base.interfaces cimport EVENTUAL, Outcome
 from dengine._core.calls.engine cimport Gate, Task
 from dengine._core.calls.future cimport expected
 from dengine._core.calls.store cimport Call, LocalStore

@@ -4,7 +4,7 @@ from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memset
 
 cimport dengine._core.store.command as commands
-from dengine._core.base.borders cimport MAX_MEMBERS, RECORD_HEADER
+from dengine._core.base.interfaces cimport MAX_MEMBERS, RECORD_HEADER
 from dengine._core.base.fields cimport padded
 from dengine._core.base.histogram cimport Histogram, count, count_at_once, count_shared, told
 from dengine._core.base.kernel cimport kernel

@@ -8,7 +8,7 @@ from libc.string cimport memcpy, memset
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 
-from dengine._core.base.borders cimport MEM_FIRST, RECORD_HEADER, Io, Item, iovec
+from dengine._core.base.interfaces cimport MEM_FIRST, RECORD_HEADER, Io, Item, iovec
 from dengine._core.base.crc cimport crc32c
 from dengine._core.base.fields cimport padded
 from dengine._core.disk.log cimport Log

@@ -17,8 +17,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from tests import proofs
 from tests.spec.tlc import HERE, tlc
+from tests.support import evidence
 
 
 @dataclass(frozen=True)
@@ -106,7 +106,7 @@ def main() -> int:
         print(f"{name:32} {result['states']:>12,} states {kind}  {result['seconds']:>5} s  "
               f"{verdict}{'' if good else '   WRONG'}", flush=True)
     if a.evidence:
-        proofs.save(a.evidence, {"commit": proofs.commit("tests/spec"), "checks": results})
+        evidence.save(a.evidence, {"commit": evidence.commit("tests/spec"), "checks": results})
     return 1 if wrong else 0
 
 

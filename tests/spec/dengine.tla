@@ -1,5 +1,5 @@
 -------------------------------- MODULE dengine --------------------------------
-(* Elections, replication, commitment, doubt and changes of membership, as docs/decisions.md says.
+(* Elections, replication, commitment, doubt and changes of membership, as docs/internals/decisions.md says.
    Left out, because nothing here depends on them: pre-votes (they change no state), time (leases are in lease.tla),
    compaction and snapshots (an installed snapshot is a prefix of what the leader sent).
 

@@ -1,5 +1,5 @@
 --------------------------------- MODULE lease ---------------------------------
-(* The rules Promise, Start, Transfer and LeaseRead of docs/decisions.md, and a transfer that is taken back. That a
+(* The rules Promise, Start, Transfer and LeaseRead of docs/internals/decisions.md, and a transfer that is taken back. That a
    leader's log has every acknowledged entry is dengine.tla's and taken for granted: any node may win, and its no-op
    brings it up to date.
    Time is real time in ticks. Drift is taken at its worst: every promise is the shortest that the drift allows (PMin),

@@ -1,5 +1,5 @@
 """One node of a simulated cluster as the specification sees it. It judges nothing."""
-from dengine._core.node.turn cimport Turn
+from dengine._core.node.driver cimport Turn
 from dengine._core.raft.members cimport VOTER, VOTER_OLD, Members, members_decode
 from dengine._core.raft.raft cimport Raft
 from tests.sim.nodes cimport SimNode

@@ -22,9 +22,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from tests import proofs
 from tests.spec.tlc import HERE, tlc
 from tests.spec.trace import Event, Trace, record
+from tests.support import evidence
 
 
 # ------------------------------------------------------------------------------ as TLA+ literals
@@ -196,7 +196,7 @@ def main() -> int:
     result = {"traces": len(traces), "seeds": f"{a.first}-{seed - 1}", "events": events,
               "not allowed": wrong, "falsified ones rejected": [name for name, *_ in false],
               "seconds": round(time.monotonic() - begun)}
-    proofs.note(a.evidence, result)
+    evidence.note(a.evidence, result)
     return 1 if wrong or len(false) < len(FALSIFIED) else 0
 
 

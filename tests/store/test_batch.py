@@ -29,9 +29,9 @@ from dengine.errors import (
     OutOfMemoryError,
     TooLargeError,
 )
-from tests.engines import others, run, three, until
-from tests.processes import WAIT_S, in_fork
 from tests.sim.store import limit_allocations
+from tests.support.engines import others, run, three, until
+from tests.support.processes import WAIT_S, in_fork
 
 MAX_CHANGES = 10_000
 MAX_BATCH = (16 << 20) + (128 << 10)

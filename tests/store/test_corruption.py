@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 import dengine
+from dengine._fsck.findings import Severity
+from dengine._fsck.scan import examine
+from dengine._fsck.verify import Examination
 from dengine.errors import FormatError, StorageError
-from dengine.examine import examine
-from dengine.findings import Severity
-from dengine.judge import Examination
 from tests.sim.disk import Disk
 from tests.torture.corrupt import PUTS, Bench, Damage, Table, torture, victims
 from tests.torture.directories import CAPACITY, Victim, fill, loaded, small_store, victim

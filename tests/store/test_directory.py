@@ -15,11 +15,11 @@ import pytest
 import dengine
 from dengine import Store, config
 from dengine._core.node import control, status
+from dengine._node.datadir import Directory, setup_of
 from dengine.errors import CorruptionError, Error, FormatError, LockedError, StorageError
-from dengine.storage import Directory, setup_of
-from tests.cluster import Cluster, eventually
 from tests.core.small_logs import of_format
-from tests.processes import WAIT_S, child, finish
+from tests.support.cluster import Cluster, eventually
+from tests.support.processes import WAIT_S, child, finish
 
 PAGE = 4096
 

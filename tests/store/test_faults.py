@@ -17,12 +17,12 @@ import pytest
 import dengine
 from dengine import Store, config
 from dengine._core.node import control, status
+from dengine._fsck.scan import examine
+from dengine._node.datadir import Directory, setup_of
 from dengine.errors import ClosedError, Error, ForkedError, LockedError, OutcomeUnknownError
-from dengine.examine import examine
-from dengine.storage import Directory, setup_of
-from tests.cluster import eventually
-from tests.processes import WAIT_S, child, finish, in_fork, waiting_fork
-from tests.test_store_directory import segments
+from tests.store.test_directory import segments
+from tests.support.cluster import eventually
+from tests.support.processes import WAIT_S, child, finish, in_fork, waiting_fork
 
 PAGE = 4096
 

@@ -13,7 +13,7 @@ from click.testing import CliRunner, Result
 import dengine
 from dengine.cli import root
 from dengine.errors import CorruptionError
-from tests.cluster import Cluster, eventually
+from tests.support.cluster import Cluster, eventually
 from tests.torture.directories import fill, small_store
 
 PUTS = 120

@@ -9,11 +9,11 @@ import pytest
 from click.testing import CliRunner
 
 from dengine import Engine
-from dengine._core.calls import past
+from dengine._core.calls import history
 from dengine._core.store.scan import Part
 from dengine.cli import root
 from dengine.errors import CompactedError
-from tests.engines import run
+from tests.support.engines import run
 
 KEYS = [b"a", b"b", b"b/1", b"b/2", b"c"]
 
@@ -25,7 +25,7 @@ def test_each_state_can_be_told_from_the_newest(tmp_path: Path) -> None:
             states: list[dict[bytes, Any]] = [{}]
             rng = Random(1)
             while len(states) < 100:
-                before = past.position(engine)[0]
+                before = history.position(engine)[0]
                 if rng.random() < 0.3:
                     await engine.delete_range("b")
                 else:
@@ -38,7 +38,7 @@ def test_each_state_can_be_told_from_the_newest(tmp_path: Path) -> None:
             now = states[-1]
             for revision, state in enumerate(states):
                 for low, high in ((b"", None), (b"b", b"c")):
-                    changed = past.undo(engine, revision, low, high)
+                    changed = history.undo(engine, revision, low, high)
                     there = {key: row for key, row in (now | changed).items() if row is not None}
                     assert {key: row for key, row in there.items()
                             if low <= key and (high is None or key < high)} == {
@@ -52,14 +52,14 @@ def test_a_compaction_is_kept_and_takes_no_revision(tmp_path: Path) -> None:
     async def compact(where: str, *revisions: int) -> tuple[list[int], int]:
         async with Engine.open(tmp_path / where, loop="current") as engine:
             await engine.wait_leader(timeout=10)
-            if not past.position(engine)[0]:
+            if not history.position(engine)[0]:
                 for value in "123":
                     await engine.put("k", value)
-            told = [await past.compact(engine, revision) for revision in revisions]
-            assert past.position(engine)[0] == 3 or where != "e"
+            told = [await history.compact(engine, revision) for revision in revisions]
+            assert history.position(engine)[0] == 3 or where != "e"
             assert engine._node is not None
             await engine._node.take_snapshot()
-            return told, past.position(engine)[2]
+            return told, history.position(engine)[2]
 
     assert run(compact("e", 2, 2, 1, 4, 3)) == ([0, 1, 1, 2, 0], 4)
     assert run(compact("e", 3)) == ([1], 4)             # after a start from a snapshot
@@ -74,11 +74,11 @@ def test_what_the_history_has_forgotten_is_refused(tmp_path: Path) -> None:
             await engine.wait_leader(timeout=10)
             for i in range(500):
                 await engine.put("k", str(i))
-            oldest = past.position(engine)[3]
+            oldest = history.position(engine)[3]
             assert 0 < oldest < 500
-            assert past.undo(engine, oldest, b"", None)[b"k"][1] == str(oldest - 1).encode()
+            assert history.undo(engine, oldest, b"", None)[b"k"][1] == str(oldest - 1).encode()
             with pytest.raises(CompactedError) as caught:
-                past.undo(engine, oldest - 1, b"", None)
+                history.undo(engine, oldest - 1, b"", None)
             assert caught.value.revision == oldest
 
     run(ask())

@@ -9,8 +9,8 @@ import pytest
 
 import dengine
 from dengine.errors import BatchFullError, TooLargeError
-from tests.cluster import Cluster, eventually, free_ports, request
-from tests.test_released import Load
+from tests.released.test_released import Load
+from tests.support.cluster import Cluster, eventually, free_ports, request
 
 MIB = 1 << 20
 LARGEST = random.Random(1).randbytes(16 * MIB)

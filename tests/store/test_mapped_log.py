@@ -8,9 +8,9 @@ import pytest
 
 import dengine
 from dengine._core.node import status
-from tests.cluster import Cluster
-from tests.processes import child, finish, in_fork
-from tests.volumes import needs_mounts, run_on_volume
+from tests.support.cluster import Cluster
+from tests.support.processes import child, finish, in_fork
+from tests.support.volumes import needs_mounts, run_on_volume
 
 # How a program may treat SIGBUS: (before it imports dengine, after its first put)
 HANDLERS = {

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.processes import child, finish
+from tests.support.processes import child, finish
 
 LIMIT = """
 import asyncio, resource, sys

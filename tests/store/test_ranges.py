@@ -12,9 +12,9 @@ import pytest
 import dengine
 from dengine import Engine, Page, Store
 from dengine.errors import ClosedError, UnavailableError
-from tests.cluster import Cluster
-from tests.engines import others, run, three
-from tests.range_model import Pairs, after, arguments, content, select
+from tests.support.cluster import Cluster
+from tests.support.engines import others, run, three
+from tests.support.range_model import Pairs, after, arguments, content, select
 
 ROUNDS = 300
 MANY = 3000                     # keys that take several copies

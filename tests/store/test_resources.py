@@ -11,8 +11,8 @@ import pytest
 
 import dengine
 from dengine.errors import StorageError
-from tests.processes import child, finish
-from tests.test_store_directory import change, filled, segments
+from tests.store.test_directory import change, filled, segments
+from tests.support.processes import child, finish
 
 
 @pytest.fixture
@@ -31,7 +31,7 @@ def test_a_long_log_has_more_files_than_its_process_may_open(directory: Path) ->
     code, out, err = finish(child("""
 import os, resource, subprocess, sys
 from dengine import config
-from dengine.storage import Directory
+from dengine._node.datadir import Directory
 from dengine.store import Store
 _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
 settings = config.single(sys.argv[1], strategy="MemFirst",

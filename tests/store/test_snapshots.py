@@ -9,15 +9,16 @@ from typing import Any
 import pytest
 
 import dengine
-from dengine import Store, examine
+from dengine import Store
 from dengine._core.node import control
+from dengine._fsck import scan
+from dengine._fsck.findings import Severity
+from dengine._fsck.verify import Examination
+from dengine._node.datadir import Directory
 from dengine.errors import ForkedError, StorageError
-from dengine.findings import Severity
-from dengine.judge import Examination
-from dengine.storage import Directory
-from tests.cluster import eventually
-from tests.processes import in_fork, waiting_fork
-from tests.test_store_garbage import resident
+from tests.store.test_resources import resident
+from tests.support.cluster import eventually
+from tests.support.processes import in_fork, waiting_fork
 
 
 def test_a_fork_while_its_thread_begins(store: Store, tmp_path: Path,
@@ -140,8 +141,8 @@ def test_a_snapshot_that_a_running_node_removes_meanwhile(
             store["key"] = str(i)
             store.snapshot()
 
-    look_around = examine.look_around
-    monkeypatch.setattr(examine, "look_around", look_and_wait)
+    look_around = scan.look_around
+    monkeypatch.setattr(scan, "look_around", look_and_wait)
     take_snapshots()
-    assert examine.examine(str(tmp_path / "s")).verdict == Severity.FINE
+    assert scan.examine(str(tmp_path / "s")).verdict == Severity.FINE
     assert len(looks) == 2

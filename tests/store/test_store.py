@@ -21,7 +21,7 @@ import dengine
 from dengine import Store
 from dengine._core.node import status
 from dengine.errors import TooLargeError
-from tests.processes import WAIT_S, child, finish
+from tests.support.processes import WAIT_S, child, finish
 
 STRATEGIES = ("DiskFirst", "MemFirst")
 

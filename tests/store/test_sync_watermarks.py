@@ -3,8 +3,8 @@ from pathlib import Path
 from typing import Any
 
 import dengine
-from dengine.examine import examine
-from tests.cluster import eventually
+from dengine._fsck.scan import examine
+from tests.support.cluster import eventually
 
 WAIT_S = 10.0
 

@@ -14,14 +14,15 @@ import pytest
 from hypothesis import settings
 
 import dengine
-from dengine import Client, Engine, Store, transact
+from dengine import Client, Engine, Store
 from dengine._core.calls import writes
+from dengine._recipes import transact
+from dengine._recipes.transact import Seen, Transaction
 from dengine.errors import OutcomeUnknownError, RequestError, UnavailableError
-from dengine.transact import Seen, Transaction
-from tests.cluster import Cluster
-from tests.engines import leader_of, others, run, three, until
-from tests.kv_peer import Peer, drop
 from tests.model import Command, Generator, Model, perform, perform_async
+from tests.support.cluster import Cluster
+from tests.support.engines import leader_of, others, run, three, until
+from tests.support.fake_node import Peer, drop
 
 COMMANDS = 5000                 # of one seed; `python -m tests.model` does more
 seeded = settings(derandomize=True, deadline=None, max_examples=12, database=None)

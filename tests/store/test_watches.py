@@ -16,8 +16,8 @@ import dengine
 from dengine import Change, Engine, Event, Store
 from dengine._core.node import status
 from dengine.errors import ClosedError, CompactedError, RequestError
-from tests.engines import others, run, three
-from tests.watch_model import Model, arguments, fitting
+from tests.support.engines import others, run, three
+from tests.support.watch_model import Model, arguments, fitting
 
 ROUNDS = 150
 KIB = 1 << 10

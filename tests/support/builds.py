@@ -11,7 +11,7 @@ from pathlib import Path
 from tests.mutants import plant
 from tests.sim.live import COUNTED
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).resolve().parents[2]
 APART = ROOT / "build" / "faults" / "tree"
 FAILING = ROOT if COUNTED else APART            # whose modules have failpoints
 PLANTED = ROOT if plant.is_planted(ROOT) else APART         # and planted bugs

@@ -30,7 +30,7 @@ from types import TracebackType
 from typing import Any, Self, TypeVar
 from urllib.parse import quote
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 POLL_S = 0.01
 START_S = 15.0          # importing Python on a busy machine, then an election
 STOP_S = 10.0

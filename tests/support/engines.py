@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 import uvloop
 
 from dengine import Engine
-from tests.cluster import Cluster
+from tests.support.cluster import Cluster
 
 WAIT_S = 20.0
 T = TypeVar("T")

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from tests.cluster import ROOT
+from tests.support.cluster import ROOT
 
 WAIT_S = 20.0
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.ground import missing
-from tests.cluster import ROOT
+from tests.support.cluster import ROOT
 
 WHY_NOT = missing()
 RUN_S = 120.0

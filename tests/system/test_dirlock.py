@@ -13,10 +13,11 @@ from pathlib import Path
 import pytest
 
 import dengine
-from dengine import Engine, lock
+from dengine import Engine
+from dengine._system import dirlock
 from dengine.errors import ConfigError, Error, LockedError, StorageError
-from tests.engines import Loop, run
-from tests.processes import child, finish
+from tests.support.engines import Loop, run
+from tests.support.processes import child, finish
 
 HOLDER = """
 import sys, dengine
@@ -54,14 +55,14 @@ def leave(process: "subprocess.Popen[bytes]") -> None:
 def test_a_store_waits_for_the_process_before_it(tmp_path: Path, caplog: pytest.LogCaptureFixture,
                                                  monkeypatch: pytest.MonkeyPatch) -> None:
     with held(tmp_path / "s") as old, caplog.at_level("INFO", "dengine"):
-        again = lock.Patience.again
+        again = dirlock.Patience.again
 
-        def while_it_waits(patience: lock.Patience, error: LockedError) -> float:
+        def while_it_waits(patience: dirlock.Patience, error: LockedError) -> float:
             if not caplog.records:
                 leave(old)
             return again(patience, error)
 
-        monkeypatch.setattr(lock.Patience, "again", while_it_waits)
+        monkeypatch.setattr(dirlock.Patience, "again", while_it_waits)
         with dengine.open(tmp_path / "s") as store:
             assert store["from"] == b"the old one"
     said = [r.getMessage() for r in caplog.records if "waits for it, up to 10 s" in r.getMessage()]
@@ -75,7 +76,7 @@ def test_an_engine_waits_and_its_loop_goes_on(tmp_path: Path, loop: Loop) -> Non
             engine = Engine.open(tmp_path / "s", loop=loop)
             starting = asyncio.ensure_future(engine.start())
             for _ in range(5):                  # several attempts, and this loop is free
-                await asyncio.wait([starting], timeout=lock.AGAIN_S)
+                await asyncio.wait([starting], timeout=dirlock.AGAIN_S)
             assert not starting.done()
             leave(old)
             await starting
@@ -125,7 +126,7 @@ def test_another_container_with_the_same_pid(tmp_path: Path,
     with held(tmp_path / "s"):
         (tmp_path / "s" / "lock").write_text(f"{os.getpid()}\n")
         for seen in (0, None):
-            monkeypatch.setattr(lock, "locker", lambda *_, seen=seen: seen)
+            monkeypatch.setattr(dirlock, "locker", lambda *_, seen=seen: seen)
             with pytest.raises(LockedError, match="in another container or on another machine"):
                 dengine.open(tmp_path / "s", lock_timeout=0)
 
@@ -180,7 +181,7 @@ def test_what_is_no_folder(tmp_path: Path) -> None:
 ])
 def test_what_cannot_be_used(number: int, why: str) -> None:
     with pytest.raises(StorageError, match=f"^/d cannot be used as a data directory: .*{why}"):
-        raise lock.unusable("/d", OSError(number, os.strerror(number), "/d/log"))
+        raise dirlock.unusable("/d", OSError(number, os.strerror(number), "/d/log"))
 
 
 def test_no_descriptor_is_a_standard_stream(tmp_path: Path) -> None:

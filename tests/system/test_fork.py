@@ -6,7 +6,7 @@ import socket
 import threading
 from typing import Any
 
-from dengine import children
+from dengine._system import fork
 
 WAIT_S = 10.0
 
@@ -19,7 +19,7 @@ def result(work: Any) -> tuple[bytes | None, str]:
         found.append((data, why))
         told.set()
 
-    children.fork(work, done)
+    fork.fork(work, done)
     assert told.wait(WAIT_S)
     return found[0]
 
@@ -51,7 +51,7 @@ def test_one_that_is_ended() -> None:
         found.append((data, why))
         told.set()
 
-    child = children.fork(lambda: b"%d" % threading.Event().wait(WAIT_S), done)
+    child = fork.fork(lambda: b"%d" % threading.Event().wait(WAIT_S), done)
     child.end()
     assert told.wait(WAIT_S)
     assert found[0][0] is None

@@ -13,11 +13,11 @@ from pathlib import Path
 
 import pytest
 
-from dengine import logs, spool
-from tests.cluster import eventually
-from tests.processes import child, finish, in_fork
+from dengine._system import log_queue, logs
+from tests.support.cluster import eventually
+from tests.support.processes import child, finish, in_fork
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 LOG = logging.getLogger("dengine.node")
 
 
@@ -60,11 +60,11 @@ def in_loop(say: Callable[[], None]) -> float:
 
 
 def test_a_handler_that_blocks_holds_up_no_loop_and_little_memory(slow: Slow) -> None:
-    count = spool.MOST + 50
+    count = log_queue.MOST + 50
     assert in_loop(lambda: LOG.info("first")) < 0.5
     assert slow.begun.wait(10)
     assert in_loop(lambda: [LOG.info("line %d", i) for i in range(count)] and None) < 5
-    assert len(logs._spool._lines) == spool.MOST
+    assert len(logs._spool._lines) == log_queue.MOST
     slow.go_on.set()
     eventually("all is delivered", lambda: not logs._spool.behind, 10)
     first, missing, *rest = slow.texts
@@ -92,7 +92,7 @@ def test_a_thread_that_was_ended_is_replaced() -> None:
         if line == "exit":
             raise SystemExit
 
-    lines = spool.Spool(deliver, "dengine-test")
+    lines = log_queue.Spool(deliver, "dengine-test")
     lines.put("exit")
     assert lines.wait(10)
     threads[0].join()
@@ -140,7 +140,7 @@ def test_a_forked_child_says_its_own_lines(slow: Slow) -> None:
 def test_the_last_lines_are_there_when_the_interpreter_ends() -> None:
     code = """
 import asyncio, logging, sys, time
-import dengine.logs
+import dengine._system.logs
 class Handler(logging.Handler):
     def createLock(self):
         self.lock = None        # logging.shutdown waits for it

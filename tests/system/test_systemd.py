@@ -12,11 +12,11 @@ from threading import Event
 
 import pytest
 
-from dengine import systemd
+from dengine._system import systemd
+from dengine._system.systemd import Systemd
 from dengine.cli.cluster import inherited
-from dengine.systemd import Systemd
-from tests.cluster import eventually
-from tests.engines import until
+from tests.support.cluster import eventually
+from tests.support.engines import until
 
 WAIT_S = 10.0
 

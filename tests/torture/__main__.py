@@ -24,10 +24,10 @@ from pathlib import Path
 
 from tests.chaos.ground import go_inside, missing, obey_signals, scratch
 from tests.chaos.net import Network
-from tests.proofs import add, merged
+from tests.support.builds import FAILING, ROOT, build_apart
+from tests.support.evidence import add, merged
 from tests.torture import cuts, disks, kills, repairs
 from tests.torture.run import Run, Verdict
-from tests.trees import FAILING, ROOT, build_apart
 
 PREFIX = "dengine-torture-"
 KEPT = ROOT / "logs" / "torture"

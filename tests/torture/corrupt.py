@@ -20,12 +20,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from dengine._core.inspect.reader import PAGE
+from dengine._fsck.findings import Severity
+from dengine._fsck.verify import Examination
 from dengine.config import Strategy
 from dengine.errors import CorruptionError, FormatError, StorageError
-from dengine.findings import Severity
-from dengine.judge import Examination
-from tests.proofs import core, load, save
 from tests.sim.disk import Disk
+from tests.support.evidence import core, load, save
 from tests.torture.directories import CAPACITY, Victim, loaded, victim
 from tests.torture.start import PATH, Started, names_of, reader_of, start
 

@@ -17,11 +17,11 @@ import msgspec
 from dengine import config
 from dengine._core.inspect.reader import PAGE, SEGMENT_DATA
 from dengine._core.node import status
-from dengine.examine import examine
-from dengine.storage import Directory, Setup, setup_of
+from dengine._fsck.scan import examine
+from dengine._node.datadir import Directory, Setup, setup_of
 from dengine.store import Store
-from tests.cluster import eventually
 from tests.sim.disk import Disk
+from tests.support.cluster import eventually
 from tests.torture.start import PATH, digests, records_of, start
 
 SEGMENT = 16 << 10      # bytes: one page of records behind header and marks

@@ -14,8 +14,8 @@ from pathlib import Path
 
 from tests.chaos.net import Network
 from tests.chaos.nodes import Node
+from tests.support.builds import FAILING
 from tests.torture.run import LateError, Run
-from tests.trees import FAILING
 
 BETWEEN = 60                # writes acknowledged between two kills
 BETWEEN_S = 20.0

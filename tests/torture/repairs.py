@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from random import Random
 
-from dengine.examine import examine
+from dengine._fsck.scan import examine
 from tests.chaos.nodes import Node
 from tests.torture.run import LateError, Run
 

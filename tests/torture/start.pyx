@@ -8,7 +8,7 @@ from libc.string cimport memcmp
 from dengine._core.disk.record cimport Record
 from dengine._core.inspect.reader cimport Reader
 from dengine._core.node.open cimport open_with
-from dengine._core.node.turn cimport Turn
+from dengine._core.node.driver cimport Turn
 from dengine._core.store.kv cimport KV
 from dengine._core.store.machine cimport Machine
 from dengine._core.store.results cimport Results

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.ground import INSIDE, missing
-from tests.cluster import ROOT
-from tests.trees import why_not
+from tests.support.builds import why_not
+from tests.support.cluster import ROOT
 
 WHY_NOT = missing()
 RUN_S = 240.0

@@ -52,7 +52,7 @@ ctypedef struct Position:
     uint32_t shared             # 1: by the newest configuration up to there, others vote too
 
 
-cpdef enum Status:              # what a Waiter is told; dengine/outcome.py says what each means
+cpdef enum Status:              # what a Waiter is told; dengine/_model/outcomes.py says what each means
     OK = 0
     MISSING = 1                 # a read or delete found no such key
     CONFLICT = 2                # a compare failed: nothing was changed

@@ -24,7 +24,7 @@ class Event(NamedTuple):
     changes: tuple[Change, ...]
 
 class Status(IntEnum):
-    """What the core tells of a request; dengine/outcome.py says what each means."""
+    """What the core tells of a request; dengine/_model/outcomes.py says what each means."""
 
     OK = ...
 

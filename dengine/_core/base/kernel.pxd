@@ -1,4 +1,4 @@
 # The real kernel behind the border Io: one thin function per system call.
-from dengine._core.base.borders cimport Io
+from dengine._core.base.interfaces cimport Io
 
 cdef const Io *kernel() noexcept nogil

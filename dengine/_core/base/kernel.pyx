@@ -11,7 +11,7 @@ from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.stdio cimport SEEK_END
 from posix.unistd cimport lseek
 
-from dengine._core.base.borders cimport MAP_AUTO, MAP_NEVER, PAGE, Mapping, iovec, unlikely
+from dengine._core.base.interfaces cimport MAP_AUTO, MAP_NEVER, PAGE, Mapping, iovec, unlikely
 
 cdef extern from "files.h" nogil:
     int open_aside(const char *path, int flags, int mode)
@@ -32,7 +32,7 @@ cdef extern from "mapped.h" nogil:
 cdef extern from "native.h" nogil:
     void prefetch_all(const void *at, size_t n)
 
-cdef extern from "room.h" nogil:
+cdef extern from "free_space.h" nogil:
     bint file_is_removed(int fd)
     int64_t room_left(const char *directory)
     void room_give_back(int fd, int64_t size)

@@ -8,7 +8,7 @@
 # is right to a tick of the kernel, 1 to 4 ms.
 from libc.stdint cimport uint64_t
 
-from dengine._core.base.borders cimport Io, unlikely
+from dengine._core.base.interfaces cimport Io, unlikely
 
 cdef extern from "<pthread.h>" nogil:
     unsigned long pthread_self()

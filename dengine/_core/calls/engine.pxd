@@ -2,10 +2,10 @@
 # the turn.
 from libc.stdint cimport uint8_t, uint64_t
 
-from dengine._core.base.borders cimport Outcome, Waiter
+from dengine._core.base.interfaces cimport Outcome, Waiter
 from dengine._core.calls.future cimport Common, Expected
 from dengine._core.node.core cimport Core
-from dengine._core.node.turn cimport Turn
+from dengine._core.node.driver cimport Turn
 from dengine._core.store.batch cimport Changes
 from dengine._core.store.kv cimport KV
 

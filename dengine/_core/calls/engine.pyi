@@ -3,9 +3,9 @@ from collections.abc import Mapping
 from types import TracebackType
 from typing import Any, Literal, Self, TypeVar, overload
 
-from dengine._core.base.borders import Entry
+from dengine._core.base.interfaces import Entry
 from dengine._core.calls.writes import Write
-from dengine._core.node.turn import Turn
+from dengine._core.node.driver import Turn
 from dengine._core.store.batch import Changes, _Bytes
 from dengine._core.store.kv import Pin
 

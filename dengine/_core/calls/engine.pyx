@@ -1,13 +1,13 @@
 """Futures for asyncio tasks. It decides which loop is told what; the core decides what is true.
 
-What a status means to a task stands in the table of dengine/outcome.py.
+What a status means to a task stands in the table of dengine/_model/outcomes.py.
 """
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from cpython.list cimport PyList_GetSlice
 from cpython.object cimport PyObject
 from libc.stdint cimport uint8_t, uint32_t
 
-from dengine._core.base.borders cimport (CONFLICT, EVENTUAL, LEASE, LINEARIZABLE, MISSING, OK,
+from dengine._core.base.interfaces cimport (CONFLICT, EVENTUAL, LEASE, LINEARIZABLE, MISSING, OK,
                                          STOPPED, Item, Outcome, unlikely)
 from dengine._core.base.histogram cimport count_at_once
 from dengine._core.base.stopwatch cimport coarse_us
@@ -19,12 +19,12 @@ from dengine._core.store.command cimport (BATCH, DELETE, DELETE_IF, GET, IS_REVI
                                           encode_put_if, encode_rise, revision_of, text)
 from dengine._core.store.kv cimport KV, Pin, Place, value_of
 
-from dengine._core.base.borders import Entry, Status
+from dengine._core.base.interfaces import Entry, Status
 from dengine._core.calls import writes
 from dengine._core.calls.future import call_back
 from dengine._core.calls.writes import told_of
 from dengine.errors import ArgumentError, ClosedError, Error
-from dengine.outcome import conflict, failure, told_by
+from dengine._model.outcomes import conflict, failure, told_by
 
 from asyncio import get_running_loop
 from sys import intern

@@ -6,7 +6,7 @@ from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport uint64_t
 
 from dengine._core.calls.engine cimport Gate
-from dengine._core.calls.orders cimport Numbered
+from dengine._core.calls.machines cimport Numbered
 from dengine._core.store.command cimport COMPACT, encode_compact
 from dengine._core.store.history cimport Edit, History, Spot, row_before
 

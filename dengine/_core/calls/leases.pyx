@@ -1,19 +1,19 @@
 """Calls of an Engine and of a Store for leases, and for all that is known of a key.
 
 It decides what each is to the core, and what its outcome is in Python. When a lease is renewed is
-its holder's (dengine/leases.py).
+its holder's (dengine/_recipes/leases.py).
 """
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memcpy
 
-from dengine._core.base.borders cimport CONFLICT, OK, RENEWAL, Item, Outcome
+from dengine._core.base.interfaces cimport CONFLICT, OK, RENEWAL, Item, Outcome
 from dengine._core.calls.engine cimport Failure, Gate, Task, policy_of
 from dengine._core.calls.future cimport answered
 from dengine._core.calls.store cimport Call, LocalStore
 from dengine._core.http.request cimport under
 from dengine._core.node.core cimport Core
-from dengine._core.node.turn cimport Turn
+from dengine._core.node.driver cimport Turn
 from dengine._core.store.command cimport (DELETE, GET, GRANT, encode_grant, encode_revoke, text)
 from dengine._core.store.kv cimport KV, Pin, value_of
 from dengine._core.store.leases cimport deadline_of, id_of, keys_of, ttl_of
@@ -84,7 +84,7 @@ cdef list gone_of(Machine machine, bytes ids):
 
 def predecessor(Turn turn not None, Pin pin not None, bytes prefix not None, bytes key not None,
                 uint64_t token):
-    """Returns the fields of a Place (dengine/locks.py) for `key` in the queue of a lock."""
+    """Returns the fields of a Place (dengine/_recipes/locks.py) for `key` in the queue of a lock."""
     cdef Scan scan = scan_of(pin.root, prefix, b"", None, None, False, KEYS)
     cdef const Item *item = scan.step()
     cdef const Item *found = NULL

@@ -3,7 +3,7 @@ from enum import IntEnum
 from random import Random
 from typing import Any
 
-from dengine._core.store.orders import Orders
+from dengine._core.store.machine_log import Orders
 
 SLOW_S: float
 """Of a command: it is named in the log."""
@@ -21,7 +21,7 @@ def settled_in(order: bytes) -> int | None:
     """Returns the number that an order of cluster level 3 carries; None for an older one."""
 
 def look_ahead(orders: Orders, verdicts: Any) -> None:
-    """Reads the orders that `verdicts` has not seen: see Verdicts in dengine/verdicts.py."""
+    """Reads the orders that `verdicts` has not seen: see Verdicts in dengine/_machines/verdicts.py."""
 
 class Moment:
     """Which order is done, and what its command may know of the world: the same on all nodes."""

@@ -7,7 +7,7 @@ from libc.string cimport memcpy
 from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 
 from dengine._core.calls.future cimport Expected
-from dengine._core.store.orders cimport HEAD, KEPT, SETTLED, Orders
+from dengine._core.store.machine_log cimport HEAD, KEPT, SETTLED, Orders
 
 from dengine._core.calls.future import call_back
 from dengine.errors import FormatError
@@ -57,7 +57,7 @@ cpdef object settled_in(bytes order):
 
 
 def look_ahead(Orders orders not None, verdicts) -> None:
-    """Reads the orders that `verdicts` has not seen: see Verdicts in dengine/verdicts.py."""
+    """Reads the orders that `verdicts` has not seen: see Verdicts in dengine/_machines/verdicts.py."""
     cdef uint64_t number = verdicts.read, confirmed = verdicts.confirmed, last = verdicts.last
     cdef uint64_t told = orders.told
     cdef bytes order

@@ -1,4 +1,4 @@
-# Orders to the state machines of a program. Their bytes: see store/orders.pxd.
+# Orders to the state machines of a program. Their bytes: see store/machine_log.pxd.
 from dengine._core.calls.engine cimport Task
 
 

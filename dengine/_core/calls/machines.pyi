@@ -4,8 +4,8 @@ from typing import Any
 
 from dengine._core.calls.engine import Gate
 from dengine._core.calls.store import LocalStore
-from dengine._core.node.turn import Turn
-from dengine._core.store.orders import Orders
+from dengine._core.node.driver import Turn
+from dengine._core.store.machine_log import Orders
 
 def order(
     gate: Gate, results: dict[int, asyncio.Future[Any]], what: bytes, timeout: float | None = None

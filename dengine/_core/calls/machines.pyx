@@ -8,13 +8,13 @@ from libc.stdint cimport uint64_t
 from libc.string cimport memcpy
 from posix.time cimport CLOCK_REALTIME, clock_gettime, timespec
 
-from dengine._core.base.borders cimport OK, Outcome, unlikely
+from dengine._core.base.interfaces cimport OK, Outcome, unlikely
 from dengine._core.calls.engine cimport Gate, Task
 from dengine._core.calls.store cimport Call, LocalStore
-from dengine._core.node.turn cimport Turn
+from dengine._core.node.driver cimport Turn
 from dengine._core.raft.members cimport VOTER
 from dengine._core.store.command cimport ORDER, encode_keyed, encode_order
-from dengine._core.store.orders cimport HEAD, SETTLED, Orders
+from dengine._core.store.machine_log cimport HEAD, SETTLED, Orders
 
 from random import SystemRandom
 

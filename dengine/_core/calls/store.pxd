@@ -3,10 +3,10 @@
 # drives the turn for all.
 from libc.stdint cimport uint8_t, uint64_t
 
-from dengine._core.base.borders cimport Item, Outcome, Waiter
+from dengine._core.base.interfaces cimport Item, Outcome, Waiter
 from dengine._core.disk.worker cimport Worker
 from dengine._core.node.core cimport Core
-from dengine._core.node.turn cimport Turn
+from dengine._core.node.driver cimport Turn
 from dengine._core.store.batch cimport Changes
 
 cdef extern from "<semaphore.h>" nogil:

@@ -5,7 +5,7 @@ It decides who runs the turn and who waits. What a write means and when it is du
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdint cimport SIZE_MAX, uint32_t
 
-from dengine._core.base.borders cimport CONFLICT, DISK_FIRST, OK, STOPPED, Outcome, unlikely
+from dengine._core.base.interfaces cimport CONFLICT, DISK_FIRST, OK, STOPPED, Outcome, unlikely
 from dengine._core.store.batch cimport MADE
 from dengine._core.store.command cimport (BATCH, DELETE, DELETE_IF, IS_REVISION, PUT, PUT_IF, RISE,
                                           TXN, encode_delete, encode_delete_if, encode_put,
@@ -15,11 +15,11 @@ from dengine._core.store.kv cimport value_of
 
 import time
 
-from dengine._core.base.borders import Entry, Status
+from dengine._core.base.interfaces import Entry, Status
 from dengine._core.calls import writes
 from dengine._core.calls.writes import told_of
 from dengine.errors import ClosedError, NoSpaceError, forked
-from dengine.outcome import conflict, failure, told_by
+from dengine._model.outcomes import conflict, failure, told_by
 
 cdef extern from "<semaphore.h>" nogil:
     int sem_init(sem_t *, int, unsigned int)

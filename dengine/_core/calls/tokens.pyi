@@ -1,7 +1,7 @@
 from asyncio import Future
 
 from dengine._core.calls.engine import Gate
-from dengine._core.node.turn import Turn
+from dengine._core.node.driver import Turn
 
 THERE: int
 NOT_THERE: int

@@ -1,8 +1,8 @@
-"""Changes of tokens, and those that there are. What a record says is known to dengine/access.py."""
-from dengine._core.base.borders cimport CONFLICT, MISSING
+"""Changes of tokens, and those that there are. What a record says is known to dengine/_security/tokens.py."""
+from dengine._core.base.interfaces cimport CONFLICT, MISSING
 from dengine._core.calls.engine cimport Gate
-from dengine._core.calls.orders cimport Numbered
-from dengine._core.node.turn cimport Turn
+from dengine._core.calls.machines cimport Numbered
+from dengine._core.node.driver cimport Turn
 from dengine._core.store.command cimport TOKEN, encode_token
 from dengine._core.store.tokens cimport MAKE, REPLACE, SWAP, digest_of
 

@@ -1,7 +1,7 @@
 import asyncio
 from typing import Self
 
-from dengine._core.base.borders import Event
+from dengine._core.base.interfaces import Event
 from dengine._core.calls.engine import Gate
 from dengine._core.calls.store import LocalStore
 from dengine._core.store.batch import _Bytes

@@ -2,7 +2,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from dengine._core.store.batch import _Bytes
-from dengine.outcome import Outcome, Steps
+from dengine._model.outcomes import Outcome, Steps
 
 T = TypeVar("T")
 PART: int

@@ -1,16 +1,16 @@
 """Writes that are more than a key and a value: what each is as a transaction, and what comes of it.
 
 They are alike for a Store and an Engine, which differ in how they wait. Compiled code writes their
-bytes (store/script), a node applies them (store/txn).
+bytes (store/txn_builder), a node applies them (store/txn).
 """
 from collections.abc import Mapping
 from reprlib import repr as shortened
 from typing import NamedTuple
 
-from dengine._core.base.borders import Entry
-from dengine._core.store import script
+from dengine._core.base.interfaces import Entry
+from dengine._core.store import txn_builder as script
 from dengine.errors import RequestError
-from dengine.outcome import Outcome, conflict, unfenced
+from dengine._model.outcomes import Outcome, conflict, unfenced
 
 cdef extern from "Python.h":
     ctypedef struct PyObject

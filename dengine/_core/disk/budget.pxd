@@ -7,7 +7,7 @@
 # budget decides sizes; it knows no files. The turn asks it.
 from libc.stdint cimport uint64_t
 
-from dengine._core.base.borders cimport Io
+from dengine._core.base.interfaces cimport Io
 
 cdef enum:
     SEGMENT_FIRST = 64 << 10    # bytes of a new log's first segment

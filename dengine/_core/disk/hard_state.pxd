@@ -13,7 +13,7 @@
 # layers of a container, which have no memory of their own) the boot id alone decides.
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
-from dengine._core.base.borders cimport Io, PAGE
+from dengine._core.base.interfaces cimport Io, PAGE
 from dengine._core.disk.jobs cimport HardState
 
 cdef enum:

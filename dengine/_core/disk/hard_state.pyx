@@ -3,7 +3,7 @@ from libc.stdint cimport int64_t
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcmp, memcpy, memset, strerror
 
-from dengine._core.base.borders cimport MEMO_INTACT, MEMO_LOST, iovec
+from dengine._core.base.interfaces cimport MEMO_INTACT, MEMO_LOST, iovec
 from dengine._core.base.crc cimport crc32c
 from dengine._core.base.fault cimport FORMAT
 from dengine._core.disk.jobs cimport says_full, write_all

@@ -2,7 +2,7 @@
 # worker.pxd.
 from libc.stdint cimport int32_t, int64_t, uint32_t, uint64_t
 
-from dengine._core.base.borders cimport Io, Job, PAGE, Position, iovec
+from dengine._core.base.interfaces cimport Io, Job, PAGE, Position, iovec
 from dengine._core.base.histogram cimport Histogram
 
 cdef enum:

@@ -5,7 +5,7 @@ It decides what a mark says. It knows files and offsets; it knows no threads and
 from libc.errno cimport EDQUOT, EFBIG, EIDRM, EIO, EMFILE, ENFILE, ENODATA, ENOSPC
 from libc.string cimport memcmp, memcpy, memset
 
-from dengine._core.base.borders cimport (CLAIM_TAKEN, CLAIM_WRITING, JOB_EXTEND, JOB_FREE, JOB_MAKE,
+from dengine._core.base.interfaces cimport (CLAIM_TAKEN, CLAIM_WRITING, JOB_EXTEND, JOB_FREE, JOB_MAKE,
                                          JOB_META, JOB_NAME, JOB_READ, JOB_REMOVE, JOB_SYNC,
                                          JOB_UNMAP, JOB_WRITE, JOB_ZEROS, MEMO_LOST, PAGE, Mapping)
 from dengine._core.base.crc cimport crc32c

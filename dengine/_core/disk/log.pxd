@@ -7,12 +7,12 @@
 # the turn; jobs for the flusher carry all they need.
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
-from dengine._core.base.borders cimport RECORD_HEADER, DiskRoom, Io, Job, Position, likely
+from dengine._core.base.interfaces cimport RECORD_HEADER, DiskRoom, Io, Job, Position, likely
 from dengine._core.base.fields cimport padded
 from dengine._core.disk.jobs cimport Marks
 from dengine._core.disk.recovery cimport Found
 from dengine._core.disk.segments cimport Segments
-from dengine._core.disk.supply cimport Segment, Supply
+from dengine._core.disk.preallocation cimport Segment, Supply
 from dengine._core.disk.worker cimport Worker
 
 cdef enum:

@@ -8,7 +8,7 @@ from libc.errno cimport ENODATA
 from libc.stdlib cimport calloc, free
 from libc.string cimport memcmp, memcpy, memset
 
-from dengine._core.base.borders cimport (DISK_FIRST, JOB_SYNC, JOB_WRITE, MEM_FIRST, PAGE,
+from dengine._core.base.interfaces cimport (DISK_FIRST, JOB_SYNC, JOB_WRITE, MEM_FIRST, PAGE,
                                          RECORD_HEADER, ROOM_AMPLE, ROOM_NONE, ROOM_RESERVE,
                                          ROOM_SPENT, iovec, likely, unlikely)
 from dengine._core.base.fault cimport FAILPOINT

@@ -15,7 +15,7 @@
 # grows with the segments.
 from libc.stdint cimport uint32_t, uint64_t
 
-from dengine._core.base.borders cimport Io, Job, Mapping
+from dengine._core.base.interfaces cimport Io, Job, Mapping
 from dengine._core.disk.budget cimport Budget
 from dengine._core.disk.jobs cimport Folder
 from dengine._core.disk.worker cimport Worker

@@ -5,7 +5,7 @@ from libc.stdint cimport int64_t
 from libc.stdlib cimport calloc, free, malloc
 from libc.string cimport memcpy, memset, strerror, strlen
 
-from dengine._core.base.borders cimport (CLAIM_TAKEN, CLAIM_WRITING, JOB_EXTEND, JOB_MAKE, JOB_NAME,
+from dengine._core.base.interfaces cimport (CLAIM_TAKEN, CLAIM_WRITING, JOB_EXTEND, JOB_MAKE, JOB_NAME,
                                          JOB_ZEROS, PAGE, unlikely)
 from dengine._core.disk.budget cimport SEGMENT_FIRST
 from dengine._core.disk.jobs cimport (SEGMENT_DATA, add_acq_rel, pthread_mutex_destroy,

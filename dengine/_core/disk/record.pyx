@@ -5,7 +5,7 @@ every reader is told how many bytes it may look at.
 """
 from libc.string cimport memcpy, memset
 
-from dengine._core.base.borders cimport MAX_RECORD, RECORD_HEADER
+from dengine._core.base.interfaces cimport MAX_RECORD, RECORD_HEADER
 from dengine._core.base.crc cimport crc32c
 from dengine._core.base.fields cimport padded
 

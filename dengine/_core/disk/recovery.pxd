@@ -6,7 +6,7 @@
 # Log.make_ready.
 from libc.stdint cimport uint32_t, uint64_t
 
-from dengine._core.base.borders cimport Position
+from dengine._core.base.interfaces cimport Position
 from dengine._core.disk.jobs cimport HardState
 from dengine._core.disk.segments cimport Segments
 from dengine._core.raft.terms cimport Terms

@@ -12,7 +12,7 @@ from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.stdlib cimport free, malloc
 from libc.string cimport memset
 
-from dengine._core.base.borders cimport MAX_RECORD, PAGE, Io, iovec
+from dengine._core.base.interfaces cimport MAX_RECORD, PAGE, Io, iovec
 from dengine._core.base.fault cimport FAILPOINT, FORMAT
 from dengine._core.base.fields cimport padded
 from dengine._core.base.memory cimport grown
@@ -21,9 +21,9 @@ from dengine._core.disk.record cimport (ENTRY_CONFIG, RECORD_END, RECORD_KIND, R
                                         record_check)
 from dengine._core.disk.segments cimport (SEGMENT_FORMAT, UNIT, SegmentHeader, chain_start,
                                           header_decode, header_encode, offset_of, segment_note)
-from dengine._core.disk.supply cimport Segment, Supply, segment_free, segment_new
+from dengine._core.disk.preallocation cimport Segment, Supply, segment_free, segment_new
 
-from dengine._core.disk.supply import segment_name
+from dengine._core.disk.preallocation import segment_name
 from dengine.errors import FormatError
 
 cdef extern from "<fcntl.h>" nogil:

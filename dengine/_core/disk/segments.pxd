@@ -8,8 +8,8 @@
 # records.
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
-from dengine._core.base.borders cimport Io, unlikely
-from dengine._core.disk.supply cimport Segment, Supply
+from dengine._core.base.interfaces cimport Io, unlikely
+from dengine._core.disk.preallocation cimport Segment, Supply
 from dengine._core.disk.worker cimport Worker
 
 cdef enum:

@@ -5,7 +5,7 @@
 # simulator runs the jobs itself.
 from libc.stdint cimport uint64_t
 
-from dengine._core.base.borders cimport Io, Job
+from dengine._core.base.interfaces cimport Io, Job
 from dengine._core.disk.jobs cimport Marks, load_acquire, pthread_mutex_t
 
 cdef enum:

@@ -7,7 +7,7 @@ from libc.stdint cimport int64_t, uint64_t
 from libc.stdlib cimport calloc, free, malloc
 from libc.string cimport memcpy, memset
 
-from dengine._core.base.borders cimport JOB_FREE, JOB_REMOVE, unlikely
+from dengine._core.base.interfaces cimport JOB_FREE, JOB_REMOVE, unlikely
 from dengine._core.disk.jobs cimport (fence_full, load_acquire, pthread_mutex_destroy,
                                       pthread_mutex_init, pthread_mutex_lock, pthread_mutex_unlock,
                                       refresh, run, store_release)

@@ -3,9 +3,9 @@
 cimport cython
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
-from dengine._core.base.borders cimport likely
-from dengine._core.http.answer cimport NONE
-from dengine._core.node.turn cimport Turn
+from dengine._core.base.interfaces cimport likely
+from dengine._core.http.response cimport NONE
+from dengine._core.node.driver cimport Turn
 
 cpdef enum Right:
     READ = 1                    # values

@@ -3,7 +3,7 @@ from collections.abc import Callable, Coroutine, Set
 from enum import IntFlag
 from typing import Any
 
-from dengine._core.node.turn import Turn
+from dengine._core.node.driver import Turn
 
 class Right(IntFlag):
     """What somebody may do."""

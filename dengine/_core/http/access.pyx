@@ -10,23 +10,23 @@ machine, where no such name leads, and always a User-Agent that begins with Mozi
 are no browsers send none of them. A link may lead to a node from anywhere.
 
 **Tokens.** A port with a guard knows whoever asks by his token or his certificate. What a record of
-a token says is known to dengine/access.py; here a Holder is compared with what is asked for.
+a token says is known to dengine/_security/tokens.py; here a Holder is compared with what is asked for.
 """
 import re
 from ipaddress import ip_address
 
 cimport cython
 
-from dengine._core.base.borders cimport MAX_KEY
-from dengine._core.http.answer cimport BAD_HOST, BAD_ORIGIN, NONE
+from dengine._core.base.interfaces cimport MAX_KEY
+from dengine._core.http.response cimport BAD_HOST, BAD_ORIGIN, NONE
 
-from dengine.outcome import OUTCOMES
+from dengine._model.outcomes import OUTCOMES
 
 port = re.compile(r":[0-9]*$")
 # No stranger can own a name below these, or one without a dot.
 LOCAL = (".localhost", ".local", ".internal", ".intranet", ".lan", ".home", ".home.arpa", ".corp",
          ".private", ".test", ".svc")
-WAITERS = b"/lock@"             # follows the name of a lock in its keys: see dengine/locks.py
+WAITERS = b"/lock@"             # follows the name of a lock in its keys: see dengine/_recipes/locks.py
 QUOTED = 60                     # characters of a key in a message
 
 

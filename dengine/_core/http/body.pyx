@@ -8,7 +8,7 @@ import re
 
 import msgspec
 
-from dengine._core.http.answer import SAFE
+from dengine._core.http.response import SAFE
 
 MARKS = {codecs.BOM_UTF8: "utf-8-sig", codecs.BOM_UTF16_LE: "utf-16", codecs.BOM_UTF16_BE: "utf-16"}
 EXAMPLE = 'Send {"key": "a name", "value": "a text"}'

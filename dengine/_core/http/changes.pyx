@@ -2,7 +2,7 @@
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdlib cimport free
 
-from dengine._core.http.answer cimport Out, cut, put, put_field, put_number
+from dengine._core.http.response cimport Out, cut, put, put_field, put_number
 
 
 def event_text(event, bint previous) -> bytes:

@@ -9,7 +9,7 @@ import re
 from libc.stdint cimport uint8_t
 from libc.string cimport memchr, memcpy
 
-from dengine._core.http.answer cimport CONFLICTED, NONE, NOT_CHANGED
+from dengine._core.http.response cimport CONFLICTED, NONE, NOT_CHANGED
 
 cdef extern from "<arpa/inet.h>" nogil:
     enum:

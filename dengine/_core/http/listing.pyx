@@ -1,8 +1,8 @@
 """Items of a range as JSON, many in one call. It decides how many, and what stands between them."""
 from libc.stdlib cimport free
 
-from dengine._core.base.borders cimport Item
-from dengine._core.http.answer cimport Out, cut, put, put_item
+from dengine._core.base.interfaces cimport Item
+from dengine._core.http.response cimport Out, cut, put, put_item
 from dengine._core.store.scan cimport KEYS, Scan
 
 

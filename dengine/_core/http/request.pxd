@@ -3,7 +3,7 @@ cimport cython
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 from dengine._core.http.access cimport Asker
-from dengine._core.http.answer cimport Shape
+from dengine._core.http.response cimport Shape
 
 cdef enum Kind:                 # what the counters tell apart
     OTHER = 0

@@ -14,10 +14,10 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes
 from libc.stdint cimport UINT64_MAX
 from libc.string cimport memchr, memcmp, memset, strncmp
 
-from dengine._core.base.borders cimport EVENTUAL, LEASE, LINEARIZABLE, likely, unlikely
+from dengine._core.base.interfaces cimport EVENTUAL, LEASE, LINEARIZABLE, likely, unlikely
 from dengine._core.base.digest cimport digest
 from dengine._core.http.access cimport READ, WRITE, Holder
-from dengine._core.http.answer cimport (BAD_CONDITION, BAD_FRAMING, BAD_HOST, BAD_IDEMPOTENCY,
+from dengine._core.http.response cimport (BAD_CONDITION, BAD_FRAMING, BAD_HOST, BAD_IDEMPOTENCY,
                                         BAD_JSON, BAD_QUERY, BAD_REQUEST, BAD_TARGET, BAD_VERSION,
                                         BODY_TOO_LARGE, CLOSE, CODED_BODY, EMPTY_KEY, FORBIDDEN,
                                         HEADERS_TOO_LARGE, KEEP_ALIVE, KEY_TOO_LARGE, LINE_TOO_LONG,
@@ -29,9 +29,9 @@ from dengine._core.http.headers cimport is_host, prefers_bytes, revision_of
 from dengine._core.store.command cimport (EXISTS, IS_REVISION, encode_delete, encode_delete_if,
                                           encode_keyed, encode_put, encode_put_if)
 
-from dengine._core.store.script import check_put, delete_script, put_script
+from dengine._core.store.txn_builder import check_put, delete_script, put_script
 from dengine.errors import RequestError, TooLargeError
-from dengine.outcome import OUTCOMES
+from dengine._model.outcomes import OUTCOMES
 
 cdef extern from "<strings.h>" nogil:
     int strncasecmp(const char *a, const char *b, size_t n)

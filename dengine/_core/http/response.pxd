@@ -4,9 +4,9 @@ from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport uint8_t, uint64_t
 from libc.string cimport memcpy
 
-from dengine._core.base.borders cimport Item, likely, unlikely
+from dengine._core.base.interfaces cimport Item, likely, unlikely
 
-# What went wrong, a row each of the table in dengine/outcome.py; NONE: 200.
+# What went wrong, a row each of the table in dengine/_model/outcomes.py; NONE: 200.
 cpdef enum Problem:
     NONE = 0
     BAD_REQUEST

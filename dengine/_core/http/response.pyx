@@ -1,7 +1,7 @@
 """Bytes of answers: heads, JSON of values, problems (RFC 9457).
 
 This module decides in which bytes a client reads each case. What a case means (status, code,
-advice) is a row of dengine/outcome.py, from which all problems are made at import. It does not know
+advice) is a row of dengine/_model/outcomes.py, from which all problems are made at import. It does not know
 who asked, nor when the answer is written.
 """
 from binascii import b2a_base64
@@ -15,13 +15,13 @@ from libc.stdint cimport int64_t
 from libc.stdlib cimport free
 from libc.string cimport strlen
 
-from dengine._core.base.borders cimport MISSING, OK, STATUSES
+from dengine._core.base.interfaces cimport MISSING, OK, STATUSES
 from dengine._core.base.memory cimport grown
 from dengine._core.store.command cimport DELETE, DELETE_IF, GET
 from dengine._core.store.tree cimport item_drop, item_hold
 
-from dengine._core.base.borders import Status
-from dengine.outcome import OUTCOMES, Data, sentence, told_by
+from dengine._core.base.interfaces import Status
+from dengine._model.outcomes import OUTCOMES, Data, sentence, told_by
 
 SAFE = f"{sentence(Data.UNCHANGED.value)}."
 # Of three, Python before 3.13 has the names from before RFC 9110.
@@ -40,7 +40,7 @@ cdef dict numbered():
             numbers[name] = nameless
             nameless += 1
     if nameless > PROBLEMS:
-        raise ValueError(f"{nameless} outcomes are too many: raise PROBLEMS in http/answer.pxd")
+        raise ValueError(f"{nameless} outcomes are too many: raise PROBLEMS in http/response.pxd")
     return numbers
 
 

@@ -3,12 +3,12 @@ cimport cython
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from posix.time cimport timespec
 
-from dengine._core.base.borders cimport Item, Waiter
+from dengine._core.base.interfaces cimport Item, Waiter
 from dengine._core.http.access cimport Asker, Guard, Holder
-from dengine._core.http.answer cimport PROBLEMS, Large, Out, Shape
+from dengine._core.http.response cimport PROBLEMS, Large, Out, Shape
 from dengine._core.http.request cimport KINDS, Limits, Listener, RequestReader
 from dengine._core.node.core cimport Core
-from dengine._core.node.turn cimport Turn
+from dengine._core.node.driver cimport Turn
 
 cdef extern from "<time.h>" nogil:
     int CLOCK_BOOTTIME

@@ -3,7 +3,7 @@ from collections.abc import Callable, Coroutine, Set
 from socket import socket
 
 from dengine._core.http.access import Guard, Holder
-from dengine._core.node.turn import Turn
+from dengine._core.node.driver import Turn
 
 _Respond = Callable[["Reply"], Coroutine[None, None, None]]
 # Of one request: when its head was complete, method, target, headers; when it was answered, both as

@@ -19,12 +19,12 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdint cimport SIZE_MAX
 from libc.stdlib cimport free
 
-from dengine._core.base.borders cimport (CONFLICT, LEASE_GONE, LINEARIZABLE, MAX_KEY, MAX_VALUE,
+from dengine._core.base.interfaces cimport (CONFLICT, LEASE_GONE, LINEARIZABLE, MAX_KEY, MAX_VALUE,
                                          MISSING, NOT_PROPOSED, NOT_UPGRADED, OK, STOPPED, Outcome,
                                          likely, unlikely)
 from dengine._core.base.histogram cimport count_at_once
 from dengine._core.http.access cimport READ, WRITE, Asker, Guard, Holder
-from dengine._core.http.answer cimport (CLOSE, CONFLICTED, FORBIDDEN, HAS_STOPPED,
+from dengine._core.http.response cimport (CLOSE, CONFLICTED, FORBIDDEN, HAS_STOPPED,
                                         HEADERS_TOO_LARGE, LARGE, NONE, NOT_CHANGED, NO_TOKEN,
                                         TIMED_OUT, TOO_MANY_CONNECTIONS, cut, large, put,
                                         put_detailed, put_not_changed, put_outcome, put_problem,
@@ -35,7 +35,7 @@ from dengine._core.http.request cimport (BODY, DELETE_KEY, ENDED, GET_KEY, HEAD,
 from dengine._core.store.command cimport DELETE, GET, KEYED, PUT, TXN
 
 from dengine._core.http.access import EVERYBODY
-from dengine._core.http.answer import title
+from dengine._core.http.response import title
 
 cdef extern from "<sys/ioctl.h>" nogil:
     int ioctl(int fd, unsigned long request, int *value)
@@ -640,7 +640,7 @@ cdef class Connection(Listener):
 
     cdef uint64_t deadline(self, Slot slot) noexcept:
         """Of a write under an Idempotency-Key. It may be a copy that was given up long ago: it must
-        be proposed before the result of another one is forgotten (dengine/http/copies.py)."""
+        be proposed before the result of another one is forgotten (dengine/_server/http/idempotency.py)."""
         cdef HttpServer server = self.server
         return min(slot.deadline_us,
                    server.began_us + self.heard * server.sweep_us + server.late_us)

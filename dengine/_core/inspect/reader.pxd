@@ -5,7 +5,7 @@
 # hard_state): so one can be compared with the other.
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
-from dengine._core.base.borders cimport Io
+from dengine._core.base.interfaces cimport Io
 
 
 cdef class Reader:

@@ -2,7 +2,7 @@
 from libc.stdlib cimport free, malloc
 from libc.string cimport memset, strerror
 
-from dengine._core.base.borders cimport MAX_RECORD, PAGE as PAGE_BYTES, RECORD_HEADER, Position
+from dengine._core.base.interfaces cimport MAX_RECORD, PAGE as PAGE_BYTES, RECORD_HEADER, Position
 from dengine._core.base.crc cimport crc32c
 from dengine._core.base.fields cimport padded
 from dengine._core.base.kernel cimport kernel

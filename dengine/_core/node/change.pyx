@@ -4,9 +4,9 @@ It decides what is refused. How a change goes on is membership.pyx, what its ste
 """
 from libc.stdint cimport uint64_t
 
-from dengine._core.base.borders cimport MAX_MEMBERS
+from dengine._core.base.interfaces cimport MAX_MEMBERS
 from dengine._core.node.core cimport Core
-from dengine._core.node.turn cimport Turn
+from dengine._core.node.driver cimport Turn
 from dengine._core.raft.members cimport (LEARNER, RISING, VOTER, Members, fill_member, is_joint,
                                          remove_member, replace_member, seat_new, slot_in)
 from dengine._core.raft.messages cimport LEADER

@@ -2,7 +2,7 @@
 cimport cython
 from libc.stdint cimport uint32_t
 
-from dengine._core.base.borders cimport NOT_UPGRADED, NO_SPACE
+from dengine._core.base.interfaces cimport NOT_UPGRADED, NO_SPACE
 from dengine._core.base.fields cimport Reader, read_from, take_u8, take_u32, take_u64
 from dengine._core.disk.log cimport SMALL
 from dengine._core.disk.record cimport ENTRY_SWITCH, ENTRY_SWITCH3

@@ -1,7 +1,7 @@
 """Starts the workers of a node that was opened, takes commands for it, and closes it."""
 import asyncio
 
-from dengine._core.node.turn import Turn
+from dengine._core.node.driver import Turn
 
 def start(turn: Turn, event_fd: int) -> None:
     """Starts the workers; all tell `event_fd` (or -1: nobody)."""

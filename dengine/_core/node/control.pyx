@@ -4,7 +4,7 @@ from libc.stdint cimport uint64_t
 from dengine._core.disk.jobs cimport load_acquire
 from dengine._core.disk.worker cimport Worker
 from dengine._core.node.core cimport Core
-from dengine._core.node.turn cimport Turn
+from dengine._core.node.driver cimport Turn
 from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.quorum cimport stays_voter
 from dengine._core.raft.raft cimport Raft

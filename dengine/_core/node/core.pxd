@@ -5,10 +5,10 @@
 # which drives them all.
 from libc.stdint cimport uint8_t, uint64_t
 
-from dengine._core.base.borders cimport MAX_MEMBERS, Io
+from dengine._core.base.interfaces cimport MAX_MEMBERS, Io
 from dengine._core.disk.hard_state cimport Meta
 from dengine._core.disk.log cimport Log
-from dengine._core.disk.supply cimport Supply
+from dengine._core.disk.preallocation cimport Supply
 from dengine._core.disk.worker cimport Worker
 from dengine._core.node.reads cimport Reads
 from dengine._core.raft.members cimport Members

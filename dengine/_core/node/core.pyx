@@ -2,7 +2,7 @@
 from libc.stdint cimport uint8_t, uint64_t
 from libc.string cimport memset
 
-from dengine._core.base.borders cimport EVENTUAL, LEASE, NOT_UPGRADED, UNKNOWN, unlikely
+from dengine._core.base.interfaces cimport EVENTUAL, LEASE, NOT_UPGRADED, UNKNOWN, unlikely
 from dengine._core.raft.members cimport slot_in
 from dengine._core.raft.wire cimport Outbox
 

@@ -6,7 +6,7 @@
 # Everything here runs under the GIL.
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
-from dengine._core.base.borders cimport Job, Waiter, Work
+from dengine._core.base.interfaces cimport Job, Waiter, Work
 from dengine._core.base.histogram cimport Histogram
 from dengine._core.base.stopwatch cimport Stopwatch
 from dengine._core.node.core cimport Core
@@ -14,7 +14,7 @@ from dengine._core.node.membership cimport Membership
 from dengine._core.node.requests cimport Requests
 from dengine._core.node.snapshots cimport Snapshots
 from dengine._core.raft.messages cimport Message
-from dengine._core.store.orders cimport Orders
+from dengine._core.store.machine_log cimport Orders
 
 cdef enum:
     APPLY_ENTRIES = 1000        # entries, or changes of batches, in one slice of apply

@@ -1,7 +1,7 @@
 import asyncio
 from collections.abc import Callable
 
-from dengine._core.base.borders import Work
+from dengine._core.base.interfaces import Work
 from dengine._core.node.core import Core
 from dengine._core.node.membership import Membership
 from dengine._core.node.requests import Requests

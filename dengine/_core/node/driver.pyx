@@ -7,7 +7,7 @@ from libc.string cimport strerror
 
 from os import fsdecode
 
-from dengine._core.base.borders cimport (JOB_META, JOB_READ, JOB_WRITE, JOB_ZEROS, PAGE,
+from dengine._core.base.interfaces cimport (JOB_META, JOB_READ, JOB_WRITE, JOB_ZEROS, PAGE,
                                          NO_SPACE, ROOM_AMPLE, ROOM_NONE, ROOM_RESERVE, STOPPED,
                                          DiskRoom, Link, likely, unlikely)
 from dengine._core.base.fault cimport FAILPOINT
@@ -17,7 +17,7 @@ from dengine._core.disk.budget cimport is_due
 from dengine._core.disk.jobs cimport fail, load_acquire
 from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_NOOP, Record,
                                         records_check)
-from dengine._core.disk.supply cimport FULL_AGAIN_US, is_shortage
+from dengine._core.disk.preallocation cimport FULL_AGAIN_US, is_shortage
 from dengine._core.disk.worker cimport has_news
 from dengine._core.node.queue cimport push
 from dengine._core.raft.members cimport encode_members
@@ -27,7 +27,7 @@ from dengine._core.raft.wire cimport FRAME_ENTRIES, Outbox
 from dengine._core.snapshot.transfer cimport TRANSFER
 from dengine._core.store.command cimport BATCH, encode_jump
 from dengine._core.store.machine cimport JUMP, Machine
-from dengine._core.store.orders cimport ORDERS_MOST
+from dengine._core.store.machine_log cimport ORDERS_MOST
 
 from dengine.errors import Error, InvariantError, StorageError, out_of_memory
 

@@ -2,8 +2,8 @@
 # they schedule sends the answers, so the bytes of a frame are never kept.
 from libc.stdint cimport uint64_t
 
-from dengine._core.base.borders cimport Link
-from dengine._core.node.turn cimport Turn
+from dengine._core.base.interfaces cimport Link
+from dengine._core.node.driver cimport Turn
 from dengine._core.raft.wire cimport Frame, FrameHeader, Hello
 
 # A handshake succeeded on `link`; the one before it, if any, is down already.

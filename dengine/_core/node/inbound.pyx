@@ -9,13 +9,13 @@ from cpython.ref cimport PyObject
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
-from dengine._core.base.borders cimport (LEVEL2_COMMAND, NOT_UPGRADED, NO_SPACE, OK, PAGE,
+from dengine._core.base.interfaces cimport (LEVEL2_COMMAND, NOT_UPGRADED, NO_SPACE, OK, PAGE,
                                          RECORD_HEADER, unlikely)
 from dengine._core.base.fields cimport Reader, padded, read_from, take_bytes, take_u32, take_u64
 from dengine._core.disk.log cimport SMALL, room_for
 from dengine._core.disk.record cimport ENTRY_CONFIG, Record, record_check
 from dengine._core.node.core cimport Core
-from dengine._core.node.levels cimport WAITING, level_in
+from dengine._core.node.cluster_version cimport WAITING, level_in
 from dengine._core.node.reads cimport TICKET_BITS
 from dengine._core.node.requests cimport ASK_AGAIN_US
 from dengine._core.raft.members cimport VOTER

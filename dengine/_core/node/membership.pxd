@@ -5,7 +5,7 @@
 # from its append, and the one before it again where that entry is cut.
 from libc.stdint cimport uint32_t, uint64_t
 
-from dengine._core.base.borders cimport MAX_MEMBERS
+from dengine._core.base.interfaces cimport MAX_MEMBERS
 from dengine._core.node.core cimport Core
 from dengine._core.raft.members cimport Members
 

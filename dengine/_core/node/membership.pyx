@@ -6,7 +6,7 @@ cimport cython
 from libc.stdint cimport int64_t, uint64_t
 from libc.string cimport memset
 
-from dengine._core.base.borders cimport Link
+from dengine._core.base.interfaces cimport Link
 from dengine._core.disk.record cimport ENTRY_CONFIG
 from dengine._core.raft.members cimport (LEARNER, OTHER_SELF, RISING, VOTER, encode_members,
                                          fill_member, id_here, is_joint, is_sole_voter,

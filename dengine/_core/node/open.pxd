@@ -1,8 +1,8 @@
 # Opens the core of one node from its directory: the order of recovery.
-from dengine._core.base.borders cimport Io
+from dengine._core.base.interfaces cimport Io
 from dengine._core.disk.hard_state cimport Meta
 from dengine._core.disk.recovery cimport Found
-from dengine._core.node.turn cimport Turn
+from dengine._core.node.driver cimport Turn
 
 # The node in `directory`, on any disk. `names` are the files in directory/log, `snapshots` those in
 # directory/snapshot; `setup` is a storage.Setup. No thread is started.

@@ -1,5 +1,5 @@
 """Opens the core of one node from its directory."""
-from dengine._core.node.turn import Turn
+from dengine._core.node.driver import Turn
 
 def open_turn(directory: bytes, has_meta: bool, names: list[str], snapshots: list[str],
               setup: object) -> Turn:

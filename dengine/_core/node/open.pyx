@@ -6,7 +6,7 @@ knows no sockets and starts no thread.
 from libc.stdint cimport uint64_t
 from libc.string cimport memset
 
-from dengine._core.base.borders cimport MEM_FIRST, RECORD_HEADER
+from dengine._core.base.interfaces cimport MEM_FIRST, RECORD_HEADER
 from dengine._core.base.kernel cimport kernel
 from dengine._core.disk.hard_state cimport Meta
 from dengine._core.disk.log cimport Log
@@ -21,7 +21,7 @@ from dengine._core.raft.messages cimport Options
 from dengine._core.raft.quorum cimport Config, config_from
 from dengine._core.raft.raft cimport Raft
 from dengine._core.snapshot.checkpoint cimport Checkpoint
-from dengine._core.snapshot.engine cimport engine_decode
+from dengine._core.snapshot.metadata cimport engine_decode
 from dengine._core.snapshot.transfer cimport Transfer
 from dengine._core.store.machine cimport Machine
 from dengine._core.store.writes cimport Writes

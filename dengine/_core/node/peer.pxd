@@ -1,9 +1,9 @@
 # One connection to a peer: an asyncio protocol around the frames. The side with the lower id dials.
 from libc.stdint cimport uint8_t, uint64_t
 
-from dengine._core.base.borders cimport Link, iovec
+from dengine._core.base.interfaces cimport Link, iovec
 from dengine._core.node.core cimport Core
-from dengine._core.node.turn cimport Turn
+from dengine._core.node.driver cimport Turn
 from dengine._core.raft.wire cimport Frame
 
 cdef enum:

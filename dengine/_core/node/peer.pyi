@@ -2,7 +2,7 @@ import asyncio
 import socket
 from collections.abc import Callable
 
-from dengine._core.node.turn import Turn
+from dengine._core.node.driver import Turn
 
 class Peer(asyncio.Protocol):
     """One connection to a peer; `node` is the one that was dialled, 0 for an accepted one."""

@@ -4,7 +4,7 @@ from cpython.ref cimport Py_DECREF, Py_INCREF, PyObject
 from libc.stdlib cimport free
 from libc.string cimport memmove
 
-from dengine._core.base.borders cimport Waiter, unlikely
+from dengine._core.base.interfaces cimport Waiter, unlikely
 from dengine._core.base.memory cimport grown
 
 ctypedef struct Queue:          # all zeros: empty

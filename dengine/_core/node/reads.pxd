@@ -8,7 +8,7 @@ from libc.stdint cimport uint8_t, uint64_t
 
 from cpython.ref cimport PyObject
 
-from dengine._core.base.borders cimport Waiter
+from dengine._core.base.interfaces cimport Waiter
 from dengine._core.store.results cimport Results
 
 cdef enum:

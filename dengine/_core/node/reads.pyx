@@ -2,7 +2,7 @@
 from cpython.ref cimport Py_DECREF, Py_INCREF
 from libc.stdlib cimport calloc, free
 
-from dengine._core.base.borders cimport LEASE, OK, RENEWAL
+from dengine._core.base.interfaces cimport LEASE, OK, RENEWAL
 from dengine._core.base.memory cimport grown
 
 

@@ -5,9 +5,9 @@
 # reads.
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
-from dengine._core.base.borders cimport Waiter
+from dengine._core.base.interfaces cimport Waiter
 from dengine._core.node.core cimport Core
-from dengine._core.node.levels cimport Levels
+from dengine._core.node.cluster_version cimport Levels
 from dengine._core.node.queue cimport Queue
 from dengine._core.node.reads cimport Group
 from dengine._core.node.renewals cimport Renewals

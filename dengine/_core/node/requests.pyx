@@ -5,13 +5,13 @@ from cpython.ref cimport PyObject
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
-from dengine._core.base.borders cimport (LEASE, LEVEL2_COMMAND, MALFORMED, MAX_COMMAND, MAX_VALUE,
+from dengine._core.base.interfaces cimport (LEASE, LEVEL2_COMMAND, MALFORMED, MAX_COMMAND, MAX_VALUE,
                                          NOT_PROPOSED, NO_MEMORY, NO_SPACE, OK, OVERLOADED, RENEWAL,
                                          TOO_LARGE, UNAVAILABLE, UNKNOWN, likely, unlikely)
 from dengine._core.base.memory cimport BESIDE, has_more, has_reserve
 from dengine._core.disk.log cimport SMALL, goes_on, has_file_for, room_for
 from dengine._core.disk.record cimport ENTRY_COMMAND, ENTRY_TICK
-from dengine._core.node.levels cimport WAITING
+from dengine._core.node.cluster_version cimport WAITING
 from dengine._core.node.queue cimport front, oldest, pop, push, queue_free
 from dengine._core.node.reads cimport TICKET_BITS
 from dengine._core.node.renewals cimport MOST_WAITING, Asked

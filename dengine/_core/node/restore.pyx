@@ -6,17 +6,17 @@ It knows the order: what is in the directory counts only once the file `meta` is
 from libc.stdint cimport uint64_t
 from libc.string cimport memset
 
-from dengine._core.base.borders cimport MEM_FIRST, Io
+from dengine._core.base.interfaces cimport MEM_FIRST, Io
 from dengine._core.base.kernel cimport kernel
 from dengine._core.disk.hard_state cimport Meta
 from dengine._core.disk.log cimport Log
 from dengine._core.disk.recovery cimport Found
 from dengine._core.node.core cimport Core
 from dengine._core.node.open cimport identify, open_meta, read_log
-from dengine._core.node.turn cimport Turn
+from dengine._core.node.driver cimport Turn
 from dengine._core.raft.members cimport (VOTER, VOTER_OLD, Members, encode_members, fill_member,
                                          members_decode)
-from dengine._core.snapshot.engine cimport engine_decode, engine_encode, format_of
+from dengine._core.snapshot.metadata cimport engine_decode, engine_encode, format_of
 from dengine._core.snapshot.file cimport SnapshotHeader, SnapshotReader, SnapshotWriter
 from dengine._core.store.kv cimport KV
 from dengine._core.store.machine cimport JUMP, Machine

@@ -2,7 +2,7 @@
 # it. What the files hold is decided by the room snapshot.
 from libc.stdint cimport uint32_t, uint64_t
 
-from dengine._core.base.borders cimport Job, Work
+from dengine._core.base.interfaces cimport Job, Work
 from dengine._core.node.core cimport Core
 from dengine._core.node.membership cimport Membership
 

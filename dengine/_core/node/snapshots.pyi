@@ -1,6 +1,6 @@
 from collections.abc import Callable
 
-from dengine._core.base.borders import Work
+from dengine._core.base.interfaces import Work
 
 class Snapshots:
     on_snapshot: Callable[[Work], None] | None

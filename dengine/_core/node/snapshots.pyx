@@ -5,18 +5,18 @@ from os import fsdecode
 from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memset
 
-from dengine._core.base.borders cimport MAX_MEMBERS, PAGE
+from dengine._core.base.interfaces cimport MAX_MEMBERS, PAGE
 from dengine._core.base.fault cimport FAILPOINT
 from dengine._core.disk.budget cimport Budget
 from dengine._core.disk.log cimport SMALL, goes_on
 from dengine._core.disk.record cimport ENTRY_NOOP
-from dengine._core.disk.supply cimport Segment
+from dengine._core.disk.preallocation cimport Segment
 from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.wire cimport FRAME_FETCH, FRAME_OFFER, FRAME_PIECE, Outbox, PieceFields
-from dengine._core.snapshot.engine cimport engine_decode, engine_encode, format_of
+from dengine._core.snapshot.metadata cimport engine_decode, engine_encode, format_of
 from dengine._core.snapshot.file cimport SNAPSHOT_ENGINE, SnapshotHeader
 from dengine._core.snapshot.items cimport ITEM_HEADER
-from dengine._core.snapshot.terms cimport TERM_BYTES
+from dengine._core.snapshot.leases cimport TERM_BYTES
 from dengine._core.snapshot.transfer cimport Loader, Offer, Piece, Source
 from dengine._core.store.idempotency cimport Kept
 from dengine._core.store.kv cimport KV, remains_free

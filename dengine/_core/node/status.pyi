@@ -1,7 +1,7 @@
 """What a node says of itself, and of the others in its cluster. Nothing here changes anything."""
 from typing import Any
 
-from dengine._core.node.turn import Turn
+from dengine._core.node.driver import Turn
 
 HIGHEST_LEVEL: int
 

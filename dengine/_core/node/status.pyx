@@ -1,12 +1,12 @@
 """What a node says of itself, and of the others in its cluster. Nothing here changes anything."""
 from libc.stdint cimport int64_t, uint64_t
 
-from dengine._core.base.borders cimport MEM_FIRST
+from dengine._core.base.interfaces cimport MEM_FIRST
 from dengine._core.base.histogram cimport Histogram, told
 from dengine._core.disk.jobs cimport copy_acquire, load_acquire
 from dengine._core.node.core cimport Core
-from dengine._core.node.levels cimport lack_of
-from dengine._core.node.turn cimport Turn
+from dengine._core.node.cluster_version cimport lack_of
+from dengine._core.node.driver cimport Turn
 from dengine._core.raft.members cimport OTHER_SELF, RISING, VOTER, VOTER_OLD, Members, is_joint
 from dengine._core.raft.messages cimport FOLLOWER, LEADER
 from dengine._core.raft.quorum cimport is_voter

@@ -9,7 +9,7 @@
 # of two nodes have nothing to do with each other.
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 
-from dengine._core.base.borders cimport MAX_MEMBERS
+from dengine._core.base.interfaces cimport MAX_MEMBERS
 
 cdef enum:
     VOTER = 1

@@ -2,7 +2,7 @@
 # is taken from the newest configuration in the log; a joint one needs a majority of both halves.
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
-from dengine._core.base.borders cimport MAX_MEMBERS
+from dengine._core.base.interfaces cimport MAX_MEMBERS
 from dengine._core.raft.members cimport Members
 
 ctypedef struct Config:

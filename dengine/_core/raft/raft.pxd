@@ -5,7 +5,7 @@
 # class runs in production and in the simulator.
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
-from dengine._core.base.borders cimport MAX_MEMBERS, DiskRoom
+from dengine._core.base.interfaces cimport MAX_MEMBERS, DiskRoom
 from dengine._core.raft.messages cimport Message, Options
 from dengine._core.raft.progress cimport Progress
 from dengine._core.raft.quorum cimport Config

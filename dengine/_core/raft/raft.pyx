@@ -7,7 +7,7 @@ from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memmove, memset
 
-from dengine._core.base.borders cimport ROOM_AMPLE, ROOM_SPENT, unlikely
+from dengine._core.base.interfaces cimport ROOM_AMPLE, ROOM_SPENT, unlikely
 from dengine._core.base.memory cimport grown
 from dengine._core.raft.messages cimport (CANDIDATE, DIVERGED, FOLLOWER, FORCED, FULL, GRANTED,
                                           LEADER, MARKED, MSG_APPEND, MSG_DURABLE, MSG_HEARD,

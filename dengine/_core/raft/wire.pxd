@@ -33,7 +33,7 @@
 # else over the first.
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 
-from dengine._core.base.borders cimport MAX_RECORD, iovec
+from dengine._core.base.interfaces cimport MAX_RECORD, iovec
 from dengine._core.raft.messages cimport Message, Run
 
 cdef enum:

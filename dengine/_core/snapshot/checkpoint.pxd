@@ -4,7 +4,7 @@
 # the file, recovery.pxd those of the log. A thread of its owner steps the writer.
 from libc.stdint cimport uint32_t, uint64_t
 
-from dengine._core.base.borders cimport Io
+from dengine._core.base.interfaces cimport Io
 from dengine._core.disk.recovery cimport Base
 from dengine._core.disk.worker cimport Worker
 from dengine._core.snapshot.file cimport SnapshotHeader, SnapshotReader, SnapshotWriter

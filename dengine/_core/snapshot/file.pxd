@@ -26,12 +26,12 @@
 # memory is a few frames. They know no log, no sessions and no thread: one at a time calls `step`.
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 
-from dengine._core.base.borders cimport Io, Item, Work
+from dengine._core.base.interfaces cimport Io, Item, Work
 from dengine._core.snapshot.items cimport ItemFields
 from dengine._core.store.idempotency cimport Answers, Idempotency
 from dengine._core.store.kv cimport KV, Pin
 from dengine._core.store.leases cimport Leases, PinnedLeases
-from dengine._core.store.orders cimport PinnedOrders
+from dengine._core.store.machine_log cimport PinnedOrders
 from dengine._core.store.tree cimport Cursor, Node
 
 cdef enum:

@@ -1,6 +1,6 @@
 """Snapshots as Python sees them: names of files, and steps. The core opens them."""
 
-from dengine._core.base.borders import Work
+from dengine._core.base.interfaces import Work
 
 def snapshot_name(index: int) -> str:
     """The file name of the snapshot that covers the log up to `index`."""

@@ -16,7 +16,7 @@ from libc.stdint cimport int64_t
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcmp, memcpy, memset, strerror
 
-from dengine._core.base.borders cimport MAX_KEY, PAGE, iovec, unlikely
+from dengine._core.base.interfaces cimport MAX_KEY, PAGE, iovec, unlikely
 from dengine._core.base.crc cimport crc32c
 from dengine._core.base.fault cimport FAILPOINT, FORMAT
 from dengine._core.base.fields cimport Reader, read_from
@@ -24,7 +24,7 @@ from dengine._core.base.memory cimport grown
 from dengine._core.disk.jobs cimport write_all
 from dengine._core.snapshot.items cimport (SNAPSHOT_FRAME, SNAPSHOT_FRAME_MAX, ItemFields,
                                            encoded_size, item_take, items_check, items_encode)
-from dengine._core.snapshot.terms cimport terms_encode, terms_load
+from dengine._core.snapshot.leases cimport terms_encode, terms_load
 from dengine._core.store.idempotency cimport IDEMPOTENCY_MAX, Kept
 from dengine._core.store.tree cimport tree_drop, tree_hold, tree_seek
 

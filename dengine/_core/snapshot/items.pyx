@@ -5,7 +5,7 @@ It does not know where the bytes lie; what is checked here is loaded without ano
 from libc.stdint cimport uint8_t
 from libc.string cimport memcmp, memcpy
 
-from dengine._core.base.borders cimport MAX_KEY, MAX_VALUE
+from dengine._core.base.interfaces cimport MAX_KEY, MAX_VALUE
 from dengine._core.base.fields cimport Writer, give_bytes, give_u32, read_from
 from dengine._core.store.tree cimport tree_next
 

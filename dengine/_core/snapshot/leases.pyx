@@ -1,7 +1,7 @@
 """Leases to bytes and back: see terms.pxd. It does not know where the bytes lie."""
 from libc.stdint cimport uint8_t, uint32_t
 
-from dengine._core.base.borders cimport MAX_KEY
+from dengine._core.base.interfaces cimport MAX_KEY
 from dengine._core.base.fields cimport (Reader, Writer, give_bytes, give_u32, give_u64, read_from,
                                         take_bytes, take_u32, take_u64)
 from dengine._core.snapshot.items cimport SNAPSHOT_FRAME, SNAPSHOT_FRAME_MAX

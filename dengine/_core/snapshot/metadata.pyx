@@ -3,13 +3,13 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memset
 
-from dengine._core.base.borders cimport MAX_MEMBERS
+from dengine._core.base.interfaces cimport MAX_MEMBERS
 from dengine._core.base.fault cimport FORMAT
 from dengine._core.base.fields cimport (Reader, Writer, give_bytes, give_u8, give_u32, give_u64,
                                         read_from, take_bytes, take_u8, take_u32, take_u64)
 from dengine._core.snapshot.file cimport SNAPSHOT_FORMAT
 from dengine._core.store.command cimport LEVEL
-from dengine._core.store.orders cimport orders_from
+from dengine._core.store.machine_log cimport orders_from
 from dengine._core.store.sessions cimport PENDING, Applied, Registered, Sessions
 from dengine._core.store.tokens cimport tokens_from
 

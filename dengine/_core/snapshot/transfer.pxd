@@ -10,7 +10,7 @@
 # The file snapshot/<index>.snap.part holds what arrived; complete and verified it loses its suffix.
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
-from dengine._core.base.borders cimport MAX_MEMBERS, Io, Job, Work
+from dengine._core.base.interfaces cimport MAX_MEMBERS, Io, Job, Work
 from dengine._core.disk.worker cimport Worker
 from dengine._core.raft.wire cimport PieceFields
 from dengine._core.snapshot.file cimport SnapshotReader

@@ -4,7 +4,7 @@ from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.stdlib cimport malloc
 from libc.string cimport memcpy, memset, strerror
 
-from dengine._core.base.borders cimport JOB_READ, JOB_SYNC, JOB_WRITE, PAGE
+from dengine._core.base.interfaces cimport JOB_READ, JOB_SYNC, JOB_WRITE, PAGE
 from dengine._core.base.fault cimport FAILPOINT
 from dengine._core.raft.wire cimport PIECE
 from dengine._core.snapshot.file cimport SNAPSHOT_RETRY_US, SNAPSHOT_SYNC, SnapshotHeader

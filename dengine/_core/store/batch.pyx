@@ -7,7 +7,7 @@ from cpython.bytes cimport (PyBytes_AS_STRING, PyBytes_CheckExact, PyBytes_FromS
 from cpython.unicode cimport PyUnicode_CheckExact
 from libc.string cimport memcpy, memset
 
-from dengine._core.base.borders cimport LEVEL2_COMMAND, LEVEL2_VALUE, MAX_BATCH, likely, unlikely
+from dengine._core.base.interfaces cimport LEVEL2_COMMAND, LEVEL2_VALUE, MAX_BATCH, likely, unlikely
 from dengine._core.base.fields cimport Writer
 from dengine._core.store.command cimport (BATCH, COMMAND_HEADER, DELETE, MAX_CHANGES, PUT, Change,
                                           bytes_of, check_size, give_change)

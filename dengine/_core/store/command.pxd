@@ -24,10 +24,10 @@
 from cpython.bytes cimport PyBytes_CheckExact
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
-from dengine._core.base.borders cimport (LEVEL2_COMMAND, LEVEL2_VALUE, MAX_KEY, MAX_VALUE, likely,
+from dengine._core.base.interfaces cimport (LEVEL2_COMMAND, LEVEL2_VALUE, MAX_KEY, MAX_VALUE, likely,
                                          unlikely)
 from dengine._core.base.fields cimport Reader, Writer, give_bytes, take_bytes
-from dengine._core.store.steps cimport TIMED
+from dengine._core.store.txn_codec cimport TIMED
 from dengine._core.store.tokens cimport SWAP
 
 cdef enum:

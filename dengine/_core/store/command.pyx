@@ -5,11 +5,11 @@ This module decides what the bytes of a command mean, and how large a key or a v
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.string cimport memcpy, memset
 
-from dengine._core.base.borders cimport LEVEL2_VALUE, MAX_COMMAND, MAX_KEY, MAX_VALUE, unlikely
+from dengine._core.base.interfaces cimport LEVEL2_VALUE, MAX_COMMAND, MAX_KEY, MAX_VALUE, unlikely
 from dengine._core.base.fields cimport (Reader, Writer, give_bytes, give_u8, give_u32, give_u64,
                                         read_from, take_u8, take_u32, take_u64)
 from dengine._core.store.leases cimport LEASE_TTL_MAX, may_choose
-from dengine._core.store.steps cimport TIME_BYTES, check_parts, parts_only_delete
+from dengine._core.store.txn_codec cimport TIME_BYTES, check_parts, parts_only_delete
 from dengine._core.store.tokens cimport MAX_NAME, MAX_TOKEN, TOKEN_DIGEST
 
 from dengine.errors import RequestError, RevisionError, TooLargeError

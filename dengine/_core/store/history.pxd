@@ -13,7 +13,7 @@ cimport cython
 from cpython.ref cimport PyObject
 from libc.stdint cimport int32_t, uint32_t, uint64_t
 
-from dengine._core.base.borders cimport LEVEL2_COMMAND, Item
+from dengine._core.base.interfaces cimport LEVEL2_COMMAND, Item
 
 cdef enum:
     PARTS = 64                  # of the limit: so much is forgotten at once

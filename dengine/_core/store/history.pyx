@@ -7,7 +7,7 @@ from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcpy, memset
 
-from dengine._core.base.borders cimport MAX_COMMAND, unlikely
+from dengine._core.base.interfaces cimport MAX_COMMAND, unlikely
 
 
 cdef class Follower:

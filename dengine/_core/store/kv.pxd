@@ -20,7 +20,7 @@ cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport uint32_t, uint64_t
 
-from dengine._core.base.borders cimport Item
+from dengine._core.base.interfaces cimport Item
 from dengine._core.store.tree cimport Node
 
 cdef enum:

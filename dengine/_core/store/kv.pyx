@@ -10,7 +10,7 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcmp, memcpy, memmove, memset
 
-from dengine._core.base.borders cimport MAX_KEY, MAX_VALUE, unlikely
+from dengine._core.base.interfaces cimport MAX_KEY, MAX_VALUE, unlikely
 from dengine._core.store.scan cimport PAIRS, Scan, scan_of
 from dengine._core.store.tree cimport (Cursor, allocate, item_bytes, item_drop, item_new, refs_of,
                                        release, tree_drop, tree_hold, tree_insert, tree_next,

@@ -19,7 +19,7 @@
 #   follows from the items of the store, and is made again from them when a snapshot is loaded.
 from libc.stdint cimport uint32_t, uint64_t
 
-from dengine._core.base.borders cimport Item
+from dengine._core.base.interfaces cimport Item
 from dengine._core.store.tree cimport Cursor, Node
 
 cdef enum:

@@ -6,7 +6,7 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcmp, memcpy
 
-from dengine._core.base.borders cimport MAX_KEY, unlikely
+from dengine._core.base.interfaces cimport MAX_KEY, unlikely
 from dengine._core.base.crc cimport crc32c
 from dengine._core.base.memory cimport grown
 from dengine._core.store.locks cimport is_lock_key

@@ -1,5 +1,5 @@
 # How the key of a lock is recognised: NAME/lock@ID, where ID is the id of the lease that the key is
-# on, in 16 hexadecimal digits (see dengine/locks.py). From cluster level 3 on, only the end of that
+# on, in 16 hexadecimal digits (see dengine/_recipes/locks.py). From cluster level 3 on, only the end of that
 # lease removes such a key.
 from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memcmp

@@ -2,7 +2,7 @@
 cimport cython
 from libc.stdint cimport uint32_t, uint64_t
 
-from dengine._core.base.borders cimport Outcome
+from dengine._core.base.interfaces cimport Outcome
 from dengine._core.disk.record cimport Record
 from dengine._core.store.clock cimport Clock
 from dengine._core.store.command cimport Command
@@ -10,7 +10,7 @@ from dengine._core.store.history cimport History
 from dengine._core.store.idempotency cimport Idempotency
 from dengine._core.store.kv cimport KV, Place
 from dengine._core.store.leases cimport Leases
-from dengine._core.store.orders cimport Orders
+from dengine._core.store.machine_log cimport Orders
 from dengine._core.store.results cimport Results
 from dengine._core.store.sessions cimport Sessions
 from dengine._core.store.tokens cimport Tokens

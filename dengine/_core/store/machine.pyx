@@ -7,7 +7,7 @@ from cpython.ref cimport PyObject
 from libc.stdint cimport int32_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
-from dengine._core.base.borders cimport (CONFLICT, KEYS_FULL, LOCK_KEY, MAX_KEY, MISMATCH, MISSING,
+from dengine._core.base.interfaces cimport (CONFLICT, KEYS_FULL, LOCK_KEY, MAX_KEY, MISMATCH, MISSING,
                                          OK, RECORD_HEADER, Item, Waiter, unlikely)
 from dengine._core.base.fault cimport FAILPOINT
 from dengine._core.base.fields cimport Reader, padded

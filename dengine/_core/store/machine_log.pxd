@@ -17,7 +17,7 @@ cdef enum:
 cdef enum:                      # flags
     KEPT = 1                    # the result is kept for retries
     # From cluster level 3 on. The number says up to which order the outcomes were final on the node
-    # that made this one: see dengine/verdicts.py.
+    # that made this one: see dengine/_machines/verdicts.py.
     SETTLED = 2
 
 cdef enum:

@@ -7,7 +7,7 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from dengine._core.base.fields cimport Reader
 from dengine._core.store.kv cimport KV
-from dengine._core.store.steps cimport Step
+from dengine._core.store.txn_codec cimport Step
 
 cdef enum:
     DIGITS = 24                 # of a number as text, with its sign and end

@@ -4,9 +4,9 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdint cimport INT64_MAX, INT64_MIN
 from libc.string cimport memcpy
 
-from dengine._core.base.borders cimport NO_NUMBER, TOO_MUCH, Item
+from dengine._core.base.interfaces cimport NO_NUMBER, TOO_MUCH, Item
 from dengine._core.base.fields cimport read_from
-from dengine._core.store.steps cimport (ADD, CLEAR, NEST, REMOVE, SET, Parts, take_parts,
+from dengine._core.store.txn_codec cimport (ADD, CLEAR, NEST, REMOVE, SET, Parts, take_parts,
                                         take_step)
 from dengine._core.store.tree cimport Cursor, tree_next, tree_seek
 

@@ -4,7 +4,7 @@ from libc.stdint cimport uint64_t
 
 from cpython.ref cimport PyObject
 
-from dengine._core.base.borders cimport Outcome, Waiter
+from dengine._core.base.interfaces cimport Outcome, Waiter
 from dengine._core.base.histogram cimport Histogram
 
 ctypedef struct Result:

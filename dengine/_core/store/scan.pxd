@@ -4,7 +4,7 @@
 # the tree itself, so it outlives the Pin that began it.
 from libc.stdint cimport uint8_t
 
-from dengine._core.base.borders cimport Item
+from dengine._core.base.interfaces cimport Item
 from dengine._core.store.tree cimport Cursor, Node
 
 cpdef enum Part:                # what is given of each item

@@ -7,7 +7,7 @@
 cimport cython
 from libc.stdint cimport uint8_t, uint64_t
 
-from dengine._core.base.borders cimport MAX_MEMBERS
+from dengine._core.base.interfaces cimport MAX_MEMBERS
 from dengine._core.raft.members cimport Members
 from dengine._core.store.command cimport Command
 

@@ -1,5 +1,5 @@
 # Who may ask over HTTP, as all nodes know it: each token by its name, with a record that says what
-# it may do. The core keeps the records and does not read them (dengine/access.py makes them).
+# it may do. The core keeps the records and does not read them (dengine/_security/tokens.py makes them).
 cimport cython
 from libc.stdint cimport uint8_t, uint64_t
 

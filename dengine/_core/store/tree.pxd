@@ -12,7 +12,7 @@
 # MERGE entries: the tree stays about a third full at least, whatever is removed.
 from libc.stdint cimport int32_t, int64_t, uint16_t, uint32_t, uint64_t
 
-from dengine._core.base.borders cimport Item
+from dengine._core.base.interfaces cimport Item
 
 cdef extern from *:
     """

@@ -7,7 +7,7 @@ only then changes, which cannot fail.
 from libc.stdint cimport INT64_MAX
 from libc.string cimport memcmp, memcpy, memmove, memset
 
-from dengine._core.base.borders cimport unlikely
+from dengine._core.base.interfaces cimport unlikely
 from dengine._core.base.memory cimport give_up_reserve
 
 cdef extern from "slabs.h" nogil:

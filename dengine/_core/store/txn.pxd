@@ -10,11 +10,11 @@
 cimport cython
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
-from dengine._core.base.borders cimport MAX_COMMAND, Item, Outcome, Waiter
+from dengine._core.base.interfaces cimport MAX_COMMAND, Item, Outcome, Waiter
 from dengine._core.base.fields cimport Reader
 from dengine._core.store.command cimport Command
 from dengine._core.store.kv cimport KV
-from dengine._core.store.steps cimport MAX_STEPS, Comparison, Step
+from dengine._core.store.txn_codec cimport MAX_STEPS, Comparison, Step
 from dengine._core.store.tree cimport Node
 
 cdef enum:                      # of one transaction: every node applies it at the same moment

@@ -6,13 +6,13 @@ from libc.stdint cimport int64_t, uint64_t
 from libc.stdio cimport snprintf
 from libc.string cimport memcmp, memcpy, memset
 
-from dengine._core.base.borders cimport (CONFLICT, LEASE_GONE, LOCK_KEY, MAX_KEY, NO_NUMBER, OK,
+from dengine._core.base.interfaces cimport (CONFLICT, LEASE_GONE, LOCK_KEY, MAX_KEY, NO_NUMBER, OK,
                                          TOO_MUCH, Item, unlikely)
 from dengine._core.base.fields cimport read_from
 from dengine._core.store.command cimport DELETE, PUT, TXN, command_decode
 from dengine._core.store.locks cimport is_lock_key
 from dengine._core.store.numbers cimport DIGITS, Foresight, add_up
-from dengine._core.store.steps cimport (ABOVE, ADD, CLEAR, COUNT, CREATED, EQUAL, LEASED, LIST,
+from dengine._core.store.txn_codec cimport (ABOVE, ADD, CLEAR, COUNT, CREATED, EQUAL, LEASED, LIST,
                                         NEST, NEWEST, ONLY_COUNT, ONLY_KEYS, READ, REMOVE, REVERSE,
                                         SET, TELLS_FOUND, TTL, UNEQUAL, VALUE, VERSION, Parts,
                                         take_comparison, take_parts, take_step)
@@ -21,7 +21,7 @@ from dengine._core.store.tree cimport (Cursor, item_drop, item_new, tree_drop, t
                                        tree_seek, tree_seek_below)
 
 from dengine.errors import InvariantError
-from dengine.outcome import failure
+from dengine._model.outcomes import failure
 
 MAX_READ_KEYS, MAX_READ_BYTES = MOST_WALKED, LEVEL3_GIVEN
 

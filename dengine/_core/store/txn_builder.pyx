@@ -10,7 +10,7 @@ from libc.stdint cimport uint16_t
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memset
 
-from dengine._core.base.borders cimport MAX_COMMAND, MAX_KEY, unlikely
+from dengine._core.base.interfaces cimport MAX_COMMAND, MAX_KEY, unlikely
 from dengine._core.base.digest cimport digest
 from dengine._core.base.fields cimport Reader, read_from
 from dengine._core.base.memory cimport grown
@@ -18,14 +18,14 @@ from dengine._core.store.command cimport (COMMAND_HEADER, KEYED_BYTES, PUT, TXN,
                                           check_size, command_decode, encode_keyed, take_change,
                                           text)
 from dengine._core.store.scan cimport after, lower_of
-from dengine._core.store.steps cimport (ABOVE, ADD, BELOW, CHANGED, CLEAR, COUNT, CREATED, EQUAL,
+from dengine._core.store.txn_codec cimport (ABOVE, ADD, BELOW, CHANGED, CLEAR, COUNT, CREATED, EQUAL,
                                         LEASED, LIST, MAX_STEPS, NEST, NEWEST, OLDEST, ONLY_COUNT,
                                         ONLY_KEYS, READ, REMOVE, REVERSE, SET, TIMED, TIME_BYTES,
                                         TTL, UNEQUAL, VALUE, VERSION, Against, Branches, Move,
                                         Parts, Step, take_parts, take_step)
 
 from dengine.errors import InvariantError, RequestError, RevisionError, TooLargeError
-from dengine.outcome import failure
+from dengine._model.outcomes import failure
 
 cdef enum:
     MAX_SCRIPT = MAX_COMMAND - KEYED_BYTES      # the same with and without an Idempotency-Key
@@ -232,7 +232,7 @@ cdef bytes ended(Script s):
 
 cdef int fenced(Script s, object fence) except -1:
     """`fence`: (name of a lock, token). Whoever asked for a lock has a key, the oldest one holds
-    it: see dengine/locks.py. A token of 0 would be that of a lock that nobody holds."""
+    it: see dengine/_recipes/locks.py. A token of 0 would be that of a lock that nobody holds."""
     cdef bytes waiters
     if not isinstance(fence, (tuple, list)) or len(fence) != 2:
         raise RequestError(f"fence is {shown(fence)}: nothing was changed; give a lock that is held"

@@ -7,7 +7,7 @@
 #    step         Move, key, end, value; of a NEST the value is Branches and what belongs to it
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
-from dengine._core.base.borders cimport MAX_KEY, MAX_VALUE, unlikely
+from dengine._core.base.interfaces cimport MAX_KEY, MAX_VALUE, unlikely
 from dengine._core.base.fields cimport Reader, take_bytes
 
 cdef enum:

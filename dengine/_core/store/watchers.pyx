@@ -6,11 +6,11 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes
 from cpython.ref cimport PyObject
 from libc.string cimport memcmp
 
-from dengine._core.base.borders cimport unlikely
+from dengine._core.base.interfaces cimport unlikely
 from dengine._core.store.history cimport History, row_after, row_before, value_after, value_before
 from dengine._core.store.scan cimport after, lower_of
 
-from dengine._core.base.borders import Change, Event
+from dengine._core.base.interfaces import Change, Event
 from dengine.errors import CompactedError, RequestError
 
 cdef extern from "Python.h":

@@ -5,7 +5,7 @@ from libc.stdint cimport uint64_t
 
 from cpython.ref cimport PyObject
 
-from dengine._core.base.borders cimport Waiter
+from dengine._core.base.interfaces cimport Waiter
 from dengine._core.store.results cimport Results
 from dengine._core.store.sessions cimport PENDING, Registered, Sessions
 

@@ -7,7 +7,7 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from cpython.ref cimport Py_DECREF, Py_INCREF
 from libc.string cimport memset
 
-from dengine._core.base.borders cimport NOT_PROPOSED, Outcome, unlikely
+from dengine._core.base.interfaces cimport NOT_PROPOSED, Outcome, unlikely
 from dengine._core.store.command cimport stamp
 from dengine._core.store.sessions cimport Applied
 

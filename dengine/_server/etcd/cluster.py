@@ -7,8 +7,8 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from dengine._core.node import status
+from dengine.config._schema import split_address
 from dengine.errors import Error, OverloadedError
-from dengine.schema import split_address
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Gate

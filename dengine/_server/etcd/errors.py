@@ -5,6 +5,7 @@ from http import HTTPStatus
 
 import msgspec
 
+from dengine._server.http.handler import Answer
 from dengine.errors import (
     AccessError,
     CompactedError,
@@ -17,7 +18,6 @@ from dengine.errors import (
     TooLargeError,
     UnavailableError,
 )
-from dengine.http.handler import Answer
 
 UNKNOWN, INVALID, NOT_FOUND, DENIED, EXHAUSTED, PRECONDITION = 2, 3, 5, 7, 8, 9
 OUT_OF_RANGE, NOT_THERE, INTERNAL, UNAVAILABLE, UNAUTHENTICATED = 11, 12, 13, 14, 16

@@ -16,15 +16,10 @@ from urllib.parse import parse_qs
 
 import msgspec
 
-from dengine._core.calls import past
-from dengine._core.http.answer import Problem
-from dengine.errors import Error
-from dengine.etcd.cluster import CLUSTER, SERVER, Members, Quorum
-from dengine.etcd.kv import Keys, read_policy
-from dengine.etcd.leases import Leases
-from dengine.etcd.locks import Locks
-from dengine.etcd.messages import decoded, parted, pieces, read, written
-from dengine.etcd.refusals import (
+from dengine._core.calls import history
+from dengine._core.http.response import Problem
+from dengine._server.etcd.cluster import CLUSTER, SERVER, Members, Quorum
+from dengine._server.etcd.errors import (
     INTERNAL,
     INVALID,
     NOT_THERE,
@@ -36,18 +31,23 @@ from dengine.etcd.refusals import (
     refused,
     reworded,
 )
-from dengine.etcd.rights import permit_message, permit_watches
-from dengine.etcd.watching import Watches
-from dengine.http.handler import Answer, Request, body_of, offload
-from dengine.http.routes import run
+from dengine._server.etcd.kv import Keys, read_policy
+from dengine._server.etcd.leases import Leases
+from dengine._server.etcd.locks import Locks
+from dengine._server.etcd.messages import decoded, parted, pieces, read, written
+from dengine._server.etcd.permissions import permit_message, permit_watches
+from dengine._server.etcd.watch import Watches
+from dengine._server.http.handler import Answer, Request, body_of, offload
+from dengine._server.http.routes import run
+from dengine.errors import Error
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Gate
     from dengine._core.http.access import Holder
     from dengine._core.http.server import Reply
+    from dengine._server.http.admission import Admission
+    from dengine._server.http.routes import Respond
     from dengine.config import Config
-    from dengine.http.admission import Admission
-    from dengine.http.routes import Respond
 
 TEXT = "text/plain; charset=utf-8"
 VERSIONS = ("/v3/", "/v3beta/")
@@ -171,7 +171,7 @@ class Gateway:
 
     def header(self, revision: int | None = None) -> dict[str, int]:
         """`revision`: None is the store's."""
-        now, term, *_ = past.position(self.gate)
+        now, term, *_ = history.position(self.gate)
         return {"cluster_id": self.ids[0], "member_id": self.ids[1],
                 "revision": (now if revision is None else revision) + 1, "raft_term": term}
 

@@ -11,15 +11,14 @@ import heapq
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from dengine._core.calls import past, writes
+from dengine._core.calls import history, writes
 from dengine._core.calls.writes import Told, Write
 from dengine._core.store.scan import Part
-from dengine._core.store.script import check_put, check_puts
 from dengine._core.store.txn import MAX_READ_BYTES, MAX_READ_KEYS, evaluate
-from dengine.errors import RequestError
-from dengine.etcd.leases import granted
-from dengine.etcd.messages import decoded
-from dengine.etcd.refusals import (
+from dengine._core.store.txn_builder import check_put, check_puts
+from dengine._model.outcomes import failure
+from dengine._recipes.locks import is_lock_key
+from dengine._server.etcd.errors import (
     INVALID,
     NOT_THERE,
     UNAVAILABLE,
@@ -29,8 +28,10 @@ from dengine.etcd.refusals import (
     refused,
     to_come,
 )
-from dengine.etcd.refusals import compacted as was_compacted
-from dengine.etcd.rows import (
+from dengine._server.etcd.errors import compacted as was_compacted
+from dengine._server.etcd.leases import granted
+from dengine._server.etcd.messages import decoded
+from dengine._server.etcd.ranges import (
     BATCH,
     VALUE,
     Bounds,
@@ -42,14 +43,13 @@ from dengine.etcd.rows import (
     select,
     told,
 )
-from dengine.http.handler import offload
-from dengine.locks import is_lock_key
-from dengine.outcome import failure
+from dengine._server.http.handler import offload
+from dengine.errors import RequestError
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Consistency, Gate
     from dengine._core.store.kv import Pin
-    from dengine.schema import Limits
+    from dengine.config._schema import Limits
 
     Read = Callable[["Results"], dict[str, Any]]
 
@@ -102,7 +102,7 @@ class Keys:
     async def compact(self, asked: Any) -> dict[str, Any]:
         if asked.revision < 0:
             raise was_compacted()
-        if why := await past.compact(self.gate, max(0, asked.revision - 1)):
+        if why := await history.compact(self.gate, max(0, asked.revision - 1)):
             raise was_compacted() if why == 1 else to_come()
         return {}
 

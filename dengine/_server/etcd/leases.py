@@ -4,8 +4,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from dengine._core.calls import leases
+from dengine._server.etcd.errors import INVALID, OUT_OF_RANGE, PRECONDITION, Refused, no_lease
 from dengine.errors import ConflictError
-from dengine.etcd.refusals import INVALID, OUT_OF_RANGE, PRECONDITION, Refused, no_lease
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Gate

@@ -13,14 +13,14 @@ from typing import TYPE_CHECKING, Any
 from dengine._core.calls import leases, writes
 from dengine._core.calls.watch import TaskWatcher
 from dengine._core.store.scan import Part
-from dengine._core.store.script import check_put
+from dengine._core.store.txn_builder import check_put
+from dengine._server.etcd.errors import no_key, no_lease
 from dengine.errors import CompactedError, UnavailableError
-from dengine.etcd.refusals import no_key, no_lease
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Gate
-    from dengine.etcd.cluster import Quorum
-    from dengine.schema import Limits
+    from dengine._server.etcd.cluster import Quorum
+    from dengine.config._schema import Limits
 
 TTL_S = 60                  # of the lease that a request without one gets
 ROWS = 2                    # a TaskWatcher gives keys with their rows before and after

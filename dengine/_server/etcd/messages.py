@@ -15,8 +15,8 @@ from typing import Any
 
 import msgspec
 
-from dengine.etcd.refusals import INVALID, Refused
-from dengine.http.handler import check_json_size, from_base64
+from dengine._server.etcd.errors import INVALID, Refused
+from dengine._server.http.handler import check_json_size, from_base64
 
 BYTES, TEXT, BOOL, INT, SMALL = "bytes", "text", "bool", "int", "small"    # SMALL: 32 bits
 ZEROS: dict[str, Any] = {BYTES: b"", TEXT: "", BOOL: False, INT: 0, SMALL: 0}

@@ -1,6 +1,6 @@
 """Who may do what over the gateway: the keys that each message touches, and what it does to them.
 
-The rights are those of the other ports (dengine/http/admission.py). To watch takes the right watch,
+The rights are those of the other ports (dengine/_server/http/admission.py). To watch takes the right watch,
 which etcd does not know apart from reading.
 """
 from __future__ import annotations
@@ -8,8 +8,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from dengine._core.http.access import EVERYBODY, Holder, Right
-from dengine.etcd.rows import bounds
-from dengine.http.admission import (
+from dengine._server.etcd.ranges import bounds
+from dengine._server.http.admission import (
     permit,
     permit_keys,
     permit_lease,

@@ -8,13 +8,13 @@ from itertools import chain, islice
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from dengine._core.calls import past
+from dengine._core.calls import history
 from dengine._core.store.scan import Part
-from dengine.etcd.refusals import compacted, no_key, to_come
+from dengine._server.etcd.errors import compacted, no_key, to_come
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Gate
-    from dengine._core.calls.past import Row
+    from dengine._core.calls.history import Row
     from dengine._core.store.kv import Pin
 
 MANY = 100_000              # keys from which on a range is counted beside the loop
@@ -83,7 +83,7 @@ async def select(gate: Gate, pin: Pin, of: Bounds, asked: Any) -> dict[str, Any]
     if asked.revision > 0:
         check_revision(gate, asked.revision, pin.revision)
     if 0 < asked.revision <= pin.revision:
-        changed = past.undo(gate, asked.revision - 1, of.low, of.high)
+        changed = history.undo(gate, asked.revision - 1, of.low, of.high)
     if of.empty:
         return {}
     if len(changed) > BATCH or (len(pin) > MANY and asked.range_end):
@@ -111,7 +111,7 @@ def check_revision(gate: Gate, asked: int, newest: int) -> None:
     """May one read at this revision, as etcd counts them?"""
     if asked > newest + 1:
         raise to_come()
-    if asked < past.position(gate)[2]:
+    if asked < history.position(gate)[2]:
         raise compacted()
 
 

@@ -11,17 +11,17 @@ from collections.abc import AsyncGenerator, Iterable
 from itertools import count
 from typing import TYPE_CHECKING, Any
 
-from dengine._core.calls import past
+from dengine._core.calls import history
 from dengine._core.calls.watch import TaskWatcher
+from dengine._server.etcd.errors import Refused, no_key, refused
+from dengine._server.etcd.messages import written
+from dengine._server.etcd.ranges import bounds, told
 from dengine.errors import ClosedError, CompactedError, Error
-from dengine.etcd.messages import written
-from dengine.etcd.refusals import Refused, no_key, refused
-from dengine.etcd.rows import bounds, told
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Gate
-    from dengine._core.calls.past import Row
-    from dengine.etcd.cluster import Quorum
+    from dengine._core.calls.history import Row
+    from dengine._server.etcd.cluster import Quorum
 
 ALL = 2                     # a TaskWatcher gives keys with their rows before and after
 AT_ONCE = 1000              # revisions in one message; it also ends once it has so many events
@@ -38,7 +38,7 @@ class Watch:
     def __init__(self, gate: Gate, asked: Any, number: int) -> None:
         self.asked, self.number = asked, number
         self.end: dict[str, Any] | None = None          # the message that ends it
-        revision, _, compacted, base = past.position(gate)
+        revision, _, compacted, base = history.position(gate)
         of = bounds(asked.key or b"\0", asked.range_end)
         since = revision if asked.start_revision <= 0 else asked.start_revision - 2
         self.told = since = max(0, min(since, revision))

@@ -1,7 +1,7 @@
 """Who may use which path of the HTTP ports, and which keys: what handlers ask before they answer.
 
 Requests for single keys are looked at by compiled code (_core/http/access), by the same rules. Who
-somebody is, dengine/access.py knows. Without access control whoever reaches a port may do all.
+somebody is, dengine/_security/tokens.py knows. Without access control whoever reaches a port may do all.
 """
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from inspect import isawaitable
 from typing import TYPE_CHECKING, Any
 
 from dengine._core.http.access import Guard, Holder, Right, behind, quoted
-from dengine._core.http.answer import Problem
-from dengine.access import OPERATOR, OWN, fault_in, hashed, holder_of, token_in
+from dengine._core.http.response import Problem
+from dengine._model.outcomes import OUTCOMES, failure
+from dengine._security.tokens import OPERATOR, OWN, fault_in, hashed, holder_of, token_in
+from dengine._server.http.handler import Answer, Handler, Request, refusal, refused
+from dengine._server.http.respond import respond
 from dengine.errors import AccessError, Error
-from dengine.http.handler import Answer, Handler, Request, refusal, refused
-from dengine.http.respond import respond
-from dengine.outcome import OUTCOMES, failure
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Gate

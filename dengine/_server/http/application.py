@@ -7,20 +7,20 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from dengine._core.calls.engine import Gate
-from dengine._core.http.answer import Problem
-from dengine.http.leases import Leases
-from dengine.http.limits import Limits
-from dengine.http.locks import Waiters
-from dengine.http.machines import Machines
-from dengine.http.openapi import describe
-from dengine.http.ranges import Ranges
-from dengine.http.routes import Table
-from dengine.http.txn import Deletions, Transactions
-from dengine.http.watching import Watching
+from dengine._core.http.response import Problem
+from dengine._server.http.leases import Leases
+from dengine._server.http.limits import Limits
+from dengine._server.http.locks import Waiters
+from dengine._server.http.machines import Machines
+from dengine._server.http.openapi import describe
+from dengine._server.http.ranges import Ranges
+from dengine._server.http.routes import Table
+from dengine._server.http.txn import Deletions, Transactions
+from dengine._server.http.watch import Watching
 
 if TYPE_CHECKING:
-    from dengine.async_runner import AsyncRunner
-    from dengine.schema import Config
+    from dengine._machines.async_runner import AsyncRunner
+    from dengine.config._schema import Config
 
 
 def routes(gate: Gate, config: Config, watches: int = 1024,

@@ -29,9 +29,9 @@ from urllib.parse import parse_qs
 import msgspec
 
 from dengine._core.http.access import EVERYBODY, Holder
-from dengine._core.http.answer import REASONS, Problem
+from dengine._core.http.response import REASONS, Problem
+from dengine._model.outcomes import OUTCOMES, sentence
 from dengine.errors import Error, RequestError, TooLargeError
-from dengine.outcome import OUTCOMES, sentence
 
 KEY = re.compile(r"[!-~]{1,255}")
 BAD_ESCAPE = re.compile("%(?![0-9A-Fa-f]{2}).{0,2}")

@@ -13,18 +13,18 @@ from typing import Protocol
 
 from dengine._core.calls.engine import Gate, rise
 from dengine._core.http.access import Right
-from dengine._core.http.answer import Problem, title
+from dengine._core.http.response import Problem, title
 from dengine._core.http.server import Connection, HttpServer
-from dengine.access import redacted
-from dengine.audit import Audit
+from dengine._security.audit import Audit
+from dengine._security.tls import SOON_S
+from dengine._security.tokens import redacted
+from dengine._server.http.admission import Admission
+from dengine._server.http.handler import Answer, Handler, Request, as_json, refusal
+from dengine._server.http.metrics import CONTENT_TYPE, Metrics, Requests, Status
+from dengine._server.http.page import Page
+from dengine._server.http.routes import Routes, Table
+from dengine._server.http.tokens import Tokens
 from dengine.errors import Error, OutcomeUnknownError, RequestError
-from dengine.http.admission import Admission
-from dengine.http.handler import Answer, Handler, Request, as_json, refusal
-from dengine.http.metrics import CONTENT_TYPE, Metrics, Requests, Status
-from dengine.http.page import Page
-from dengine.http.routes import Routes, Table
-from dengine.http.tokens import Tokens
-from dengine.tls import SOON_S
 
 REQUEST_BYTES = 8192        # a whole request; checks are far smaller
 CONNECTIONS = 128           # a few checkers, each one connection at a time

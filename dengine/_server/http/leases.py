@@ -15,21 +15,21 @@ import msgspec
 from dengine._core.calls import leases
 from dengine._core.calls.engine import Gate
 from dengine._core.http.access import Right
-from dengine._core.http.answer import Problem
-from dengine.errors import Error, RequestError
-from dengine.http.admission import (
+from dengine._core.http.response import Problem
+from dengine._recipes.leases import check_ttl
+from dengine._server.http.admission import (
     forbidden_lease,
     permit,
     permit_keys,
     permit_lease_now,
     permit_some,
 )
-from dengine.http.handler import Answer, Request, once, refusal, refused
-from dengine.http.ranges import consistency, number, shown, text_of
-from dengine.leases import check_ttl
+from dengine._server.http.handler import Answer, Request, once, refusal, refused
+from dengine._server.http.ranges import consistency, number, shown, text_of
+from dengine.errors import Error, RequestError
 
 if TYPE_CHECKING:
-    from dengine.http.routes import Table
+    from dengine._server.http.routes import Table
 
 PAGE = 1000                 # leases of one answer, if no limit is given
 MOST = 10_000

@@ -6,11 +6,11 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from dengine._core.node import status
-from dengine.http.handler import Answer, Request
+from dengine._server.http.handler import Answer, Request
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Gate
-    from dengine.schema import Config
+    from dengine.config._schema import Config
 
 
 class Limits:

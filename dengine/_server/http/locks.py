@@ -8,11 +8,11 @@ import msgspec
 
 from dengine._core.calls.leases import predecessor
 from dengine._core.http.access import Right
+from dengine._recipes.locks import WAITERS
+from dengine._server.http.admission import permit
+from dengine._server.http.handler import Answer, Request, refused
+from dengine._server.http.ranges import number
 from dengine.errors import Error, RequestError
-from dengine.http.admission import permit
-from dengine.http.handler import Answer, Request, refused
-from dengine.http.ranges import number
-from dengine.locks import WAITERS
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Gate

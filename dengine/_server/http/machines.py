@@ -13,17 +13,17 @@ import msgspec
 
 from dengine._core.base.digest import hashed
 from dengine._core.http.access import Right
+from dengine._server.http.admission import permit
+from dengine._server.http.handler import Answer, Request, once, refusal, refused
+from dengine._server.http.leases import revision
+from dengine._server.http.ranges import consistency
+from dengine.client._commands.machines import MSGPACK
 from dengine.errors import Error, Refused, RequestError
-from dengine.http.admission import permit
-from dengine.http.handler import Answer, Request, once, refusal, refused
-from dengine.http.leases import revision
-from dengine.http.ranges import consistency
-from dengine.remote import MSGPACK
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Gate
-    from dengine.async_runner import AsyncRunner
-    from dengine.http.routes import Table
+    from dengine._machines.async_runner import AsyncRunner
+    from dengine._server.http.routes import Table
 
 PREFIX = "/machines/"
 

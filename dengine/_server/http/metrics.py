@@ -21,7 +21,7 @@ from prometheus_client.utils import floatToGoString
 from dengine.version import VERSION
 
 if TYPE_CHECKING:
-    from dengine.tls import Identity
+    from dengine._security.tls import Identity
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 ROLES = ("leader", "follower", "candidate", "precandidate")

@@ -10,8 +10,8 @@ from typing import Any
 
 import msgspec
 
-from dengine.http.handler import Answer, Request
-from dengine.outcome import OUTCOMES
+from dengine._model.outcomes import OUTCOMES
+from dengine._server.http.handler import Answer, Request
 from dengine.version import VERSION
 
 Spec = dict[str, Any]

@@ -14,15 +14,15 @@ import msgspec
 
 from dengine._core.calls.engine import Gate
 from dengine._core.http.access import Right
-from dengine._core.http.answer import Problem
 from dengine._core.http.listing import listing
+from dengine._core.http.response import Problem
 from dengine._core.store.kv import Pin
 from dengine._core.store.scan import Part, Scan
+from dengine._local.ranges import Range
+from dengine._model.types import MOST_ITEMS, PAGE_BYTES, PAGE_ITEMS
+from dengine._server.http.admission import permit
+from dengine._server.http.handler import Answer, Request, refused
 from dengine.errors import Error, OverloadedError, RequestError, UnavailableError
-from dengine.http.admission import permit
-from dengine.http.handler import Answer, Request, refused
-from dengine.page import MOST_ITEMS, PAGE_BYTES, PAGE_ITEMS
-from dengine.ranges import Range
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Consistency

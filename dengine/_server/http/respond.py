@@ -9,9 +9,9 @@ from contextlib import aclosing
 from email.utils import formatdate
 from inspect import isawaitable
 
-from dengine._core.http.answer import REASONS, Problem
+from dengine._core.http.response import REASONS, Problem
 from dengine._core.http.server import Reply
-from dengine.http.handler import Answer, Handler, Request, refusal
+from dengine._server.http.handler import Answer, Handler, Request, refusal
 
 FAULT = refusal("The node could not answer because of a fault of its own, which its log names. "
                 "Whether something was changed is unknown.", "internal_error", 500)

@@ -2,11 +2,11 @@
 from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
 
-from dengine._core.http.answer import Problem
+from dengine._core.http.response import Problem
 from dengine._core.http.server import Reply
-from dengine.http.admission import KNOWN, Admission
-from dengine.http.handler import Answer, Handler, Request, refusal
-from dengine.http.respond import respond
+from dengine._server.http.admission import KNOWN, Admission
+from dengine._server.http.handler import Answer, Handler, Request, refusal
+from dengine._server.http.respond import respond
 
 # By path, then by method; the handler of GET also answers HEAD. A path that ends with a slash
 # stands for all below it that have no entry of their own. The method * stands for all others; where

@@ -13,7 +13,7 @@ import msgspec
 from dengine._core.calls import tokens
 from dengine._core.calls.engine import rise
 from dengine._core.node.status import level
-from dengine.access import (
+from dengine._security.tokens import (
     MOST,
     OWN,
     Record,
@@ -24,12 +24,12 @@ from dengine.access import (
     record_of,
     shown,
 )
+from dengine._server.http.handler import Answer, Request, as_json, refusal, refused
 from dengine.errors import Error, RequestError
-from dengine.http.handler import Answer, Request, as_json, refusal, refused
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Gate
-    from dengine.http.routes import Table
+    from dengine._server.http.routes import Table
 
 PATH = "/admin/tokens"
 HASH_BYTES = 32

@@ -17,8 +17,8 @@ from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import BatchSpanProcessor
 from opentelemetry.util.types import AttributeValue
 
-from dengine.logs import Seldom, counted
-from dengine.spans import route_of
+from dengine._model.names import route_of
+from dengine._system.logs import Seldom, counted
 from dengine.version import VERSION
 
 CLOSE_S = 2.0

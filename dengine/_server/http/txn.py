@@ -16,10 +16,10 @@ from dengine._core.calls import writes
 from dengine._core.calls.engine import Gate
 from dengine._core.calls.writes import Told, Write
 from dengine._core.http.access import Right
-from dengine._core.store.script import check_puts, under
-from dengine.errors import Error, RequestError, TooLargeError
-from dengine.http.admission import permit, permit_steps
-from dengine.http.handler import (
+from dengine._core.store.txn_builder import check_puts, under
+from dengine._model.outcomes import OUTCOMES, partly, sentence
+from dengine._server.http.admission import permit, permit_steps
+from dengine._server.http.handler import (
     Answer,
     Request,
     body_of,
@@ -30,11 +30,11 @@ from dengine.http.handler import (
     refusal,
     refused,
 )
-from dengine.http.ranges import number, text_of
-from dengine.outcome import OUTCOMES, partly, sentence
+from dengine._server.http.ranges import number, text_of
+from dengine.errors import Error, RequestError, TooLargeError
 
 if TYPE_CHECKING:
-    from dengine.schema import Limits
+    from dengine.config._schema import Limits
 
 MARKS = {b"\xef\xbb\xbf": "utf-8-sig", b"\xff\xfe": "utf-16", b"\xfe\xff": "utf-16"}
 EXAMPLE = '{"compare": [{"key": "a", "revision": 5}], "then": [{"delete": {"key": "a"}}]}'

@@ -12,17 +12,17 @@ from typing import TypedDict
 
 import msgspec
 
-from dengine._core.base.borders import Event
+from dengine._core.base.interfaces import Event
 from dengine._core.calls.engine import Gate
 from dengine._core.http.access import Holder, Right
-from dengine._core.http.answer import Problem
 from dengine._core.http.changes import event_text
+from dengine._core.http.response import Problem
+from dengine._local.watches import AsyncWatch
+from dengine._model.outcomes import sentence
+from dengine._server.http.admission import permit, permit_keys
+from dengine._server.http.handler import Answer, Request, refusal, refused
+from dengine._server.http.ranges import check, flag, number, problem_of, shown
 from dengine.errors import ClosedError, CompactedError, Error, RequestError, UnavailableError
-from dengine.http.admission import permit, permit_keys
-from dengine.http.handler import Answer, Request, refusal, refused
-from dengine.http.ranges import check, flag, number, problem_of, shown
-from dengine.outcome import sentence
-from dengine.watches import AsyncWatch
 
 EVENTS = "text/event-stream"
 PIECE = 64 << 10            # bytes of an event that are written at once

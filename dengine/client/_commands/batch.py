@@ -9,10 +9,11 @@ from collections.abc import Awaitable, Callable, Mapping
 from types import TracebackType
 from typing import Any, NamedTuple, Self
 
-from dengine import txn
+from dengine._model.outcomes import Outcome
+from dengine._model.types import Bytes, as_bytes
+from dengine.client._commands import txn
+from dengine.client._commands.kv import Request
 from dengine.errors import BatchFullError, RequestError, TooLargeError
-from dengine.outcome import Outcome
-from dengine.request import Bytes, Request, as_bytes
 
 MOST_CHANGES = 10_000
 MOST_KEY = 4096

@@ -12,16 +12,16 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypeVar, ge
 from urllib.parse import quote
 
 from dengine import errors
-from dengine.exchange import Answer
-from dengine.outcome import OUTCOMES, conflict, unfenced
-from dengine.reply import revision_in
+from dengine._model.outcomes import OUTCOMES, conflict, unfenced
+from dengine._model.types import Bytes, as_bytes, fence_of
+from dengine.client._connection import Answer
+from dengine.client._response import revision_in
 
 if TYPE_CHECKING:
-    from dengine._core.base.borders import Entry
+    from dengine._core.base.interfaces import Entry
 
 Consistency = Literal["linearizable", "lease", "eventual"]
 POLICIES = get_args(Consistency)
-Bytes = bytes | bytearray | memoryview | str  # a key or a value; text is taken as UTF-8
 T = TypeVar("T")
 
 
@@ -79,7 +79,7 @@ def get(key: Bytes, default: T, consistency: Consistency | None) -> Request[byte
 
 def entry(key: Bytes, consistency: Consistency | None) -> Request[Entry | None]:
     def found(answer: Answer) -> Entry | None:
-        from dengine._core.base.borders import Entry  # a client that needs none loads no core
+        from dengine._core.base.interfaces import Entry  # a client that needs none loads no core
 
         return None if answer.status == 404 else Entry(
             answer.body, revision_in(answer.headers[b"etag"]),
@@ -127,15 +127,6 @@ def _fenced(fence: Any) -> dict[str, Any]:
     return {"lock": name, "token": token}
 
 
-def fence_of(fence: Any) -> tuple[bytes, int]:
-    """The name of a lock and the token of its holder. Raises RequestError."""
-    match getattr(fence, "fence", fence):
-        case name, int(token) if token > 0 and not isinstance(token, bool):
-            return as_bytes(name), token
-    raise errors.RequestError(f"fence is {fence!r:.60}: nothing was changed; give a lock that is "
-                              "held, or its name and token")
-
-
 def _write(method: str, key: Bytes, body: bytes | None, if_revision: int | None,
            result: Callable[[Answer], T], more: dict[str, Any]) -> Request[T]:
     headers = "" if body is None else f"Content-Length: {len(body)}\r\n"
@@ -177,16 +168,6 @@ def condition(if_revision: int | None, if_match: int | None, if_none_match: bool
 
 
 # ------------------------------------------------------------------------------------- keys
-def as_bytes(text: Bytes) -> bytes:
-    """Raises TypeError for all that is neither."""
-    if isinstance(text, str):
-        return text.encode()
-    if isinstance(text, (bytes, bytearray, memoryview)):
-        return bytes(text)
-    raise TypeError(f"keys and values are bytes or str, not {type(text).__name__}: nothing was "
-                    "changed; make text of it with str() or json.dumps()")
-
-
 def _path(key: Bytes) -> str:
     name = as_bytes(key)
     if not name:

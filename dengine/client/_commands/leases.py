@@ -8,11 +8,11 @@ from collections.abc import Collection
 from typing import Any
 from urllib.parse import quote, unquote_to_bytes
 
+from dengine._model.types import Bytes, Item, as_bytes
+from dengine._recipes.locks import Place
+from dengine.client._commands.kv import Consistency, Request, check_policy
+from dengine.client._connection import Answer
 from dengine.errors import RequestError
-from dengine.exchange import Answer
-from dengine.item import Item
-from dengine.locks import Place
-from dengine.request import Bytes, Consistency, Request, as_bytes, check_policy
 
 
 def grant(ttl: float) -> Request[int]:

@@ -11,12 +11,12 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
+from dengine.client._commands.kv import Consistency, Request, check_policy
+from dengine.client._connection import Answer
 from dengine.errors import RequestError
-from dengine.exchange import Answer
-from dengine.request import Consistency, Request, check_policy
 
 if TYPE_CHECKING:
-    from dengine.machines import Machine, Method
+    from dengine._machines.base import Machine, Method
 
 MSGPACK = "application/msgpack"
 Ask = Callable[[Request[Any], float | None], Any]
@@ -69,7 +69,7 @@ class RemoteCalls:
         self._ask, self._name = ask, name
         self._methods: dict[str, Method[Any, Any]] = {}
         if kind is not None:
-            from dengine.machines import methods_of
+            from dengine._machines.base import methods_of
 
             self._methods = methods_of(kind)
 

@@ -14,10 +14,10 @@ from typing import Any, Generic, NamedTuple, TypeVar
 from urllib.parse import quote
 
 from dengine import errors
-from dengine.exchange import MALFORMED, Answer, Lost, Rest, WrongPort
-from dengine.page import Page, are_apart, check_limit
-from dengine.request import Bytes, Consistency, Request, as_bytes, check_policy
-from dengine.transact import Seen
+from dengine._model.types import Bytes, Page, are_apart, as_bytes, check_limit
+from dengine._recipes.transact import Seen
+from dengine.client._commands.kv import Consistency, Request, check_policy
+from dengine.client._connection import MALFORMED, Answer, Lost, Rest, WrongPort
 
 T = TypeVar("T")
 Pair = tuple[bytes, bytes]

@@ -14,12 +14,13 @@ from reprlib import repr as shortened
 from typing import Any, cast
 from urllib.parse import quote
 
+from dengine._model.outcomes import Outcome, Steps, conflict, unfenced
+from dengine._model.types import Bytes, as_bytes, fence_of
+from dengine._recipes.locks import WAITERS
+from dengine.client._commands.kv import Request
+from dengine.client._commands.ranges import bytes_in
+from dengine.client._connection import Answer
 from dengine.errors import ConflictError, RequestError
-from dengine.exchange import Answer
-from dengine.locks import WAITERS
-from dengine.outcome import Outcome, Steps, conflict, unfenced
-from dengine.request import Bytes, Request, as_bytes, fence_of
-from dengine.rows import bytes_in
 
 LONG = 4096  # bytes; no key is longer
 
@@ -113,7 +114,7 @@ def given(name: str, fields: Any, said: Any, revision: int) -> Any:
         value = bytes_in(said, "value")
         if name == "get":
             return value
-        from dengine._core.base.borders import Entry  # a client that needs none loads no core
+        from dengine._core.base.interfaces import Entry  # a client that needs none loads no core
 
         return Entry(value, said["revision"], revision)
     if name in ("items", "keys"):

@@ -13,11 +13,12 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
 from dengine import errors
-from dengine.exchange import MALFORMED, Answer, Lost, Rest, WrongPort
-from dengine.request import Bytes, Request, as_bytes
+from dengine._model.types import Bytes, as_bytes
+from dengine.client._commands.kv import Request
+from dengine.client._connection import MALFORMED, Answer, Lost, Rest, WrongPort
 
 if TYPE_CHECKING:
-    from dengine._core.base.borders import Event
+    from dengine._core.base.interfaces import Event
 
 AGAIN_S = 0.05  # after a stream that said nothing new; each time twice as long
 AGAIN_MOST_S = 1.0
@@ -179,7 +180,10 @@ def _rest(answer: Answer) -> Rest:
 
 
 def _event(revision: int, changes: list[Any]) -> Event:
-    from dengine._core.base.borders import Change, Event  # a client without a watch loads no core
+    from dengine._core.base.interfaces import (  # a client without a watch loads no core
+        Change,
+        Event,
+    )
 
     return Event(revision, tuple(
         Change(_bytes(item, "key") or b"", _bytes(item, "value"), revision,

@@ -8,7 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.cluster import ROOT
+from tests.support.cluster import ROOT
 
 FOLDER = ROOT / "build" / "clients"
 SYSTEM = Path("/usr/bin/python3")

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.cluster import eventually, free_ports, request
 from tests.etcd.clients.store import Store
+from tests.support.cluster import eventually, free_ports, request
 
 CONFIG = """\
 defaults

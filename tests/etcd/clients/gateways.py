@@ -2,8 +2,8 @@
 from collections.abc import Iterable
 from pathlib import Path
 
-from tests.cluster import Cluster, Node, free_ports
 from tests.etcd.clients.store import Store
+from tests.support.cluster import Cluster, Node, free_ports
 
 
 class Gateways(Cluster):

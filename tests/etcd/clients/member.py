@@ -12,8 +12,8 @@ import subprocess
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
-from tests.cluster import eventually, free_ports, request
 from tests.etcd.clients import environment
+from tests.support.cluster import eventually, free_ports, request
 
 SCOPE = "pair"
 USER = "postgres"           # Debian's packages create it

@@ -14,13 +14,13 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.cluster import eventually
 from tests.etcd.clients import environment, options
 from tests.etcd.clients.killer import killed_leaders
 from tests.etcd.clients.member import TTL_S, Member
 from tests.etcd.clients.store import Store
 from tests.etcd.clients.transcript import Transcript
 from tests.etcd.clients.witness import PRIMARY, REPLICA, Witness, witness
+from tests.support.cluster import eventually
 
 PACKAGES = ("patroni[etcd3]==4.1.5", "psycopg[binary]>=3.2")
 BOOT_S, TURN_S = 60.0, 60.0

@@ -14,7 +14,7 @@ from types import TracebackType
 from typing import Self
 from urllib.parse import urlsplit
 
-from tests.cluster import START_S, eventually, free_ports, request
+from tests.support.cluster import START_S, eventually, free_ports, request
 
 END_S = 10.0
 

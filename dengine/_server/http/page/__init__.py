@@ -13,10 +13,10 @@ from pathlib import Path
 
 import msgspec
 
-from dengine._core.http.answer import Problem
-from dengine.http.handler import Answer, Request
-from dengine.http.page.shown import Past, Shown, State, shown
-from dengine.http.page.template import filled
+from dengine._core.http.response import Problem
+from dengine._server.http.handler import Answer, Request
+from dengine._server.http.page.template import filled
+from dengine._server.http.page.view import Past, Shown, State, shown
 
 FILES = {"page.css": "text/css", "page.js": "text/javascript", "icon.svg": "image/svg+xml"}
 # The page loads nothing from elsewhere and runs nothing that stands in it, whatever it shows.

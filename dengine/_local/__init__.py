@@ -1,0 +1,1 @@
+"""In-process ranges, read views and watches, shared by Store and Engine."""

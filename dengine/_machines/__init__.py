@@ -1,0 +1,1 @@
+"""Replicated state machines that users define."""

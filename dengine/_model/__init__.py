@@ -1,0 +1,1 @@
+"""Types, argument checks and outcomes shared by the embedded store, servers and clients."""

@@ -1,0 +1,1 @@
+"""Leases, locks, leader election, mirrors and `transact`, on top of any store or client."""

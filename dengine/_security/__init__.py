@@ -1,0 +1,1 @@
+"""Server-side security: access tokens, TLS, the certificate authority, the audit log."""

@@ -1,0 +1,1 @@
+"""The network APIs of a node: HTTP, health checks and the etcd gateway."""

@@ -1,0 +1,1 @@
+"""Operating system interfaces: forks, directory locks, logging, standard streams, systemd."""

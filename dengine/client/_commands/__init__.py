@@ -1,0 +1,1 @@
+"""Builds the HTTP request of each client call and decodes its response."""
