@@ -1,18 +1,17 @@
-"""The extension modules and the compiler directives, each in one table.
+"""Builds the Cython extensions. Compiler options and directives are set here and nowhere else.
 
-DENGINE_BUILD=faults    with failpoints, for a copy with planted bugs: `make mutants`
-DENGINE_BUILD=debug     with failpoints, bounds and None checks, assertions, live blocks counted
-DENGINE_BUILD=asan      AddressSanitizer and UBSan; no other checks, so that they meet what a user
-                        would. To be run with libasan preloaded: `make sanitize` does
-DENGINE_BUILD=tsan      ThreadSanitizer, in the same way
-DENGINE_TESTS=1         also the compiled parts of the tests (fake disk, in-memory links);
-                        some of them only: "sim/store sanitize/*"
-DENGINE_MODULES="…"     only these modules of the core: "disk/* raft/wire"
-DENGINE_ANNOTATE=1      also a page per module that shows where Python is called
+DENGINE_BUILD=faults    failpoints, for the copy that `make mutants` patches
+DENGINE_BUILD=debug     failpoints, bounds and None checks, assertions, leak counters
+DENGINE_BUILD=asan      AddressSanitizer and UBSan, without the debug checks that would hide their
+                        findings; needs libasan preloaded, as `make sanitize` does
+DENGINE_BUILD=tsan      ThreadSanitizer, likewise
+DENGINE_TESTS=1         also build the compiled test modules, or only some: "sim/store sanitize/*"
+DENGINE_MODULES="…"     build only these core modules: "disk/* raft/wire"
+DENGINE_ANNOTATE=1      also write Cython's HTML annotation of each module
 
-The flavours are built apart, each in build/<flavour>, and copied into the source tree by
-`python setup.py build_ext --inplace`: each is incremental, and the last one built is imported.
-What Cython makes of the sources, in build/c, is the same for all but debug (build/c-debug).
+Each flavour is built incrementally in build/<flavour>. `python setup.py build_ext --inplace` copies
+it into the source tree, so the flavour built last is the one that is imported. The generated C is
+in build/c, or in build/c-debug for the debug flavour.
 """
 import gc
 import multiprocessing
@@ -31,8 +30,8 @@ from setuptools import Extension, setup
 from setuptools.command.build import build
 from setuptools.command.build_ext import build_ext
 
-gc.set_threshold(200_000)       # translating makes trees, not garbage: a fifth faster
-# Cython translates in processes. From Python 3.14 on, each of them would else run this file again.
+gc.set_threshold(200_000)       # Cython creates little garbage; this saves a fifth of its time
+# With Python 3.14's default start method, each Cython worker would run this file again.
 multiprocessing.set_start_method("fork", force=True)
 
 FLAVOUR = os.environ.get("DENGINE_BUILD", "release")
@@ -48,13 +47,25 @@ COMPILE = {
 }
 # The tests' own parts, most of which no sanitizer is to watch: they are as many as those they test.
 COMPILE_TESTS = {**COMPILE, "release": ["-O1", "-g0"], "asan": ["-O0", "-g1"]}
-WATCHED = ("sanitize", "work.pyx")      # but for these: the guard for speed counts in the latter
-# Each turn passes through many small methods of these. To the compiler they look too long to be
-# inlined, with all that Cython adds for errors.
+OPTIMISED_TESTS = {"sanitize", "work.pyx"}      # compiled like the core; `make guard` uses work.pyx
+# Every step of a node calls many small methods of these modules. Cython's error handling makes
+# them too long for the compiler's default inlining limits.
 HOT = {"node/driver", "node/requests", "disk/log", "raft/raft", "store/machine", "store/results",
        "store/writes", "store/kv", "store/command", "calls/store", "calls/engine",
        "calls/future"}
 INLINE = ["--param=max-inline-insns-auto=120", "--param=max-inline-insns-single=200"]
+# These do little work per request, or spend it in the interpreter and other modules. -O1 compiles
+# them in 60 % of the time; `make guard` shows what that costs.
+COLD = set("""
+    base/kernel calls/history calls/leases calls/machines calls/tokens calls/watch calls/writes
+    disk/budget disk/hard_state disk/preallocation disk/recovery http/access http/body http/headers
+    inspect/reader node/change node/cluster_version node/control node/membership node/open
+    node/renewals node/restore node/snapshots node/status raft/members snapshot/checkpoint
+    snapshot/file snapshot/leases snapshot/metadata snapshot/transfer store/numbers store/tokens
+    store/txn_builder http/server http/request http/response calls/future
+""".split())  # noqa: SIM905
+# Cython's support code is compiled once, into this module, instead of into every module.
+RUNTIME = "dengine._core.base.cython_runtime"
 if FLAVOUR not in COMPILE:
     sys.exit(f"DENGINE_BUILD = {FLAVOUR!r}: unknown; use one of {', '.join(COMPILE)}")
 TESTS = {"0": "", "1": "*/*"}.get(chosen := os.environ.get("DENGINE_TESTS", "0"), chosen).split()
@@ -73,26 +84,29 @@ DIRECTIVES = {
     "embedsignature": True,
     "emit_code_comments": False,  # a tenth faster; DENGINE_ANNOTATE shows the C of each line
     "auto_pickle": False,  # a copy would share buffers and pointers
-    "freethreading_compatible": False,  # one lock: the GIL
+    "freethreading_compatible": False,  # the core relies on the GIL
 }
-WARNINGS = ["-std=gnu11", "-Wall", "-Wno-unused-function",
+WARNINGS = ["-std=gnu11", "-Wall", "-Wno-unused-function", "-Wno-attributes",
             "-Wno-misleading-indentation",              # slow, and Cython does the indenting
-            "-Werror=incompatible-pointer-types"]       # as GCC has it from version 14 on
+            "-Werror=incompatible-pointer-types"]       # GCC 14's default
 SANITIZE = [option for option in COMPILE[FLAVOUR] if option.startswith("-fsanitize=")]
 MACROS = [("DENGINE_DEBUG", "1")] if DEBUG else [("CYTHON_WITHOUT_ASSERTIONS", "1")]
+# Cython marks module initialisation with this macro. It runs once and is not worth optimising.
+MACROS.append(("CYTHON_SMALL_CODE", "__attribute__((cold,optimize(0)))"))
 if FLAVOUR in ("faults", "debug"):
     MACROS.append(("DENGINE_FAULTS", "1"))
-TO_INSTALL = """What it takes, as root:
+TO_INSTALL = """Install a compiler and the Python headers, as root:
   Debian, Ubuntu:  apt install gcc libc6-dev python3-dev
   Fedora, RHEL:    dnf install gcc python3-devel
   Alpine:          apk add gcc musl-dev linux-headers python3-dev
-Or install a wheel, which `make wheel` makes on another machine: it needs none of them."""
+Or build a wheel on another machine with `make wheel`; installing it needs no compiler."""
 
 
 def options(source: Path) -> list[str]:
-    own = source.parts[0] == "tests" and not {*WATCHED} & {*source.parts}
-    hot = FLAVOUR == "release" and f"{source.parent.name}/{source.stem}" in HOT
-    return (COMPILE_TESTS if own else COMPILE)[FLAVOUR] + (INLINE if hot else [])
+    if source.parts[0] == "tests" and not OPTIMISED_TESTS & {*source.parts}:
+        return COMPILE_TESTS[FLAVOUR]
+    name = f"{source.parent.name}/{source.stem}" if FLAVOUR == "release" else ""
+    return COMPILE[FLAVOUR] + (INLINE if name in HOT else ["-O1"] if name in COLD else [])
 
 
 def named(folder: str, names: list[str]) -> list[Path]:
@@ -101,6 +115,8 @@ def named(folder: str, names: list[str]) -> list[Path]:
 
 def extensions() -> list[Extension]:
     sources = named("dengine/_core", MODULES) + named("tests", TESTS)
+    if sources:
+        sources.append(Path(RUNTIME.replace(".", os.sep) + ".c"))       # Cython generates it
     return [
         Extension(
             str(source.with_suffix("")).replace(os.sep, "."),
@@ -117,7 +133,7 @@ def extensions() -> list[Extension]:
 
 @cache
 def require_compiler() -> None:
-    """Ends with one message where a build could only fail, some minutes later."""
+    """Exit at once with a clear message if this machine cannot compile extensions."""
     include = {sysconfig.get_path(name) for name in ("include", "platinclude")}
     compiler = shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc")
     program = "#include <Python.h>\n#ifdef __aarch64__\n#include <asm/hwcap.h>\n#endif\n"
@@ -139,7 +155,7 @@ def require_compiler() -> None:
 
 
 class BuildIfPossible(build):
-    """For pip, which shows all output of a build that fails: here there is none but the reason."""
+    """Checks for a compiler first, so that pip shows the reason and no other output."""
 
     def run(self) -> None:
         require_compiler()
@@ -147,7 +163,7 @@ class BuildIfPossible(build):
 
 
 class BuildInParallel(build_ext):
-    """Translates and compiles on all cores, with one line per module as it is finished."""
+    """Translates and compiles on all cores, and prints a line per finished module."""
 
     def run(self) -> None:
         require_compiler()
@@ -158,6 +174,8 @@ class BuildInParallel(build_ext):
             extensions(),
             build_dir=str(TRANSLATED),
             compiler_directives=DIRECTIVES,
+            shared_utility_qualified_name=RUNTIME,
+            shared_utility_features_disabled=["MemoryView"],
             nthreads=JOBS,
             force=self.force,
             annotate=os.environ.get("DENGINE_ANNOTATE") == "1",
@@ -173,14 +191,14 @@ class BuildInParallel(build_ext):
         super().copy_extensions_to_source()
 
     def drop_stale(self) -> None:
-        """C files that are older than this one may have been made with other directives."""
+        """Delete C files older than this file, which may have had other directives."""
         changed = Path(__file__).stat().st_mtime
         for c in TRANSLATED.rglob("*.c"):
             if c.stat().st_mtime < changed:
                 c.unlink()
 
-    def compiles(self, extension: Extension) -> bool:
-        """False: it was up to date."""
+    def compile_if_stale(self, extension: Extension) -> bool:
+        """Build the extension. Return False if it was up to date."""
         built = Path(self.get_ext_fullpath(extension.name))
         before = built.exists() and built.stat().st_mtime_ns
         self.build_extension(extension)
@@ -188,7 +206,9 @@ class BuildInParallel(build_ext):
 
     def build_extensions(self) -> None:
         with ThreadPoolExecutor(JOBS) as pool:
-            work = {pool.submit(self.compiles, e): e for e in self.extensions}
+            # The largest first, so that no core is left alone with one at the end.
+            by_size = sorted(self.extensions, key=lambda e: -os.path.getsize(e.sources[0]))
+            work = {pool.submit(self.compile_if_stale, e): e for e in by_size}
             for done, future in enumerate(as_completed(work), 1):
                 if future.result():
                     line = f"[{done}/{len(work)}] {work[future].name} ({FLAVOUR})"

@@ -47,6 +47,7 @@ def passed(tmp_path: Path, *arguments: str) -> list[dict]:
     return verdicts
 
 
+@pytest.mark.long
 @full
 @pytest.mark.parametrize("name", SEEDS)
 def test_short_run(name, tmp_path):
@@ -55,6 +56,7 @@ def test_short_run(name, tmp_path):
     assert verdicts[0]["longest_sync_us"] > 0
 
 
+@pytest.mark.long
 def test_short_run_without_root(tmp_path):
     verdicts = passed(tmp_path, "--loopback", "--seed", "3", *SHORT)
     assert set(verdicts[0]["faults"]) <= {"pause", "pause-leader", "kill", "kill-leader",

@@ -303,6 +303,7 @@ def test_whoever_hears_nothing_does_not_know(closes: bool, tmp_path: Path) -> No
         op.kind in ("put", "cas") for op in asked)
 
 
+@pytest.mark.long
 def test_a_real_history_through_the_death_of_a_leader(tmp_path: Path) -> None:
     path = tmp_path / "history"
 

@@ -109,6 +109,7 @@ def program(*words: object, **streams: Any) -> subprocess.CompletedProcess[bytes
                           **{"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, **streams})
 
 
+@pytest.mark.long
 def test_a_backup_through_a_pipe(directory: Path, tmp_path: Path) -> None:
     """`-` is standard output, and standard input of a restore; no file of that name is made."""
     saved = program("backup", directory, "-")

@@ -126,6 +126,7 @@ def run(*arguments: str, **streams: object) -> "subprocess.CompletedProcess[byte
                           **{"stderr": subprocess.PIPE, **streams})
 
 
+@pytest.mark.long
 def test_an_exit_status_is_true_where_the_output_is_lost(peer):
     """Not "no such key", nor "it may or may not be applied"; and what is missing stays missing."""
     at = ("--endpoint", peer.url)

@@ -48,6 +48,7 @@ def put(cluster: Cluster, node: int, key: str) -> None:
     assert cluster.put(node, key, "v").status == 200
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("damage", [missing, damaged, older], ids=lambda f: f.__name__)
 def test_a_node_without_its_vote_comes_back(
         cluster: Cluster, damage: Callable[[Path, bytes], None]) -> None:
@@ -101,6 +102,7 @@ def test_a_node_without_its_vote_comes_back(
     assert (again.exit_code, "needs nothing else" in again.output) == (0, True)
 
 
+@pytest.mark.long
 def test_an_older_copy_of_a_directory(cluster: Cluster, tmp_path: Path) -> None:
     """Put back beside nodes that know of a later start, it stops by itself: it forgot votes."""
     leader = cluster.wait_leader()
@@ -128,6 +130,7 @@ def test_an_older_copy_of_a_directory(cluster: Cluster, tmp_path: Path) -> None:
     assert cluster.get(victim, "b", "eventual").status == 200
 
 
+@pytest.mark.long
 def test_until_it_has_caught_up_its_vote_helps_nobody(cluster: Cluster) -> None:
     leader = cluster.wait_leader()
     victim, third = (i for i in (1, 2, 3) if i != leader)
@@ -160,6 +163,7 @@ def test_a_node_that_forgot_its_terms_is_no_witness(cluster: Cluster) -> None:
     assert not meta.exists()
 
 
+@pytest.mark.long
 def test_of_another_cluster(cluster: Cluster, tmp_path: Path) -> None:
     leader = cluster.wait_leader()
     victim = next(i for i in (1, 2, 3) if i != leader)

@@ -4,6 +4,8 @@ from __future__ import annotations
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import pytest
+
 from tests.support.cluster import Answer, Cluster, request
 
 
@@ -12,6 +14,7 @@ def put(cluster: Cluster, node: int, key: str, value: str, **headers: str) -> An
     return request(cluster.nodes[node].http, "PUT", f"/kv/{key}", value.encode(), own)
 
 
+@pytest.mark.long
 def test_one_request_changes_once(tmp_path: Path) -> None:
     """Through every node, at once and later, after the leader's death, after a restart of all."""
     small = {"raft.snapshot.entries": 50, "raft.snapshot.keep_bytes": 0}

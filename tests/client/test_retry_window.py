@@ -71,6 +71,7 @@ def why_not() -> str:
     return missing() or (f"not installed: {', '.join(absent)}" if absent else "")
 
 
+@pytest.mark.long
 @pytest.mark.skipif(bool(why := why_not()) and os.environ.get("DENGINE_CI") != "1", reason=why)
 def test_a_copy_that_comes_when_its_path_heals(tmp_path: Path) -> None:
     done = subprocess.run(

@@ -195,6 +195,7 @@ def follow(client: Client, seed: int, last: int, found: list[tuple[int, bytes, A
                 since = watch.revision
 
 
+@pytest.mark.long
 def test_everything_comes_once_and_in_order_while_nodes_die(tmp_path: Path) -> None:
     rng, written, last = random.Random(1), Written(), 200
     with Cluster(tmp_path) as cluster:

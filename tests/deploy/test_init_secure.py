@@ -125,6 +125,7 @@ def pods(folder: Path, said: str, ports: list[list[int]]) -> tuple[list[Containe
     return found, container["args"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("way", "made", "tool"), [
     ("compose", services, "docker compose"), ("kubernetes", pods, "kubectl")])
 def test_a_backup_is_restored_as_the_manual_says(way: str, made: Any, tool: str,

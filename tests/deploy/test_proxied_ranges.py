@@ -73,6 +73,7 @@ def memory(pid: int) -> int:
 
 
 # ---------------------------------------------------------------------------- before a real node
+@pytest.mark.long
 @proxies
 def test_a_slow_reader_holds_up_the_node_and_gets_all(name: str, tmp_path: Path) -> None:
     """Also one that reads nothing for longer than the proxy waits for a node."""
@@ -95,6 +96,7 @@ def test_a_slow_reader_holds_up_the_node_and_gets_all(name: str, tmp_path: Path)
     assert json.loads(rest[-1]) == {"revision": KEYS, "next": None}
 
 
+@pytest.mark.long
 @proxies
 def test_a_reader_that_the_node_gave_up_notices(name: str, tmp_path: Path) -> None:
     with (filled(tmp_path, idle_timeout_ms=1000) as cluster,

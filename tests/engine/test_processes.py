@@ -118,6 +118,7 @@ class Member:
         return self.process.wait(WAIT_S)
 
 
+@pytest.mark.long
 def test_kill_9_of_the_leader(tmp_path: Path) -> None:
     """The others go on; what anybody was told is in every log, that of the dead one too."""
     nodes = Cluster(tmp_path).nodes

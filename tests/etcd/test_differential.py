@@ -29,6 +29,7 @@ def generator() -> Generator:
     return Generator(SEED)
 
 
+@pytest.mark.long
 def test_requests(comparison: Comparison, generator: Generator) -> None:
     assert not (found := comparison.run(generator.sequence(OPERATIONS))), found
 

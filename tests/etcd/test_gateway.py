@@ -224,6 +224,7 @@ def test_the_same_keys_as_over_http(cluster: Gateways) -> None:
 
 
 # -------------------------------------------------------------------------------- no leader
+@pytest.mark.long
 def test_a_node_without_a_leader_says_so_soon(tmp_path: Path) -> None:
     with Gateways(tmp_path, 3) as cluster:
         lease = ask(cluster.ports[1], "lease/grant", TTL=60).json["ID"]

@@ -246,6 +246,7 @@ def test_a_waiter_whose_lease_ends_is_told_at_once(tmp_path: Path) -> None:
 
 
 # ---------------------------------------------------------------------------------------- quorum
+@pytest.mark.long
 def test_a_node_without_a_quorum_ends_watches_and_lock_waits(tmp_path: Path) -> None:
     with Gateways(tmp_path, 3) as cluster, ThreadPoolExecutor() as pool:
         leader = cluster.wait_leader()

@@ -17,6 +17,7 @@ from tests.support.cluster import ROOT, Cluster, eventually, request
 CI = os.environ.get("DENGINE_CI") == "1"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("nginx", [False, True], ids=["followers", "nginx"])
 def test_once(tmp_path: Path, nginx: bool) -> None:
     result = asyncio.run(once.campaign(tmp_path, "MemFirst", 200, 2, nginx))
@@ -25,6 +26,7 @@ def test_once(tmp_path: Path, nginx: bool) -> None:
     assert result["acknowledged"] >= 200
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("how", ["SIGTERM", "kill -9"])
 def test_handover(tmp_path: Path, how: str) -> None:
     result = asyncio.run(handover.campaign(tmp_path, "DiskFirst", how, 1))
@@ -32,12 +34,14 @@ def test_handover(tmp_path: Path, how: str) -> None:
     assert result["writes"]
 
 
+@pytest.mark.long
 def test_closing(tmp_path: Path) -> None:
     result = closing.campaign(tmp_path, writers=2, revoked=1)
     assert result["violations"] == []
     assert result["requests"]
 
 
+@pytest.mark.long
 def test_locks(tmp_path: Path) -> None:
     result = locks.campaign(tmp_path, times=2, seed=116, asking=2)
     assert result["violations"] == []
@@ -46,6 +50,7 @@ def test_locks(tmp_path: Path) -> None:
     assert result["writes"]
 
 
+@pytest.mark.long
 def test_follow(tmp_path: Path) -> None:
     result = follow.campaign(tmp_path, kills=2)
     assert result["violations"] == []
@@ -53,6 +58,7 @@ def test_follow(tmp_path: Path) -> None:
     assert result["acknowledged"]
 
 
+@pytest.mark.long
 def test_users_of_leases_locks_and_watches(tmp_path: Path) -> None:
     """A process that uses all of them, while a leader is killed: it judges what it saw."""
     spec, used = tmp_path / "spec", tmp_path / "used"
@@ -83,6 +89,7 @@ def test_users_of_leases_locks_and_watches(tmp_path: Path) -> None:
         assert found["count"][name]
 
 
+@pytest.mark.long
 @pytest.mark.skipif(bool(missing()) and not CI, reason=missing() or "it can")
 def test_isolate() -> None:
     """In a process of its own, which goes into namespaces."""

@@ -2,6 +2,8 @@
 import threading
 from collections import Counter
 
+import pytest
+
 from dengine import Client, errors
 from tests.machines.test_upgrade import WAIT_S, Programs
 from tests.support.cluster import eventually, request
@@ -82,6 +84,7 @@ class Customer(threading.Thread):
         eventually("two more rounds", lambda: self.rounds > rounds + 1, 4 * WAIT_S)
 
 
+@pytest.mark.long
 def test_every_balance_is_right_after_five_versions(tmp_path):
     cluster, program = Programs(tmp_path, 3, settings={"machines": {"bank": "program:Bank"}}), FIRST
     for i in cluster.nodes:
@@ -118,6 +121,7 @@ def test_every_balance_is_right_after_five_versions(tmp_path):
                     customers[0].balances + customers[1].balances)
 
 
+@pytest.mark.long
 def test_a_node_replays_a_log_with_a_command_that_was_deleted_since(tmp_path):
     """Node 3 misses the snapshot, as a new member does, and takes the state of the others."""
     cluster = Programs(tmp_path, 3, settings={"machines": {"bank": "program:Bank"}})

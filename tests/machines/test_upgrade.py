@@ -70,6 +70,7 @@ def takes(client: Client, line: str) -> int:
         return 0
 
 
+@pytest.mark.long
 def test_node_after_node(tmp_path: Path) -> None:
     cluster = Programs(tmp_path, 3, settings={"machines": {"book": "program:Book"}})
     for i in cluster.nodes:
@@ -104,6 +105,7 @@ def test_node_after_node(tmp_path: Path) -> None:
         assert book.strike() == 76
 
 
+@pytest.mark.long
 def test_a_node_without_the_version_stops_and_says_so(tmp_path: Path) -> None:
     """It comes back with the old program, after the new command was used."""
     cluster = Programs(tmp_path, 3, settings={"machines": {"book": "program:Book"}})

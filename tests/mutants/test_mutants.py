@@ -75,6 +75,7 @@ def machine_code(source: str, name: str, directory: Path) -> bytes:
     return (directory / "text").read_bytes()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["disk/jobs", "disk/log"])
 def test_a_site_is_no_machine_code(name: str, tmp_path: Path) -> None:
     source = (CORE / f"{name}.pyx").read_text()

@@ -120,6 +120,7 @@ def test_writes_go_on_after_the_leader_was_killed(cluster: Cluster) -> None:
     assert cluster.put(leader, "back", "3").status == 200
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("role", ["leader", "follower"])
 def test_one_of_three_serves_only_eventual_reads(role: str, tmp_path: Path) -> None:
     with Cluster(tmp_path, settings={"http.request_timeout_ms": DEADLINE_MS}) as cluster:
@@ -194,6 +195,7 @@ def lost(cluster: Cluster, written: dict[str, int]) -> list[str]:
         return [key for key, found in zip(written, kept, strict=True) if not found]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("strategy", ["MemFirst", "DiskFirst"])
 def test_nothing_acknowledged_is_lost_when_all_are_killed(strategy: str, tmp_path: Path) -> None:
     seeded = random.Random(SEED)
@@ -214,6 +216,7 @@ def test_nothing_acknowledged_is_lost_when_all_are_killed(strategy: str, tmp_pat
 
 
 # ---------------------------------------------------------------- starting and stopping
+@pytest.mark.long
 def test_sigterm_ends_each_node_cleanly(cluster: Cluster) -> None:
     assert cluster.put(1, "k", "v").status == 200
     assert [cluster.terminate(i) for i in IDS] == [0, 0, 0]
@@ -238,6 +241,7 @@ def refused(cluster: Cluster, i: int) -> str:
         return log.read().decode()
 
 
+@pytest.mark.long
 def test_a_second_process_on_the_directory_is_refused_by_name(cluster: Cluster) -> None:
     node = cluster.nodes[1]
     free = Cluster(node.directory / "other").nodes[1]       # other ports, the same directory

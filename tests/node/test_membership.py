@@ -17,6 +17,7 @@ from tests.support.cluster import Cluster, eventually
 SETTLE_S = 20.0
 
 
+@pytest.mark.long
 def test_a_cluster_grows_is_renewed_and_shrinks_under_load(tmp_path: Path) -> None:
     result = asyncio.run(members.campaign(tmp_path, "MemFirst", 0.1))
     assert result["violations"] == []
@@ -35,6 +36,7 @@ def roles(cluster: Cluster) -> dict[int, str]:
     return {row["id"]: row["role"] for row in json.loads(said.output)}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("strategy", ["MemFirst", "DiskFirst"])
 def test_the_command_line(tmp_path: Path, strategy: str) -> None:
     with Cluster(tmp_path, strategy=strategy) as cluster:
@@ -70,6 +72,7 @@ def test_a_node_that_waits_to_join_can_be_stopped(tmp_path: Path) -> None:
         assert cluster.terminate(2) == 0
 
 
+@pytest.mark.long
 def test_a_store_becomes_a_cluster(tmp_path: Path) -> None:
     """Its data is that of the cluster; then its directory is that of one node of several."""
     with Cluster(tmp_path, n=1) as cluster:

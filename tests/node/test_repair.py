@@ -79,6 +79,7 @@ def is_well(cluster: Cluster, node: int) -> bool:
     return health is not None and not health["recovering"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("damage", "share"), [
     *((damage, share) for damage in (flipped, cut_short) for share in (0.0, 0.5, 1.0)),
     (beginning_gone, 0.0), (log_gone, 0.0)])
@@ -110,6 +111,7 @@ def test_a_damaged_node_gets_its_log_again(cluster: Cluster, damage: Damage, sha
     assert holds_all(cluster, victim, KEYS + 5)
 
 
+@pytest.mark.long
 def test_the_only_other_holder_of_a_write_cannot_lose_it(cluster: Cluster) -> None:
     """Leader and one follower acknowledged; then that follower, damaged, and the third live."""
     leader = cluster.wait_leader()

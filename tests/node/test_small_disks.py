@@ -165,6 +165,7 @@ with dengine.open(volume + "/store") as store:
 pytestmark = needs_mounts
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("strategy", ["DiskFirst", "MemFirst"])
 @pytest.mark.parametrize(("kind", "megabytes"),
                          [("tmpfs", 32), ("ext4", 32), ("xfs", 300), ("btrfs", 128)])

@@ -36,6 +36,7 @@ def counters(cluster: Cluster, node: int) -> dict[str, int]:
     return {} if health is None else {**health["counters"], "first": health["first"]}
 
 
+@pytest.mark.long
 def test_a_node_that_was_away_too_long_gets_the_snapshot(cluster: Cluster) -> None:
     leader = cluster.wait_leader()
     away = next(n for n in (1, 2, 3) if n != leader)

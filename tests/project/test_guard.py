@@ -19,6 +19,7 @@ for name, n, work in guard.compiled():
 """
 
 
+@pytest.mark.long
 @pytest.mark.skipif(bool(why := guard.skipped()), reason=why)
 def test_a_planted_slow_down_is_noticed() -> None:
     found = guard.counted("-c", PLANTED)

@@ -38,7 +38,8 @@ def test_a_client_loads_no_engine(code: str) -> None:
 
 def test_an_entry_loads_one_module_of_the_core() -> None:
     assert core(loaded("import dengine; dengine.Entry")) == {
-        "dengine._core", "dengine._core.base", "dengine._core.base.interfaces"}
+        "dengine._core", "dengine._core.base", "dengine._core.base.interfaces",
+        "dengine._core.base.cython_runtime"}
 
 
 def test_all_is_there_when_it_is_asked_for() -> None:

@@ -221,6 +221,7 @@ def test_no_cancellation_is_swallowed() -> None:
     assert not [name_of(path) for path in SOURCES if "asyncio.wait_for(" in path.read_text()]
 
 
+@pytest.mark.long
 def test_no_error_is_swallowed() -> None:
     found = []
     for path in PYTHON:
@@ -247,6 +248,7 @@ POLLS = {
 }
 
 
+@pytest.mark.long
 def test_tests_do_not_sleep() -> None:
     found = {}
     real = {ROOT / "tests" / name for name in ("chaos", "torture", "life")}    # real time is theirs

@@ -27,6 +27,7 @@ def test_the_typed_program_runs(tmp_path: Path, capsys: pytest.CaptureFixture[st
     assert capsys.readouterr().out.endswith("OK\n")
 
 
+@pytest.mark.long
 def test_mypy_accepts_it() -> None:
     pytest.importorskip("mypy")
     files = ["dengine", "tests/project/typed_program.py", "tests/project/wheel_check.py"]

@@ -226,6 +226,7 @@ def test_a_watch_gets_its_change_from_a_revision_that_is_partly_forgotten(tmp_pa
     run(main())
 
 
+@pytest.mark.long
 def test_a_node_without_a_quorum_says_that_its_streams_are_stale(tmp_path):
     async def main():
         async with three(tmp_path) as engines:
@@ -239,6 +240,7 @@ def test_a_node_without_a_quorum_says_that_its_streams_are_stale(tmp_path):
     run(main())
 
 
+@pytest.mark.long
 def test_a_node_without_a_quorum_ends_its_http_watches(tmp_path):
     with Cluster(tmp_path, 3) as cluster:
         port = cluster.nodes[3].http

@@ -51,6 +51,7 @@ def upgrade(cluster):
                                            "/admin/upgrade").status == 200, SOON_S)
 
 
+@pytest.mark.long
 def test_old_and_new_clients_exclude_each_other(cluster, old):
     def count(tree, node):
         subprocess.run([sys.executable, "-c", COUNTS, url(cluster, node)], cwd=tree, check=True,
@@ -70,6 +71,7 @@ def test_old_and_new_clients_exclude_each_other(cluster, old):
         assert client.get("n", consistency="linearizable") == b"240"
 
 
+@pytest.mark.long
 def test_a_machine_is_equal_on_both_versions_and_after_the_upgrade(cluster):
     def use(node):
         with Client(url(cluster, node), timeout=SOON_S) as client:

@@ -98,12 +98,14 @@ def test_every_name_is_still_there(commit: str) -> None:
         assert all(p[2] for p in found if p[0] not in {q[0] for q in parameters}), name
 
 
+@pytest.mark.long
 def test_a_program_of_the_released_version_runs(tmp_path: Path) -> None:
     done = versions.run(versions.THIS, HERE / "uses.py", tmp_path)
     assert done.returncode == 0, done.stderr
     assert done.stdout.endswith("all of it works\n")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ALONE)
 def test_a_directory_of_the_released_version_opens(commit: str, tmp_path: Path, name: str) -> None:
     content = json.loads((unpacked(commit, tmp_path, name) / "content.json").read_text())[name]
@@ -172,6 +174,7 @@ def test_a_cluster_of_the_released_version_goes_on(commit: str, tmp_path: Path) 
 
 
 # ------------------------------------------------------------------- beside the released version
+@pytest.mark.long
 def test_the_program_is_one_of_the_released_version(tmp_path: Path, commit: str,
                                                     released: Path) -> None:
     done = versions.run(released, HERE / "uses.py", tmp_path)
@@ -179,6 +182,7 @@ def test_the_program_is_one_of_the_released_version(tmp_path: Path, commit: str,
     assert versions.run(released, HERE / "surface.py").stdout == SURFACES[commit].read_text()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("how", ["closed", "killed"])
 @pytest.mark.parametrize("strategy", ["DiskFirst", "MemFirst"])
 def test_each_version_opens_what_the_other_used(tmp_path: Path, released: Path, strategy: str,
@@ -190,6 +194,7 @@ def test_each_version_opens_what_the_other_used(tmp_path: Path, released: Path, 
         assert shown(other, directory, strategy)[0] == content, version
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("strategy", ["DiskFirst", "MemFirst"])
 @pytest.mark.parametrize("majority", ["released", "this"])
 def test_both_in_one_cluster(tmp_path: Path, released: Path, majority: str, strategy: str) -> None:
@@ -264,6 +269,7 @@ def finish(cluster: versions.Mixed, node: int) -> Answer:
     return request(cluster.nodes[node].health, "POST", "/admin/upgrade")
 
 
+@pytest.mark.long
 def test_a_cluster_is_upgraded_and_taken_back_while_it_serves(tmp_path: Path, commit: str,
                                                               released: Path) -> None:
     """Node by node: up, back to the released version, and up again. A new operation is refused
@@ -286,6 +292,7 @@ def test_a_cluster_is_upgraded_and_taken_back_while_it_serves(tmp_path: Path, co
         load.stop()
 
 
+@pytest.mark.long
 def test_an_older_version_stays_out_after_the_switch(tmp_path: Path, released: Path) -> None:
     """On its directory of before, which it leaves as it is; and on an empty one, where the others
     say why."""

@@ -180,6 +180,7 @@ def test_a_certificate_is_for_its_hosts(known: str, host: str, good: bool) -> No
 
 
 # ------------------------------------------------------------------------------------ the nodes
+@pytest.mark.long
 def test_nodes_take_only_nodes(tmp_path: Path, certs: Path) -> None:
     """One with the certificate of another host, or of another authority, stays outside."""
     three = Cluster(tmp_path, n=3)
@@ -216,6 +217,7 @@ def test_nodes_take_only_nodes(tmp_path: Path, certs: Path) -> None:
         three.stop()
 
 
+@pytest.mark.long
 def test_a_node_that_was_away_takes_one_that_joined(tmp_path: Path, certs: Path) -> None:
     """It knows no address yet by which it could look at the certificate, and that one leads."""
     make(certs, [Wanted("n4", (HOST,))], 30, force=True)

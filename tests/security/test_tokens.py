@@ -128,6 +128,7 @@ def test_requests_of_one_connection_are_looked_at_each(closed: Closed) -> None:
     connection.close()
 
 
+@pytest.mark.long
 def test_without_a_leader_a_good_token_is_not_called_bad(closed: Closed) -> None:
     token = closed.make("patient", "read")
     closed.cluster.kill(2, 3)

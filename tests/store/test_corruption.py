@@ -37,6 +37,7 @@ def test_check_of_what_is_not_damaged(all_victims: list[Victim]) -> None:
         assert (found.last, found.mark["index"]) == (len(v.records), v.proven)
 
 
+@pytest.mark.long
 def test_no_damage_is_silent(all_victims: list[Victim]) -> None:
     table = Table()
     for v in all_victims:

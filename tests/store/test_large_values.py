@@ -23,6 +23,7 @@ def command(*words):
                    stdout=subprocess.DEVNULL)
 
 
+@pytest.mark.long
 def test_store_snapshot_backup_and_restart(tmp_path, strategy):
     with dengine.open(tmp_path / "db", strategy=strategy) as store:
         store[LONGEST_KEY] = LARGEST
@@ -79,6 +80,7 @@ def test_the_limit_of_a_served_node(tmp_path, settings, limit):
             assert client.get("k") == client.get("b") == LARGEST[:limit]
 
 
+@pytest.mark.long
 def test_a_transaction_at_the_limit_is_applied_or_refused(tmp_path):
     """An Idempotency-Key makes its command longer, and must not push it over the limit unseen."""
     def send(size, headers):

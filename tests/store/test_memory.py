@@ -44,6 +44,7 @@ with dengine.open(sys.argv[1]) as s:
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [900_000, 20_000, 200])
 def test_a_store_refuses_what_needs_more(tmp_path: Path, size: int) -> None:
     assert finish(child(STORE, tmp_path / "s", size)) == (0, "[b'again']\n", "")
@@ -118,6 +119,7 @@ with dengine.open(sys.argv[1]) as s:
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("of", ["log", "snapshot"])
 def test_a_store_that_needs_more_to_open(tmp_path: Path, of: str) -> None:
     assert finish(child(FILL, tmp_path / "s", of)) == (0, "", "")

@@ -31,6 +31,7 @@ def torture(tmp_path: Path, what: str, kind: str, blows: int) -> dict:
     return json.loads(results.read_text())[0]
 
 
+@pytest.mark.long
 @pytest.mark.skipif(bool(WHY_NOT) and not os.environ.get("DENGINE_CI"), reason=WHY_NOT)
 @pytest.mark.parametrize(("kind", "blows", "reported"), [
     ("DiskFirst, all", 2, 0), ("MemFirst, all", 2, 2), ("MemFirst, lost disk", 1, 0)])
@@ -40,6 +41,7 @@ def test_power_cuts(tmp_path, kind, blows, reported):
     assert verdict["reported"] == reported
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("kind", "blows"), [("repairs", 3), ("only holder", 1)])
 def test_damaged_files(tmp_path, kind, blows):
     verdict = torture(tmp_path, "repairs", kind, blows)
@@ -47,6 +49,7 @@ def test_damaged_files(tmp_path, kind, blows):
     assert verdict["looked"] > 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("kind", "blows"), [("failed sync", 2), ("stalled disk", 1),
                                              ("full disk", 2)])
 def test_disks_that_fail(tmp_path, kind, blows):
