@@ -26,11 +26,15 @@ from functools import cache
 from pathlib import Path
 
 from Cython.Build import cythonize
+from Cython.Compiler.Symtab import Scope
 from setuptools import Extension, setup
 from setuptools.command.build import build
 from setuptools.command.build_ext import build_ext
 
 gc.set_threshold(200_000)       # Cython creates little garbage; this saves a fifth of its time
+# Cython searches each .pxd for cython.pymutex every time it is cimported, which takes a sixth of
+# its time. We use none.
+Scope.find_shared_usages_of_type = lambda *_: False
 # With Python 3.14's default start method, each Cython worker would run this file again.
 multiprocessing.set_start_method("fork", force=True)
 
@@ -57,12 +61,11 @@ INLINE = ["--param=max-inline-insns-auto=120", "--param=max-inline-insns-single=
 # These do little work per request, or spend it in the interpreter and other modules. -O1 compiles
 # them in 60 % of the time; `make guard` shows what that costs.
 COLD = set("""
-    base/kernel calls/history calls/leases calls/machines calls/tokens calls/watch calls/writes
+    base/kernel calls/history calls/leases calls/machines calls/tokens calls/watch
     disk/budget disk/hard_state disk/preallocation disk/recovery http/access http/body http/headers
     inspect/reader node/change node/cluster_version node/control node/membership node/open
     node/renewals node/restore node/snapshots node/status raft/members snapshot/checkpoint
     snapshot/file snapshot/leases snapshot/metadata snapshot/transfer store/numbers store/tokens
-    store/txn_builder http/server http/request http/response calls/future
 """.split())  # noqa: SIM905
 # Cython's support code is compiled once, into this module, instead of into every module.
 RUNTIME = "dengine._core.base.cython_runtime"
