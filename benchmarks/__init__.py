@@ -1,1 +1,1 @@
-"""Measurements that a user can repeat: each file says what it decides and what limits it."""
+"""Benchmarks of dengine against other stores. See docs/internals/benchmarks.md."""

@@ -1,106 +1,102 @@
-"""Runs benchmarks one after the other, keeps their figures, and makes the report.
+"""Runs the benchmarks against the installed peers and prints a summary.
 
-    python -m benchmarks quick          a minute: the figures that move first
-    python -m benchmarks all            ten minutes: all tables and plots
-    python -m benchmarks peers          twenty minutes: every goal and table of docs/internals/benchmarks.md
-    python -m benchmarks all --only floor,calls
+    python -m benchmarks quick      one short round of each, about a minute (make bench-quick)
+    python -m benchmarks all        about three minutes (make bench)
+    python -m benchmarks peers      more and longer rounds, for publishing (make bench-peers)
 
-Each writes build/bench/NAME.json, and the report has what was written last; `quick` has a folder of
-its own in there. A benchmark that fails is named at the end, and the exit status is 1; a goal that
-is missed is no failure.
+The results are saved as build/bench/MODE.json, or MODE-NAMES.json with --only. The exit status is 1
+if a program failed. A missed goal is not a failure.
 """
 
 import argparse
-import shlex
+import json
+import platform
 import subprocess
 import sys
-import time
+import tempfile
+from collections.abc import Sequence
+from dataclasses import asdict
 from pathlib import Path
 
-from benchmarks import page
-from benchmarks.common import ROOT, comma, console
-from benchmarks.goals import rows
+import dengine
+from benchmarks.harness import machine
+from benchmarks.harness.program import ROOT, comma_separated
+from benchmarks.report import tables
+from benchmarks.report.figures import Run
 
-OUT = ROOT / "build" / "bench"
-# Name -> its program, and the arguments in each plan that has it.
-PARTS: dict[str, tuple[str, dict[str, str]]] = {
-    "calls": ("calls", {"quick": "--rounds 3 --seconds 0.1 --no-count", "all": "", "peers": ""}),
-    "core": ("core", {"quick": "--rounds 3 --batches 50", "all": "", "peers": ""}),
-    "floor": ("floor", {"quick": "--rounds 1 --seconds 0.3 --only stores,messages",
-                        "all": "--rounds 3 --seconds 0.7", "peers": "--rounds 3 --seconds 1"}),
-    "embedded": ("cluster --mode embedded", {
-        "quick": "--rounds 1 --seconds 1 --clients 1,100 --starts 1",
-        "all": "--seconds 1 --starts 3",
-        "peers": "--seconds 1.5 --op put,linearizable --clients 100,1000"}),
-    "http": ("cluster --mode http", {"quick": "--rounds 1 --seconds 1 --clients 1,64",
-                                     "all": "--rounds 1 --seconds 1"}),
-    "peers": ("peers", {"all": "--rounds 3 --seconds 0.8 --places disk",
-                        "peers": "--rounds 3 --seconds 1"}),
-    "store": ("store", {"quick": "--rounds 1 --seconds 0.1 --places disk --peers lmdb",
-                        "all": "--rounds 3 --seconds 0.2 --places disk",
-                        "peers": "--rounds 3 --seconds 0.3"}),
-    "trees": ("trees", {"all": "--rounds 3 --seconds 0.5", "peers": "--rounds 5 --seconds 1.5"}),
-    "footprint": ("footprint", {"all": "", "peers": ""}),
-    "pressure": ("pressure", {"all": "--rounds 1"}),
-    "steps": ("steps", {"all": "--rounds 1", "peers": ""}),
-    "way": ("way", {"all": "", "peers": "--rounds 3 --seconds 1"}),
-    "scaling": ("scaling", {"all": "--rounds 2 --seconds 0.5", "peers": "--seconds 0.5"}),
-    "open_loop": ("open_loop", {"quick": "--rounds 1 --seconds 5", "all": "--rounds 1",
-                                "peers": ""}),
-    "busy_disk": ("busy_disk", {"all": "--rounds 1", "peers": ""}),
-    "durability": ("durability", {"all": "--rounds 2 --seconds 1"}),
-    "forwarded": ("forwarded", {"all": "--rounds 2 --seconds 1"}),
-    "overload": ("overload", {"all": "--rounds 1 --seconds 1"}),
-    "snapshots": ("snapshots", {"all": "--keys 1000000"}),
-    "sustained": ("sustained", {"all": "--gib 1 --recover-gib 0.25"}),
-    "install": ("install", {"all": "--gib 0.1 --slices 3"}),
-    "failover": ("failover", {"all": "--trials 3"}),
-    "idle": ("idle", {"all": "--seconds 5"}),
-    "memory": ("memory", {"all": ""}),
-    "features": ("features", {"quick": "--rounds 3 --times 500", "all": "", "peers": ""}),
-    "crowds": ("crowds", {"all": "--seconds 5", "peers": "--rounds 3"}),
-    "machines": ("machines", {"all": "--rounds 3 --seconds 0.7", "peers": "--rounds 3"}),
-    "events": ("events", {"all": "--rounds 2 --seconds 3", "peers": "--rounds 3 --seconds 3"}),
+COMMANDS = {"quick": "make bench-quick", "all": "make bench", "peers": "make bench-peers"}
+# The arguments of each program for "quick" and "all". "peers" uses the program's defaults.
+PROGRAMS = {
+    "cluster": ("--rounds 1 --seconds 1", "--rounds 3 --seconds 2"),
+    "events": ("--rounds 1 --seconds 1", "--rounds 3 --seconds 2"),
+    "failover": ("--rounds 1", "--rounds 3"),
+    "memory": ("--rounds 1", "--rounds 1"),
+    "embedded": ("--rounds 1 --seconds 0.5", "--rounds 3 --seconds 1.5"),
+    "store": ("--rounds 1 --seconds 0.1", "--rounds 3 --seconds 0.3"),
 }
-PLANS = ("quick", "all", "peers")
+# These have no peer and no goal, and run only if --only names them.
+DIAGNOSTICS = {
+    "durability": ("--rounds 1 --seconds 0.3", "--rounds 2 --seconds 1"),
+    "install": ("--gib 0.02 --slices 1", "--gib 0.1 --slices 3"),
+    "snapshots": ("--keys 100000 --seconds 1", "--keys 1000000"),
+    "sustained": ("--gib 0.05 --recover-gib 0.02", "--gib 1 --recover-gib 0.25"),
+}
+ALIASES = {"http": ["cluster"], "machines": ["embedded"], "peers": ["cluster", "embedded"]}
 
 
-def chosen(plan: str, only: list[str], out: Path) -> dict[str, list[str]]:
-    """The command of each benchmark."""
-    return {name: [sys.executable, "-m", *shlex.split(f"benchmarks.{program} {plans[plan]}"),
-                   "--json", str(out / f"{name}.json")]
-            for name, (program, plans) in PARTS.items()
-            if plan in plans and (not only or name in only)}
+def select(mode: str, only: Sequence[str]) -> dict[str, list[str]]:
+    """Return the arguments of each program to run. Raise ValueError for an unknown name."""
+    known = PROGRAMS | DIAGNOSTICS
+    names = {name for given in only for name in ALIASES.get(given, [given])} or set(PROGRAMS)
+    if unknown := names - set(known):
+        raise ValueError(f"unknown benchmark {', '.join(sorted(unknown))}; "
+                         f"choose from {', '.join(known)}")
+    return {name: {"quick": quick, "all": normal, "peers": ""}[mode].split()
+            for name, (quick, normal) in known.items() if name in names}
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n")[0])
-    parser.add_argument("plan", choices=PLANS)
-    parser.add_argument("--only", type=comma(str), default=[], help="of " + ",".join(PARTS))
+def execute(run: Run, programs: dict[str, list[str]], parent: Path | None) -> list[str]:
+    """Run each program in a new process, add its results to `run`, and return those that failed."""
+    failed = []
+    load, before = machine.background_load(), machine.ticks()
+    for name, arguments in programs.items():
+        with tempfile.NamedTemporaryFile("r", suffix=".json") as output:
+            command = [sys.executable, "-m", f"benchmarks.{name}", *arguments,
+                       "--json", output.name, *(["--dir", str(parent.resolve())] if parent else [])]
+            if subprocess.run(command, cwd=ROOT, check=False).returncode:
+                failed.append(name)
+                continue
+            results = json.load(output)
+        run.versions |= results["versions"]
+        run.measurements |= results["measurements"]
+    after = machine.ticks()
+    steal = (after.stolen - before.stolen) / (after.total - before.total)
+    run.noise = max(load, steal, machine.background_load())
+    return failed
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="python -m benchmarks", description=__doc__,
+                                     formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("mode", choices=COMMANDS)
+    parser.add_argument("--only", type=comma_separated(str), default=[], metavar="NAMES",
+                        help=f"comma-separated: {', '.join(PROGRAMS | DIAGNOSTICS)}")
+    parser.add_argument("--dir", type=Path, help="parent of the temporary data directories")
     options = parser.parse_args()
-    out = OUT / "quick" if options.plan == "quick" else OUT
-    commands = chosen(options.plan, options.only, out)
-    if unknown := set(options.only) - set(commands):
-        parser.error(f"--only {','.join(unknown)}: choose from {','.join(commands)}")
-    out.mkdir(parents=True, exist_ok=True)
-    if options.plan == "peers" and "trees" in commands:     # a goal needs it; it is built once
-        subprocess.run([sys.executable, "-m", "tests.released.versions"], cwd=ROOT, check=False)
-    failed, began = [], time.monotonic()
-    for i, (name, command) in enumerate(commands.items()):
-        console.rule(f"{name}, {i + 1} of {len(commands)}, {time.monotonic() - began:.0f} s")
-        if subprocess.run(command, cwd=ROOT, check=False).returncode:
-            failed.append(f"{name} failed")
-    contents, wrong = page.read(sorted(out.glob("*.json")))
-    wrong += failed
-    report = out / "index.html"
-    report.write_text("\n".join(page.page(contents, wrong)) + "\n")
-    console.rule(f"goals, {time.monotonic() - began:.0f} s")
-    for work, goal, figure, same, verdict in rows(page.measured(contents)):
-        console.print(f"{verdict:12} {work}: {figure and f'{figure}; '}"
-                      f"{same and f'at the published speed {same}; '}{goal}", soft_wrap=True)
-    console.print(*wrong, f"report: {report}", sep="\n")
-    return 1 if wrong else 0
+    try:
+        programs = select(options.mode, options.only)
+    except ValueError as error:
+        parser.error(str(error))
+    run = Run(COMMANDS[options.mode], machine.describe(),
+              versions={"dengine": dengine.__version__, "Python": platform.python_version()})
+    failed = execute(run, programs, options.dir)
+    path = ROOT / "build" / "bench" / f"{'-'.join([options.mode, *options.only])}.json"
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(json.dumps(asdict(run), indent=1) + "\n")
+    print(*tables.summary(run), sep="\n")
+    if failed:
+        sys.exit(f"failed: {', '.join(failed)}")
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

@@ -1,269 +1,157 @@
-"""The load generator for HTTP: `wrk` where it is installed, else the client in this file.
+"""A closed-loop load generator: each connection sends a request when the previous one completes.
 
-A closed loop: each connection sends its next request when it has read the last one's answer. All
-requests are built before it starts, and of an answer only status and length are read. It runs on
-one core and may limit a fast server, wrk later than the bundled client: a Figure says how busy it
-was. What is answered while the connections settle is not counted. `--keys` keys of 8 bytes are
-visited in a fixed, scattered order.
+Requests are encoded in advance and responses are barely parsed, so the generator costs far less CPU
+than a client library. Connection speaks HTTP/1.1, and rivals/grpc.py subclasses it for gRPC, which
+gives both sides of a comparison the same generator.
 """
 
-import argparse
 import asyncio
-import json
-import math
-import resource
-import shutil
-import subprocess
-import sys
-import tempfile
 import time
-from array import array
-from collections.abc import Callable, Iterable, Iterator
-from dataclasses import asdict, dataclass, replace
-from functools import partial
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from itertools import cycle
-from pathlib import Path
 from typing import cast
 
 import uvloop
 
-if not __package__:
-    sys.path[0] = str(Path(__file__).resolve().parent.parent)
-from benchmarks.common import Figure
+from benchmarks.harness.sample import Sample
 
-STRIDE = 7919           # a prime: visits all keys, not in the order in which they were inserted
-GRACE_S = 30.0          # to start, connect and print; a load generator that needs longer is ended
-WARM_S = 0.2            # of the bundled client, before it counts
 HOST = "127.0.0.1"
+STRIDE = 7919           # a prime, to visit the keys in a scattered order
+WARMUP_S = 0.2
+GRACE_S = 30.0          # for the last responses of a round
 
 
 @dataclass(frozen=True)
 class Load:
-    """What is asked of a node: `op` is put, linearizable, lease or eventual."""
+    """A workload. `operation` is "put", "get" (linearizable) or "command" (of a state machine)."""
 
-    op: str
+    operation: str
     clients: int
     seconds: float
-    keys: int = 10_000
+    key_count: int = 10_000
     value_bytes: int = 256
-    rate: float = 0.0           # of an open loop, a second; 0: a closed one
 
     @property
-    def method(self) -> str:
-        return "POST" if self.op == "put" else "GET"
+    def keys(self) -> list[str]:
+        return [f"k{i:07d}" for i in sorted(range(self.key_count),
+                                            key=lambda i: i * STRIDE % self.key_count)]
 
     @property
-    def value(self) -> str:
-        return ("dengine-" * (self.value_bytes // 8 + 1))[: self.value_bytes]
-
-    def path(self, key: str) -> str:
-        return "/kv" if self.op == "put" else f"/kv/{key}?consistency={self.op}"
-
-    def body(self, key: str) -> str:
-        return f'{{"key":"{key}","value":"{self.value}"}}' if self.op == "put" else ""
-
-    def names(self) -> Iterator[str]:
-        """Each key once."""
-        return (f"k{i * STRIDE % self.keys:07d}" for i in range(self.keys))
-
-    def requests(self) -> list[bytes]:
-        return [
-            f"{self.method} {self.path(key)} HTTP/1.1\r\nHost: {HOST}\r\n"
-            f"Content-Type: application/json\r\n"
-            f"Content-Length: {len(self.body(key))}\r\n\r\n{self.body(key)}".encode()
-            for key in self.names()
-        ]
+    def value(self) -> bytes:
+        return (b"dengine-" * (self.value_bytes // 8 + 1))[:self.value_bytes]
 
 
-# ---------------------------------------------------------------- which generator
-def name() -> str:
-    return "wrk" if shutil.which("wrk") else "the bundled client (wrk is not installed)"
+class Round:
+    """The state that all connections of one round share."""
 
-
-def measure(port: int, load: Load) -> Figure:
-    """Runs the generator in a process of its own."""
-    with tempfile.NamedTemporaryFile("w", suffix=".lua") as script:
-        if wrk := shutil.which("wrk"):
-            script.write(lua(load))
-            script.flush()
-            command = [wrk, "-t1", f"-c{load.clients}", f"-d{max(1, round(load.seconds))}s",
-                       "--timeout", "10s", "-s", script.name, f"http://{HOST}:{port}"]
-        else:
-            command = bundled(Path(__file__), port, load)
-        return measured(command, load)
-
-
-def bundled(script: Path, port: int, load: Load) -> list[str]:
-    """The command that runs a generator in Python."""
-    options = (f"--{k.replace('_', '-')}={v}" for k, v in asdict(load).items() if k != "rate")
-    return [sys.executable, str(script), f"--port={port}", *options]
-
-
-def measured(command: list[str], load: Load) -> Figure:
-    """What the generator says, and how busy it was: its processor time, but for its start."""
-    before = resource.getrusage(resource.RUSAGE_CHILDREN)
-    done = subprocess.run(
-        command, capture_output=True, text=True, timeout=load.seconds + GRACE_S, check=False
-    )
-    if done.returncode:
-        raise RuntimeError(f"{command[0]} ended with {done.returncode}: {done.stderr[-1000:]}")
-    figure = Figure(**json.loads(done.stdout.splitlines()[-1]))
-    if math.isfinite(figure.busy):              # it counted itself
-        return figure
-    after = resource.getrusage(resource.RUSAGE_CHILDREN)
-    spent = after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
-    return replace(figure, busy=min(1.0, spent / figure.seconds))
-
-
-def lua(load: Load) -> str:
-    """wrk's script: prepared requests in, one line of JSON out. Times are in microseconds."""
-    return f"""
-local requests, at = {{}}, 0
-function init(arguments)
-  for i = 0, {load.keys} - 1 do
-    local key = string.format("k%07d", i * {STRIDE} % {load.keys})
-    requests[i] = wrk.format("{load.method}", {_lua(load.path("KEY"))},
-                             {{["Content-Type"] = "application/json"}}, {_lua(load.body("KEY"))})
-  end
-end
-function request()
-  at = (at + 1) % {load.keys}
-  return requests[at]
-end
-function done(summary, latency, requests)
-  local e = summary.errors
-  io.write(string.format(
-    '{{"requests":%d,"errors":%d,"seconds":%f,"p50_us":%f,"p99_us":%f,"max_us":%f}}\\n',
-    summary.requests, e.connect + e.read + e.write + e.status + e.timeout,
-    summary.duration / 1e6, latency:percentile(50), latency:percentile(99), latency.max))
-end
-"""
-
-
-def _lua(template: str) -> str:
-    """A Lua expression for the text, KEY replaced by the variable."""
-    return " .. key .. ".join(f"'{part}'" for part in template.split("KEY")) if template else "nil"
-
-
-# ---------------------------------------------------------------- the bundled client
-class Loop:
-    """The state that all connections share."""
-
-    def __init__(self, requests: Iterator[bytes], connections: int) -> None:
-        self.requests = requests
-        self.latencies = array("Q")             # nanoseconds
+    def __init__(self, requests: Iterable[bytes], connections: int) -> None:
+        self.requests = iter(requests)
         self.errors = 0
         self.stopped = False
         self.open = connections
-        self.closed = asyncio.get_running_loop().create_future()
-        self.begin()
+        self.closed = asyncio.Event()
+        self.reset()
 
-    def begin(self) -> None:
-        """Counts from here on."""
-        del self.latencies[:]
-        self.began, self.cpu = time.perf_counter(), time.process_time()
+    def reset(self) -> None:
+        """Discard the latencies recorded so far."""
+        self.latencies_ns: list[int] = []
+        self.started = time.perf_counter()
 
-    def end(self) -> None:
+    def stop(self) -> None:
         self.stopped = True
-
-    def figure(self) -> Figure:
-        seconds = time.perf_counter() - self.began
-        return Figure.of(self.latencies, seconds, self.errors,
-                         (time.process_time() - self.cpu) / seconds)
 
 
 class Connection(asyncio.Protocol):
-    """One request at a time, until the loop stops or the requests end."""
+    """An HTTP/1.1 connection with one request in flight."""
 
-    def __init__(self, loop: Loop) -> None:
-        self.loop = loop
-        self.pending = b""
-        self.began = 0
+    def __init__(self, round: Round) -> None:
+        self.round = round
+        self.buffer = b""
+        self.sent_ns = 0                        # 0 if no request is in flight
+
+    @staticmethod
+    def encode_put(key: str, value: bytes) -> bytes:
+        return (f"PUT /kv/{key} HTTP/1.1\r\nHost: {HOST}\r\n"
+                f"Content-Length: {len(value)}\r\n\r\n").encode() + value
+
+    @staticmethod
+    def encode_get(key: str) -> bytes:
+        return f"GET /kv/{key}?consistency=linearizable HTTP/1.1\r\nHost: {HOST}\r\n\r\n".encode()
+
+    @staticmethod
+    def encode_watch(prefix: str) -> bytes:
+        """Return all the bytes that open a watch on a new connection."""
+        return f"GET /watch?prefix={prefix} HTTP/1.1\r\nHost: {HOST}\r\n\r\n".encode()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
-        self.send()
+        self.send_next()
 
-    def send(self) -> None:
-        request = None if self.loop.stopped else next(self.loop.requests, None)
+    def send_next(self) -> None:
+        request = None if self.round.stopped else next(self.round.requests, None)
         if request is None:
-            self.began = 0
             self.transport.close()
         else:
-            self.began = time.perf_counter_ns()
-            self.transport.write(self.prepared(request))
+            self.sent_ns = time.perf_counter_ns()
+            self.write(request)
 
-    def prepared(self, request: bytes) -> bytes:
-        """As it goes out on this connection."""
-        return request
+    def write(self, request: bytes) -> None:
+        self.transport.write(request)
 
     def data_received(self, data: bytes) -> None:
-        if self.pending:
-            data = self.pending + data
+        self.buffer = data = self.buffer + data
         end = data.find(b"\r\n\r\n")
-        if end < 0 or len(data) < end + 4 + body_bytes(data, end):
-            self.pending = data
+        if end < 0:
             return
-        self.pending = b""
-        self.answered(data)
+        at = data.find(b"Content-Length:", 0, end)
+        length = int(data[at + 15:data.index(b"\r", at)]) if at >= 0 else 0
+        if len(data) >= end + 4 + length:
+            self.buffer = b""
+            self.complete(data.startswith(b"HTTP/1.1 2"))
 
-    def answered(self, data: bytes) -> None:
-        self.completed(data[9] == 0x32)         # the status of "HTTP/1.1 2xx"
-
-    def completed(self, well: bool) -> None:
-        self.loop.latencies.append(time.perf_counter_ns() - self.began)
-        self.loop.errors += not well
-        self.send()
+    def complete(self, succeeded: bool) -> None:
+        self.round.latencies_ns.append(time.perf_counter_ns() - self.sent_ns)
+        self.round.errors += not succeeded
+        self.sent_ns = 0
+        self.send_next()
 
     def connection_lost(self, error: Exception | None) -> None:
-        self.loop.errors += self.began != 0     # a request was under way
-        self.loop.open -= 1
-        if not self.loop.open:
-            self.loop.closed.set_result(None)
+        self.round.errors += bool(self.sent_ns or error)
+        self.round.open -= 1
+        if not self.round.open:
+            self.round.closed.set()
 
 
-def body_bytes(data: bytes, end: int) -> int:
-    at = data.lower().find(b"content-length:", 0, end)
-    return int(data[at + 15 : data.index(b"\r", at)]) if at >= 0 else 0
+async def drive(port: int, protocol: Callable[[Round], Connection], requests: Iterable[bytes],
+                clients: int, seconds: float, warmup: float = 0.0) -> Round:
+    """Send requests until they run out or the time is up. Raise RuntimeError if any failed."""
+    loop = asyncio.get_running_loop()
+    round = Round(requests, clients)
+    await asyncio.gather(*(loop.create_connection(lambda: protocol(round), HOST, port)
+                           for _ in range(clients)))
+    if warmup:
+        loop.call_later(warmup, round.reset)
+    loop.call_later(warmup + seconds, round.stop)
+    async with asyncio.timeout(warmup + seconds + GRACE_S):
+        await round.closed.wait()
+    if round.errors:
+        raise RuntimeError(f"{round.errors} requests to port {port} failed")
+    return round
 
 
-async def drive(port: int, clients: int, requests: Iterator[bytes], seconds: float,
-                protocol: Callable[[Loop], Connection] = Connection, warm: float = 0.0) -> Figure:
-    """`clients` connections share the requests, for at most `seconds` after `warm` of them."""
-    running = asyncio.get_running_loop()
-    loop = Loop(requests, clients)
-    connect = partial(running.create_connection, lambda: protocol(loop), HOST, port)
-    await asyncio.gather(*(connect() for _ in range(clients)))
-    if warm:
-        running.call_later(warm, loop.begin)
-    running.call_later(warm + seconds, loop.end)
-    await asyncio.wait_for(loop.closed, seconds + GRACE_S / 2)
-    return loop.figure()
+def measure(port: int, protocol: type[Connection], load: Load) -> Sample:
+    """Run one round of puts or gets."""
+    value = load.value
+    requests = [protocol.encode_put(key, value) if load.operation == "put"
+                else protocol.encode_get(key) for key in load.keys]
+    round = uvloop.run(drive(port, protocol, cycle(requests), load.clients, load.seconds, WARMUP_S))
+    return Sample.of(round.latencies_ns, time.perf_counter() - round.started)
 
 
-def preload(port: int, load: Load, clients: int = 64, seconds: float = 60.0) -> None:
-    """Puts every key once."""
-    requests = Load("put", clients, seconds, load.keys, load.value_bytes).requests()
-    figure = uvloop.run(drive(port, clients, iter(requests), seconds))
-    if figure.errors or figure.requests < load.keys:
-        raise RuntimeError(f"preload: {figure.requests} of {load.keys}, {figure.errors} errors")
-
-
-def run(protocol: Callable[[Loop], Connection],
-        requests: Callable[[Load], Iterable[bytes]]) -> None:
-    parser = argparse.ArgumentParser(description="A closed loop; prints one line of JSON.")
-    parser.add_argument("--port", type=int, required=True)
-    parser.add_argument("--op", default="put")
-    parser.add_argument("--clients", type=int, default=64)
-    parser.add_argument("--seconds", type=float, default=3.0)
-    parser.add_argument("--keys", type=int, default=10_000)
-    parser.add_argument("--value-bytes", type=int, default=256)
-    options = vars(parser.parse_args())
-    port = options.pop("port")
-    load = Load(**options)
-    print(json.dumps(asdict(uvloop.run(
-        drive(port, load.clients, cycle(requests(load)), load.seconds, protocol, WARM_S)))))
-
-
-if __name__ == "__main__":
-    run(Connection, Load.requests)
+def preload(port: int, protocol: type[Connection], items: Iterable[tuple[str, bytes]],
+            seconds: float = 600.0) -> None:
+    """Put every item once."""
+    requests = (protocol.encode_put(key, value) for key, value in items)
+    if uvloop.run(drive(port, protocol, requests, 64, seconds)).stopped:
+        raise TimeoutError(f"preloading took more than {seconds:g} s")

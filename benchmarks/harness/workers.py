@@ -1,109 +1,94 @@
-"""Nodes of a cluster inside processes that take orders: a program of benchmarks/ in each.
+"""Runs a cluster whose nodes are embedded in worker processes, with the load inside the leader.
 
-Such a program prints {"leader": id}, and then answers each line of its input, a Load, with a line:
-{"leader": id, "figure": a Figure, ...}. It ends with its input.
+Workers exchange lines of JSON on stdin and stdout. A worker prints {"leader": id} when it is ready,
+responds to each Load with {"leader": id, "sample": {...}} or {"leader": id, "error": "..."}, and
+exits at the end of its input.
 """
 
 import json
 import subprocess
 import sys
-from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
 from threading import Timer
 from typing import Any, Self
 
-from benchmarks.client import Load
-from benchmarks.common import Figure
+from benchmarks.harness.load import Load
+from benchmarks.harness.program import ROOT
+from benchmarks.harness.sample import Sample
+from tests.support.cluster import Cluster
 
-START_S = 20.0
+RESPONSE_S = 45.0       # in addition to the duration of the load
 STOP_S = 10.0
-TRIES = 5
-ERRORS = 10             # so many different ones are told
+ATTEMPTS = 5
 
 
-class Children:
-    """The processes of these commands, by node; orders go to the one that leads."""
+class Workers:
+    """One process per node, each running `python -m MODULE ARGUMENTS`."""
 
-    def __init__(self, commands: dict[int, list[str]], directory: Path) -> None:
-        self.commands = commands
-        self.directory = directory
-        self.children: dict[int, subprocess.Popen[str]] = {}
+    def __init__(self, module: str, arguments: Mapping[int, Sequence[str]]) -> None:
+        self.module = module
+        self.arguments = arguments
+        self.processes: dict[int, subprocess.Popen[str]] = {}
 
     def __enter__(self) -> Self:
-        for i, command in self.commands.items():
-            self.children[i] = subprocess.Popen(
-                command, cwd=self.directory, text=True, stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE)
         try:
-            self.leader = max(self._read(i, START_S)["leader"] for i in self.children)
+            for node, arguments in self.arguments.items():
+                self.processes[node] = subprocess.Popen(
+                    [sys.executable, "-m", self.module, *arguments], cwd=ROOT, text=True,
+                    stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+            self.leader = max(self._read(node, RESPONSE_S)["leader"] for node in self.processes)
         except BaseException:
             self.__exit__()
             raise
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Each child ends with its input, or is killed."""
-        for child in self.children.values():
+        for process in self.processes.values():
+            assert process.stdin
             with suppress(BrokenPipeError):
-                assert child.stdin
-                child.stdin.close()
-        for child in self.children.values():
-            try:
-                child.wait(STOP_S)
-            except subprocess.TimeoutExpired:
-                child.kill()
-                child.wait()
-            assert child.stdout
-            child.stdout.close()
+                process.stdin.close()
+        for process in self.processes.values():
+            with process:
+                with suppress(subprocess.TimeoutExpired):
+                    process.wait(STOP_S)
+                process.kill()
 
-    def _read(self, i: int, seconds: float) -> dict[str, Any]:
-        child = self.children[i]
-        watchdog = Timer(seconds, child.kill)
+    def measure(self, load: Load) -> Sample:
+        return Sample(**self.request(load)["sample"])
+
+    def request(self, load: Load) -> dict[str, Any]:
+        """Run one round in the leader's process. Repeat it if the leader changed meanwhile."""
+        for _ in range(ATTEMPTS):
+            print(json.dumps(asdict(load)), file=self.processes[self.leader].stdin, flush=True)
+            response = self._read(self.leader, load.seconds + RESPONSE_S)
+            if response["leader"] != self.leader:
+                print(f"{self.module}: the leader changed; repeating the round", file=sys.stderr)
+                self.leader = response["leader"]
+            elif "error" in response:
+                raise RuntimeError(f"{self.module}: {response['error']}")
+            else:
+                return response
+        raise RuntimeError(f"{self.module}: the leader changed in all {ATTEMPTS} attempts")
+
+    def _read(self, node: int, seconds: float) -> dict[str, Any]:
+        process = self.processes[node]
+        assert process.stdout
+        watchdog = Timer(seconds, process.kill)
         watchdog.start()
         try:
-            assert child.stdout
-            line = child.stdout.readline()
+            line = process.stdout.readline()
         finally:
             watchdog.cancel()
         if not line:
-            raise RuntimeError(f"node {i} ended with {child.wait()} or was killed: no answer")
-        answer: dict[str, Any] = json.loads(line)
-        return answer
+            raise RuntimeError(f"node {node} exited with status {process.wait()} before responding")
+        return dict(json.loads(line))
 
-    def measure(self, load: Load) -> Figure:
-        return Figure(**self.ask(load)["figure"])
 
-    def measure_again(self, load: Load) -> Figure:
-        """For a peer that may lose its leader under load: only a round without a change counts."""
-        for _ in range(TRIES):
-            answer = self._order(self.leader, json.dumps(asdict(load)), load.seconds + START_S)
-            if answer["leader"] == self.leader:
-                return Figure(**answer["figure"])
-            print("The peer's leader changed under load: the round is repeated.", file=sys.stderr)
-            self.leader = answer["leader"]
-        raise RuntimeError(f"The peer's leader changed in each of {TRIES} rounds.")
-
-    def ask(self, load: Load) -> dict[str, Any]:
-        """What the leader's process answers. An open loop has its figure whatever went wrong."""
-        answer = self._order(self.leader, json.dumps(asdict(load)), load.seconds + START_S)
-        answer["changed"] = answer["leader"] != self.leader or bool(answer.get("terms"))
-        if answer["changed"] or answer.get("errors"):
-            errors = Counter(answer.get("errors", {})).most_common(ERRORS)
-            answer["trouble"] = "\n".join([
-                "The leader changed under load." if answer["changed"] else "Calls were refused.",
-                *(f"{count:,} calls got {error}." for error, count in errors), *self.accounts()])
-            if not load.rate:
-                raise RuntimeError(answer["trouble"])
-            print(answer["trouble"], file=sys.stderr)
-        return answer
-
-    def accounts(self) -> Iterator[str]:
-        """What the nodes say of themselves, if their program can be asked."""
-        return iter(())
-
-    def _order(self, i: int, line: str, seconds: float = START_S) -> dict[str, Any]:
-        print(line, file=self.children[i].stdin, flush=True)
-        return self._read(i, seconds)
+def engines(directory: Path, strategy: str, nodes: int = 3) -> Workers:
+    """Return workers that each embed a dengine Engine."""
+    configured = Cluster(directory, nodes, strategy).nodes
+    return Workers("benchmarks.harness.engine_node",
+                   {i: [str(node.config)] for i, node in configured.items()})

@@ -1,88 +1,115 @@
-"""A cluster of etcd on loopback, from Debian's package `etcd-server`, as it is configured there.
+"""Runs an etcd cluster on loopback with default settings, which fsync every write."""
 
-It syncs each write before it answers, as DiskFirst does.
-"""
-
+import json
+import os
 import re
 import shutil
 import subprocess
 from base64 import b64encode
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
+from typing import Any, NamedTuple, Self
 
-from benchmarks import client
-from benchmarks.client import HOST, Load
-from benchmarks.common import Figure
-from tests.support.cluster import eventually, free_ports, request
+from benchmarks.harness.load import HOST
+from benchmarks.rivals.grpc import GrpcConnection
+from tests.support.cluster import Answer, eventually, free_ports, request
 
-START_S = 20.0
-STOP_S = 10.0
-
-
-@dataclass(frozen=True)
-class Gateway(Load):
-    """The same work for etcd's JSON gateway. A key's name is itself base64, of six bytes."""
-
-    @property
-    def method(self) -> str:
-        return "POST"
-
-    def path(self, key: str) -> str:
-        return f"/v3/kv/{'put' if self.op == 'put' else 'range'}"
-
-    def body(self, key: str) -> str:
-        if self.op == "put":
-            return f'{{"key":"{key}","value":"{b64encode(self.value.encode()).decode()}"}}'
-        return f'{{"key":"{key}","serializable":{str(self.op == "serializable").lower()}}}'
+WAIT_S = 30.0
 
 
-def version() -> str:
-    """"" where there is none."""
-    if not shutil.which("etcd"):
-        return ""
-    said = subprocess.run(["etcd", "--version"], capture_output=True, text=True, timeout=STOP_S,
-                          check=True).stdout
-    return re.findall(r"etcd Version: (\S+)", said)[0]
+class Binary(NamedTuple):
+    path: str
+    version: str
 
 
-@contextmanager
-def etcd(directory: Path, nodes: int = 3) -> Iterator[int]:
-    """The port of the leader, for gRPC and for JSON alike."""
-    peers, ports = free_ports(nodes), free_ports(nodes)
-    initial = ",".join(f"n{i}=http://{HOST}:{port}" for i, port in enumerate(peers))
-    with ExitStack() as stack:
-        for i, (peer, port) in enumerate(zip(peers, ports, strict=True)):
-            log = stack.enter_context((directory / f"etcd{i}.log").open("wb"))
-            process = subprocess.Popen(
-                ["etcd", "--name", f"n{i}", "--data-dir", str(directory / f"etcd{i}"),
-                 "--listen-peer-urls", f"http://{HOST}:{peer}",
-                 "--initial-advertise-peer-urls", f"http://{HOST}:{peer}",
-                 "--listen-client-urls", f"http://{HOST}:{port}",
-                 "--advertise-client-urls", f"http://{HOST}:{port}",
-                 "--initial-cluster", initial, "--logger", "zap"],
-                stdout=log, stderr=log)
-            stack.callback(process.wait, STOP_S)
-            stack.callback(process.kill)
+@cache
+def newest() -> Binary | None:
+    """Return the newest etcd among $ETCD and all directories of $PATH, or None if there is none."""
+    paths = [shutil.which("etcd", path=directory) for directory in os.get_exec_path()]
+    if extra := os.environ.get("ETCD"):
+        if not shutil.which(extra):
+            raise SystemExit(f"ETCD={extra} is not an executable; set it to an etcd binary")
+        paths.insert(0, shutil.which(extra))
+    found = []
+    for path in dict.fromkeys(os.path.realpath(path) for path in paths if path):
+        output = subprocess.run([path, "--version"], capture_output=True, text=True,
+                                timeout=WAIT_S, check=False).stdout
+        if match := re.search(r"etcd Version: ((\d+)\.(\d+)\.(\d+)(\S*))", output):
+            is_release = not match[5]
+            found.append(([*map(int, match.group(2, 3, 4)), is_release], Binary(path, match[1])))
+    return max(found)[1] if found else None
 
+
+class Etcd:
+    """A cluster with the same methods as harness.servers.Dengine. Nodes are numbered from 1."""
+
+    protocol = GrpcConnection
+
+    def __init__(self, directory: Path, nodes: int = 3) -> None:
+        directory.mkdir(parents=True)
+        self.directory = directory
+        self.ports = dict(enumerate(free_ports(nodes), 1))
+        self.peer_urls = {i: f"http://{HOST}:{port}" for i, port in enumerate(free_ports(nodes), 1)}
+        self.processes: dict[int, subprocess.Popen[bytes]] = {}
+
+    def __enter__(self) -> Self:
+        try:
+            self.start(*self.ports)
+            self.wait_leader()
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.kill(*self.processes)
+
+    def start(self, *nodes: int) -> None:
+        binary = newest()
+        assert binary is not None
+        members = ",".join(f"n{i}={url}" for i, url in self.peer_urls.items())
+        for i in nodes:
+            url, peer_url = f"http://{HOST}:{self.ports[i]}", self.peer_urls[i]
+            with (self.directory / f"n{i}.log").open("ab") as log:
+                self.processes[i] = subprocess.Popen(
+                    [binary.path, "--name", f"n{i}", "--data-dir", self.directory / f"n{i}",
+                     "--listen-peer-urls", peer_url, "--initial-advertise-peer-urls", peer_url,
+                     "--listen-client-urls", url, "--advertise-client-urls", url,
+                     "--initial-cluster", members, "--logger", "zap"], stdout=log, stderr=log)
+
+    def kill(self, *nodes: int) -> None:
+        for i in nodes:
+            with self.processes.pop(i) as process:
+                process.kill()
+
+    def alive(self) -> list[int]:
+        return list(self.processes)
+
+    def pid(self, node: int) -> int:
+        return self.processes[node].pid
+
+    def wait_leader(self) -> int:
         def leader() -> int:
-            for port in ports:
-                said = request(port, "POST", "/v3/maintenance/status", b"{}")
-                if said.status != 200:
-                    return 0
-                if said.json.get("leader") == said.json["header"]["member_id"]:
-                    return port
-            return 0
+            statuses = {i: self._status(i) for i in self.processes}
+            return next((i for i, status in statuses.items()
+                         if status and status.get("leader") == status["header"]["member_id"]), 0)
 
-        yield eventually("etcd's leader", leader, START_S)
+        return eventually("etcd elects a leader", leader, WAIT_S)
 
+    def leader_port(self) -> int:
+        return self.ports[self.wait_leader()]
 
-def native(port: int, load: Load) -> Figure:
-    """By gRPC."""
-    return client.measured(client.bundled(Path(__file__).with_name("grpc.py"), port, load), load)
+    def wait_caught_up(self, node: int) -> None:
+        """Wait until the node has acknowledged a write, which it does only after applying it."""
+        eventually("etcd catches up", lambda: self.put(node, "k", "v", 1.0).status == 200, WAIT_S)
 
+    def put(self, node: int, key: str, value: str, timeout: float) -> Answer:
+        """Put a key through the JSON gateway."""
+        body = {"key": b64encode(key.encode()).decode(),
+                "value": b64encode(value.encode()).decode()}
+        return request(self.ports[node], "POST", "/v3/kv/put", json.dumps(body).encode(),
+                       timeout=timeout)
 
-def gateway(port: int, load: Load) -> Figure:
-    """By JSON over HTTP/1.1."""
-    return client.measure(port, Gateway(**vars(load)))
+    def _status(self, node: int) -> dict[str, Any]:
+        response = request(self.ports[node], "POST", "/v3/maintenance/status", b"{}", timeout=1.0)
+        return response.json if response.status == 200 else {}

@@ -1,20 +1,20 @@
-"""Records what a cluster answers over HTTP to closed-loop sessions, for the checkers of histories.
+"""Records a history of concurrent HTTP operations on a cluster, for the consistency checkers.
 
-    python -m benchmarks.history_client --node 1=127.0.0.1:8081 --node 2=127.0.0.1:8082 \\
+    python -m tests.check.history_client --node 1=127.0.0.1:8081 --node 2=127.0.0.1:8082 \\
         --out history.ndjson --seconds 30
 
-It decides what is asked: reads of each policy at each node, puts of unique values, compare-and-swap
-by If-Match, deletes; some given up at once, all others after 100 to 200 ms; repeated elsewhere
-where that is safe. And it decides how an answer is written down: whoever gives up a write does not
-know its outcome. It knows a node only by its port and does not know what is done to the cluster.
+Closed-loop sessions send reads of every consistency level to every node, puts of unique values,
+compare-and-swap with If-Match, and deletes. A few operations are abandoned almost at once, and the
+rest time out after 100 to 200 ms. An abandoned write is recorded with an unknown outcome. An
+operation is retried, on a random node, only where that is safe. The recorder knows only the nodes'
+addresses, and nothing about injected faults.
 
-What limits it: one core of Python, about 15,000 operations a second.
+One core of Python limits it to about 15,000 operations per second.
 """
 
 import argparse
 import asyncio
 import random
-import sys
 import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -24,20 +24,18 @@ from typing import Any, cast
 
 import uvloop
 
-if not __package__:
-    sys.path[0] = str(Path(__file__).resolve().parent.parent)
 from tests.check.history import ANY, Operation, Writer
 
-GIVE_UP_NS = (100_000_000, 200_000_000)
-HURRIED = 0.02          # of the operations are given up at once, so that some outcomes are unknown
-HURRIED_S = 0.002
-SWEEP_S = 0.005         # how exactly other operations are given up
+TIMEOUT_NS = (100_000_000, 200_000_000)
+ABANDON_SHARE = 0.02    # of operations are abandoned early, so that some outcomes are unknown
+ABANDON_S = 0.002
+SWEEP_S = 0.005         # how often timeouts are checked
 PAUSE_S = (0.02, 0.05)  # after a refused connection
 CONNECT_S = 1.0
-STALL_S = 60.0          # without an answer: the recording ends
-PROBE_S = 10.0          # to learn the revision at the beginning
-KEY_OPERATIONS = 1000   # then a fresh key takes its place: a search can hold so many
-KEY_CLIENTS = 10        # that share a key
+STALL_S = 60.0          # the recording ends after this long without a response
+PROBE_S = 10.0          # timeout for reading the initial revision
+KEY_OPERATIONS = 1000   # per key, which is as many as the linearizability search can handle
+KEY_CLIENTS = 10        # sessions that share a key
 RETRIES = 3
 POLICIES = ("linearizable", "lease", "eventual")
 KINDS, WEIGHTS = ("get", "put", "cas", "delete"), (55, 25, 14, 6)
@@ -46,11 +44,11 @@ Endpoints = Mapping[int, tuple[str, int]]       # node -> host, port
 
 @dataclass
 class Totals:
-    """What was recorded. Unexpected answers are faults of the server or of this client."""
+    """Counts of a recording. An unexpected response is a bug in the server or in this client."""
 
     operations: int = 0
     seconds: float = 0.0
-    outcomes: Counter[str] = field(default_factory=Counter)     # "put unknown" -> number
+    outcomes: Counter[str] = field(default_factory=Counter)     # "put unknown" -> count
     unexpected: list[str] = field(default_factory=list)
     stalled: bool = False
 
@@ -72,12 +70,12 @@ class Totals:
 
 @dataclass
 class Key:
-    """A key in use; when it has had its operations, another name takes its place."""
+    """A key in use. It gets a new name after KEY_OPERATIONS operations."""
 
     group: str
     generation: int = 0
     used: int = 0
-    mod: int = 0            # the mod_revision heard last
+    mod: int = 0            # the last mod_revision seen
 
     @property
     def name(self) -> str:
@@ -90,12 +88,12 @@ class Key:
         return self.name
 
 
-# ---------------------------------------------------------------- requests and answers
+# ---------------------------------------------------------------- requests and responses
 CONDITIONS = {0: "If-None-Match: *\r\n", ANY: "If-Match: *\r\n"}
 
 
-def request(op: Operation) -> bytes:
-    """Puts and swaps go by PUT with a raw body; keys and values are plain ASCII."""
+def encode_request(op: Operation) -> bytes:
+    """Encode an operation. Puts and swaps use PUT with a raw body. Keys and values are ASCII."""
     if op.kind == "get":
         return f"GET /kv/{op.key}?consistency={op.policy} HTTP/1.1\r\nHost: h\r\n\r\n".encode()
     condition = ""
@@ -107,7 +105,7 @@ def request(op: Operation) -> bytes:
 
 
 def number(data: bytes, before: bytes) -> int:
-    """The decimal number behind `before`; 0: not there."""
+    """Return the decimal number that follows `before`, or 0 if there is none."""
     at = data.find(before)
     if at < 0:
         return 0
@@ -122,8 +120,8 @@ def is_complete(data: bytes) -> bool:
     return end >= 0 and len(data) >= end + 4 + number(data[:end], b"Content-Length: ")
 
 
-def take_answer(op: Operation, data: bytes) -> bool:
-    """Writes into the operation what it was answered; False: no answer that is expected."""
+def parse_response(op: Operation, data: bytes) -> bool:
+    """Store the response's result in `op`. Return False if the response is unexpected."""
     status = data[9:12]
     op.outcome = "unknown"
     if status == b"200":
@@ -146,8 +144,8 @@ def take_answer(op: Operation, data: bytes) -> bool:
     if status == b"503":
         if op.kind == "get" or b'"not_proposed"' in data or b'"too_many_connections"' in data:
             op.outcome = "refused"
-        return True                             # stopped: a write may have been proposed
-    if status == b"507":                        # the disks are full: it was not proposed
+        return True                             # a stopping node may have proposed the write
+    if status == b"507":                        # disk full: the write was not proposed
         op.outcome = "refused"
         return True
     return status == b"504"
@@ -155,7 +153,7 @@ def take_answer(op: Operation, data: bytes) -> bool:
 
 # ---------------------------------------------------------------- connections and sessions
 class Link(asyncio.Protocol):
-    """One connection of one session to one node; at most one request is under way."""
+    """A session's connection to one node, with at most one request in flight."""
 
     def __init__(self, session: "Session", node: int) -> None:
         self.session, self.node = session, node
@@ -169,14 +167,14 @@ class Link(asyncio.Protocol):
     def send(self, op: Operation) -> None:
         self.op = op
         op.life = self.life
-        data = request(op)
+        data = encode_request(op)
         op.start = time.monotonic_ns()
         self.transport.write(data)
 
     def data_received(self, data: bytes) -> None:
         now = time.monotonic_ns()
         if self.op is None:
-            return                              # it was given up
+            return                              # the operation was abandoned
         if self.pending:
             data = self.pending + data
         if not is_complete(data):
@@ -187,44 +185,44 @@ class Link(asyncio.Protocol):
         op.end = now
         if b"\r\nConnection: close\r\n" in data:
             self.session.drop(self)
-        self.session.answered(op, data)
+        self.session.on_response(op, data)
 
     def connection_lost(self, error: Exception | None) -> None:
         self.session.drop(self)
         op, self.op = self.op, None
         if op is not None:
-            self.session.given_up(op)
+            self.session.record_unknown(op)
 
 
 class Session:
-    """A client: one operation at a time, at any node, under a new name after an unknown one."""
+    """A client with one operation at a time. It takes a new process ID after an unknown outcome."""
 
     def __init__(self, recorder: "Recorder", process: int, keys: Sequence[Key]) -> None:
         self.recorder, self.process, self.keys = recorder, process, keys
         self.rng = random.Random(f"{recorder.seed}-{process}")
         self.links: dict[int, Link] = {}
-        self.link: Link | None = None           # on which an operation is under way
+        self.link: Link | None = None           # the connection with an operation in flight
         self.deadline = 0
         self.key = keys[0]
-        self.repeat: Operation | None = None
+        self.to_retry: Operation | None = None
         self.retries = 0
         self.connecting: asyncio.Task[None] | None = None
 
-    def begin(self) -> None:
-        """The next operation, or the end."""
+    def start_next(self) -> None:
+        """Start the next operation, or stop if the recording has finished."""
         if self.recorder.finished:
             self.stop()
-            self.recorder.ended()
+            self.recorder.session_ended()
             return
         node = self.rng.choice(self.recorder.nodes)
         link = self.links.get(node)
         if link is None:
             self.connecting = asyncio.get_running_loop().create_task(self.connect(node))
         else:
-            self.ask(link)
+            self.send(link)
 
     def stop(self) -> None:
-        """Nothing is recorded any more."""
+        """End the recording and close the connections."""
         self.recorder.finished = True
         for link in self.links.values():
             link.op = None
@@ -236,37 +234,37 @@ class Session:
         try:
             async with asyncio.timeout(CONNECT_S):
                 _, link = await loop.create_connection(lambda: Link(self, node), host, port)
-        except OSError:                         # TimeoutError is one
-            loop.call_later(self.rng.uniform(*PAUSE_S), self.begin)
+        except OSError:                         # includes TimeoutError
+            loop.call_later(self.rng.uniform(*PAUSE_S), self.start_next)
             return
         self.links[node] = link
         if self.recorder.finished:
-            self.begin()
+            self.start_next()
         else:
-            self.ask(link)
+            self.send(link)
 
-    def ask(self, link: Link) -> None:
+    def send(self, link: Link) -> None:
         op = self.next_operation()
         op.node = link.node
         self.link = link
-        if link.transport.is_closing():         # its end is not yet reported
+        if link.transport.is_closing():         # connection_lost has not been called yet
             self.drop(link)
-            self.repeat = op
-            asyncio.get_running_loop().call_soon(self.begin)
+            self.to_retry = op
+            asyncio.get_running_loop().call_soon(self.start_next)
             return
         link.send(op)
-        self.deadline = op.start + self.rng.randint(*GIVE_UP_NS)
-        if self.rng.random() < HURRIED:
+        self.deadline = op.start + self.rng.randint(*TIMEOUT_NS)
+        if self.rng.random() < ABANDON_SHARE:
             asyncio.get_running_loop().call_later(
-                self.rng.uniform(0, HURRIED_S), self.give_up, op)
+                self.rng.uniform(0, ABANDON_S), self.abandon, op)
 
     def next_operation(self) -> Operation:
-        rng, again = self.rng, self.repeat
-        self.repeat = None
+        rng, previous = self.rng, self.to_retry
+        self.to_retry = None
         op = Operation(process=self.process, kind="get", key="", start=0, end=0, outcome="unknown")
-        if again is not None:
+        if previous is not None:
             op.kind, op.key, op.policy, op.expect = (
-                again.kind, again.key, again.policy, again.expect)
+                previous.kind, previous.key, previous.policy, previous.expect)
         else:
             self.key = rng.choice(self.keys)
             op.key = self.key.take()
@@ -281,25 +279,25 @@ class Session:
             op.value = self.recorder.new_value()
         return op
 
-    def answered(self, op: Operation, data: bytes) -> None:
-        if not take_answer(op, data):
+    def on_response(self, op: Operation, data: bytes) -> None:
+        if not parse_response(op, data):
             op.outcome, op.revision, op.mod = "unknown", 0, 0
             self.recorder.totals.unexpected.append(f"{op.kind}: {data[:300]!r}")
-        told = op.mod or (op.kind != "get" and op.outcome == "ok")
-        if told and op.key == self.key.name:
+        has_revision = op.mod or (op.kind != "get" and op.outcome == "ok")
+        if has_revision and op.key == self.key.name:
             self.key.mod = 0 if op.kind == "delete" else op.mod or op.revision
         self.finish(op)
 
-    def give_up(self, op: Operation) -> None:
-        """The connection is closed under the operation, if it is still under way."""
+    def abandon(self, op: Operation) -> None:
+        """Abort the operation's connection if the operation is still in flight."""
         link = self.link
         if link is not None and link.op is op:
             link.op = None
             self.drop(link)
             link.transport.abort()
-            self.given_up(op)
+            self.record_unknown(op)
 
-    def given_up(self, op: Operation) -> None:
+    def record_unknown(self, op: Operation) -> None:
         op.end = time.monotonic_ns()
         op.outcome = "unknown"
         self.finish(op)
@@ -310,15 +308,15 @@ class Session:
             self.process = self.recorder.new_process()
         safe = op.outcome == "refused" or (op.kind == "get" and op.outcome == "unknown")
         self.retries = self.retries + 1 if safe else 0
-        room = op.key == self.key.name and self.key.used < KEY_OPERATIONS
-        if safe and self.retries <= RETRIES and room:
+        key_has_capacity = op.key == self.key.name and self.key.used < KEY_OPERATIONS
+        if safe and self.retries <= RETRIES and key_has_capacity:
             self.key.used += 1
-            self.repeat = op
+            self.to_retry = op
         self.recorder.add(op)
-        if op.outcome == "refused":             # nobody leads: do not ask in a tight loop
-            asyncio.get_running_loop().call_later(self.rng.uniform(*PAUSE_S), self.begin)
+        if op.outcome == "refused":             # no leader: back off
+            asyncio.get_running_loop().call_later(self.rng.uniform(*PAUSE_S), self.start_next)
         else:
-            self.begin()
+            self.start_next()
 
     def drop(self, link: Link) -> None:
         if self.links.get(link.node) is link:
@@ -326,7 +324,7 @@ class Session:
 
 
 class Recorder:
-    """What all sessions share: keys, names, the file, the end."""
+    """The state that all sessions share: keys, process IDs, the output and the stop condition."""
 
     def __init__(self, endpoints: Endpoints, writer: Writer, seed: int,
                  policies: Sequence[str], lives: Mapping[int, int] | None) -> None:
@@ -337,43 +335,43 @@ class Recorder:
         self.finished = False
         self.values = self.links = 0
         self.operations: int | None = None
-        self.heard = time.monotonic()
+        self.last_response = time.monotonic()
 
     async def run(self, clients: int, keys: int, seconds: float | None,
                   operations: int | None) -> Totals:
         groups = -(-clients // KEY_CLIENTS)
         each = max(1, keys // groups)
         shared = [[Key(f"h{self.seed}-{g}-{k}") for k in range(each)] for g in range(groups)]
-        self.operations, self.processes, self.left = operations, clients, clients
-        began = self.heard = time.monotonic()
+        self.operations, self.processes, self.running = operations, clients, clients
+        started = self.last_response = time.monotonic()
         self.end = asyncio.get_running_loop().create_future()
         sessions = [Session(self, i, shared[i // KEY_CLIENTS]) for i in range(clients)]
         for session in sessions:
-            session.begin()
+            session.start_next()
         try:
-            await self.until_end(sessions, began, seconds)
+            await self.until_end(sessions, started, seconds)
         finally:
             for session in sessions:
                 session.stop()
-        self.totals.seconds = time.monotonic() - began
+        self.totals.seconds = time.monotonic() - started
         return self.totals
 
-    async def until_end(self, sessions: Sequence[Session], began: float, seconds: float | None
-                        ) -> None:
+    async def until_end(self, sessions: Sequence[Session], started: float,
+                        seconds: float | None) -> None:
         while not self.end.done():
             await asyncio.wait([self.end], timeout=SWEEP_S)
             now = time.monotonic()
-            self.totals.stalled = now - self.heard > STALL_S
-            if self.totals.stalled or (seconds is not None and now - began >= seconds):
+            self.totals.stalled = now - self.last_response > STALL_S
+            if self.totals.stalled or (seconds is not None and now - started >= seconds):
                 self.finished = True
             for session in sessions:
                 if session.link is not None and session.deadline < now * 1e9:
                     op = session.link.op
                     if op is not None:
-                        session.give_up(op)
+                        session.abandon(op)
 
     def life(self, node: int) -> int:
-        """If nobody tells when a node was restarted, each connection is a life of its own."""
+        """Return the node's incarnation. Without `lives`, each connection counts as a new one."""
         self.links += 1
         return self.links if self.lives is None else self.lives[node]
 
@@ -390,18 +388,18 @@ class Recorder:
         self.totals.operations += 1
         self.totals.outcomes[f"{op.kind} {op.outcome}"] += 1
         if op.outcome != "unknown":
-            self.heard = time.monotonic()
+            self.last_response = time.monotonic()
         if self.operations is not None and self.totals.operations >= self.operations:
             self.finished = True
 
-    def ended(self) -> None:
-        self.left -= 1
-        if not self.left and not self.end.done():
+    def session_ended(self) -> None:
+        self.running -= 1
+        if not self.running and not self.end.done():
             self.end.set_result(None)
 
 
-async def revision_now(endpoints: Endpoints) -> int | None:
-    """The store's revision, by a linearizable read of a key that nobody has."""
+async def current_revision(endpoints: Endpoints) -> int | None:
+    """Return the store's revision from a linearizable read of a missing key, or None on timeout."""
     op = Operation(process=0, kind="get", key="no-such-key", policy="linearizable",
                    start=0, end=0, outcome="unknown")
     deadline = time.monotonic() + PROBE_S
@@ -410,14 +408,14 @@ async def revision_now(endpoints: Endpoints) -> int | None:
             try:
                 async with asyncio.timeout(CONNECT_S):
                     reader, writer = await asyncio.open_connection(host, port)
-                    writer.write(request(op))
+                    writer.write(encode_request(op))
                     data = b""
                     while not is_complete(data) and (more := await reader.read(65536)):
                         data += more
                     writer.transport.abort()
             except OSError:
                 continue
-            if take_answer(op, data) and op.outcome == "missing":
+            if parse_response(op, data) and op.outcome == "missing":
                 return op.revision
         await asyncio.sleep(PAUSE_S[1])
     return None
@@ -429,18 +427,18 @@ async def record(
     policies: Sequence[str] = POLICIES, lives: Mapping[int, int] | None = None,
     alone: bool = False,
 ) -> Totals:
-    """Drives the cluster until `seconds` have passed or `operations` are recorded.
+    """Record a history until `seconds` have passed or `operations` are recorded.
 
-    `keys` are in use at a time; their names contain `seed`: two recordings of one cluster need two.
-    `lives[node]` is read at each connection; whoever ends a process raises it before he starts the
-    next one, and the checker then knows more. `alone`: nobody else writes meanwhile, and no earlier
-    write is still on its way, so that each revision must belong to this history.
+    `keys` is the number of keys in use at a time. Their names contain `seed`, so two recordings of
+    one cluster need different seeds. `lives[node]` is the node's incarnation, read on each connect.
+    Increment it before restarting the node, which allows stricter checks. Set `alone` if there are
+    no other writers and no earlier writes in flight: every revision must then be in this history.
     """
     if seconds is None and operations is None:
-        raise ValueError("how long? seconds or operations")
-    base = await revision_now(endpoints) if alone else None
-    with Writer(path, base, seed=seed, clients=clients, keys=keys, nodes=sorted(endpoints)) as to:
-        recorder = Recorder(endpoints, to, seed, policies, lives)
+        raise ValueError("either seconds or operations is required")
+    base = await current_revision(endpoints) if alone else None
+    with Writer(path, base, seed=seed, clients=clients, keys=keys, nodes=sorted(endpoints)) as out:
+        recorder = Recorder(endpoints, out, seed, policies, lives)
         return await recorder.run(clients, keys, seconds, operations)
 
 
@@ -456,7 +454,7 @@ def main() -> None:
     add("--seed", type=int, default=1)
     options = parser.parse_args()
     if options.seconds is None and options.operations is None:
-        parser.error("--seconds or --operations")
+        parser.error("either --seconds or --operations is required")
     endpoints = {}
     for node in options.node:
         name, _, address = node.partition("=")

@@ -1,0 +1,1 @@
+"""Shared benchmark code: options, load generators, worker processes and statistics."""

@@ -1,0 +1,54 @@
+"""Starts a dengine cluster and an etcd cluster side by side, with the same durability."""
+
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+from benchmarks.harness.load import Connection
+from benchmarks.rivals import etcd
+from tests.support.cluster import Cluster
+
+
+class Dengine(Cluster):
+    """A DiskFirst cluster, with the same methods as rivals.etcd.Etcd."""
+
+    protocol = Connection
+
+    def __init__(self, directory: Path, nodes: int = 3) -> None:
+        super().__init__(directory, nodes, "DiskFirst")
+
+    def leader_port(self) -> int:
+        return self.nodes[self.wait_leader()].http
+
+    def pid(self, node: int) -> int:
+        process = self.nodes[node].process
+        assert process is not None
+        return process.pid
+
+
+Server = Dengine | etcd.Etcd
+
+
+def available() -> dict[str, type[Server]]:
+    """Return dengine's cluster class, and etcd's if it is installed."""
+    return {"dengine": Dengine, "etcd": etcd.Etcd} if etcd.newest() else {"dengine": Dengine}
+
+
+def versions() -> dict[str, str]:
+    binary = etcd.newest()
+    return {"etcd": binary.version} if binary else {}
+
+
+def title(text: str) -> str:
+    """Append etcd's version to the title of a table."""
+    return text + "".join(f" ({name} {version})" for name, version in versions().items())
+
+
+@contextmanager
+def running(directory: Path) -> Iterator[dict[str, Server]]:
+    """Run three nodes of every available system."""
+    with ExitStack() as stack:
+        clusters = {name: kind(directory / name) for name, kind in available().items()}
+        for cluster in clusters.values():
+            stack.enter_context(cluster)
+        yield clusters

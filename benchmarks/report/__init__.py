@@ -1,0 +1,1 @@
+"""The published figures with their goals, rendered as tables and a chart."""

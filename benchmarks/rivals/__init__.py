@@ -1,0 +1,1 @@
+"""The peers that dengine is compared with, and how each is configured."""
