@@ -115,14 +115,13 @@ lint: $(INSTALLED) ## ruff, cython-lint, pycodestyle, mypy
 	$(RUN) -m pycodestyle $(STYLE) dengine tests
 	$(RUN) -m mypy dengine tests/project/typed_program.py tests/project/wheel_check.py
 
-bench: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## ten minutes: all tables, plots and goals, build/bench/index.html; ONLY=
-	$(if $(ONLY),,$(RUN) -m pytest benchmarks/core_store.py --benchmark-enable --benchmark-columns=median,ops)
+bench: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## latency and throughput against peers, three minutes: ONLY=
 	$(RUN) -m benchmarks all $(if $(ONLY),--only $(ONLY))
 
-bench-quick: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## the same in a minute: what moves first
+bench-quick: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## one short round of each benchmark, about a minute
 	$(RUN) -m benchmarks quick $(if $(ONLY),--only $(ONLY))
 
-bench-peers: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## every goal, more rounds: etcd, PySyncObj, lmdb, sqlite, RocksDB
+bench-peers: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## more rounds, for the published figures, seven minutes
 	$(RUN) -m benchmarks peers $(if $(ONLY),--only $(ONLY))
 
 # auditwheel finds out which systems have all that the wheel needs, and names them in its tag.

@@ -25,7 +25,7 @@ from typing import Any
 
 import uvloop
 
-from benchmarks.history_client import Totals, record
+from tests.check.history_client import Totals, record
 from tests.check.history import Operation, read_with_offsets
 from tests.check.search import by_key, search
 from tests.check.witness import check_file

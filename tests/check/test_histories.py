@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 
 pytest.importorskip("tests.check._witness", reason="built with DENGINE_TESTS=1")
 
-from benchmarks.history_client import record, take_answer
+from tests.check.history_client import record, parse_response
 from tests.check import campaign, power
 from tests.check.history import ANY, Operation, read, read_header, write
 from tests.check.model import generate
@@ -274,7 +274,7 @@ def test_answers_are_written_down_as_what_they_say(
 ) -> None:
     op = Story().add(kind, "unknown", expect=5 if kind == "cas" else None)
     answer = f"HTTP/1.1 {status}\r\nDengine-Revision: 7\r\n\r\n{body}".encode()
-    assert take_answer(op, answer)
+    assert parse_response(op, answer)
     assert op.outcome == outcome
     assert op.revision == (7 if outcome in ("ok", "missing") else 0)
     assert op.mod == (6 if outcome == "conflict" else 0)

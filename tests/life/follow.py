@@ -18,7 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from benchmarks.common import quantile
+from tests.support.stats import quantile
 from dengine import Client, errors
 from tests.chaos.changes import Changes, Given
 from tests.support import evidence

@@ -17,7 +17,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from benchmarks.common import quantile
+from tests.support.stats import quantile
 from tests.life.load import Clients, Told
 from tests.support import evidence
 from tests.support.cluster import Cluster

@@ -23,7 +23,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from benchmarks.common import quantile
+from tests.support.stats import quantile
 from dengine import Client, errors
 from tests.chaos.changes import falls, overlaps
 from tests.support import evidence

@@ -19,7 +19,7 @@ from typing import Any
 
 import uvloop
 
-from benchmarks.common import quantile
+from tests.support.stats import quantile
 from dengine import AsyncClient, errors
 from tests.support import evidence
 from tests.support.cluster import Cluster

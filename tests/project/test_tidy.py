@@ -238,6 +238,7 @@ def test_no_error_is_swallowed() -> None:
 
 
 POLLS = {
+    "tests/check/history_client.py": "backs off while the cluster has no leader",
     "tests/recipes/test_leases.py": "time that does not count, and time that a lease outlives",
     "tests/support/cluster.py": "eventually: the one poll",
     "tests/support/engines.py": "until: the same in a loop",
