@@ -1,0 +1,119 @@
+"""The published figures and their goals.
+
+A goal is a ratio against a peer that was measured in turns with dengine in the same run. To add a
+row, save a measurement from a program and add a Figure with its name to FIGURES.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from statistics import median
+from typing import Literal
+
+Unit = Literal["s", "/s", "B"]          # more is better only for "/s"
+SERVERS = "Servers, fsync"
+ENGINE = "Embedded cluster, no fsync"
+STORE = "Embedded store"
+
+
+@dataclass(frozen=True)
+class Figure:
+    """One row of the summary and of docs/benchmarks.md."""
+
+    group: str
+    label: str
+    measurement: str            # the name under which a program saves it
+    unit: Unit
+    peer: str
+    goal: float = 1             # the minimum ratio
+    chart: str = ""             # its label in the chart, if it appears there
+    headline: bool = False      # whether the README lists it, under the chart's label
+
+
+FIGURES = [
+    Figure(SERVERS, "put p50, 1 client", "put, 1 client: p50", "s", "etcd", 3,
+           "Cluster put p50, 1 client", headline=True),
+    Figure(SERVERS, "put p99, 64 clients", "put, 64 clients: p99", "s", "etcd"),
+    Figure(SERVERS, "put p99.9, 64 clients", "put, 64 clients: p999", "s", "etcd"),
+    Figure(SERVERS, "put, 64 clients", "put, 64 clients: rate", "/s", "etcd", 4,
+           "Cluster puts, 64 clients", headline=True),
+    Figure(SERVERS, "linearizable get, 64 clients", "linearizable get, 64 clients: rate", "/s",
+           "etcd", 4, "Cluster reads, 64 clients"),
+    Figure(SERVERS, "watch p50", "watch: p50", "s", "etcd"),
+    Figure(SERVERS, "watch p99", "watch: p99", "s", "etcd", chart="Watch latency, p99"),
+    Figure(SERVERS, "failover", "failover", "s", "etcd", chart="Failover time", headline=True),
+    Figure(SERVERS, "memory, empty", "memory, empty", "B", "etcd",
+           chart="Memory of an empty server", headline=True),
+    Figure(SERVERS, "memory, 100,000 keys", "memory, 100,000 keys", "B", "etcd"),
+    Figure(ENGINE, "command, 1 task", "command, 1 task: rate", "/s", "PySyncObj", 100),
+    Figure(ENGINE, "put, 1,000 tasks", "put, 1,000 tasks: rate", "/s", "PySyncObj",
+           chart="Embedded cluster puts, no fsync"),
+    Figure(STORE, "get", "store get", "/s", "lmdb", 4, "Embedded reads", headline=True),
+    Figure(STORE, "get", "store get", "/s", "diskcache"),
+    Figure(STORE, "put, no fsync", "store put, no fsync", "/s", "lmdb", 1.5,
+           "Embedded puts, no fsync"),
+    Figure(STORE, "put, no fsync", "store put, no fsync", "/s", "diskcache"),
+    Figure(STORE, "put, fsync", "store put, fsync", "/s", "lmdb", 2),
+    Figure(STORE, "put, fsync", "store put, fsync", "/s", "SQLite", chart="Embedded puts, fsync"),
+    Figure(STORE, "put, fsync, 100 threads", "store put, fsync, 100 threads", "/s", "lmdb", 25),
+]
+
+
+@dataclass(frozen=True)
+class Row:
+    """A figure with the values of each round."""
+
+    figure: Figure
+    ours: Sequence[float]
+    theirs: Sequence[float]
+
+    @property
+    def ratio(self) -> float:
+        """The ratio of the medians. Above 1, dengine is better."""
+        return self._ratio(median(self.ours), median(self.theirs))
+
+    @property
+    def round_ratios(self) -> list[float]:
+        return [self._ratio(*pair) for pair in zip(self.ours, self.theirs, strict=True)]
+
+    @property
+    def is_met(self) -> bool:
+        return self.ratio >= self.figure.goal
+
+    def _ratio(self, ours: float, theirs: float) -> float:
+        return ours / theirs if self.figure.unit == "/s" else theirs / ours
+
+
+@dataclass
+class Run:
+    """The results of `python -m benchmarks`, as stored in its JSON file."""
+
+    command: str
+    machine: str
+    noise: float = 0.0          # the fraction of the CPUs that other processes or the host took
+    versions: dict[str, str] = field(default_factory=dict)
+    measurements: dict[str, dict[str, list[float]]] = field(default_factory=dict)
+
+    def rows(self) -> list[Row]:
+        """Return the figures for which both dengine and the peer were measured."""
+        rows = []
+        for figure in FIGURES:
+            systems = self.measurements.get(figure.measurement, {})
+            if systems.get("dengine") and systems.get(figure.peer):
+                rows.append(Row(figure, systems["dengine"], systems[figure.peer]))
+        return rows
+
+
+def number(value: float) -> str:
+    """Format a number with three significant digits and no exponent."""
+    rounded = float(f"{value:.3g}")
+    return f"{rounded:,.0f}" if rounded >= 100 else f"{rounded:g}"
+
+
+def amount(value: float, unit: str) -> str:
+    """Format seconds, bytes or a rate in a readable unit."""
+    if unit == "/s":
+        return f"{number(value)}/s"
+    if unit == "B":
+        return f"{number(value / 2**20)} MiB"
+    scale, name = (1, "s") if value >= 1 else (1e3, "ms") if value >= 1e-4 else (1e6, "µs")
+    return f"{number(value * scale)} {name}"

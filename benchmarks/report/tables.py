@@ -1,0 +1,61 @@
+"""Renders a run as the terminal summary and as Markdown."""
+
+from itertools import groupby
+from statistics import median
+
+from benchmarks.report.figures import Row, Run, amount, number
+
+NOISY = 0.1             # above this share of background load, a run should be repeated
+HEAD = ["dengine", "peer", "ratio (range)", "goal"]
+LINE = "{:<30}{:>12}  {:>20}  {:<21} {}"
+
+
+def cells(row: Row) -> list[str]:
+    """Return the row's label and its values under HEAD."""
+    figure, ratios = row.figure, row.round_ratios
+    spread = f" ({number(min(ratios))}–{number(max(ratios))})" if len(ratios) > 1 else ""
+    verdict = "met" if row.is_met else "missed"
+    return [figure.label, amount(median(row.ours), figure.unit),
+            f"{figure.peer} {amount(median(row.theirs), figure.unit)}",
+            f"{number(row.ratio)}x{spread}", f"{figure.goal:g}x {verdict}"]
+
+
+def setup(run: Run) -> list[str]:
+    """Return a line for the machine, and one for the versions of the peers that have a row."""
+    def versions(*names: str) -> str:
+        return ", ".join(f"{name} {run.versions[name]}" for name in dict.fromkeys(names))
+
+    peers = versions(*(row.figure.peer for row in run.rows()))
+    return [f"{run.machine}, {versions('Python', 'dengine')}", *([peers] if peers else [])]
+
+
+def noise_warning(run: Run) -> list[str]:
+    warning = f"Other work took {run.noise:.0%} of the CPUs. Repeat the run on a quiet machine."
+    return [warning] if run.noise > NOISY else []
+
+
+def summary(run: Run) -> list[str]:
+    """Return the lines that end a run, which fit on one screen."""
+    lines: list[str] = []
+    for group, rows in groupby(run.rows(), lambda row: row.figure.group):
+        lines.append(LINE.format(group, *([""] * len(HEAD) if lines else HEAD)).rstrip())
+        lines += [LINE.format(f"  {label}", *values) for label, *values in map(cells, rows)]
+    return [*lines, *setup(run), *noise_warning(run)]
+
+
+def markdown(run: Run) -> str:
+    """Return the table of docs/benchmarks.md, followed by the hardware and the versions."""
+    table = [["", *HEAD], ["---", "--:", "--:", "--:", "---"]]
+    for group, rows in groupby(run.rows(), lambda row: row.figure.group):
+        table += [[f"**{group}**", *[""] * len(HEAD)], *map(cells, rows)]
+    source = f"Measured by `{run.command}` on " + ",\nwith ".join(setup(run)) + "."
+    return "".join(f"| {' | '.join(line)} |\n" for line in table) + f"\n{source}\n"
+
+
+def headlines(run: Run) -> str:
+    """Return the README's list of figures."""
+    lines = [f"- {row.figure.chart}: **{amount(median(row.ours), row.figure.unit)}** "
+             f"({row.figure.peer} {run.versions[row.figure.peer]}: "
+             f"{amount(median(row.theirs), row.figure.unit)})\n"
+             for row in run.rows() if row.figure.headline]
+    return "".join(lines) + f"\nClusters have three nodes and fsync every write. {run.machine}.\n"
