@@ -94,7 +94,7 @@ def asan(short: bool, seconds: int) -> list[str]:
     failures = unnoticed("asan")
     # A plugin may import compiled code that is not ours, with reports of its own. What is written
     # to the file descriptor is not captured: a report comes when the process ends.
-    if fails("asan", "-m", "pytest", "-p", "no:benchmark", "-p", "no:cacheprovider",
+    if fails("asan", "-m", "pytest", "-p", "no:cacheprovider",
              "-o", "addopts=-q", "--capture=sys",
              *(ASAN_SHORT if short else ASAN_TESTS)):
         failures.append("asan: see above")
