@@ -1,14 +1,14 @@
-"""An asyncio web application that is a node of its own cluster. No web framework is needed.
+"""A visit counter in plain asyncio, without a web framework. Each process is a cluster node.
 
-    python examples/engine_fastapi_free.py WHERE PORT
+    python examples/engine_fastapi_free.py NODE PORT
 
-WHERE is a node's configuration (config/n1.toml: start one process for each of the three), or a
-directory for one node alone. Then, on any of the processes:
+NODE is a data directory for a single node, or a configuration file. For a cluster, start three
+processes with config/n1.toml, n2.toml and n3.toml. Then, on any of them:
 
-    curl http://127.0.0.1:PORT/page              how often /page was visited
-    curl -X POST http://127.0.0.1:PORT/page      one visit more
+    curl http://127.0.0.1:PORT/page              read the count for /page
+    curl -X POST http://127.0.0.1:PORT/page      count a visit
 
-A visit that was answered with a number is counted, and counted once, whichever process answered.
+Every visit that gets a 200 response is counted exactly once.
 """
 import asyncio
 import sys
@@ -20,18 +20,18 @@ LINE_BYTES = 4096
 
 
 async def add_visit(engine: dengine.Engine, page: str) -> int:
-    """Compare and swap: the write is refused if another one came between reading and writing."""
+    """Increment the count with compare-and-swap, and return the new value."""
     while True:
-        entry = await engine.entry(page)        # the value with its revision; None: no such key
+        entry = await engine.entry(page)        # the value and its revision, or None
         count = int(entry.value) + 1 if entry else 1
         try:
             await engine.put(page, str(count), if_revision=entry.mod_revision if entry else 0)
             return count
         except ConflictError:
-            pass                                # somebody else was faster: read again
+            pass                                # lost a race with another writer; retry
 
 
-async def answer(engine: dengine.Engine, method: str, page: str) -> tuple[int, str]:
+async def handle(engine: dengine.Engine, method: str, page: str) -> tuple[int, str]:
     try:
         if method == "POST":
             return 200, f"{await add_visit(engine, page)}\n"
@@ -40,14 +40,14 @@ async def answer(engine: dengine.Engine, method: str, page: str) -> tuple[int, s
         return 405, "GET or POST\n"
     except NotProposedError:            # nothing was changed
         return 503, "no leader: try again\n"
-    except OutcomeUnknownError:         # not repeated here: it may have been counted
+    except OutcomeUnknownError:         # a retry could count the visit twice
         return 504, "it may or may not have been counted\n"
     except UnavailableError:
         return 503, "no leader: try again\n"
 
 
 class Application:
-    """One request per connection, to keep the example short."""
+    """A minimal HTTP server that handles one request per connection."""
 
     def __init__(self, engine: dengine.Engine) -> None:
         self.engine = engine
@@ -56,25 +56,25 @@ class Application:
         try:
             request = (await reader.readline()).decode("latin-1").split()
             while (await reader.readline()).strip():
-                pass                    # headers
+                pass                    # skip the headers
             if len(request) != 3:
                 return
-            status, text = await answer(self.engine, request[0], request[1])
+            status, text = await handle(self.engine, request[0], request[1])
             writer.write(f"HTTP/1.1 {status} -\r\nContent-Length: {len(text)}\r\n"
                          f"Connection: close\r\n\r\n{text}".encode())
             await writer.drain()
         except (ConnectionError, ValueError):
-            pass                        # the client left, or sent a longer line than LINE_BYTES
+            pass                        # the client disconnected or exceeded LINE_BYTES
         finally:
             writer.close()
 
 
-async def main(where: str, port: int) -> None:
-    async with dengine.Engine.open(where) as engine:
+async def main(node: str, port: int) -> None:
+    async with dengine.Engine.open(node) as engine:
         await engine.wait_leader(30)
         server = await asyncio.start_server(Application(engine), "127.0.0.1", port,
                                             limit=LINE_BYTES)
-        print(f"node {engine.status()['node_id']} serves on http://127.0.0.1:{port}", flush=True)
+        print(f"node {engine.status()['node_id']} serving on http://127.0.0.1:{port}", flush=True)
         async with server:
             await server.serve_forever()
 

@@ -1,4 +1,4 @@
-"""A FastAPI application whose processes share their state: each of them is a node.
+"""A FastAPI application whose workers share state. Each worker is a cluster node.
 
     pip install fastapi uvicorn
     uvicorn fastapi_app:app --reload                    one process, with its data in ./data
@@ -6,12 +6,13 @@
     dengine init --yes                                  three workers on this machine
     NODES=n1.toml,n2.toml,n3.toml uvicorn fastapi_app:app --workers 3
 
-    NODES=n2.toml uvicorn fastapi_app:app               one process on each of three machines
+    dengine init --for local --hosts a,b,c              one process on each of three machines
+    NODES=n2.toml uvicorn fastapi_app:app
 
-There have to be as many processes as nodes. Then:
+The number of processes must equal the number of nodes. Then:
 
-    curl -X POST http://127.0.0.1:8000/visits/home      one visit more
-    curl http://127.0.0.1:8000/visits/home              how many there were
+    curl -X POST http://127.0.0.1:8000/visits/home      count a visit
+    curl http://127.0.0.1:8000/visits/home              read the count
 """
 import os
 from collections.abc import AsyncIterator
@@ -24,20 +25,20 @@ import dengine
 from dengine.errors import LockedError, OutcomeUnknownError, UnavailableError
 
 
-async def free_node(nodes: list[str]) -> dengine.Engine:
-    """The workers of a server are all alike, so each starts the first node that no other has."""
-    for seconds in (0, 5):                      # the second round waits for a worker that ends
+async def claim_node(nodes: list[str]) -> dengine.Engine:
+    """Start the first node whose data directory is not locked by another worker."""
+    for seconds in (0, 5):                      # the second pass waits for exiting workers
         for node in nodes:
             engine = dengine.Engine.open(node, lock_timeout=seconds)
             with suppress(LockedError):
                 await engine.start()
                 return engine
-    raise RuntimeError(f"other processes have all of {nodes}: name a node for each in $NODES")
+    raise RuntimeError(f"all of {nodes} are in use; list one node per worker in $NODES")
 
 
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
-    app.state.engine = await free_node(os.environ.get("NODES", "./data").split(","))
+    app.state.engine = await claim_node(os.environ.get("NODES", "./data").split(","))
     try:
         yield
     finally:
@@ -48,7 +49,7 @@ app = FastAPI(lifespan=lifespan)
 
 
 @app.post("/visits/{page}")
-async def visit(page: str) -> int:              # async: a plain def has no loop for the engine
+async def visit(page: str) -> int:              # must be async: the engine needs a loop
     return await app.state.engine.add(f"visits/{page}")
 
 
@@ -59,6 +60,6 @@ async def visits(page: str) -> int:
 
 @app.exception_handler(UnavailableError)
 async def unavailable(request: Request, error: UnavailableError) -> JSONResponse:
-    """503: nothing was changed. 504: the visit may have been counted."""
+    """Return 504 if the write may have been applied, else 503."""
     status = 504 if isinstance(error, OutcomeUnknownError) else 503
     return JSONResponse({"detail": str(error)}, status)

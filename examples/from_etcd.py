@@ -1,9 +1,9 @@
-"""Copies the keys of an etcd into dengine, and replaces keys of the same names.
+"""Copy all keys from etcd to dengine, overwriting existing ones.
 
     etcdctl get "" --prefix -w json | python examples/from_etcd.py http://127.0.0.1:8081
 
-Keys on a lease are left out: a copy of a lock would never end. A run that broke off may be
-repeated.
+Keys attached to a lease are skipped, because their copies would never expire. It is safe to run
+again after an interruption.
 """
 import json
 import sys
@@ -14,11 +14,11 @@ import dengine
 
 def main(endpoints: str) -> None:
     found = json.load(sys.stdin).get("kvs", [])
-    lasting = [each for each in found if not each.get("lease")]
+    permanent = [each for each in found if not each.get("lease")]
     with dengine.Client(endpoints) as client:
-        for each in lasting:
+        for each in permanent:
             client.put(b64decode(each["key"]), b64decode(each.get("value", "")))
-    print(f"{len(lasting)} keys copied, {len(found) - len(lasting)} on a lease left out")
+    print(f"copied {len(permanent)} keys, skipped {len(found) - len(permanent)} leased keys")
 
 
 if __name__ == "__main__":

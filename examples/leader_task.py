@@ -1,13 +1,12 @@
-"""A task that runs in one process of three: in the one whose node leads.
+"""Run a background task only on the Raft leader of an embedded cluster.
 
-    python examples/leader_task.py config/n1.toml        (and n2.toml, n3.toml, in two more shells)
+    python examples/leader_task.py config/n1.toml        (and n2.toml, n3.toml in other terminals)
 
-Kill the process that says "runs": within two seconds another one does.
+Kill the process that runs the task, and another takes over within about two seconds.
 
-Leading is not a lock. A process that was stopped for a while can believe that it leads when another
-one does already. So the task looks at `is_leader` (a lease, which ends before another node can
-lead) before each step, and what it writes it writes with `if_revision`: a write of an overtaken
-leader is refused, not merely unlikely.
+Raft leadership is not a lock: a paused process can still believe that it is the leader. The task
+therefore checks `is_leader` before each step and writes with `if_revision`, which rejects stale
+writes. To elect any of your processes, with a fencing token, use `Engine.lead` instead.
 """
 import asyncio
 import contextlib
@@ -23,7 +22,7 @@ KEY = "ticks"
 
 async def while_leading(engine: dengine.Engine,
                         task: Callable[[dengine.Engine], Awaitable[None]]) -> None:
-    """Runs `task` in each term that this node leads; cancels it when the term ends."""
+    """Start `task` whenever this node becomes the leader, and cancel it when it steps down."""
     running: asyncio.Future[None] | None = None
     try:
         async for change in engine.leadership():
@@ -47,19 +46,19 @@ async def stop(running: asyncio.Future[None]) -> None:
 
 
 async def tick(engine: dengine.Engine) -> None:
-    """Counts in `ticks`, once per step, whoever leads."""
+    """Increment a counter at regular intervals."""
     while True:
         await asyncio.sleep(PAUSE_S)
-        if not engine.is_leader:        # elected, but without a lease yet, or without one any more
+        if not engine.is_leader:        # the leader lease has not started, or has expired
             continue
         try:
-            entry = await engine.entry(KEY)             # the value with its revision, or None
+            entry = await engine.entry(KEY)             # the value and its revision, or None
             count = int(entry.value) + 1 if entry else 1
             await engine.put(KEY, str(count), if_revision=entry.mod_revision if entry else 0)
             print(f"tick {count}", flush=True)
-        except ConflictError:           # another leader wrote it meanwhile: the next step reads it
+        except ConflictError:           # another leader wrote first; the next step rereads
             pass
-        except (UnavailableError, NoSpaceError) as error:   # or unknown: the next step finds out
+        except (UnavailableError, NoSpaceError) as error:   # the next step rereads the key
             print(f"no tick: {error}", flush=True)
 
 

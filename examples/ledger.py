@@ -1,15 +1,15 @@
-"""A ledger that three processes keep together, each with an HTTP API of its own.
+"""A replicated ledger, written as a state machine, with a small HTTP API.
 
-    python examples/ledger.py WHERE PORT
+    python examples/ledger.py NODE PORT
 
-WHERE is a node's configuration (config/n1.toml: start one process for each of the three), or a
-directory for one node alone. Then, on any of the processes:
+NODE is a data directory for a single node, or a configuration file. For a cluster, start three
+processes with config/n1.toml, n2.toml and n3.toml. Then, on any of them:
 
-    curl -X POST http://127.0.0.1:PORT/ann/10        ann pays in 10
-    curl -X POST http://127.0.0.1:PORT/ann/bob/4     4 of them go to bob
-    curl http://127.0.0.1:PORT/bob                   how much bob has
+    curl -X POST http://127.0.0.1:PORT/ann/10        deposit 10 for ann
+    curl -X POST http://127.0.0.1:PORT/ann/bob/4     transfer 4 from ann to bob
+    curl http://127.0.0.1:PORT/bob                   read bob's balance
 
-Each transfer that was answered with 200 happened, once, whichever process dies meanwhile.
+Every transfer that gets a 200 response is applied exactly once, even if a process crashes.
 """
 import asyncio
 import json
@@ -21,7 +21,7 @@ from dengine.errors import NotProposedError, OutcomeUnknownError, RequestError, 
 
 
 class Ledger(dengine.Machine):
-    """Lives on all nodes. Its commands look at nothing but their arguments and the object."""
+    """Account balances. Commands depend only on their arguments and the ledger's state."""
 
     def __init__(self) -> None:
         self.accounts: dict[str, int] = {}
@@ -30,7 +30,7 @@ class Ledger(dengine.Machine):
     @dengine.command
     def pay_in(self, account: str, amount: int) -> int:
         if amount <= 0:
-            raise dengine.Refused("an amount is more than 0")
+            raise dengine.Refused("the amount must be positive")
         self.accounts[account] = self.accounts.get(account, 0) + amount
         self.last = self.now                    # the same on all nodes, unlike datetime.now()
         return self.accounts[account]
@@ -38,9 +38,9 @@ class Ledger(dengine.Machine):
     @dengine.command
     def transfer(self, source: str, target: str, amount: int) -> int:
         if amount <= 0:
-            raise dengine.Refused("an amount is more than 0")
+            raise dengine.Refused("the amount must be positive")
         if self.accounts.get(source, 0) < amount:
-            raise dengine.Refused("not enough money")       # first all checks, then all changes
+            raise dengine.Refused("not enough money")       # check before changing any state
         self.accounts[source] -= amount
         self.accounts[target] = self.accounts.get(target, 0) + amount
         self.last = self.now
@@ -58,7 +58,7 @@ class Ledger(dengine.Machine):
         self.last = last and datetime.fromisoformat(last)
 
 
-async def answer(engine: dengine.Engine, method: str, path: str) -> tuple[int, str]:
+async def handle(engine: dengine.Engine, method: str, path: str) -> tuple[int, str]:
     ledger, names = engine.machine("ledger"), path.strip("/").split("/")
     try:
         if method == "GET" and len(names) == 1:
@@ -74,34 +74,34 @@ async def answer(engine: dengine.Engine, method: str, path: str) -> tuple[int, s
         return 400, f"{error}\n"
     except NotProposedError:            # nothing was changed
         return 503, "no leader: try again\n"
-    except OutcomeUnknownError:         # not repeated here: it may have happened
+    except OutcomeUnknownError:         # a retry could apply the command twice
         return 504, "it may or may not have happened\n"
     except UnavailableError:
         return 503, "no leader: try again\n"
 
 
-async def main(where: str, port: int) -> None:
-    async with dengine.Engine.open(where, machines={"ledger": Ledger()}) as engine:
+async def main(node: str, port: int) -> None:
+    async with dengine.Engine.open(node, machines={"ledger": Ledger()}) as engine:
         await engine.wait_leader(30)
 
         async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            """One request per connection, to keep the example short."""
+            """Handle one HTTP request and close the connection."""
             try:
                 request = (await reader.readline()).decode("latin-1").split()
                 while (await reader.readline()).strip():
-                    pass                # headers
+                    pass                # skip the headers
                 if len(request) == 3:
-                    status, text = await answer(engine, request[0], request[1])
+                    status, text = await handle(engine, request[0], request[1])
                     writer.write(f"HTTP/1.1 {status} -\r\nContent-Length: {len(text)}\r\n"
                                  f"Connection: close\r\n\r\n{text}".encode())
                     await writer.drain()
             except (ConnectionError, ValueError):
-                pass                    # the client left, or sent too long a line
+                pass                    # the client disconnected or sent an overlong line
             finally:
                 writer.close()
 
         server = await asyncio.start_server(serve, "127.0.0.1", port)
-        print(f"node {engine.status()['node_id']} serves on http://127.0.0.1:{port}", flush=True)
+        print(f"node {engine.status()['node_id']} serving on http://127.0.0.1:{port}", flush=True)
         async with server:
             await server.serve_forever()
 

@@ -1,8 +1,6 @@
-"""A store of one node in this process: no server, no event loop.
+"""Count words in an embedded store, without a server or an event loop.
 
     python examples/store.py [DIRECTORY]
-
-Counts the words of a text, lists them in key order, and finds them again after closing.
 """
 import sys
 import tempfile
@@ -13,19 +11,19 @@ TEXT = "the quick brown fox jumps over the lazy dog and the cat"
 
 
 def add_one(store: dengine.Store, key: str) -> None:
-    """Compare and swap: threads may count at the same time, and none of them is overwritten."""
+    """Increment a counter with compare-and-swap. `store.add(key)` does this in one call."""
     while True:
-        entry = store.entry(key)                # the value with its revision; None: no such key
+        entry = store.entry(key)                # the value and its revision, or None
         count = int(entry.value) + 1 if entry else 1
         try:
             store.put(key, str(count), if_revision=entry.mod_revision if entry else 0)
             return
         except dengine.errors.ConflictError:
-            pass                                # another thread was faster: read again
+            pass                                # lost a race with another thread; retry
 
 
 def count_words(store: dengine.Store, text: str) -> None:
-    """A write returns when it is on the disk (DiskFirst, the default)."""
+    """Count each word. By default, every write is on disk when it returns."""
     for word in text.split():
         add_one(store, f"word/{word}")
 
@@ -35,7 +33,7 @@ def main(directory: str) -> None:
         count_words(store, TEXT)
         print(f"{len(store)} words at revision {store.revision}")
 
-        # A snapshot: what is written while it is read does not appear in it.
+        # Iterators read a snapshot, so it is safe to write in the loop.
         for key, value in store.items(prefix="word/t"):
             store[key] = b"0"
             print(f"{key.decode()} = {value.decode()}")
@@ -43,7 +41,7 @@ def main(directory: str) -> None:
         del store["word/dog"]
         print("word/dog" in store)
 
-    with dengine.open(directory) as store:      # as after any end of the process, kill -9 too
+    with dengine.open(directory) as store:      # the data would also survive kill -9
         print(f"{len(store)} words, word/fox = {store['word/fox'].decode()}")
 
 

@@ -1,5 +1,5 @@
-/* Browsers start no Worker for a page that was opened as a file. The search asks for one; there it
- * gets a hidden frame instead, which takes and sends messages in the same way.
+/* Search needs a Worker, which browsers do not allow on file:// pages. Emulate one with a hidden
+ * iframe.
  */
 if (location.protocol === "file:") {
   window.Worker = class extends EventTarget {
@@ -16,8 +16,8 @@ if (location.protocol === "file:") {
         script.onerror = failed
         inside.document.head.append(script)
       })
-      const tell = data => this.dispatchEvent(new MessageEvent("message", {data}))
-      inside.postMessage = data => tell(structuredClone(data))
+      const emit = data => this.dispatchEvent(new MessageEvent("message", {data}))
+      inside.postMessage = data => emit(structuredClone(data))
       inside.importScripts = (...addresses) => Promise.all(addresses.map(load))
       this.inside = inside
       this.ready = load(url)

@@ -1,5 +1,5 @@
-# The documentation as a site: `make site` builds it into build/site. The pages are docs/*.md as they
-# are, those of the top folder, and the files that they link to; pages.py makes them fit.
+# `make site` builds the documentation into build/site. pages.py adds the top-level pages and the
+# source files that pages link to.
 
 site_name: dengine
 site_description: A strongly consistent key-value store for Python, embedded or as three nodes
@@ -9,44 +9,56 @@ site_dir: ../build/site
 strict: true
 hooks: [pages.py]
 
-# A new page of docs/ belongs into one of the four parts: tests/project/test_site.py compares them.
+# tests/project/test_site.py checks that every page in docs/ is listed here.
 nav:
-  - Tutorial:
-      - Start: index.md
-      - tutorial.md
-      - Examples: examples/index.md
-  - How-to:
-      - Use it:
+  - Home: index.md
+  - Manual:
+      - Contents: manual.md
+      - Start:
+          - install.md
+          - tutorial.md
+          - Examples: examples/index.md
+      - guarantees.md
+      - Guides:
+          - python.md
           - ranges.md
           - transactions.md
           - leases.md
           - watches.md
           - locks.md
           - machines.md
-          - etcd.md
-          - pysyncobj.md
-      - Run it:
-          - install.md
-          - run.md
+          - frameworks.md
+          - pytest.md
+          - http.md
+      - Operations:
+          - production.md
+          - deploy.md
+          - proxies.md
           - security.md
+          - monitoring.md
           - members.md
           - backup.md
-          - trouble.md
           - upgrading.md
+          - troubleshooting.md
+      - Choosing:
+          - comparison.md
+          - etcd.md
+          - benchmarks.md
   - Reference:
-      - python.md
-      - http.md
-      - configuration.md
-      - formats.md
-      - glossary.md
-      - Changes: changelog.md
+      - Python API: reference/python.md
+      - Command line: reference/cli.md
+      - Settings: reference/settings.md
+      - HTTP routes: reference/routes.md
+      - Errors: reference/errors.md
+      - Metrics: reference/metrics.md
+      - Changelog: changelog.md
       - Security policy: policy.md
-  - Explanation:
-      - comparison.md
-      - architecture.md
-      - decisions.md
-      - performance.md
-      - testing.md
+  - Internals:
+      - internals/architecture.md
+      - internals/formats.md
+      - internals/decisions.md
+      - internals/testing.md
+      - internals/benchmarks.md
 
 validation:
   nav:
@@ -61,7 +73,7 @@ validation:
 
 theme:
   name: material
-  font: false               # those of the reader's system: nothing is fetched from elsewhere
+  font: false               # use system fonts, so that nothing is fetched from other sites
   icon:
     logo: material/database-outline
   favicon: assets/favicon.svg
@@ -86,7 +98,7 @@ theme:
 
 plugins:
   - search
-  - offline                 # the search also works where the pages are opened as files
+  - offline                 # makes search work from file:// URLs
 
 extra:
   generator: false

@@ -1,8 +1,7 @@
-"""What MkDocs calls while it builds the site, as mkdocs.yml says.
+"""MkDocs hooks: add pages from outside docs/, and rewrite links for the site.
 
-Decides which files of the checkout become pages, and where links between them lead. README.md and
-docs/*.md are written to be read where they lie; so they link to each other, and to sources, by
-their paths in the checkout. Knows nothing of what the pages say, nor of their order.
+The Markdown files link to each other and to source files by their paths in the repository, so that
+they are also readable without the site.
 """
 
 import posixpath
@@ -16,29 +15,29 @@ from mkdocs.structure.pages import Page
 
 ROOT = Path(__file__).parent.parent
 ASSETS = ("iframe-worker.js", "wide.css", "favicon.svg")
-# The other pages are those of docs/.
+# Top-level files and their names on the site. All other pages are in docs/.
 PAGES = {"README.md": "index.md", "CHANGELOG.md": "changelog.md", "SECURITY.md": "policy.md"}
 FENCED = re.compile(r"(^```.*?^```$)", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"\]\((?![a-z]+:)([^)#\s]+)(#[^)\s]*)?\)")
 CODE_IN_TABLE = re.compile(r"`[^`\n]*`")
 LANGUAGES = {".py": "python", ".toml": "toml", ".yaml": "yaml", ".yml": "yaml", ".conf": "nginx",
              ".json": "json", ".sh": "sh"}
-OUTSIDE = re.compile(r"""<(?:link|script|img|iframe|source)\b[^>]*?\b(?:href|src)=["']?
+EXTERNAL = re.compile(r"""<(?:link|script|img|iframe|source)\b[^>]*?\b(?:href|src)=["']?
                          (?:https?:)?//[^\s"'>]+ | (?:url\(|@import\s*)["']?(?:https?:)?//[^\s"')]+
-                     """, re.VERBOSE)
+                      """, re.VERBOSE)
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:
-    """Adds the pages outside of docs/, and a page for each source that a page links to."""
+    """Add the top-level pages, and a page for each source file that is linked to."""
     for source, name in PAGES.items():
         files.append(File.generated(config, name, content=(ROOT / source).read_text()))
     linked = {target for page in files.documentation_pages()
               for target in links(source_of(page), page.content_string)}
-    for folder in [path for path in linked if (ROOT / path).is_dir()]:
-        linked |= {str(file.relative_to(ROOT)) for file in inside(ROOT / folder)}
+    for directory in [path for path in linked if (ROOT / path).is_dir()]:
+        linked |= {str(file.relative_to(ROOT)) for file in files_in(ROOT / directory)}
     for path in sorted(linked - PAGES.keys()):
-        if (ROOT / path).exists() and not path.startswith("docs/"):     # else MkDocs knows it
-            files.append(File.generated(config, page_of(path), content=shown(path),
+        if (ROOT / path).exists() and not path.startswith("docs/"):     # MkDocs handles docs/
+            files.append(File.generated(config, page_of(path), content=render(path),
                                         inclusion=InclusionLevel.NOT_IN_NAV))
     for name in ASSETS:
         files.append(File.generated(config, f"assets/{name}",
@@ -47,28 +46,28 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
 
 
 def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
-    """What GitHub's reader and Python-Markdown understand differently, and the links."""
+    """Adapt GitHub-flavored Markdown to Python-Markdown, and rewrite links."""
     source = source_of(page.file)
     parts = FENCED.split(markdown)
-    for i in range(0, len(parts), 2):       # between the fenced blocks
+    for i in range(0, len(parts), 2):       # skip fenced code blocks
         text = re.sub(r"^ {3}(?=[-*] )", " " * 4, parts[i], flags=re.MULTILINE)
         text = re.sub(r"^\|.*", lambda row: CODE_IN_TABLE.sub(
             lambda code: code[0].replace(r"\|", "|"), row[0]), text, flags=re.MULTILINE)
         text = re.sub(r"^(<!-- .* -->)\n(?=\|)", r"\1\n\n", text, flags=re.MULTILINE)
-        parts[i] = LINK.sub(lambda link: f"]({moved(link[1], source, page)}{link[2] or ''})", text)
+        parts[i] = LINK.sub(lambda link: f"]({rebase(link[1], source, page)}{link[2] or ''})", text)
     return "".join(parts)
 
 
 def on_post_build(config: MkDocsConfig) -> None:
-    """The site is to be readable without a network."""
+    """Fail if any page loads an external resource, since the site must work offline."""
     for file in Path(config.site_dir).rglob("*"):
         if file.suffix in (".html", ".css"):
-            for found in OUTSIDE.findall(file.read_text()):
-                raise PluginError(f"{file}: fetches something from outside: {found}")
+            for found in EXTERNAL.findall(file.read_text()):
+                raise PluginError(f"{file}: loads an external resource: {found}")
 
 
 def source_of(file: File) -> str:
-    """The path in the checkout of what a page shows."""
+    """Return the repository path that a page was generated from."""
     for source, name in PAGES.items():
         if name == file.src_uri:
             return source
@@ -78,46 +77,47 @@ def source_of(file: File) -> str:
 
 
 def page_of(path: str) -> str:
-    """The page that shows a file, a folder or a page of the checkout."""
+    """Return the site page for a file or directory in the repository."""
     if path in PAGES or path.startswith("docs/"):
         return PAGES.get(path, path.removeprefix("docs/"))
     return f"{path}/index.md" if (ROOT / path).is_dir() else f"{path}.md"
 
 
 def links(source: str, text: str) -> set[str]:
-    """The paths in the checkout that a page links to."""
+    """Return the repository paths that a page links to."""
     prose = "".join(FENCED.split(text)[::2])
-    return {resolved(source, match[1]) for match in LINK.finditer(prose)}
+    return {resolve(source, match[1]) for match in LINK.finditer(prose)}
 
 
-def resolved(source: str, target: str) -> str:
+def resolve(source: str, target: str) -> str:
     return posixpath.normpath(posixpath.join(posixpath.dirname(source), target))
 
 
-def moved(target: str, source: str, page: Page) -> str:
-    """The link from this page to the page of what it meant in the checkout."""
-    path = resolved(source, target)
+def rebase(target: str, source: str, page: Page) -> str:
+    """Translate a link within the repository into a link within the site."""
+    path = resolve(source, target)
     if not (ROOT / path).exists():
         return target
     return posixpath.relpath(page_of(path), posixpath.dirname(page.file.src_uri) or ".")
 
 
-def shown(path: str) -> str:
-    """A source as a page; of a folder, its files with what they say of themselves."""
+def render(path: str) -> str:
+    """Render a source file, or a directory listing, as Markdown."""
     file = ROOT / path
     if file.is_dir():
-        rows = [f"| [{each.name}]({path}/{each.name}) | {purpose(each)} |" for each in inside(file)]
-        return "\n".join([f"# {path.capitalize()}", "", "| file | is |", "|---|---|", *rows])
+        rows = [f"| [{f.name}]({path}/{f.name}) | {summary(f)} |" for f in files_in(file)]
+        header = [f"# {path.capitalize()}", "", "| File | Description |", "|---|---|"]
+        return "\n".join(header + rows)
     text = file.read_text()
     return f"# {path}\n\n````{LANGUAGES.get(file.suffix, 'text')}\n{text.rstrip()}\n````\n"
 
 
-def inside(folder: Path) -> list[Path]:
-    return sorted(file for file in folder.iterdir() if file.is_file())
+def files_in(directory: Path) -> list[Path]:
+    return sorted(file for file in directory.iterdir() if file.is_file())
 
 
-def purpose(file: Path) -> str:
-    """The first paragraph of a docstring, or the first line of a comment."""
+def summary(file: Path) -> str:
+    """Return the first paragraph of a file's docstring, or its first comment line."""
     text = file.read_text()
     if text.startswith('"""'):
         return " ".join(text[3:].split("\n\n")[0].removesuffix('"""').split())

@@ -1,4 +1,4 @@
-"""The examples do what their first paragraphs say, as processes of their own."""
+"""Run each program in examples/ as a subprocess, and check what its docstring promises."""
 
 import json
 import os
@@ -17,13 +17,13 @@ START_S = 15.0
 FAILOVER_S = 5.0
 
 
-def heed_interrupts() -> None:
-    """SIGINT is ignored in what a shell runs in the background, and in its children."""
+def restore_sigint() -> None:
+    """Restore the SIGINT handler, since background jobs of a shell inherit SIG_IGN."""
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 class Example:
-    """A running example. Its lines are in a file, so that it never waits for a reader."""
+    """A running example. Its output goes to a file, so it never blocks on a pipe."""
 
     def __init__(self, folder: Path, name: str, *arguments: object) -> None:
         folder.mkdir(parents=True, exist_ok=True)
@@ -34,21 +34,21 @@ class Example:
             self.process = subprocess.Popen(
                 [sys.executable, str(ROOT / "examples" / name), *map(str, arguments)],
                 cwd=folder, env=environment, stdout=output, stderr=output,
-                preexec_fn=heed_interrupts)
+                preexec_fn=restore_sigint)
 
     @property
     def lines(self) -> list[str]:
         return self.output.read_text().splitlines()
 
-    def says(self, pattern: str, seconds: float = START_S) -> str:
-        """The first line that matches; waits for it."""
-        def look() -> str | None:
+    def wait_for(self, pattern: str, seconds: float = START_S) -> str:
+        """Wait for a matching line of output and return it."""
+        def find() -> str | None:
             found = next((line for line in self.lines if re.search(pattern, line)), None)
             assert found or self.process.poll() is None, self.output.read_text()
             return found
-        return str(eventually(f"a line like {pattern!r}", look, seconds))
+        return str(eventually(f"a line like {pattern!r}", find, seconds))
 
-    def end(self, number: int = signal.SIGINT) -> int:
+    def stop(self, number: int = signal.SIGINT) -> int:
         self.process.send_signal(number)
         try:
             return self.process.wait(10.0)
@@ -59,7 +59,7 @@ class Example:
 
 @pytest.fixture
 def running() -> Iterator[list[Example]]:
-    """Examples put here are ended whatever happens."""
+    """Yield a list of examples, which are killed after the test."""
     examples: list[Example] = []
     yield examples
     for example in examples:
@@ -78,9 +78,9 @@ def test_an_application_with_an_engine(tmp_path: Path, running: list[Example]) -
     (port,) = free_ports(1)
     app = Example(tmp_path, "engine_fastapi_free.py", tmp_path / "data", port)
     running.append(app)
-    app.says("serves on")
-    answers = [request(port, "POST", "/page").body for _ in range(3)]
-    assert answers == [b"1\n", b"2\n", b"3\n"]
+    app.wait_for("serving on")
+    responses = [request(port, "POST", "/page").body for _ in range(3)]
+    assert responses == [b"1\n", b"2\n", b"3\n"]
     assert request(port, "GET", "/page").body == b"3\n"
     assert request(port, "PUT", "/page").status == 405
 
@@ -93,7 +93,7 @@ def test_three_applications_count_every_visit_once(
     for node, port in zip(cluster.nodes.values(), ports, strict=True):
         running.append(Example(node.directory, "engine_fastapi_free.py", node.config, port))
     for app in running:
-        app.says("serves on")
+        app.wait_for("serving on")
     counts = [int(request(port, "POST", "/page").body) for _ in range(5) for port in ports]
     assert counts == list(range(1, 16))
     assert {request(port, "GET", "/page").body for port in ports} == {b"15\n"}
@@ -108,47 +108,47 @@ def test_the_task_moves_with_the_leader(tmp_path: Path, running: list[Example]) 
         return next((e for e in among if any(x.startswith("tick") for x in e.lines)), None)
 
     first = eventually("a tick", lambda: holder(running), START_S)
-    first.says("tick 3")
-    first.end(signal.SIGKILL)
+    first.wait_for("tick 3")
+    first.stop(signal.SIGKILL)
     last = int(first.lines[-1].split()[1])
     others = [example for example in running if example is not first]
-    second = eventually("a tick of another", lambda: holder(others), FAILOVER_S)
-    begun = next(int(x.split()[1]) for x in second.lines if x.startswith("tick"))
-    assert last <= begun - 1 <= last + 1    # one may have been written but not printed
+    second = eventually("a tick from another process", lambda: holder(others), FAILOVER_S)
+    resumed = next(int(x.split()[1]) for x in second.lines if x.startswith("tick"))
+    assert last <= resumed - 1 <= last + 1    # one may have been written but not printed
     assert sum(any("runs the task" in line for line in e.lines) for e in others) == 1
     for example in others:
-        assert example.end() == 0, example.lines
+        assert example.stop() == 0, example.lines
 
 
-def test_a_ledger_outlives_the_process_that_leads(tmp_path: Path, running: list[Example]) -> None:
+def test_the_ledger_survives_a_leader_crash(tmp_path: Path, running: list[Example]) -> None:
     cluster = Cluster(tmp_path)
     ports = free_ports(3)
     for node, port in zip(cluster.nodes.values(), ports, strict=True):
         running.append(Example(node.directory, "ledger.py", node.config, port))
     for app in running:
-        app.says("serves on")
+        app.wait_for("serving on")
     assert request(ports[0], "POST", "/ann/100").body == b"100\n"
     assert request(ports[1], "POST", "/ann/bob/101").body == b"not enough money\n"
     assert request(ports[1], "POST", "/ann/bob/x").status == 400
-    left = 100
-    for victim in range(3):                     # one of them leads
-        assert running[victim].end(signal.SIGKILL) == -signal.SIGKILL
+    balance = 100
+    for victim in range(3):                     # one of them is the leader
+        assert running[victim].stop(signal.SIGKILL) == -signal.SIGKILL
         port = ports[(victim + 1) % 3]
 
-        def moved(port: int = port) -> bytes:
-            answer = request(port, "POST", "/ann/bob/1")
-            assert answer.status in (0, 200, 503), answer       # no outcome is unknown here
-            return answer.body if answer.status == 200 else b""
+        def transfer(port: int = port) -> bytes:
+            response = request(port, "POST", "/ann/bob/1")
+            assert response.status in (0, 200, 503), response       # never 504
+            return response.body if response.status == 200 else b""
 
-        left -= 1
-        assert eventually("a transfer", moved, FAILOVER_S) == b"%d\n" % left
+        balance -= 1
+        assert eventually("a transfer", transfer, FAILOVER_S) == b"%d\n" % balance
         node = list(cluster.nodes.values())[victim]
         running[victim] = Example(node.directory, "ledger.py", node.config, ports[victim])
-        running[victim].says("serves on")
+        running[victim].wait_for("serving on")
     assert {request(port, "GET", "/bob").body for port in ports} == {b"3\n"}
 
 
-def test_the_keys_of_an_etcd_are_copied(tmp_path: Path) -> None:
+def test_from_etcd_copies_keys_without_a_lease(tmp_path: Path) -> None:
     keys = [{"key": "YQ==", "value": "MQ=="}, {"key": "Yg=="}, {"key": "Yw==", "lease": 7}]
     with Cluster(tmp_path, 1) as cluster:
         url = f"127.0.0.1:{cluster.nodes[1].http}"
@@ -157,7 +157,7 @@ def test_the_keys_of_an_etcd_are_copied(tmp_path: Path) -> None:
         assert [cluster.get(1, key).json.get("value") for key in "abc"] == ["1", "", None]
 
 
-def test_each_worker_of_fastapi_takes_a_node(tmp_path: Path) -> None:
+def test_each_fastapi_worker_claims_a_node(tmp_path: Path) -> None:
     pytest.importorskip("fastapi")
     pytest.importorskip("uvicorn")
     (port,) = free_ports(1)
