@@ -170,7 +170,7 @@ def python_api() -> str:
     return "\n\n".join([",\n".join(index), *blocks])
 
 
-# ----------------------------------------------------------------------- commands, settings, errors
+# ------------------------------------------------------------------------------ commands and errors
 def commands(command: click.Command, name: str, parent: click.Context | None = None) -> str:
     """Return the help of a command and of all its subcommands."""
     context = click.Context(command, parent, name, terminal_width=WIDTH, **command.context_settings)
@@ -180,12 +180,6 @@ def commands(command: click.Command, name: str, parent: click.Context | None = N
             if (subcommand := command.get_command(context, child)) and not subcommand.hidden:
                 sections.append(commands(subcommand, child, context))
     return "\n\n".join(sections)
-
-
-def settings() -> str:
-    """Return the sections of `config.reference()`, whose links are relative to docs/."""
-    text = config.reference()
-    return re.sub(r"\]\((?=\w+\.md)", "](../", text[text.index("\n## "):].strip())
 
 
 def exceptions() -> str:
@@ -272,9 +266,10 @@ def metrics(exposition: str) -> str:
 def main(target: Path) -> None:
     with tempfile.TemporaryDirectory() as directory:
         openapi, exposition = scrape(Path(directory))
-    values = {"python": python_api(), "commands": commands(root, "dengine"), "settings": settings(),
-              "exceptions": exceptions(), "problems": problems(),
-              "routes": routes(json.loads(openapi)), "metrics": metrics(exposition)}
+    values = {"python": python_api(), "commands": commands(root, "dengine"),
+              "settings": config.reference().strip(), "exceptions": exceptions(),
+              "problems": problems(), "routes": routes(json.loads(openapi)),
+              "metrics": metrics(exposition)}
     for template in (ROOT / "site" / "templates").glob("*.md"):
         text = Template(template.read_text()).substitute(values)
         (target / template.name).write_text(NOTICE.format(template.name) + text)
