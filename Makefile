@@ -113,7 +113,7 @@ lint: $(INSTALLED) ## ruff, cython-lint, pycodestyle, mypy
 	$(RUN) -m ruff check .
 	.venv/bin/cython-lint --no-pycodestyle dengine tests
 	$(RUN) -m pycodestyle $(STYLE) dengine tests
-	$(RUN) -m mypy dengine tests/project/typed_program.py tests/project/wheel_check.py
+	$(RUN) -m mypy dengine site/reference.py tests/project/typed_program.py tests/project/wheel_check.py
 
 bench: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## ten minutes: all tables, plots and goals, build/bench/index.html; ONLY=
 	$(if $(ONLY),,$(RUN) -m pytest benchmarks/core_store.py --benchmark-enable --benchmark-columns=median,ops)
@@ -142,8 +142,8 @@ wheels: $(INSTALLED) ## sdist, and a wheel for each Python that is found: PYTHON
 image: $(INSTALLED) ## the steps of the Dockerfile without a container engine, as root: PACKAGE=
 	$(RUN) -m tests.image $(if $(PACKAGE),--package $(PACKAGE))
 
-docs: $(INSTALLED) ## docs/configuration.md from dengine/config/_schema.py
-	$(RUN) -m dengine.config > docs/configuration.md
+docs: $(BUILT) $(INSTALLED) ## generate docs/reference from the code
+	$(RUN) site/reference.py
 
 site: .venv/site ## the documentation as a site, build/site/index.html
 	NO_MKDOCS_2_WARNING=1 $(RUN) -m mkdocs build --config-file site/mkdocs.yml

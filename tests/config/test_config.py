@@ -302,11 +302,6 @@ def test_a_folder_of_configurations(tmp_path):
 
 
 # ------------------------------------------------------------------------------ the reference
-def test_reference_is_current():
-    committed = (ROOT / "docs/configuration.md").read_text()
-    assert committed == config.reference(), "python -m dengine.config > docs/configuration.md"
-
-
 def test_every_key_has_a_meaning_and_a_valid_default():
     for path, field in _schema.FIELDS.items():
         assert field.meta.description, path

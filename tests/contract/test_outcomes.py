@@ -25,7 +25,6 @@ from tests.support.fake_node import serving as serving_kv
 GET, PUT = 0, 1
 TOLD = {row.status: name for name, row in OUTCOMES.items() if row.status}
 FAILURES = [name for name, row in OUTCOMES.items() if row.error]
-WRITE = {Data.READ: "", Data.UNCHANGED: "not applied", Data.UNKNOWN: "**unknown**"}
 
 
 def page(name: str) -> str:
@@ -209,35 +208,9 @@ def test_the_words_of_a_conflict_are_shared(peer: Peer, tmp_path: Path) -> None:
 
 
 # ------------------------------------------------------------------------------------- pages
-def test_the_table_of_statuses_is_that_of_the_code() -> None:
-    section = page("http").partition("## All statuses")[2].partition("\n## ")[0]
-    shown = {}
-    for status, codes, write in re.findall(
-            r"^\| (\d+) \| (`[^|]*) \| ([^|]*)\|", section, re.MULTILINE):
-        shown.update({(int(status), code): write.strip() for code in codes[1:-1].split("`, `")})
-    assert shown.pop((200, "ok")) == "applied"
-    assert shown == {(row.http, row.code): WRITE[row.data] for row in OUTCOMES.values()}
-
-
-def test_the_answers_of_each_route_are_those_of_the_code() -> None:
-    routes = page("http").partition("## All statuses")[0]
-    known = {(row.http, row.code) for row in OUTCOMES.values()}
-    named = re.findall(r"^\| (\d{3}) (`\w+`(?:, `\w+`)*)", routes, re.MULTILINE)
-    assert len(named) > 8
-    for status, codes in named:
-        assert {(int(status), code) for code in codes[1:-1].split("`, `")} <= known
-
-
-def test_the_tables_of_errors_are_those_of_the_code() -> None:
-    data = dict(re.findall(r"^\| (?:· )*`(\w+)` \| [^|]* \| ([^|]*)\|", page("python").partition(
-        "\n## Errors")[2], re.MULTILINE))
-    for row in OUTCOMES.values():
-        if row.error and row.data is not Data.READ:
-            wanted = "nothing was changed" if row.data is Data.UNCHANGED else "may be applied"
-            assert wanted in data[row.error.__name__], row.error
-    pairs = re.findall(r"^\| (?:`(\w+)`|–) \| (\d+) `(\w+)` \|", page("trouble"), re.MULTILINE)
-    assert len(pairs) > 8
-    for name, status, code in pairs:
-        assert any((row.http, row.code) == (int(status), code) and (
-            not name or name == getattr(row.error, "__name__", "")) for row in OUTCOMES.values()
-        ), (name, code)
+def test_troubleshooting_pairs_exceptions_with_their_codes() -> None:
+    pairs = re.findall(r"`(\w+Error)` \((\d+) `(\w+)`\)", page("troubleshooting"))
+    assert len(pairs) >= 8
+    known = {(row.error.__name__, str(row.http), row.code)
+             for row in OUTCOMES.values() if row.error}
+    assert {*pairs} <= known

@@ -284,7 +284,8 @@ def test_proxies_before_other_machines(name: str, check: list[str], tmp_path: Pa
 def test_its_page_has_the_commands_that_it_prints(
         tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """docs/install.md: what follows on `dengine init` in a block is what that says."""
-    page = (ROOT / "docs" / "install.md").read_text()
+    page = "".join((ROOT / "docs" / f"{name}.md").read_text()
+                   for name in ("install", "deploy", "security"))
     blocks = re.findall(r"```sh\n(dengine init .+)\n((?:.+\n)*)```", page)
     assert len(blocks) == 6
     for i, (command, then) in enumerate(blocks):

@@ -134,7 +134,7 @@ def test_a_backup_is_restored_as_the_manual_says(way: str, made: Any, tool: str,
         backup = Path(store.snapshot()).read_bytes()
     said = written(tmp_path, "--for", way, "--secure", "--force")
     nodes, serve = made(tmp_path, said, [free_ports(3) for _ in range(3)])
-    manual = (ROOT / "docs" / "install.md").read_text()
+    manual = (ROOT / "docs" / "backup.md").read_text()
     steps = re.findall(rf"(?m)^{tool} exec .*? dengine (.+?)( < \S+)?$", manual)
     assert len(steps) == 3
     with ExitStack() as stack:

@@ -73,7 +73,7 @@ def test_alerts_fire_when_they_should() -> None:
 def test_every_alert_is_tested_and_has_a_section_in_the_manual() -> None:
     names = re.findall(r"- alert: (\w+)", ALERTS)
     tests = (ROOT / "tests/deploy/alerts.yml").read_text()
-    manual = (ROOT / "docs" / "trouble.md").read_text()
+    manual = (ROOT / "docs" / "troubleshooting.md").read_text()
     assert len(names) == len({*names}) >= 10
     assert re.findall(r"runbook: (\S+)", ALERTS) == [
         f"docs/trouble.md#{name.lower()}" for name in names]

@@ -16,7 +16,6 @@ from dengine._core.node import status
 from dengine._server.http.metrics import COUNTERS, NOW, Metrics
 from tests.chaos import report
 from tests.chaos.run import Verdict, take_metrics
-from tests.support.cluster import ROOT
 
 PAGE = 4096
 MIB = 1 << 20
@@ -49,8 +48,7 @@ def text_of(store: Store) -> str:
     return Metrics(Watched(store), NoRequests()).text().decode()
 
 
-def test_every_counter_has_a_name_a_meaning_and_a_line_in_the_manual(tmp_path: Path) -> None:
-    manual = (ROOT / "docs" / "run.md").read_text()
+def test_every_counter_has_a_name_and_a_meaning(tmp_path: Path) -> None:
     with dengine.open(tmp_path / "s") as store:
         assert {*counters(store)} == {*COUNTERS, *NOW}
         text = text_of(store)
@@ -58,7 +56,6 @@ def test_every_counter_has_a_name_a_meaning_and_a_line_in_the_manual(tmp_path: P
         full = f"{name}_total" if name in COUNTERS else name
         assert re.search(rf"^dengine_{full} [\d.e+]+$", text, re.MULTILINE), full
         assert f"# HELP dengine_{full} {meaning}\n" in text
-        assert f"`{full}`" in manual, f"docs/run.md does not tell of {full}"
 
 
 def test_a_sync_tells_how_long_it_took_and_what_it_brought_to_the_device(tmp_path: Path) -> None:

@@ -61,14 +61,13 @@ class Line(NamedTuple):
 
     port: str
     asked: str
-    by_default: str
     needs: str
 
 
 def lines() -> list[Line]:
-    text = (ROOT / "docs" / "security.md").read_text()
-    rows = re.findall(r"^\| (\w+) \| (`.+`) \| (\w+) \| (.+) \|$", text, re.M)
-    return [Line(port, asked, default, needs.strip("`")) for port, all, default, needs in rows
+    text = (ROOT / "docs" / "reference" / "routes.md").read_text()
+    rows = re.findall(r"^\| (\w+) \| (`.+`) \| (.+) \|$", text, re.M)
+    return [Line(port, asked, needs.strip("`")) for port, all, needs in rows
             if port in PORTS for asked in re.findall("`(.+?)`", all)]
 
 
@@ -142,10 +141,9 @@ def opened(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Side]:
 
 @pytest.mark.parametrize("line", lines(), ids=lambda line: f"{line.port}: {line.asked}")
 def test_a_line_of_the_table(line: Line, closed: Side, opened: Side) -> None:
-    assert line.by_default == "everybody"
     assert opened.ask(line, None) not in REFUSED
     whole = "-all" * (line.asked in WHOLE)
-    if line.needs == "everybody":
+    if line.needs == "nothing":
         good, bad = [None, "none"], []
     elif line.needs == "any token":
         good, bad = ["none", "read"], [None]
