@@ -120,7 +120,7 @@ lint: $(INSTALLED) ## run ruff, cython-lint, pycodestyle, mypy
 	$(RUN) -m ruff check .
 	.venv/bin/cython-lint --no-pycodestyle dengine tests
 	$(RUN) -m pycodestyle $(STYLE) dengine tests
-	$(RUN) -m mypy dengine tests/project/typed_program.py tests/project/wheel_check.py
+	$(RUN) -m mypy dengine site/reference.py tests/project/typed_program.py tests/project/wheel_check.py
 
 bench: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## latency and throughput against peers, three minutes: ONLY=
 	$(RUN) -m benchmarks all $(if $(ONLY),--only $(ONLY))
@@ -148,8 +148,8 @@ wheels: $(INSTALLED) ## build the sdist and a wheel per Python: PYTHONS="python3
 image: $(INSTALLED) ## test the Dockerfile without a container engine, as root: PACKAGE=
 	$(RUN) -m tests.image $(if $(PACKAGE),--package $(PACKAGE))
 
-docs: $(INSTALLED) ## docs/configuration.md from dengine/config/_schema.py
-	$(RUN) -m dengine.config > docs/configuration.md
+docs: $(BUILT) $(INSTALLED) ## generate docs/reference from the code
+	$(RUN) site/reference.py
 
 site: .venv/site ## build the documentation site into build/site
 	NO_MKDOCS_2_WARNING=1 $(RUN) -m mkdocs build --config-file site/mkdocs.yml
