@@ -1,6 +1,6 @@
-"""Who changed members, tokens or the lead, or took a backup: a line of JSON for each.
+"""The audit log: one JSON line per membership, token or leadership change, and per backup.
 
-Decides what a line says and where it goes. A line is written before the answer is given.
+Each line is written before the response is sent.
 """
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ log = logging.getLogger("dengine.audit")
 
 
 class Audit:
-    """Of one node. `file`: "" is its log."""
+    """A node's audit log. Lines go to `file`, or to the regular log if `file` is empty."""
 
     def __init__(self, node: int, file: str = "") -> None:
         self.node = node
@@ -29,11 +29,11 @@ class Audit:
         try:
             await asyncio.to_thread(self.write, line)
         except OSError as error:
-            log.error("%s: %s; make room there, or correct access.audit_file; what was to be "
-                      "written is %s", self.file, error.strerror, line)
+            log.error("cannot write to %s: %s; free up space or fix access.audit_file; audit "
+                      "record: %s", self.file, error.strerror, line)
 
     def write(self, line: str) -> None:
-        """Opened for each line, so that the file may be moved away at any time."""
+        """Append a line. The file is reopened each time, so it can be rotated at any moment."""
         fd = os.open(self.file, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             os.write(fd, line.encode() + b"\n")

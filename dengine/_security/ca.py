@@ -1,7 +1,6 @@
-"""A private authority, and the certificates that it signs for nodes and clients.
+"""A private certificate authority (CA) that issues certificates for nodes and clients.
 
-Decides what stands in them, and that no file is overwritten unasked. The library cryptography makes
-the bytes. Who trusts them, and when, is known to dengine/_security/tls.py.
+Existing files are overwritten only on request. Certificates are loaded and used in tls.py.
 """
 from __future__ import annotations
 
@@ -22,12 +21,12 @@ from dengine.errors import ConfigError
 AUTHORITY = "ca"
 DAY = datetime.timedelta(days=1)
 AUTHORITY_DAYS = 3650
-HERE = ("localhost", "127.0.0.1", "::1")  # under which whoever is on its machine asks a node
+HERE = ("localhost", "127.0.0.1", "::1")  # included in every node certificate
 BOTH = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
 
 
 class Wanted(NamedTuple):
-    """A certificate. A client has no hosts; a server that is no `peer` cannot dial nodes."""
+    """A certificate to issue. Clients have no hosts. Only a `peer` may connect to other nodes."""
 
     name: str
     hosts: tuple[str, ...] = ()
@@ -40,12 +39,12 @@ class Signer(NamedTuple):
 
 
 def make(folder: Path, wanted: list[Wanted], days: int, *, force: bool = False) -> list[Path]:
-    """The files that were written. Raises ConfigError: then none was."""
+    """Write the certificates and return their paths. On ConfigError, no file has been written."""
     there = [] if force else [path for each in wanted for path in files(folder, each.name)
                               if path.exists()]
     if there:
-        raise ConfigError(f"{there[0]} exists: nothing was written; name another folder, or write "
-                          "--force to replace it")
+        raise ConfigError(f"{there[0]} exists: nothing was written; choose another directory, or "
+                          "use --force to replace it")
     texts = issue(folder, wanted, days)
     folder.mkdir(mode=0o755, parents=True, exist_ok=True)
     for name, text in texts.items():
@@ -54,7 +53,7 @@ def make(folder: Path, wanted: list[Wanted], days: int, *, force: bool = False) 
 
 
 def issue(folder: Path, wanted: list[Wanted], days: int) -> dict[str, str]:
-    """The PEM files by name, with those of an authority if the folder has none. Writes nothing."""
+    """Return the PEM texts by file name, including a new CA if there is none. Writes no files."""
     texts: dict[str, str] = {}
     signer = authority(folder, texts)
     for each in wanted:
@@ -64,7 +63,8 @@ def issue(folder: Path, wanted: list[Wanted], days: int) -> dict[str, str]:
 
 
 def is_usable(folder: Path, wanted: Wanted) -> bool:
-    """Does the folder have it: with its key, unexpired, for these hosts, from its authority?"""
+    """Return whether the certificate exists with its key, has not expired, covers the hosts and
+    was issued by the directory's CA."""
     path, key_path = files(folder, wanted.name)
     try:
         own = x509.load_pem_x509_certificate(path.read_bytes())
@@ -91,26 +91,27 @@ def files(folder: Path, name: str) -> tuple[Path, Path]:
 
 
 def authority(folder: Path, texts: dict[str, str]) -> Signer:
-    """The one of this folder, or a new one, whose files are added to `texts`."""
+    """Load the directory's CA, or create one and add its files to `texts`."""
     path, key_path = files(folder, AUTHORITY)
     if path.exists() != key_path.exists():
         missing = key_path if path.exists() else path
-        raise ConfigError(f"{missing} is missing: nothing was written; put it back, for only with "
-                          "it can the same authority sign more; or name another folder")
+        raise ConfigError(f"{missing} is missing: nothing was written; restore it to sign more "
+                          "certificates with this CA, or choose another directory")
     if path.exists():
         try:
             known = serialization.load_pem_private_key(key_path.read_bytes(), None)
             assert isinstance(known, ec.EllipticCurvePrivateKey)
             signer = Signer(x509.load_pem_x509_certificate(path.read_bytes()), known)
         except (AssertionError, TypeError, ValueError) as error:
-            raise ConfigError(f"{path} and {key_path} are no authority that `dengine certificates` "
-                              f"made ({error}): nothing was written; name another folder") from None
+            raise ConfigError(f"{path} and {key_path} are not a CA created by `dengine "
+                              f"certificates` ({error}): nothing was written; choose another "
+                              "directory") from None
         if signer.certificate.public_key() != known.public_key():
-            raise ConfigError(f"{key_path} is not the key of {path}: nothing was written; put the "
-                              "right one back, or name another folder")
+            raise ConfigError(f"{key_path} is not the key of {path}: nothing was written; restore "
+                              "the matching key, or choose another directory")
         if signer.certificate.not_valid_after_utc < now():
-            raise ConfigError(f"{path} has expired: nothing was written; name another folder to "
-                              "make a new authority")
+            raise ConfigError(f"{path} has expired: nothing was written; choose another directory "
+                              "to create a new CA")
         return signer
     key = ec.generate_private_key(ec.SECP256R1())
     name = named("dengine authority")
@@ -123,22 +124,22 @@ def authority(folder: Path, texts: dict[str, str]) -> Signer:
 
 def signed(wanted: Wanted, key: ec.EllipticCurvePrivateKey, signer: Signer,
            days: int) -> x509.Certificate:
-    made = begun(named(wanted.name), signer.certificate.subject, key.public_key(), days)
-    made = made.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-    made = made.add_extension(usage(signs=False), critical=True)
+    builder = begun(named(wanted.name), signer.certificate.subject, key.public_key(), days)
     purposes = BOTH[1:] if not wanted.hosts else BOTH if wanted.peer else BOTH[:1]
-    made = made.add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
-    made = made.add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(
-        signer.key.public_key()), critical=False)
+    builder = (builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), True)
+               .add_extension(usage(signs=False), critical=True)
+               .add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
+               .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(
+                   signer.key.public_key()), critical=False))
     if wanted.hosts:
-        made = made.add_extension(x509.SubjectAlternativeName(
+        builder = builder.add_extension(x509.SubjectAlternativeName(
             [host(each) for each in dict.fromkeys(wanted.hosts + HERE)]), critical=False)
-    return made.sign(signer.key, hashes.SHA256())
+    return builder.sign(signer.key, hashes.SHA256())
 
 
 def begun(subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey,
           days: int) -> x509.CertificateBuilder:
-    """It counts from yesterday on: the clocks of machines differ."""
+    """Start a certificate that is valid from yesterday, to allow for clock skew."""
     today = now()
     return (x509.CertificateBuilder().subject_name(subject).issuer_name(issuer).public_key(key)
             .serial_number(x509.random_serial_number()).not_valid_before(today - DAY)
@@ -170,7 +171,7 @@ def usage(*, signs: bool) -> x509.KeyUsage:
 
 def encoded(name: str, certificate: x509.Certificate,
             key: ec.EllipticCurvePrivateKey) -> dict[str, str]:
-    """The key first: a node that sees the new certificate finds the key to it."""
+    """Return both PEM texts, key first, so that a node that sees the certificate finds its key."""
     pem = serialization.Encoding.PEM
     return {f"{name}.key": key.private_bytes(pem, serialization.PrivateFormat.PKCS8,
                                              serialization.NoEncryption()).decode(),

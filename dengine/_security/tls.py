@@ -1,8 +1,6 @@
-"""What a node shows and trusts where it speaks TLS: its files as contexts, read again as they
-change.
+"""A node's TLS contexts, reloaded when the certificate files change.
 
-Decides which certificates count for which port, and that a file that is wrong, or is just being
-written, leaves the one before in force. Who connects is known elsewhere.
+If a file is invalid or only partly written, the previous contexts stay in use.
 """
 from __future__ import annotations
 
@@ -29,12 +27,12 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("dengine.tls")
 
-SOON_S = 14 * 86400.0  # before a certificate expires the log says so
+SOON_S = 14 * 86400.0  # warn this long before a certificate expires
 
 
 class Telling(ssl.SSLObject):
-    """Keeps what OpenSSL would tell the other side of a handshake that failed. asyncio drops it,
-    and a client could not know that nothing was read of what it sent."""
+    """Attaches the TLS alert to a handshake error so that it can be sent. asyncio drops the alert,
+    and without it a client cannot tell that its request was never read."""
 
     _outgoing: ssl.MemoryBIO
 
@@ -57,18 +55,18 @@ class Telling(ssl.SSLObject):
 
 
 class Contexts(NamedTuple):
-    """Those of one reading of the files."""
+    """The contexts built from one version of the files."""
 
-    clients: ssl.SSLContext  # for the ports of clients
-    peers: ssl.SSLContext  # for whoever dials this node
-    dialling: ssl.SSLContext  # for the nodes that it dials
-    expires: dict[str, float]  # by file, as time.time()
+    clients: ssl.SSLContext  # for the client ports
+    peers: ssl.SSLContext  # for incoming peer connections
+    dialling: ssl.SSLContext  # for outgoing peer connections
+    expires: dict[str, float]  # Unix time, by file
 
 
 class Identity:
-    """Of one node. Raises ConfigError for files that cannot be used at its start.
+    """A node's certificates and trusted CAs. Raises ConfigError if the files are unusable.
 
-    `host`: by which other nodes dial it; "" for a node without peers.
+    `host` is the name that peers connect to, or "" for a node without peers.
     """
 
     def __init__(self, settings: Tls, host: str = "") -> None:
@@ -80,27 +78,27 @@ class Identity:
         self.now = self._load()
 
     def files(self) -> dict[str, str]:
-        """By the setting that names them."""
+        """Return the configured paths by setting name."""
         names = ("certificate", "key", "peer_certificate", "peer_key", "authority",
                  "client_authority")
         return {name: path for name in names if (path := getattr(self.settings, name))}
 
     def look(self) -> None:
-        """Takes files that were changed. A pair of them may be replaced one after the other."""
+        """Reload changed files and warn about expiry. A key pair may be replaced file by file."""
         found = self._look_at_files()
         if found != self._print:
             try:
                 self.now = self._load()
             except ConfigError as error:
-                self._say(f"the files of TLS were changed, and cannot be used: {error}; those of "
-                          "before stay in force")
+                self._say(f"the changed TLS files cannot be used: {error}; keeping the previous "
+                          "ones")
             else:
-                log.info("the files of TLS were changed: new connections use them")
+                log.info("reloaded the TLS files; new connections will use them")
                 self._print = found
         for file, at in self.now.expires.items():
             if (left := at - time.time()) < SOON_S:
                 when = f"expires in {left / 86400:.1f} days" if left > 0 else "has expired"
-                self._say(f"the certificate in {file} {when}: renew it, no restart is needed", file)
+                self._say(f"the certificate in {file} {when}; renew it (no restart needed)", file)
 
     def _say(self, what: str, key: str = "files") -> None:
         if times := self._seldom.due(key):
@@ -122,12 +120,12 @@ class Identity:
                 with open(path, "rb"):
                     pass
             except OSError as error:
-                raise ConfigError(f"tls.{name} = {path}: {error.strerror}: name a PEM file, which "
-                                  "`dengine certificates` makes") from None
+                raise ConfigError(f"tls.{name} = {path}: {error.strerror}; expected a PEM file, "
+                                  "which `dengine certificates` can create") from None
         try:
             now = self._contexts()
-        except OSError as error:  # a file has gone meanwhile
-            raise ConfigError(f"{error.filename or 'a file of [tls]'}: {error.strerror}") from None
+        except OSError as error:  # a file disappeared in the meantime
+            raise ConfigError(f"{error.filename or 'a [tls] file'}: {error.strerror}") from None
         if self.host and (why := peer_refusal(now, self.host)):
             name = "peer_certificate" if said.peer_certificate else "certificate"
             log.warning("nodes that trust tls.authority = %s will refuse tls.%s = %s at %s: %s",
@@ -156,32 +154,33 @@ class Identity:
         return Contexts(clients, peers, dialling, expires)
 
     def _context(self, side: ssl._SSLMethod, prefix: str, authority: str) -> ssl.SSLContext:
-        """Shows the settings `prefix`certificate and `prefix`key; trusts that of `authority`."""
+        """Build a context that presents the certificate and key whose settings start with `prefix`,
+        and trusts the CA in the setting named `authority`."""
         certificate, key, trusted = (getattr(self.settings, name) for name in (
             f"{prefix}certificate", f"{prefix}key", authority))
         context = ssl.SSLContext(side)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         context.verify_mode = ssl.CERT_REQUIRED
-        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # an intermediate needs no root
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # trust an intermediate CA on its own
         if side == ssl.PROTOCOL_TLS_SERVER:
             context.sslobject_class = Telling
         try:
             context.load_cert_chain(certificate, key or None, password=no_password)
         except (ssl.SSLError, ValueError) as error:
             also = f" with tls.{prefix}key = {key}" if key else f" without tls.{prefix}key"
-            raise ConfigError(f"tls.{prefix}certificate = {certificate}{also}: {words(error)}: name"
-                              " the PEM files of a certificate and of its own key") from None
+            raise ConfigError(f"tls.{prefix}certificate = {certificate}{also}: {words(error)}; "
+                              "expected PEM files with a certificate and its key") from None
         try:
             context.load_verify_locations(trusted)
         except ssl.SSLError as error:
-            raise ConfigError(f"tls.{authority} = {trusted}: {words(error)}: name the PEM file of "
-                              "an authority") from None
+            raise ConfigError(f"tls.{authority} = {trusted}: {words(error)}; expected a PEM file "
+                              "with a CA certificate") from None
         return context
 
 
 def peer_refusal(contexts: Contexts, host: str) -> str:
-    """Why a node with the same authority would refuse this one: a handshake with itself, in
-    memory. "" if it succeeds."""
+    """Run an in-memory handshake of this node with itself. Return the reason why a peer with the
+    same CA would reject it, or "" on success."""
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
     try:
         sides = (contexts.dialling.wrap_bio(back, there, server_hostname=host),
@@ -195,7 +194,7 @@ def peer_refusal(contexts: Contexts, host: str) -> str:
 
 
 def no_password() -> str:
-    raise ValueError("the key has a password, which a node cannot be asked for")
+    raise ValueError("the key has a password, which is not supported")
 
 
 def words(error: Exception) -> str:
@@ -209,25 +208,26 @@ def certificates_in(file: str, name: str) -> list[Certificate]:
     try:
         return load_pem_x509_certificates(Path(file).read_bytes())
     except ValueError as error:
-        raise ConfigError(f"tls.{name} = {file}: {error}: name a PEM file, which `dengine "
-                          "certificates` makes") from None
+        raise ConfigError(f"tls.{name} = {file}: {error}; expected a PEM file, which `dengine "
+                          "certificates` can create") from None
 
 
 def check_purposes(own: Certificate, setting: str, *, dials: bool) -> None:
-    """A node is a server, and a client of the nodes that it dials. Raises ConfigError."""
+    """Raise ConfigError unless the certificate allows server use, and client use if `connects`."""
     from cryptography.x509 import ExtendedKeyUsage
     from cryptography.x509.oid import ExtendedKeyUsageOID as Purpose
 
     for purposes in (e.value for e in own.extensions if isinstance(e.value, ExtendedKeyUsage)):
         if Purpose.SERVER_AUTH not in purposes:
-            raise ConfigError(f"{setting}: it is not for servers: use a certificate of a node")
+            raise ConfigError(f"{setting}: not a server certificate; use a node certificate")
         if dials and Purpose.CLIENT_AUTH not in purposes:
-            raise ConfigError(f"{setting}: it is for servers only, but nodes are also clients of "
-                              "each other: set tls.peer_certificate to one with both purposes")
+            raise ConfigError(f"{setting}: the certificate is for servers only, but nodes also "
+                              "connect to each other as clients; set tls.peer_certificate to one "
+                              "that allows both")
 
 
 def is_of_node(der: bytes) -> bool:
-    """Whether it is for a server with a name, as those of clients are not."""
+    """Return whether this is a node certificate: one with a host name that allows server use."""
     from cryptography.x509 import (
         ExtendedKeyUsage,
         SubjectAlternativeName,
@@ -241,10 +241,10 @@ def is_of_node(der: bytes) -> bool:
 
 
 def expiries(found: Mapping[str, list[Certificate]]) -> dict[str, float]:
-    """When each file stops working, by its setting, as time.time().
+    """Return the Unix time at which each file expires, by setting name.
 
-    Only the chains of this node's own certificates count, so a bundle may hold retired authorities.
-    Of a file outside those chains, the next certificate to expire counts.
+    Only the chains of this node's own certificates count, so a bundle may contain retired CAs.
+    For a file outside those chains, the next certificate to expire counts.
     """
     used = {each for name, own in found.items() if name.endswith("certificate")
             for each in chain(own[0], [*own[1:], *found["authority"]])}
@@ -258,7 +258,7 @@ def expiries(found: Mapping[str, list[Certificate]]) -> dict[str, float]:
 
 
 def chain(own: Certificate, pool: Iterable[Certificate]) -> list[Certificate]:
-    """It and its issuers. Of an issuer that was renewed, the one that lasts longest."""
+    """Return the certificate and its issuers, choosing the longest-lived copy of a renewed one."""
     from dengine._security.ca import is_issued_by
 
     found, pool = [own], sorted(pool, key=end_of, reverse=True)
@@ -273,13 +273,13 @@ def end_of(certificate: Certificate) -> float:
 
 # ----------------------------------------------------------------------------------- other nodes
 def hosts_in(certificate: Mapping[str, Any]) -> Iterator[str]:
-    """For which it is, as `getpeercert` has them."""
+    """Yield the host names and addresses of a certificate returned by `getpeercert`."""
     yield from (value for kind, value in certificate.get("subjectAltName", ())
                 if kind in ("DNS", "IP Address"))
 
 
 def is_for(certificate: Mapping[str, Any], host: str) -> bool:
-    """Is it the certificate of this host? A name may begin with *, for one part of it."""
+    """Return whether the certificate covers the host. A leading * matches one label."""
     wanted = {host.lower(), "*" + host[host.find("."):].lower() if "." in host else ""}
     with suppress(ValueError):
         wanted = {str(ip_address(host))}
@@ -293,7 +293,7 @@ def plain(known: str) -> str:
 
 
 def identity_of(config: Config) -> Identity | None:
-    """None: the node speaks no TLS."""
+    """Load the node's TLS identity, or return None if TLS is off."""
     settings, cluster = config.tls, config.cluster
     if not settings.certificate:
         return None
@@ -301,6 +301,6 @@ def identity_of(config: Config) -> Identity | None:
     for key in {settings.key or settings.certificate,
                 settings.peer_key or settings.peer_certificate} - {""}:
         if os.stat(key).st_mode & 0o004:
-            log.warning("%s has the key of this node, and every user of this machine may read it: "
+            log.warning("the private key in %s is readable by every user of this machine; run "
                         "chmod o-r %s", key, key)
     return identity

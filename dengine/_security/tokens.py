@@ -1,9 +1,8 @@
-"""Tokens: who may ask the nodes over HTTP, and for what.
+"""Access tokens: their format, their stored records, and authentication.
 
-Decides what a token looks like, what the nodes keep of it, and whom a request is from. The nodes
-keep a hash only, and the cluster has it as replicated state, so a token that is revoked is worth
-nothing on any node that hears its leader. A token may belong to the owner of a certificate instead,
-who then needs no secret.
+Nodes store only a hash of each token. The records are replicated state, so a revocation takes
+effect on every node that is in contact with its leader. A token may be bound to a client
+certificate instead of having a secret.
 """
 from __future__ import annotations
 
@@ -29,21 +28,21 @@ TOKEN = re.compile(rf"({NAME.pattern})\.[A-Za-z0-9_-]{{36}}")
 RIGHTS = {"read": Right.READ, "write": Right.WRITE, "watch": Right.WATCH, "admin": Right.ADMIN,
           "backup": Right.BACKUP}
 SECRET_BYTES = 24
-CHECK_BYTES = 3  # of the secret, by which one that was cut off or mistyped is recognised
-MOST = 10_000  # tokens of a cluster
-OWN = "local"  # the name of the token that each node makes for its operator
+CHECK_BYTES = 3  # checksum that detects a truncated or mistyped token
+MOST = 10_000  # per cluster
+OWN = "local"  # name of the admin token that each node creates for its operator
 NOBODY = Holder("", 0, ())
 OPERATOR = Holder(OWN, Right.ADMIN, (b"",))
 
 
 class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What the nodes know of a token."""
+    """The stored form of a token. The field names are part of the replicated format."""
 
     rights: tuple[str, ...] = ()
-    prefixes: tuple[bytes, ...] = ()  # of the keys that they are for; none: all keys
-    hash: bytes = b""  # of the whole token; empty: it has no secret
-    certificate: str = ""  # a name in the certificate of its owner
-    made: int = 0  # by the clock of the node that made it, as time.time()
+    prefixes: tuple[bytes, ...] = ()  # key prefixes that the rights apply to; empty for all keys
+    hash: bytes = b""  # of the whole token; empty if it has no secret
+    certificate: str = ""  # a name in the owner's client certificate
+    made: int = 0  # creation time as Unix time, by the creating node's clock
 
     def encode(self) -> bytes:
         return msgspec.json.encode(self)
@@ -51,18 +50,17 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 def record_of(rights: Collection[str], prefixes: Collection[bytes], token: str = "",
               certificate: str = "") -> Record:
-    """Raises RequestError."""
+    """Build a record. Raise RequestError for invalid permissions or prefixes."""
     for right in rights:
         if right not in RIGHTS:
-            raise RequestError(f"{right!r} is no right: nothing was changed; use some of "
-                               f"{', '.join(RIGHTS)}")
+            raise RequestError(f"unknown permission {right!r}; choose from {', '.join(RIGHTS)}")
     if b"" in prefixes:
-        raise RequestError("a prefix is empty, and would stand for all keys: nothing was changed; "
-                           "leave it out if that is meant")
+        raise RequestError("a prefix is empty and would match all keys; omit it if that is "
+                           "intended")
     for right in ("admin", "backup"):
         if right in rights and prefixes:
-            raise RequestError(f"the right {right} is for all keys, and has no prefix: nothing was "
-                               "changed; leave one of them out")
+            raise RequestError(f"the {right} permission applies to all keys and cannot be "
+                               "combined with a prefix")
     return Record(rights=tuple(name for name in RIGHTS if name in rights),
                   prefixes=tuple(sorted({*prefixes})), hash=hashed(token) if token else b"",
                   certificate=certificate, made=int(time.time()))
@@ -70,22 +68,22 @@ def record_of(rights: Collection[str], prefixes: Collection[bytes], token: str =
 
 # ---------------------------------------------------------------------------------------- secrets
 def check_name(name: str) -> str:
-    """Raises RequestError."""
+    """Return the name if it is a valid token name, else raise RequestError."""
     if not NAME.fullmatch(name):
         head, dot, _ = name.partition(".")  # a secret may follow the dot
-        raise RequestError(f"{head + '.…' * len(dot)!r} is no name of a token: nothing was "
-                           "changed; use 1 to 64 letters, digits, - and _")
+        raise RequestError(f"invalid token name {head + '.…' * len(dot)!r}; use 1 to 64 letters, "
+                           "digits, - and _")
     return name
 
 
 def redacted(text: str) -> str:
-    """Returns the text without the secrets of tokens, and without the passwords of URLs."""
+    """Return the text with token secrets and URL credentials removed."""
     text = re.sub(r"://[^/\s]+@", "://…@", text)
     return TOKEN.sub(lambda found: found[0] if fault_in(found[0]) else f"{found[1]}.…", text)
 
 
 def new_token(name: str) -> str:
-    """NAME.SECRET, all of it letters, digits, - and _."""
+    """Return a random token NAME.SECRET. Both parts consist of letters, digits, - and _."""
     secret = secrets.token_bytes(SECRET_BYTES)
     return f"{name}.{urlsafe_b64encode(secret + check_of(name, secret)).decode()}"
 
@@ -95,29 +93,31 @@ def check_of(name: str, secret: bytes) -> bytes:
 
 
 def hashed(token: str) -> bytes:
-    """It is random and long, so a fast hash is as good as a slow one."""
+    """Return the token's SHA-256. Tokens are long and random, so a fast hash is sufficient."""
     return hashlib.sha256(token.encode()).digest()
 
 
 def fault_in(token: str) -> str:
-    """What happened to it on its way here; "": it is as it was made."""
+    """Return a message if the token is malformed or fails its checksum, else ""."""
     name, dot, secret = token.partition(".")
     if not dot or not NAME.fullmatch(name):
-        return "what was sent is no token of dengine, which looks like NAME.SECRET"
+        return "malformed token: expected NAME.SECRET"
     try:
         data = b64decode(secret, b"-_", validate=True)
     except ValueError:
         data = b""
     whole = data[:SECRET_BYTES], data[SECRET_BYTES:]
     if len(data) != SECRET_BYTES + CHECK_BYTES or check_of(name, whole[0]) != whole[1]:
-        return f"the token {name} is not complete, or was changed when it was copied"
+        return f"the token {name} is incomplete or was copied incorrectly"
     return ""
 
 
 def own_token(directory: str) -> bytes:
-    """Makes the token of the node's operator, and gives its hash. It has all rights, on this node
-    only, and is for whoever may read the directory: he has the data anyway. So the first token can
-    be made, and one that was lost replaced."""
+    """Write a new operator token to the data directory and return its hash.
+
+    The token has all permissions, on this node only. Anyone who can read it can already read the
+    data. It is used to create the first token or to replace a lost one.
+    """
     token = new_token(OWN)
     path = os.path.join(directory, OWN_FILE)
     with suppress(FileNotFoundError):
@@ -128,10 +128,10 @@ def own_token(directory: str) -> bytes:
     return hashed(token)
 
 
-# ------------------------------------------------------------------------------------------- asking
+# ----------------------------------------------------------------------------------- authentication
 def token_in(authorization: bytes) -> str:
-    """What the header Authorization says: `Bearer TOKEN`, `Basic` with the name and the secret, or
-    with the whole token as the password, or, as clients of etcd do, the token alone."""
+    """Extract the token from an Authorization header. Accepts `Bearer TOKEN`, `Basic` with either
+    NAME:SECRET or the whole token as the password, and the bare token that etcd clients send."""
     text = authorization.decode("latin-1").strip()
     scheme, _, rest = text.partition(" ")
     if scheme.lower() == "bearer":
@@ -147,7 +147,7 @@ def token_in(authorization: bytes) -> str:
 
 def holder_of(records: Mapping[bytes, bytes], authorization: bytes | None,
               certificate: tuple[str, ...]) -> Holder:
-    """Who asks: NOBODY, if the nodes do not know him. A token counts more than a certificate."""
+    """Return the caller, or ANONYMOUS if unknown. A token takes precedence over a certificate."""
     if authorization is not None:
         token = token_in(authorization)
         name = token.partition(".")[0]
@@ -165,10 +165,10 @@ _owners: tuple[Mapping[bytes, bytes], dict[str, str]] = {}, {}
 
 
 def owners(records: Mapping[bytes, bytes]) -> dict[str, str]:
-    """The name of the token for each certificate. Another dict after each change of the tokens.
+    """Map certificate names to token names. Cached until `records` is replaced.
 
-    Of several tokens for one certificate, which version 0.2 allowed, the last name counts: so all
-    nodes agree, in whichever order they learned of them.
+    Version 0.2 allowed several tokens per certificate. The last name in sort order wins, so that
+    all nodes agree regardless of the order in which they learned of the tokens.
     """
     global _owners
     if _owners[0] is not records:
@@ -179,7 +179,7 @@ def owners(records: Mapping[bytes, bytes]) -> dict[str, str]:
 
 @lru_cache(MOST)
 def decoded(record: bytes) -> Record:
-    """One that this version cannot read gives nothing."""
+    """Decode a record. One that this version cannot read grants no permissions."""
     try:
         return msgspec.json.decode(record, type=Record)
     except (msgspec.MsgspecError, ValueError):
@@ -191,12 +191,12 @@ def holder(name: str, record: bytes) -> Holder:
     said = decoded(record)
     rights = 0
     for right in said.rights:
-        rights |= RIGHTS.get(right, 0)  # that of a later version gives nothing here
+        rights |= RIGHTS.get(right, 0)  # ignore permissions added by later versions
     return Holder(name, rights, said.prefixes or (b"",))
 
 
 def shown(name: str, record: bytes) -> dict[str, object]:
-    """What may be said of a token."""
+    """Return the fields of a token that may be shown, which exclude its hash."""
     said = decoded(record)
     return {"name": name, "rights": said.rights,
             "prefixes": [prefix.decode("utf-8", "backslashreplace") for prefix in said.prefixes],

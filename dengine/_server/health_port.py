@@ -1,7 +1,6 @@
-"""The health port of a node that runs, of `dengine serve` and of an Engine alike.
+"""Opens and closes a node's health port, for both `dengine serve` and an embedded Engine.
 
-It decides when the port answers, and what it ends with. What its requests mean is known to
-dengine/_server/http/health.
+The routes are in dengine/_server/http/health.py.
 """
 from __future__ import annotations
 
@@ -30,13 +29,13 @@ if TYPE_CHECKING:
 log = logging.getLogger("dengine.server")
 
 POLICIES = {"LinearizableRead": 0, "LeaseRead": 1, "EventualRead": 2}
-CONSISTENCY = ("linearizable", "lease", "eventual")         # by these numbers
-BACKLOG = 1024              # connections that wait to be accepted
+CONSISTENCY = ("linearizable", "lease", "eventual")         # indexed by the values above
+BACKLOG = 1024              # connections waiting to be accepted
 
 
 class Checks:
-    """`http`: the server of the port for requests, and `gate`: what it asks, where there is one.
-    `admission`: that of all ports. `host`: where the port is, if http.host does not say it."""
+    """The health port. `http` and `gate` belong to the application port, if there is one.
+    `admission` is shared by all ports. `host` overrides http.host."""
 
     def __init__(self, node: Node, config: Config, http: HttpServer | None = None,
                  gate: Gate | None = None, admission: Admission | None = None, *,
@@ -52,26 +51,26 @@ class Checks:
         self.timer: asyncio.TimerHandle | None = None
 
     async def listen(self, port: socket.socket) -> None:
-        """Answers from now on, until `close`, or until the node fails: a supervisor shall see that,
-        though the process may live on."""
-        with suppress(OSError):                 # a sandbox may have no such option
-            # Else the page of a machine that is gone lasts until the kernel notices: 15 minutes.
+        """Serve until `close` is called or the node fails. Closing the port on failure lets a
+        supervisor notice it even if the process keeps running."""
+        with suppress(OSError):                 # a sandbox may not support this option
+            # Otherwise a status page stream to a dead machine lingers for 15 minutes.
             port.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, STALLED_MS)
         self.listener = await open_door(port, self.health, self.node.identity, backlog=BACKLOG)
         self.node.failed.add_done_callback(lambda _: self.close())
         self.sample()
 
     def sample(self) -> None:
-        """Keeps the history that the page shows. It reads counters that the node has anyway."""
+        """Sample the node's counters for the charts on the status page."""
         self.timer = asyncio.get_running_loop().call_later(SAMPLE_S, self.sample)
         self.health.page.past.add(self.node.status())
 
-    def refuse(self) -> None:
-        """The node stops soon: nobody is to send it anything more."""
+    def mark_stopping(self) -> None:
+        """Fail the readiness checks so that load balancers stop sending requests."""
         self.health.stopping = True
 
     def close(self) -> None:
-        """May be called again."""
+        """Close the port. Idempotent."""
         if self.timer is not None:
             self.timer.cancel()
         if self.listener is not None:
@@ -79,13 +78,13 @@ class Checks:
         self.health.close()
 
     def detach(self) -> None:
-        """In a forked child, or where the loop of the node stands still."""
+        """Release the sockets without using the event loop: after a fork, or if it is blocked."""
         listening = [] if self.listener is None else list(self.listener.sockets)
         let_go([*listening, *self.health.server.sockets()])
 
 
 def gate_to(node: Node, config: Config, most_s: float = 1e6) -> Gate:
-    """For the handlers, which ask as the tasks of an engine do."""
+    """Return the interface through which handlers call the node, as an Engine's tasks do."""
     gate = Gate()
     gate.attach(node.turn, asyncio.get_running_loop(),
                 min(config.http.request_timeout_ms / 1000, most_s),
@@ -94,7 +93,7 @@ def gate_to(node: Node, config: Config, most_s: float = 1e6) -> Gate:
 
 
 def admission_to(gate: Gate, node: Node, config: Config, host: str = "") -> Admission | None:
-    """None: whoever reaches a port may do everything, which is said where that may be many."""
+    """Return the access control, or None if it is off. Warn if it is off on a non-local host."""
     host = host or config.http.host
     if config.access.required:
         admission = Admission(gate, own_token(node.directory.path), eventual=(
@@ -102,20 +101,20 @@ def admission_to(gate: Gate, node: Node, config: Config, host: str = "") -> Admi
         node.on_role.append(admission.guard.doubt)
         return admission
     if not is_local(host):
-        log.warning("whoever reaches %s may read and change everything, and remove nodes: set "
+        log.warning("anyone who can reach %s can read and change all data and remove nodes; set "
                     "access.required, or keep that network private", host)
     return None
 
 
 def is_local(host: str) -> bool:
-    """Do only programs of this machine reach it?"""
+    """Return whether the host is a loopback address."""
     with suppress(ValueError):
         return ip_address(host).is_loopback
     return host.lower() == "localhost"
 
 
 def host_names(config: Config, host: str = "") -> frozenset[str]:
-    """By which a browser may ask this node: those in its configuration, and of its machine."""
+    """Return the names that browsers may use for this node: configured ones and the host name."""
     members = (split_address(member.address)[0] for member in config.cluster.initial_cluster)
     return frozenset(name.lower() for name in (
         host or config.http.host, socket.gethostname(), *members, *config.http.names))

@@ -1,7 +1,6 @@
-"""`dengine serve`: one node, its HTTP port and its health port, from start to stop.
+"""`dengine serve`: runs one node with its HTTP and health ports.
 
-It decides the order of starting and stopping and what a signal means. It does not know how a node
-works or what is asked over HTTP.
+Handles the order of startup and shutdown, and signals.
 """
 import asyncio
 import contextlib
@@ -40,24 +39,24 @@ if TYPE_CHECKING:
     from dengine._node.transport import Door
     from dengine._server.http.tracing import Spans
 
-KEEPALIVE_S = 15            # of silence before a client is probed, and between probes
-ETCD_S = 2.0                # without a leader; clients of etcd then ask another node
-DRAIN_S = 1.0               # beyond the longest request: for its answer to reach the client
-CLOSE_S = 10.0              # for the node to flush what it has; its log survives less
-UNSENT = 128 << 10          # bytes in the kernel, of a client that does not take its answers
-TCP_NOTSENT_LOWAT = 25      # in Linux; a Python that was built with old headers does not name it
-GARBAGE = 100_000           # new objects, until cycles among them are looked for: one change may
-                            # wake 10,000 watches, and each of them makes some
-OTHER_FILES = 512           # that a node has open beside its clients' connections
+KEEPALIVE_S = 15            # idle time before the first TCP keep-alive probe, and between probes
+ETCD_S = 2.0                # wait for a leader this long; etcd clients then try another node
+DRAIN_S = 1.0               # added to the request timeout, for the last response to arrive
+CLOSE_S = 10.0              # for the node to flush; the log is safe even if this is exceeded
+UNSENT = 128 << 10          # unsent bytes that the kernel buffers for a slow client
+TCP_NOTSENT_LOWAT = 25      # Linux value; missing from Pythons built with old headers
+GARBAGE = 100_000           # GC threshold; one change may wake 10,000 watches, each of
+                            # which allocates a few objects
+OTHER_FILES = 512           # file descriptors reserved for other uses than client connections
 
 logger = logging.getLogger("dengine.server")
 
 
 def run(config: Config, log_level: str) -> int:
-    """Serves until a signal or a fatal error; returns the exit status."""
+    """Serve until a signal or a fatal error. Return the exit status."""
     logs.setup(log_level, config.cluster.node_id)
     allow_files()
-    gc.freeze()                                 # modules are no garbage
+    gc.freeze()                                 # exclude imported modules from collection
     gc.set_threshold(GARBAGE, 10, 10)
     return uvloop.run(serve(config))
 
@@ -66,7 +65,7 @@ async def serve(config: Config) -> int:
     try:
         await Service(config).run()
     except RemovedError as error:
-        logger.warning("%s", error)             # as its operator wanted: no supervisor restarts
+        logger.warning("%s", error)             # intentional, so exit 0 to avoid a restart
     except (Error, OSError) as error:
         logger.error("%s", error)
         final = isinstance(error, ConfigError) and not isinstance(error, ports.NoAddressError)
@@ -77,7 +76,7 @@ async def serve(config: Config) -> int:
 
 
 def check(config: Config) -> None:
-    """Loads all that the configuration names, as a start does. Raises ConfigError."""
+    """Load everything that the configuration refers to, as on startup. Raise ConfigError."""
     with contextlib.ExitStack() as held:
         if config.tracing.enabled:
             spans_of(config, held)
@@ -88,11 +87,11 @@ def check(config: Config) -> None:
 
 
 class Service:
-    """A node that serves, until it is stopped or fails."""
+    """Runs a node and its listeners until it is stopped or fails."""
 
     node: Node
-    runner: "AsyncRunner | None" = None         # of its state machines
-    spans: "Spans | None" = None                # of requests, where they are traced
+    runner: "AsyncRunner | None" = None         # runs the state machines, if any
+    spans: "Spans | None" = None                # set if tracing is enabled
 
     def __init__(self, config: Config) -> None:
         self.config = config
@@ -103,11 +102,11 @@ class Service:
         self.stop_now: asyncio.Future[None] = self.loop.create_future()     # the second
         for number in (signal.SIGTERM, signal.SIGINT):
             self.loop.add_signal_handler(number, self.on_signal, number)
-        if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:               # as nohup leaves it
+        if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:               # respect nohup
             self.loop.add_signal_handler(signal.SIGHUP, self.on_hangup, has_terminal())
 
     def on_signal(self, number: signal.Signals) -> None:
-        for future, how in ((self.stop, "the node stops"), (self.stop_now, "the node stops now")):
+        for future, how in ((self.stop, "shutting down"), (self.stop_now, "shutting down now")):
             if not future.done():
                 logger.info("%s: %s", number.name, how)
                 future.set_result(None)
@@ -118,11 +117,11 @@ class Service:
         if on_terminal:
             self.on_signal(signal.SIGHUP)
         else:
-            logger.info("SIGHUP: the node goes on: it has no log file to open again, and reads its "
-                        "configuration at its start only; SIGTERM stops it")
+            logger.info("SIGHUP ignored: there is no log file to reopen, and the configuration is "
+                        "read only at startup; use SIGTERM to stop the node")
 
     async def run(self) -> None:
-        """Returns after a graceful stop; raises what made the node fail."""
+        """Return after a graceful shutdown, or raise the error that made the node fail."""
         with contextlib.ExitStack() as held:
             held.callback(self.systemd.close)
             if self.config.tracing.enabled:
@@ -133,7 +132,7 @@ class Service:
             await first(opening, self.stop)
             if not opening.done():
                 opening.cancel()
-                logger.info("stopped before it began: it waited for other nodes, or for a name")
+                logger.info("stopped during startup, while waiting for other nodes or for DNS")
                 return
             serving = opening.result()
             starting = self.loop.create_task(self.node.start())
@@ -142,20 +141,20 @@ class Service:
                 if starting.done():
                     starting.result()
                     ports.ready(*serving)
-                    await self.answer(*serving)
+                    await self.serve_clients(*serving)
             finally:
                 starting.cancel()
                 closing = self.loop.create_task(self.node.close())
                 await first(closing, self.stop_now, within_s=CLOSE_S)
             if not closing.done():
                 closing.cancel()
-                logger.warning("stopped before the node was closed: nothing that was acknowledged "
-                               "is lost; the next start reads its log")
+                logger.warning("exiting before the node finished closing; no acknowledged write "
+                               "is lost, and the next start replays the log")
             elif closing.exception():
                 closing.result()
 
     async def open(self, held: contextlib.ExitStack) -> list[socket.socket]:
-        """All ports of the node, then its directory. Returns those of HTTP: see `http_ports`."""
+        """Bind all ports, then open the data directory. Return the HTTP sockets (`http_ports`)."""
         raft: list[socket.socket] = []
         serving = [held.enter_context((await ports.hold(port, one=True))[0])
                    for port in ports.http_ports(self.config)]
@@ -172,9 +171,9 @@ class Service:
             except LockedError as error:
                 await asyncio.sleep(patience.again(error))
 
-    async def answer(self, business: socket.socket, health: socket.socket,
-                     *etcd: socket.socket) -> None:
-        """`etcd`: one or none."""
+    async def serve_clients(self, business: socket.socket, health: socket.socket,
+                            *etcd: socket.socket) -> None:
+        """Serve until shutdown, then drain the connections. `etcd` is at most one socket."""
         gate = gate_to(self.node, self.config)
         most = connections(self.config.http.max_connections)
         many = watches(self.config.watch.max_connections, most)
@@ -194,7 +193,7 @@ class Service:
             listeners.append(await open_door(business, http, self.node.identity, backlog=BACKLOG))
             await checks.listen(health)
             for each in etcd:
-                from dengine._server.etcd.gateway import Gateway  # few nodes have one
+                from dengine._server.etcd.gateway import Gateway  # rarely needed
 
                 gateway = Gateway(gate_to(self.node, self.config, ETCD_S), self.node, self.config,
                                   many, admission)
@@ -202,12 +201,12 @@ class Service:
                 servers[-1].reword = gateway.reword
                 listeners.append(await open_door(each, servers[-1], self.node.identity,
                                                  backlog=BACKLOG))
-                logger.info("serving clients of etcd on port %d", each.getsockname()[1])
+                logger.info("serving the etcd gateway on port %d", each.getsockname()[1])
             self.tell_ports(business, health)
             await first(self.node.failed, self.stop)
             if not self.node.failed.done():
-                logger.info("stopping: requests under way are answered")
-                checks.refuse()
+                logger.info("stopping: finishing requests in progress")
+                checks.mark_stopping()
                 await first(self.loop.create_task(self.node.hand_over()), self.stop_now)
                 for listener in listeners:
                     listener.close()
@@ -234,7 +233,7 @@ class Service:
         self.systemd.serves()
 
     def tell_role(self) -> None:
-        """To `systemctl status`."""
+        """Report the node's role for `systemctl status`."""
         state = self.node.status()
         role, leader = state["role"], state["leader"]
         self.systemd.is_now(role if role == "leader" else f"{role}, node {leader} leads" if leader
@@ -242,17 +241,17 @@ class Service:
 
 
 async def first(*futures: "asyncio.Future[Any]", within_s: float | None = None) -> None:
-    """Waits until one of them is done, or the time is over."""
+    """Wait until one of the futures is done or the timeout expires."""
     await asyncio.wait(futures, timeout=within_s, return_when=asyncio.FIRST_COMPLETED)
 
 
 def connections(most: int) -> int:
-    """As many of them as leave files for the log, for peers and for checks."""
+    """Cap the connection limit so that descriptors remain for the log, peers and health checks."""
     return fitting(most, 0, "connections", "http.max_connections")
 
 
 def watches(most: int, others: int) -> int:
-    """The same for watches, beside so many other connections."""
+    """Cap the watch limit likewise, given `others` regular connections."""
     return fitting(most, others, "watches", "watch.max_connections")
 
 
@@ -261,27 +260,27 @@ def fitting(most: int, others: int, what: str, key: str) -> int:
     if files == resource.RLIM_INFINITY or most + others + OTHER_FILES <= files:
         return most
     fewer = min(most, max(files - others - OTHER_FILES, files // (16 if others else 4)))
-    logger.warning("this process may open %d files: it takes %d %s, not %s = %d; raise its limit "
+    logger.warning("the open file limit is %d: allowing %d %s instead of %s = %d; raise the limit "
                    "(ulimit -n, LimitNOFILE=)", files, fewer, what, key, most)
     return fewer
 
 
 def patient(port: socket.socket, idle_timeout_ms: int) -> None:
-    """For clients that are slow, or gone."""
-    with contextlib.suppress(OSError):          # a sandbox may have no such options
+    """Set the socket options that deal with slow and dead clients."""
+    with contextlib.suppress(OSError):          # a sandbox may not support these options
         port.setsockopt(socket.IPPROTO_TCP, socket.TCP_SYNCNT, HANDSHAKES)
         port.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, UNSENT)
-        # Else a watch of a machine that is gone lasts until the kernel notices: 15 minutes.
+        # Otherwise a watch from a dead machine lingers for 15 minutes.
         port.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 2 * idle_timeout_ms)
-        # That only counts while something is sent, and a watch of etcd may be silent for days.
+        # That applies only while data is being sent, and an etcd watch may be silent for days.
         port.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for option in (socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL):
             port.setsockopt(socket.IPPROTO_TCP, option, KEEPALIVE_S)
 
 
 def runner_of(config: Config, held: contextlib.ExitStack) -> "AsyncRunner":
-    """Raises ConfigError."""
-    from dengine._machines.worker import Workshop, named  # few nodes have one
+    """Load the configured state machines. Raise ConfigError on failure."""
+    from dengine._machines.worker import Workshop, named  # rarely needed
 
     workshop = Workshop(named(config.machines))
     held.callback(workshop.close)
@@ -289,29 +288,30 @@ def runner_of(config: Config, held: contextlib.ExitStack) -> "AsyncRunner":
 
 
 def spans_of(config: Config, held: contextlib.ExitStack) -> "Spans":
-    """Raises ConfigError."""
+    """Set up OpenTelemetry tracing. Raise ConfigError on failure."""
     try:
-        from dengine._server.http.tracing import Provider, Spans  # few nodes have it
+        from dengine._server.http.tracing import Provider, Spans  # optional dependency
 
         provider = Provider(config.cluster.node_id)
     except ModuleNotFoundError as error:
-        raise ConfigError(f"tracing.enabled = true: there is no module {error.name}; pip install "
+        raise ConfigError(f"tracing.enabled = true: no module named {error.name}; pip install "
                           "'dengine[tracing]', or set it to false") from None
     except (ValueError, StopIteration) as error:
-        raise ConfigError(f"an environment variable OTEL_... names what is not there: {error!r}; "
-                          "correct it, or install that") from None
+        raise ConfigError(f"an OTEL_... environment variable names an unknown component: {error!r};"
+                          " correct it, or install the component") from None
     held.callback(provider.close)
     return Spans(provider.tracer)
 
 
 def http_server(config: Config, most: int, find: Any, turn: Turn | None = None,
                 guard: Guard | None = None, spans: "Spans | None" = None) -> HttpServer:
-    """`most` connections; `find` what answers a request. With a `turn` it has the keys, too."""
+    """Build an HttpServer from the configuration. With a driver it also serves single keys."""
     http, limits = config.http, config.limits
     idle, late = patience(http.idle_timeout_ms, http.idempotency_retention_ms)
     if idle < http.idle_timeout_ms:
-        logger.info("idle connections are closed after %d ms, not http.idle_timeout_ms = %d: with "
-                    "http.idempotency_retention_ms = %d a longer time could bring old values back",
+        logger.info("closing idle connections after %d ms instead of http.idle_timeout_ms = %d: "
+                    "with http.idempotency_retention_ms = %d, a longer timeout could let a "
+                    "delayed write be applied twice",
                     idle, http.idle_timeout_ms, http.idempotency_retention_ms)
     return HttpServer(
         turn,

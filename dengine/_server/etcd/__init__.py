@@ -1,5 +1,5 @@
-"""The JSON gateway of etcd v3, for clients that were written for etcd.
+"""An implementation of the etcd v3 JSON gateway, for existing etcd clients.
 
-It translates: a request becomes one of the node's own operations, and its result becomes the answer
-that etcd gives. Revisions are told 1 higher than the node has them, since an empty etcd is at 1.
+Requests are translated to the node's own operations, and results to etcd's responses. Revisions are
+reported one higher than the node's, because an empty etcd store is at revision 1.
 """

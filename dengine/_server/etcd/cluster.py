@@ -1,4 +1,4 @@
-"""The members, the status of a node as etcd reports it, and whether the node has a quorum."""
+"""The member list, node status in etcd's format, and quorum monitoring."""
 from __future__ import annotations
 
 import asyncio
@@ -14,12 +14,12 @@ if TYPE_CHECKING:
     from dengine._core.calls.engine import Gate
     from dengine.config import Config
 
-SERVER, CLUSTER = "3.5.0", "3.5.0"      # what clients choose their paths by: three numbers
-PROBE_S = 1.0                           # between two checks of the quorum
+SERVER, CLUSTER = "3.5.0", "3.5.0"      # clients choose API paths by these x.y.z versions
+PROBE_S = 1.0                           # between quorum checks
 
 
 class Members:
-    """The handlers. `node` is asked for its `overview`."""
+    """Handlers for the member list and node status."""
 
     def __init__(self, node: Any, config: Config) -> None:
         self.node = node
@@ -27,7 +27,7 @@ class Members:
         self.scheme = "https" if config.tls.certificate else "http"
 
     def urls(self) -> dict[int, str]:
-        """Where clients reach the gateway of each node."""
+        """Return each member's gateway URL by node ID."""
         etcd = self.config.etcd
         members = sorted(self.node.overview()["members"], key=lambda member: member["id"])
         if etcd.client_urls:
@@ -56,8 +56,8 @@ class Members:
 class Quorum:
     """Fails watches and lock waits when this node can no longer confirm that it is current.
 
-    While any of them waits, one linearizable read per second serves them all. An election that ends
-    within the gate's timeout goes unnoticed."""
+    While any are waiting, they share one linearizable read per second. An election that completes
+    within the read timeout goes unnoticed."""
 
     def __init__(self, gate: Gate) -> None:
         self.gate = gate
@@ -66,7 +66,7 @@ class Quorum:
 
     @contextmanager
     def required(self, future: asyncio.Future[Any]) -> Iterator[None]:
-        """Within this block the future gets an UnavailableError if there is no quorum."""
+        """Within this block, fail the future with UnavailableError if quorum is lost."""
         self.waiting.add(future)
         self.schedule()
         try:

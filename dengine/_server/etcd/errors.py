@@ -1,4 +1,4 @@
-"""How etcd says that a request failed: a code of gRPC and a text. Clients look for some of them."""
+"""etcd errors: a gRPC status code and a message. Clients match on some of the messages."""
 from __future__ import annotations
 
 from http import HTTPStatus
@@ -27,24 +27,24 @@ STATUS = {UNKNOWN: 500, INVALID: 400, NOT_FOUND: 404, DENIED: 403, EXHAUSTED: 42
 
 
 class Refused(Exception):
-    """A request that etcd would refuse with this code and text."""
+    """An error with the gRPC code and message that etcd would return."""
 
     def __init__(self, code: int, message: str, detail: str = "") -> None:
         super().__init__(message)
         self.code = code
         self.message = message
-        self.detail = detail                    # what etcd's fixed text does not say
+        self.detail = detail                    # information beyond etcd's fixed message
 
     def answer(self) -> Answer:
         return Answer(self.body(), status=STATUS[self.code], code=f"etcd_{self.code}")
 
     def body(self) -> bytes:
-        """For clients of all versions: some read `error`, and some `message`."""
+        """Return the JSON body. Some client versions read `error` and others `message`."""
         said = {"error": self.message, "message": self.message, "code": self.code}
         return msgspec.json.encode(said | {"detail": self.detail} if self.detail else said)
 
     def in_stream(self) -> bytes:
-        """Once an answer has begun."""
+        """Return the error as a line of a streaming response that has already started."""
         status = STATUS[self.code]
         return msgspec.json.encode({"error": {
             "grpc_code": self.code, "http_code": status, "message": self.message,
@@ -52,7 +52,7 @@ class Refused(Exception):
 
 
 def reworded(status: int, detail: str) -> tuple[int, bytes]:
-    """Returns the status and the body for a request that the HTTP server itself refuses."""
+    """Return the etcd-style status and body for a request that the HTTP server rejects."""
     code = {401: UNAUTHENTICATED, 403: DENIED, 408: UNAVAILABLE, 503: UNAVAILABLE}.get(
         status, INVALID)
     what = "request is too large: " if status == 413 else ""
@@ -76,7 +76,7 @@ def to_come() -> Refused:
 
 
 def refused(error: Error) -> Refused:
-    """What an error of the node is to a client of etcd."""
+    """Convert a dengine error to the corresponding etcd error."""
     if isinstance(error, AccessError):
         return Refused(DENIED, "etcdserver: permission denied", str(error))
     if isinstance(error, LeaseLostError):

@@ -1,7 +1,7 @@
-"""The paths of the gateway, and how each is asked and answered.
+"""Routing, authentication and response framing for the etcd gateway.
 
-It decides what a request is by its path, and what every answer has. Handlers get a message and give
-the fields of another; they know neither JSON nor HTTP.
+Handlers take a decoded request message and return the fields of the response message. They do not
+deal with JSON or HTTP.
 """
 from __future__ import annotations
 
@@ -51,15 +51,15 @@ if TYPE_CHECKING:
 
 TEXT = "text/plain; charset=utf-8"
 VERSIONS = ("/v3/", "/v3beta/")
-MANY = 1000                 # documents of one body
-WAITS = "/lock/lock"        # the path whose answer may be long in coming
+MANY = 1000                 # JSON documents read from one body
+WAITS = "/lock/lock"        # the path whose handler may block indefinitely
 Handler = Callable[[Any], Awaitable[dict[str, Any]]]
 
 logger = logging.getLogger("dengine.http")
 
 
 class Call(NamedTuple):
-    """One path: the name of its messages, who answers, and whether the answer is a stream."""
+    """A route: the name of its message pair, its handler, and whether it is a streaming call."""
 
     message: str
     handler: Handler
@@ -67,8 +67,7 @@ class Call(NamedTuple):
 
 
 class Gateway:
-    """Finds what answers a request, as an HttpServer asks for it. `most`: so many watches may be
-    open."""
+    """Finds request handlers for the gateway's HttpServer."""
 
     reword = staticmethod(reworded)             # for the HttpServer
 
@@ -110,7 +109,7 @@ class Gateway:
         return partial(while_asked, respond) if path.endswith(WAITS) else respond
 
     def handler(self, method: str, path: str) -> Callable[[Request], Any]:
-        """What answers a request for this path."""
+        """Return the handler for this method and path."""
         if path in ("/version", "/health"):
             if method not in ("GET", "HEAD"):
                 return plain("Method Not Allowed", 405)
@@ -123,15 +122,15 @@ class Gateway:
         elif place == "watch":
             call = self.known(self.watch)
         elif place in self.calls:
-            call = self.known(partial(self.answer, self.calls[place]))
+            call = self.known(partial(self.handle, self.calls[place]))
         else:
             return plain("Not Found", 404)
         return call if method == "POST" else plain("Method Not Allowed", 405)
 
-    # ------------------------------------------------------------------------------- who may ask
+    # ---------------------------------------------------------------------------- authentication
     def known(self, call: Callable[[Request], Awaitable[Answer | Problem]],
               ) -> Callable[[Request], Awaitable[Answer | Problem]]:
-        """The call for those only whom the cluster knows."""
+        """Wrap a handler so that it requires a known caller."""
         async def admitted(request: Request) -> Answer | Problem:
             if self.admission is None:
                 return await call(request)
@@ -148,12 +147,12 @@ class Gateway:
         return admitted
 
     async def login(self, path: str, request: Request) -> Answer:
-        """A token is that of the other ports, and lasts until it is revoked."""
+        """Handle /v3/auth. Tokens are the same as on the other ports, and valid until revoked."""
         if self.admission is None:
             return no_access_control(request)
         if path != "authenticate":
-            return Refused(NOT_THERE, "etcdserver: rights are changed with `dengine token`: nothing"
-                                      " was changed").answer()
+            return Refused(NOT_THERE, "etcdserver: the auth API is not supported; manage "
+                                      "permissions with `dengine token`").answer()
         try:
             asked = await offload(len(request.body), read, "AuthenticateRequest", request.body)
         except Refused as refusal:
@@ -163,20 +162,20 @@ class Gateway:
         token = asked.password if "." in asked.password else f"{asked.name}.{asked.password}"
         said = token.encode(errors="replace")
         if not self.admission.guard.ask(said, ()).name:
-            await self.admission.confirm()      # the token may be a new one
+            await self.admission.confirm()      # the token may not have replicated here yet
         if not self.admission.guard.ask(said, ()).name:
             return Refused(INVALID, "etcdserver: authentication failed, invalid user ID or password"
                            ).answer()
         return Answer(written("AuthenticateResponse", {"header": self.header(), "token": token}))
 
     def header(self, revision: int | None = None) -> dict[str, int]:
-        """`revision`: None is the store's."""
+        """Return a response header. `revision` defaults to the store's current one."""
         now, term, *_ = history.position(self.gate)
         return {"cluster_id": self.ids[0], "member_id": self.ids[1],
                 "revision": (now if revision is None else revision) + 1, "raft_term": term}
 
-    # ------------------------------------------------------------------------------- the answers
-    async def answer(self, call: Call, request: Request) -> Answer:
+    # ---------------------------------------------------------------------------------- handlers
+    async def handle(self, call: Call, request: Request) -> Answer:
         try:
             if call.streams:
                 return Answer(await self.each(call, request))
@@ -187,9 +186,9 @@ class Gateway:
         except Error as error:
             return refused(error).answer()
         except Exception:
-            logger.exception("%s: the handler of this request failed", request.path)
-            return Refused(INTERNAL, "etcdserver: a fault of this node, which its log names: "
-                                     "whether something was changed is unknown").answer()
+            logger.exception("%s: the request handler failed", request.path)
+            return Refused(INTERNAL, "etcdserver: internal error, see the node's log; the request "
+                                     "may or may not have been applied").answer()
 
     async def one(self, call: Call, asked: Any, holder: Holder) -> Iterator[bytes]:
         await permit_message(self.gate, holder, call.message, asked)
@@ -198,7 +197,7 @@ class Gateway:
         return pieces(f"{call.message}Response", found)
 
     async def each(self, call: Call, request: Request) -> bytes:
-        """A line for each document of the body, up to the first that cannot be read."""
+        """Return one response line per document in the body, stopping at the first invalid one."""
         lines: list[bytes] = []
         for said in await understood(partial(parted, most=MANY), request):
             try:
@@ -215,7 +214,7 @@ class Gateway:
             requests = await understood(lambda body: [decoded("WatchRequest", each)
                                                       for each in parted(body, MANY)], request)
             permit_watches(request.holder, requests)
-            # A watch from now on begins after all writes that were acknowledged, by any node.
+            # A watch without a start revision must begin after every acknowledged write.
             await self.gate.pin(consistency="linearizable")
             wanted = max(1, sum(each.create_request is not None for each in requests))
             if self.gate.turn.core.watchers.count + wanted > self.most:
@@ -231,7 +230,7 @@ class Gateway:
         return Answer(msgspec.json.encode({"etcdserver": SERVER, "etcdcluster": CLUSTER}))
 
     async def health(self, request: Request) -> Answer:
-        """Whether a leader answers or, with ?serializable=true, this node itself."""
+        """Report whether a linearizable read succeeds, or a local one with ?serializable=true."""
         local = parse_qs(request.query).get("serializable") == ["true"]
         try:
             await self.gate.pin(consistency="eventual" if local else "linearizable")
@@ -241,7 +240,7 @@ class Gateway:
 
 
 async def while_asked(respond: Respond, reply: Reply) -> None:
-    """Ends the handler when the client has gone, or the server stops."""
+    """Run a handler, cancelling it if the client disconnects or the server stops."""
     if not reply.ends_with_client():
         reply.refuse(Problem.HAS_STOPPED)
         return
@@ -254,7 +253,7 @@ async def while_asked(respond: Respond, reply: Reply) -> None:
 
 
 async def is_serializable(request: Request) -> bool:
-    """Returns whether the request only reads, and needs no leader for that."""
+    """Return whether the request is a serializable read, which needs no leader."""
     with suppress(Refused, Error):
         if request.path.endswith("/kv/range"):
             asked = await offload(len(request.body), read, "RangeRequest", request.body)
@@ -266,8 +265,7 @@ async def is_serializable(request: Request) -> bool:
 
 
 async def understood(reading: Callable[[bytes], Any], request: Request) -> Any:
-    """What the body says, where the answer is a stream: etcd has another code there for what it
-    cannot read."""
+    """Parse the body of a streaming call, for which etcd reports parse errors as UNKNOWN."""
     try:
         return await offload(len(request.body), reading, request.body)
     except Refused as refusal:
@@ -279,8 +277,8 @@ def plain(text: str, status: int) -> Callable[[Request], Answer]:
 
 
 def no_access_control(request: Request) -> Answer:
-    """As etcd answers while it is switched off."""
+    """Respond as etcd does when authentication is disabled."""
     if request.path.endswith(("/enable", "/disable")):
-        return Refused(INVALID, "etcdserver: this node has no access control: nothing was changed"
-                       ).answer()
+        return Refused(INVALID, "etcdserver: access control is off on this node and cannot be "
+                                "changed through this API").answer()
     return Refused(PRECONDITION, "etcdserver: authentication is not enabled").answer()

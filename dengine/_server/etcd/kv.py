@@ -1,8 +1,8 @@
-"""/v3/kv: reads, writes and transactions of keys.
+"""/v3/kv: reads, writes and transactions.
 
-All but a plain put or range is a transaction of the node, which goes through the log unless it only
-reads. `Plan` turns the operations of etcd into its steps and what they gave into the answer: one
-operation may take several steps, or none.
+Everything except a plain put or range becomes a native transaction, which goes through the log
+unless it is read-only. `Plan` translates etcd operations to native ones and the results back. One
+etcd operation may need several native operations, or none.
 """
 from __future__ import annotations
 
@@ -53,19 +53,19 @@ if TYPE_CHECKING:
 
     Read = Callable[["Results"], dict[str, Any]]
 
-MOST = 128                  # operations of one transaction in each list
-OPERATION_BYTES = 100       # of JSON: an operation takes about as much work as these
-ATTEMPTS = 100              # of a write that keeps what others write meanwhile
+MOST = 128                  # operations in each list of a transaction
+OPERATION_BYTES = 100       # one operation costs about as much work as this many bytes of JSON
+ATTEMPTS = 100              # for a put with ignore_value or ignore_lease that races with others
 EQUAL, GREATER, LESS, NOT_EQUAL = range(4)
 SIGNS = {EQUAL: "=", GREATER: ">", LESS: "<", NOT_EQUAL: "!="}
 BY_VERSION, BY_CREATE, BY_MOD, BY_VALUE, BY_LEASE = range(5)
-# Refused by every store, which then changes nothing: a word has no sum.
+# Always fails, which rolls the transaction back: adding to a non-numeric value is an error.
 REFUSED_STEPS = ({"put": {"key": b"0", "value": b"word"}}, {"add": {"key": b"0"}})
 NEVER = {"key": b"0", "version": {"<": 0}}
 
 
 class Keys:
-    """The handlers. `gate` has the calls of the node."""
+    """Handlers for /v3/kv."""
 
     def __init__(self, gate: Gate, limits: Limits) -> None:
         self.gate = gate
@@ -96,8 +96,8 @@ class Keys:
             await plan.prepare(operations)
             if (found := await plan.run(asked, size)) is not None:
                 return found
-        raise Refused(UNAVAILABLE, "etcdserver: the keys whose value or lease is to be kept were "
-                                   "changed by others each time: nothing was changed; repeat it")
+        raise Refused(UNAVAILABLE, "etcdserver: a key with ignore_value or ignore_lease kept being "
+                                   "modified concurrently; nothing was changed, try again")
 
     async def compact(self, asked: Any) -> dict[str, Any]:
         if asked.revision < 0:
@@ -107,7 +107,7 @@ class Keys:
         return {}
 
     async def alone(self, kind: str, asked: Any) -> dict[str, Any]:
-        """One operation, as a transaction without comparisons."""
+        """Run one operation as a transaction without comparisons."""
         found = await self.txn(one(kind, asked), single=True)
         return {**found["responses"][0][f"response_{kind}"], "header": found["header"]}
 
@@ -120,16 +120,16 @@ def one(kind: str, asked: Any) -> Any:
 
 
 def read_policy(txn: Any) -> Consistency | None:
-    """Returns how a transaction of nothing but ranges is read; None for all others."""
+    """Return the read consistency if the transaction contains only ranges, else None."""
     ranges = [each.request_range for each in [*txn.success, *txn.failure]]
     if None in ranges:
         return None
     return "eventual" if ranges and all(each.serializable for each in ranges) else "linearizable"
 
 
-# ------------------------------------------------------------------------------- what is refused
+# ------------------------------------------------------------------------------------ validation
 def check(txn: Any) -> None:
-    """Raises Refused for what no state of the store would let through."""
+    """Raise EtcdError if the transaction is invalid regardless of the store's state."""
     check_size(txn)
     written(txn.success)
     written(txn.failure)
@@ -164,11 +164,11 @@ def check_operation(operation: Any) -> None:
 
 
 def written(operations: list[Any]) -> tuple[set[bytes], list[Bounds]]:
-    """The keys that these operations put, and the ranges that they delete: no key may be in both,
-    or come twice. Only one branch of a nested transaction is made. A range without an end counts as
-    none here, as in etcd."""
-    puts: dict[bytes, int] = {}                 # each key with the place of its operation
-    deleted: list[tuple[Bounds, int]] = []      # likewise; a range forbids the puts after it
+    """Return the keys put and the ranges deleted by these operations. Raise EtcdError if a key is
+    put twice, or both put and deleted. The two branches of a nested transaction do not conflict
+    with each other. As in etcd, an open-ended range is ignored."""
+    puts: dict[bytes, int] = {}                 # key -> index of its operation
+    deleted: list[tuple[Bounds, int]] = []      # with its index; conflicts with later puts
     for place, each in enumerate(operations):
         keys = set()
         if (asked := each.request_delete_range) is not None:
@@ -183,7 +183,7 @@ def written(operations: list[Any]) -> tuple[set[bytes], list[Bounds]]:
         if not puts.keys().isdisjoint(keys):
             raise duplicate()
         puts |= dict.fromkeys(keys, place)
-    # One sweep over the keys in order; the heap has the ranges that have begun, the earliest first.
+    # Sweep over the sorted keys. The heap holds the open ranges, lowest operation index first.
     waiting = sorted(deleted, reverse=True)
     begun: list[tuple[int, bytes]] = []
     for key in sorted(puts):
@@ -201,10 +201,10 @@ def duplicate() -> Refused:
     return Refused(INVALID, "etcdserver: duplicate key given in txn request")
 
 
-# ------------------------------------------------------------------------------------- the steps
+# ----------------------------------------------------------------------------------- translation
 class Results:
-    """What the steps of a transaction gave, one after the other, and the answers made of it. Each
-    says the revision that the store had after its operation."""
+    """Iterates over the results of a native transaction and builds the etcd responses. Each
+    response header carries the store revision after its operation."""
 
     def __init__(self, given: list[Any]) -> None:
         self.given = iter(given)
@@ -218,29 +218,29 @@ class Results:
         return {f"response_{kind}": {"header": header, **body}}
 
     def date(self, revision: int) -> None:
-        """Now that all were made: `revision` is the store's behind the transaction."""
+        """Fill in the headers, given the store revision after the whole transaction."""
         for header, changed in self.headers:
             header["revision"] = revision + (0 if changed or not self.changed else -1) + 1
 
 
 class Plan:
-    """A transaction as the node takes it, and how its results are read."""
+    """Translates an etcd transaction to a native one and interprets its results."""
 
     def __init__(self, gate: Gate, limits: Limits, policy: Consistency | None, *,
                  single: bool) -> None:
         self.gate = gate
         self.limits = limits
-        self.policy = policy                    # of one that only reads; None: it uses the log
-        self.single = single                    # one operation, which was no transaction
-        self.kept: dict[bytes, Any] = {}        # rows whose value or lease is to stay
-        # What refuses a branch of a nested transaction: that one, whether it is `success`, and why.
+        self.policy = policy                    # set if read-only; None if it goes through the log
+        self.single = single                    # a standalone operation, not a txn request
+        self.kept: dict[bytes, Any] = {}        # rows for ignore_value and ignore_lease
+        # Nested branches that fail if taken: (transaction, whether it is `success`, error).
         self.inner: list[tuple[Any, bool, Refused]] = []
-        self.gone: set[int] = set()             # leases
-        self.past: dict[int, dict[str, Any] | Refused] = {}     # what ranges of it found, by id
-        self.past_keys = self.past_bytes = 0    # in all of them
+        self.gone: set[int] = set()             # leases that do not exist
+        self.past: dict[int, dict[str, Any] | Refused] = {}     # historical reads, by id(request)
+        self.past_keys = self.past_bytes = 0    # totals over those reads
 
     async def prepare(self, operations: list[Any]) -> None:
-        """Reads what the steps need to know before."""
+        """Perform the reads that are needed to build the transaction."""
         puts = [each.request_put for each in operations if each.request_put is not None]
         keeping = [put for put in puts if put.ignore_value or put.ignore_lease]
         ranges = [each.request_range for each in operations if each.request_range is not None
@@ -251,17 +251,17 @@ class Plan:
         for key in {put.key for put in keeping}:
             row = self.kept[key] = next(pin.scan(b"", *bounds(key, b""), part=Part.ROWS), None)
             self.count_read(0 if row is None else len(row[1]))
-        for lease in {put.lease for put in puts}:       # one that has gone is reported first
+        for lease in {put.lease for put in puts}:       # a missing lease is reported first
             if lease > 0 and await granted(self.gate, lease) is None:
                 self.gone.add(lease)
         for asked in ranges:
             try:
                 self.past[id(asked)] = await self.read_past(pin, asked)
-            except Refused as error:            # counts only if this branch is taken
+            except Refused as error:            # raised only if this branch is taken
                 self.past[id(asked)] = error
 
     async def read_past(self, pin: Pin, asked: Any) -> dict[str, Any]:
-        """Reads a range at an earlier revision, within the limits of a transaction."""
+        """Read a range at an earlier revision, within a transaction's read limits."""
         self.count_read(0)
         await asyncio.sleep(0)
         found = await select(self.gate, pin, bounds(asked.key, asked.range_end), asked)
@@ -293,7 +293,7 @@ class Plan:
         return command, branches
 
     async def run(self, txn: Any, size: int) -> dict[str, Any] | None:
-        """The answer. None: what is to be kept was changed meanwhile, and nothing was done."""
+        """Return the response fields, or None if a row in `kept` changed and nothing was done."""
         command, branches = await offload(size, self.command, txn)
         try:
             found: Told = (Told(*evaluate(self.gate.turn.core.kv, command)) if self.policy else
@@ -302,7 +302,7 @@ class Plan:
             if error.outcome == "NOT_A_NUMBER" and self.inner:
                 raise await self.refusal(txn) from None
             raise
-        if found.results is None:               # of a copy: what the first one read is lost
+        if found.results is None:               # a retry: the first attempt's reads are lost
             raise failure("OUTCOME_UNKNOWN")
         held, given = found.held, found.results
         if self.kept:
@@ -319,7 +319,7 @@ class Plan:
                 "responses": responses}
 
     async def refusal(self, txn: Any) -> Refused:
-        """Of the branch of a nested transaction that was taken, and refused."""
+        """Return the error of the nested branch that was taken and failed."""
         if len(self.inner) > 1:
             nested = [[each.request_txn for each in operations if each.request_txn is not None]
                       for operations in (txn.success, txn.failure)]
@@ -333,10 +333,10 @@ class Plan:
         return self.inner[-1][2]
 
     def branch(self, operations: list[Any]) -> Branch:
-        """What refuses one operation refuses all of its branch, and only if that is taken."""
+        """Translate a branch. An error in any operation fails the branch, if it is taken."""
         branch = Branch([], [], None)
         try:
-            for each in operations:             # etcd looks at all puts first
+            for each in operations:             # etcd validates all puts first
                 if each.request_put is not None:
                     self.check(each.request_put)
             for each in operations:
@@ -355,7 +355,7 @@ class Plan:
         return branch
 
     def check(self, put: Any) -> None:
-        """Raises Refused for a key or a lease that is not there."""
+        """Raise EtcdError if the put needs a key or lease that does not exist."""
         missing = (put.ignore_value or put.ignore_lease) and self.kept[put.key] is None
         gone = put.lease < 0 or put.lease in self.gone
         if gone and (self.single or not missing):
@@ -408,11 +408,10 @@ class Plan:
 
     def nested(self, asked: Any) -> tuple[list[Any], Read]:
         if any(each.request_txn is not None for each in [*asked.success, *asked.failure]):
-            raise Refused(NOT_THERE, "etcdserver: a transaction within one within another is not "
-                                     "supported: nothing was changed; divide it")
+            raise Refused(NOT_THERE, "etcdserver: transactions can be nested only one level deep")
         if self.kept:
             raise Refused(NOT_THERE, "etcdserver: ignore_value and ignore_lease are not supported "
-                                     "beside a nested transaction: nothing was changed")
+                                     "together with a nested transaction")
         branches = [self.branch(asked.success), self.branch(asked.failure)]
         for branch, success in zip(branches, (True, False), strict=True):
             if branch.refusal is not None:
@@ -432,13 +431,13 @@ class Plan:
 
 
 class Branch(NamedTuple):
-    steps: list[Any]            # of the node
-    reads: list[Read]           # for each operation: makes its answer of what the steps gave
+    steps: list[Any]            # native operations
+    reads: list[Read]           # one per etcd operation; builds its response from the results
     refusal: Refused | None
 
 
 def flat(txn: Any) -> Iterator[Any]:
-    """All operations, nested ones too."""
+    """Yield all operations, including nested ones."""
     for each in [*txn.success, *txn.failure]:
         yield each
         if each.request_txn is not None:
@@ -446,7 +445,7 @@ def flat(txn: Any) -> Iterator[Any]:
 
 
 def chosen(asked: Any, rows: list[Any], count: int | None) -> dict[str, Any]:
-    """Returns the fields of a RangeResponse. `count`: of the range; None: these are all rows."""
+    """Return the fields of a RangeResponse. `count` is the range's size; None means len(rows)."""
     found = arranged(asked, rows)
     return response(asked, found, len(found), len(rows) if count is None else count)
 
@@ -463,7 +462,7 @@ def delete(asked: Any) -> tuple[list[Any], Read]:
         if asked.prev_kv and not asked.range_end:
             before = [before] if before else []
         deleted = int(next(results.given))
-        if len(before) > deleted:               # the keys of locks have stayed
+        if len(before) > deleted:               # lock keys are not deleted
             before = [row for row in before if not is_lock_key(row[0], row[5])]
         return results.answer("delete_range", {
             "deleted": deleted, "prev_kvs": map(told, before)}, changed=deleted > 0)
@@ -471,14 +470,14 @@ def delete(asked: Any) -> tuple[list[Any], Read]:
     return steps if asked.prev_kv else steps[1:], read
 
 
-# ------------------------------------------------------------------------------- the comparisons
+# ----------------------------------------------------------------------------------- comparisons
 def compared(txn: Any) -> list[dict[str, Any]]:
     return [each for asked in txn.compare for each in comparison(asked)]
 
 
 def comparison(asked: Any) -> list[dict[str, Any]]:
-    """As the node has it; none where it always holds. Revisions are 1 lower there, but that of a
-    key that does not exist is 0 in both."""
+    """Translate a comparison; the result is empty if it always holds. Native revisions are one
+    lower than etcd's, but a missing key has revision 0 in both."""
     of = bounds(asked.key, asked.range_end)
     where: dict[str, Any] = of.fields() if asked.range_end else {"key": asked.key}
     result = asked.result
@@ -487,7 +486,7 @@ def comparison(asked: Any) -> list[dict[str, Any]]:
     name, number = {
         BY_VERSION: ("version", asked.version), BY_CREATE: ("created", asked.create_revision),
         BY_MOD: ("revision", asked.mod_revision), BY_LEASE: ("lease", asked.lease)}[asked.target]
-    if of.empty or number < 0:                  # as of a key that does not exist, and then only 0
+    if of.empty or number < 0:  # same result as for a missing key, whose fields are 0
         return [] if {EQUAL: number == 0, NOT_EQUAL: number != 0, GREATER: number < 0,
                       LESS: number > 0}[result] else [NEVER]
     if name in ("created", "revision") and number > 0:

@@ -1,4 +1,4 @@
-"""/v3/lease: leases, whose time etcd counts in whole seconds."""
+"""/v3/lease: leases, with TTLs in whole seconds as in etcd."""
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
@@ -10,19 +10,19 @@ from dengine.errors import ConflictError
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Gate
 
-LEAST_S = 2                 # the shortest time that etcd gives, with its usual settings
+LEAST_S = 2                 # etcd's minimum TTL with its default settings
 MOST_S = 9_000_000_000
 PAGE = 10_000
 
 
 async def granted(gate: Gate, id: int) -> int | None:
-    """The whole time of a lease in seconds; None: there is no such lease here."""
+    """Return a lease's granted TTL in seconds, or None if this node does not have the lease."""
     found = await leases.leases(gate, id - 1, 1, consistency="eventual")
     return found[0][1] // 1000 if found and found[0][0] == id else None
 
 
 class Leases:
-    """The handlers. `gate` has the calls of the node."""
+    """Handlers for /v3/lease."""
 
     def __init__(self, gate: Gate) -> None:
         self.gate = gate
@@ -31,8 +31,7 @@ class Leases:
         if asked.TTL > MOST_S:
             raise Refused(OUT_OF_RANGE, "etcdserver: too large lease TTL")
         if asked.ID < 0:
-            raise Refused(INVALID, "etcdserver: the ID of a lease is below 0: nothing was changed; "
-                                   "choose another, or none")
+            raise Refused(INVALID, "etcdserver: lease ID must not be negative")
         ttl = max(LEAST_S, asked.TTL)
         try:
             id = await leases.grant(self.gate, ttl * 1000, lease=asked.ID)
@@ -46,7 +45,7 @@ class Leases:
         return {}
 
     async def keep_alive(self, asked: Any) -> dict[str, Any]:
-        """Without a TTL the lease has ended."""
+        """Renew a lease. A response without a TTL means that the lease no longer exists."""
         if asked.ID > 0 and not await leases.renew(self.gate, [asked.ID]):
             ttl = await granted(self.gate, asked.ID)
             return {"ID": asked.ID, "TTL": ttl}

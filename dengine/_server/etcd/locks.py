@@ -1,5 +1,5 @@
-"""/v3/lock: locks as etcd has them. Whoever asks for one has a key under its name, and the oldest
-key holds the lock. They are not the locks of `Store.lock`, which have fencing tokens."""
+"""/v3/lock: etcd-style locks. Each contender creates a key under the lock's name, and the oldest
+key holds the lock. These are separate from `Store.lock`, whose locks have fencing tokens."""
 from __future__ import annotations
 
 import asyncio
@@ -22,19 +22,19 @@ if TYPE_CHECKING:
     from dengine._server.etcd.cluster import Quorum
     from dengine.config._schema import Limits
 
-TTL_S = 60                  # of the lease that a request without one gets
-ROWS = 2                    # a TaskWatcher gives keys with their rows before and after
-BATCH, BATCH_BYTES = 1000, 1 << 20      # of keys or changes that are read without yielding
+TTL_S = 60                  # for the lease granted to a request that has none
+ROWS = 2                    # TaskWatcher mode that reports the rows before and after
+BATCH, BATCH_BYTES = 1000, 1 << 20      # keys or changes read without yielding
 
 
 class Locks:
-    """The handlers. `gate` has the calls of the node."""
+    """Handlers for /v3/lock."""
 
     def __init__(self, gate: Gate, quorum: Quorum, limits: Limits) -> None:
         self.gate = gate
         self.quorum = quorum
         self.limits = limits
-        self.queues: dict[bytes, Queue] = {}    # by prefix, while a request to this node waits
+        self.queues: dict[bytes, Queue] = {}    # by prefix, while this node has waiters
 
     async def lock(self, asked: Any) -> dict[str, Any]:
         if not asked.name:
@@ -44,21 +44,21 @@ class Locks:
         lease = asked.lease or await leases.grant(self.gate, TTL_S * 1000)
         key = b"%b/%x" % (asked.name, lease)
         check_put(len(key), 0, self.limits.key_bytes, self.limits.value_bytes)
-        # An earlier request under the same lease may have made the key, and hold the lock by it.
+        # An earlier request with the same lease may have created the key and hold the lock with it.
         remove = not asked.lease
         try:
             made = await self.gate.commit(writes.txn(
                 [{"key": key, "version": 0}], [{"put": {"key": key, "value": "", "lease": lease}}]))
             remove |= made.succeeded
-            await self.turn(asked.name + b"/", key)
+            await self.wait_until_oldest(asked.name + b"/", key)
             remove = False
         except UnavailableError:
-            # The client asks another node, under the same lease. A deletion that arrived late would
-            # take the lock from it.
+            # The client will retry on another node with the same lease. A delayed delete could then
+            # take the lock away from it.
             remove = not asked.lease
             raise
         finally:
-            if remove and self.gate.is_open:    # the client has gone, or the node cannot wait
+            if remove and self.gate.is_open:    # the client left, or the wait failed
                 self.gate.delete(key).add_done_callback(lambda done: done.exception())
         return {"key": key}
 
@@ -68,8 +68,8 @@ class Locks:
         await self.gate.delete(asked.key)
         return {}
 
-    async def turn(self, prefix: bytes, key: bytes) -> None:
-        """Waits until no older key is there. Raises Refused if this one goes, with its lease."""
+    async def wait_until_oldest(self, prefix: bytes, key: bytes) -> None:
+        """Wait until no older key exists. Raise EtcdError if the key is deleted with its lease."""
         queue = self.queues.get(prefix)
         if queue is None or queue.task.done():
             queue = self.queues[prefix] = Queue(self.gate, prefix)
@@ -90,21 +90,21 @@ class Locks:
 
 
 class Queue:
-    """The keys of one lock, oldest first. They are read once and then followed by one watch, so a
-    hand-over costs the same however many requests wait."""
+    """The keys of one lock, oldest first. They are read once and then tracked by a single watch, so
+    the cost of passing the lock on does not depend on the number of waiters."""
 
     def __init__(self, gate: Gate, prefix: bytes) -> None:
         self.gate = gate
         self.prefix = prefix
-        self.keys: OrderedDict[bytes, int] = OrderedDict()      # with their create revisions
+        self.keys: OrderedDict[bytes, int] = OrderedDict()      # key -> create revision
         self.waiters: dict[bytes, set[asyncio.Future[int]]] = {}
-        self.unsure: set[bytes] = set()         # keys of waiters that may not exist
-        self.idle: asyncio.Future[Any] | None = None            # what the task waits for
+        self.unsure: set[bytes] = set()         # waiters' keys that may no longer exist
+        self.idle: asyncio.Future[Any] | None = None            # awaited by the task
         self.task = asyncio.create_task(self.run())
 
     def join(self, key: bytes) -> asyncio.Future[int]:
-        """Returns a future of the key's create revision once it is the oldest, or of 0 once it is
-        gone. This node has applied the write of the key."""
+        """Return a future that resolves to the key's create revision once it is the oldest, or to 0
+        if it is deleted. The key's write must already be applied on this node."""
         future = asyncio.get_running_loop().create_future()
         self.waiters.setdefault(key, set()).add(future)
         self.unsure.add(key)
@@ -129,7 +129,7 @@ class Queue:
                     future.set_exception(error)
 
     async def load(self) -> int:
-        """Reads all keys, and returns the revision of that read."""
+        """Read all keys and return the revision of that read."""
         pin = await self.gate.pin(consistency="eventual")
         scan = pin.scan(self.prefix, part=Part.ROWS)
         created = {row[0]: row[3] for row in scan.take(BATCH, BATCH_BYTES)}
@@ -145,7 +145,7 @@ class Queue:
         try:
             for steps in count(1):
                 found = watcher.step()
-                if isinstance(found, asyncio.Future):   # all that this node has applied is seen
+                if isinstance(found, asyncio.Future):   # caught up with the applied state
                     self.wake()
                     self.idle = found
                     await found
@@ -166,7 +166,7 @@ class Queue:
                 self.unsure.add(key)
 
     def wake(self) -> None:
-        """Answers the waiters of the oldest key, and those whose key is gone."""
+        """Wake the waiters for the oldest key, and those whose key was deleted."""
         gone = [key for key in self.unsure if key not in self.keys]
         self.unsure = set()
         for key in (*islice(self.keys, 1), *gone):

@@ -1,8 +1,8 @@
-"""The messages of the gateway: which fields each has, and how they lie in JSON.
+"""The gateway's message definitions and their JSON encoding.
 
-One table has them all. JSON names a field as it is here or in camel case; 64-bit numbers are text
-in answers, and either in requests; bytes are in base64. What is zero, false or empty is left out of
-an answer: clients look whether a field is there, not what it says.
+Field names are accepted as written here or in camel case. 64-bit integers are strings in responses
+and may be strings or numbers in requests. Bytes are base64. Zero, false and empty values are
+omitted from responses, because clients test for the presence of a field.
 """
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ ENUMS: dict[str, tuple[str, ...]] = {
     "FilterType": ("NOPUT", "NODELETE"),
     "EventType": ("PUT", "DELETE"),
 }
-# A type is one of the words above, an enum, another message, or a list of one of them.
+# A type is one of the scalars above, an enum name, a message name, or a list of one of these.
 Type = str | list[str]
 HEADER: dict[str, Type] = {"header": "Header"}
 MESSAGES: dict[str, dict[str, Type]] = {
@@ -102,7 +102,7 @@ MESSAGES: dict[str, dict[str, Type]] = {
 INTEGER = re.compile("-?[0-9]{1,19}")
 DECODER = json.JSONDecoder()
 SPACE = re.compile("[ \t\r\n]*")
-DEPTH = 64                  # of messages within messages
+DEPTH = 64                  # maximum nesting of messages
 # Responses that may be long, and are written in pieces. Their lists may be iterators.
 LONG = frozenset(("RangeResponse", "DeleteRangeResponse", "TxnResponse", "ResponseOp",
                   "LeaseLeasesResponse"))
@@ -119,13 +119,13 @@ NAMES = {message: {spelled: name for name in fields for spelled in (camel(name),
 
 # --------------------------------------------------------------------------------------- requests
 def read(message: str, body: bytes) -> Any:
-    """The first document of a body, as an object with all fields of the message."""
+    """Decode the first JSON document in the body as the given message."""
     documents = parted(body)
     return decoded(message, documents[0] if documents else None)
 
 
 def parted(body: bytes, most: int = 1) -> list[Any]:
-    """The JSON documents that a body begins with, up to so many. What comes after is not read."""
+    """Return up to `limit` JSON documents from the start of the body, ignoring the rest."""
     check_json_size(body)
     found: list[Any] = []
     text = body.decode("utf-8", "replace").lstrip("\ufeff \t\r\n")
@@ -136,14 +136,14 @@ def parted(body: bytes, most: int = 1) -> list[Any]:
         except (ValueError, RecursionError) as error:
             if found:
                 break
-            raise Refused(INVALID, f"the body is no JSON: {error}") from None
+            raise Refused(INVALID, f"the body is not valid JSON: {error}") from None
         found.append(value)
         at = space.end() if (space := SPACE.match(text, end)) else end
     return found
 
 
 def decoded(message: str, said: Any, depth: int = 0) -> Any:
-    """An object with all fields of the message; a message that is missing in it is None."""
+    """Return an object with every field of the message. Absent sub-messages are None."""
     fields = MESSAGES[message]
     found: dict[str, Any] = {
         name: [] if isinstance(kind, list) else ZEROS.get(kind, 0 if kind in ENUMS else None)
@@ -151,9 +151,9 @@ def decoded(message: str, said: Any, depth: int = 0) -> Any:
     if said is None:
         return SimpleNamespace(**found)
     if not isinstance(said, dict):
-        raise Refused(INVALID, f"json: {shown(said)} is no {message}")
+        raise Refused(INVALID, f"json: expected {message}, got {shown(said)}")
     if depth > DEPTH:
-        raise Refused(INVALID, f"json: more than {DEPTH} messages are nested in each other")
+        raise Refused(INVALID, f"json: messages are nested more than {DEPTH} levels deep")
     names = NAMES[message]
     for spelled, value in said.items():
         name = names.get(spelled)
@@ -164,15 +164,15 @@ def decoded(message: str, said: Any, depth: int = 0) -> Any:
             elif isinstance(value, list):
                 found[name] = [taken(kind[0], each, spelled, depth) for each in value]
             else:
-                raise Refused(INVALID, f"json: {spelled} is {shown(value)}, and no list")
+                raise Refused(INVALID, f"json: {spelled}: expected list, got {shown(value)}")
     return SimpleNamespace(**found)
 
 
 def taken(kind: str, value: Any, name: str, depth: int) -> Any:
-    """A value of a request. Raises Refused."""
+    """Decode one field value. Raise EtcdError if it has the wrong type."""
     if kind in MESSAGES:
         if value is None:
-            raise Refused(INVALID, f"json: {name} has a null among its elements")
+            raise Refused(INVALID, f"json: {name} must not contain null")
         return decoded(kind, value, depth + 1)
     if kind in ENUMS:
         if value in ENUMS[kind]:
@@ -188,10 +188,10 @@ def taken(kind: str, value: Any, name: str, depth: int) -> Any:
         try:
             return from_base64(value)
         except ValueError:
-            kind = "base64, in which keys and values are sent"
+            kind = "base64 (keys and values must be base64-encoded)"
     elif type(value) is (bool if kind == BOOL else str) and kind != BYTES:
         return value
-    raise Refused(INVALID, f"json: {name} is {shown(value)}, and no {kind}")
+    raise Refused(INVALID, f"json: {name}: expected {kind}, got {shown(value)}")
 
 
 def shown(value: Any) -> str:
@@ -199,14 +199,14 @@ def shown(value: Any) -> str:
     return text if len(text) <= 40 else f"{text[:40]}..."
 
 
-# ---------------------------------------------------------------------------------------- answers
+# -------------------------------------------------------------------------------------- responses
 def written(message: str, said: Mapping[str, Any]) -> bytes:
-    """A message as JSON."""
+    """Encode a message as JSON."""
     return msgspec.json.encode(plain(message, said))
 
 
 def pieces(message: str, said: Mapping[str, Any]) -> Iterator[bytes]:
-    """The same JSON in pieces, of which none has more than one key and value."""
+    """Encode a message as JSON in pieces, each with at most one key and value."""
     if message not in LONG:
         yield written(message, said)
         return
@@ -232,8 +232,8 @@ def pieces(message: str, said: Mapping[str, Any]) -> Iterator[bytes]:
 
 
 def plain(message: str, said: Mapping[str, Any]) -> dict[str, Any]:
-    """The same as JSON has it. What is None, zero, false or empty is left out, but not a message
-    without fields."""
+    """Convert a message to JSON-ready values. None, zero, false and empty values are omitted, but
+    an empty sub-message is kept."""
     fields = MESSAGES[message]
     found = {}
     for name, value in said.items():

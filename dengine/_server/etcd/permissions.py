@@ -1,7 +1,7 @@
-"""Who may do what over the gateway: the keys that each message touches, and what it does to them.
+"""Authorization for the gateway: the permissions that each message needs, and on which keys.
 
-The rights are those of the other ports (dengine/_server/http/admission.py). To watch takes the right watch,
-which etcd does not know apart from reading.
+Permissions are the same as on the other ports (see dengine/_server/http/admission.py). Watching
+needs the watch permission, which etcd does not distinguish from read.
 """
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from dengine._server.http.admission import (
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Gate
 
-FREE = ("MemberList", "Status")  # for whoever is known
+FREE = ("MemberList", "Status")  # allowed for any known caller
 
 
 async def permit_message(gate: Gate, holder: Holder, message: str, asked: Any) -> None:
-    """Raises AccessError, unless he may ask this."""
+    """Raise AccessError unless the caller may send this message."""
     if holder is EVERYBODY or message in FREE:
         return
     if message == "Range":
@@ -49,12 +49,12 @@ async def permit_message(gate: Gate, holder: Holder, message: str, asked: Any) -
         await permit_lease_now(gate, holder, right, asked.ID)
     elif message == "LeaseLeases":
         permit(holder, Right.READ)
-    else:  # compaction, and what is to come
+    else:  # compaction, and any message added later
         permit(holder, Right.ADMIN)
 
 
 def permit_range(holder: Holder, right: int, asked: Any) -> None:
-    if asked.key or asked.range_end:  # else it is refused for that
+    if asked.key or asked.range_end:  # otherwise validation rejects it
         of = bounds(asked.key or b"\0", asked.range_end)
         permit(holder, right, b"", of.low, of.high)
 

@@ -1,4 +1,4 @@
-"""Ranges of keys as etcd asks for them: their bounds, their order, and what is told of each key."""
+"""etcd range requests: bounds, filtering, sorting and historical reads."""
 from __future__ import annotations
 
 import asyncio
@@ -17,19 +17,19 @@ if TYPE_CHECKING:
     from dengine._core.calls.history import Row
     from dengine._core.store.kv import Pin
 
-MANY = 100_000              # keys from which on a range is counted beside the loop
-BATCH, BATCH_BYTES = 1000, 1 << 20      # of rows that are read without yielding to the loop
+MANY = 100_000              # keys; in a larger store, ranges are counted in a thread
+BATCH, BATCH_BYTES = 1000, 1 << 20      # rows read without yielding to the loop
 MAX_KEY = 4096              # bytes
-KEY, VERSION, CREATE, MOD, VALUE = range(5)         # what a range is sorted by
+KEY, VERSION, CREATE, MOD, VALUE = range(5)         # sort targets
 DESCEND = 2
-# Where a row has what it is sorted by.
+# Extracts each sort target from a row.
 PLACES: dict[int, Callable[[Any], Any]] = {
     KEY: itemgetter(0), VERSION: itemgetter(4), CREATE: itemgetter(3), MOD: itemgetter(2),
     VALUE: itemgetter(1)}
 
 
 class Bounds(NamedTuple):
-    """Keys from `low` on and below `high`; None: all that are not lower."""
+    """The keys in [low, high). A `high` of None is unbounded."""
 
     low: bytes
     high: bytes | None
@@ -40,12 +40,12 @@ class Bounds(NamedTuple):
         return low is None or (high is not None and high <= low)
 
     def fields(self) -> dict[str, bytes | None]:
-        """As a step of a transaction names them, unless they are `empty`."""
+        """Return the bounds as fields of a transaction operation. They must not be `empty`."""
         return {"start": shortened(self.low), "end": shortened(self.high)}
 
 
 def shortened(bound: bytes | None) -> bytes | None:
-    """Returns an equivalent bound that is no longer than a key; None is above all keys."""
+    """Return an equivalent bound no longer than a key. None means above all keys."""
     if bound is None or len(bound) <= MAX_KEY:
         return bound
     start = bound[:MAX_KEY].rstrip(b"\xff")
@@ -53,7 +53,7 @@ def shortened(bound: bytes | None) -> bytes | None:
 
 
 def bounds(key: bytes, range_end: bytes) -> Bounds:
-    """Of one key, or of a range: an end of one zero byte is none."""
+    """Return the bounds of a key or range. A `range_end` of one zero byte means unbounded."""
     if not key:
         raise no_key()
     if not range_end:
@@ -62,7 +62,7 @@ def bounds(key: bytes, range_end: bytes) -> Bounds:
 
 
 def told(row: Row | None, *, value: bool = True) -> dict[str, Any] | None:
-    """A KeyValue."""
+    """Convert a row to the fields of a KeyValue."""
     if row is None:
         return None
     return {"key": row[0], "create_revision": row[3] + 1, "mod_revision": row[2] + 1,
@@ -71,15 +71,15 @@ def told(row: Row | None, *, value: bool = True) -> dict[str, Any] | None:
 
 # ------------------------------------------------------------------------------------- one range
 async def read_range(gate: Gate, asked: Any) -> dict[str, Any]:
-    """Answers a RangeRequest. The header has the revision of the state that was read."""
+    """Handle a RangeRequest. The header carries the revision of the state that was read."""
     of = bounds(asked.key, asked.range_end)
     pin = await gate.pin(consistency="eventual" if asked.serializable else "linearizable")
     return {"header": {"revision": pin.revision + 1}, **await select(gate, pin, of, asked)}
 
 
 async def select(gate: Gate, pin: Pin, of: Bounds, asked: Any) -> dict[str, Any]:
-    """Returns the fields of a RangeResponse. Its `kvs` read the values as they are consumed."""
-    changed: dict[bytes, Row | None] = {}       # since the revision asked for: the rows of then
+    """Return the fields of a RangeResponse. `kvs` reads the values lazily."""
+    changed: dict[bytes, Row | None] = {}       # old rows of keys changed since that revision
     if asked.revision > 0:
         check_revision(gate, asked.revision, pin.revision)
     if 0 < asked.revision <= pin.revision:
@@ -95,7 +95,7 @@ async def select(gate: Gate, pin: Pin, of: Bounds, asked: Any) -> dict[str, Any]
     if not (filtered(asked) or asked.sort_target != KEY or asked.sort_order == DESCEND):
         return response(asked, chain.from_iterable(batches(pin, of, changed, enough(asked))),
                         count, count)
-    runs = []                                   # each in order, and without values if possible
+    runs = []                                   # sorted runs, without values where possible
     for rows in batches(pin, of, changed, enough(asked)):
         runs.append([row if asked.sort_target == VALUE else (row[0], b"", *row[2:])
                      for row in arranged(asked, rows)])
@@ -107,11 +107,11 @@ async def select(gate: Gate, pin: Pin, of: Bounds, asked: Any) -> dict[str, Any]
     return response(asked, merged, sum(map(len, runs)), count)
 
 
-def check_revision(gate: Gate, asked: int, newest: int) -> None:
-    """May one read at this revision, as etcd counts them?"""
-    if asked > newest + 1:
+def check_revision(gate: Gate, revision: int, newest: int) -> None:
+    """Raise EtcdError if the revision, in etcd's numbering, is compacted or in the future."""
+    if revision > newest + 1:
         raise to_come()
-    if asked < history.position(gate)[2]:
+    if revision < history.position(gate)[2]:
         raise compacted()
 
 
@@ -122,7 +122,7 @@ def counted(pin: Pin, of: Bounds, changed: dict[bytes, Row | None]) -> int:
 
 def batches(pin: Pin, of: Bounds, changed: dict[bytes, Row | None],
             most: int | None) -> Iterator[list[Row]]:
-    """Yields the first `most` rows in key order, with the changed ones as they were before."""
+    """Yield the first `limit` rows in key order, with changed rows restored to their old state."""
     scan = pin.scan(b"", of.low, of.high, part=Part.ROWS)
     old = sorted((row for row in changed.values() if row is not None), reverse=True)
     left = len(pin) + len(old) if most is None else most
@@ -144,14 +144,14 @@ def filtered(asked: Any) -> bool:
 
 
 def enough(asked: Any) -> int | None:
-    """How many of the first rows tell all that is asked, but for the count; None: all of them."""
+    """Return how many leading rows the response needs, apart from the count; None means all."""
     if asked.limit <= 0 or asked.sort_order or filtered(asked):
         return None
     return int(asked.limit) + 1
 
 
 def arranged(asked: Any, rows: list[Row]) -> list[Row]:
-    """Filters and sorts rows that are in key order."""
+    """Filter and sort rows that are in key order."""
     for by, low, high in ((MOD, asked.min_mod_revision, asked.max_mod_revision),
                           (CREATE, asked.min_create_revision, asked.max_create_revision)):
         if low or high:
@@ -164,7 +164,7 @@ def arranged(asked: Any, rows: list[Row]) -> list[Row]:
 
 
 def response(asked: Any, rows: Iterable[Row], found: int, count: int) -> dict[str, Any]:
-    """`found`: so many rows passed the filters, of the `count` that the range has."""
+    """Build the response fields. `found` of the range's `count` rows passed the filters."""
     wanted = islice(rows, asked.limit if asked.limit > 0 else None)
     return {"kvs": (told(row, value=not asked.keys_only) for row in wanted),
             "more": 0 < asked.limit < found, "count": count}

@@ -1,8 +1,8 @@
-"""/v3/watch: a stream of what is changed, one JSON document in each chunk.
+"""/v3/watch: a stream of changes, with one JSON document per chunk.
 
-One request may begin several watches, which are told apart by their ids. Each message says up to
-which revision its watch is complete: clients go on behind that after a break. The stream ends with
-an error when the node has no quorum, so that they do.
+One request may create several watches, distinguished by ID. Each message carries the revision up to
+which its watch is complete, and clients resume from there after a disconnect. If the node loses
+quorum, the stream ends with an error so that they reconnect.
 """
 from __future__ import annotations
 
@@ -23,26 +23,26 @@ if TYPE_CHECKING:
     from dengine._core.calls.history import Row
     from dengine._server.etcd.cluster import Quorum
 
-ALL = 2                     # a TaskWatcher gives keys with their rows before and after
-AT_ONCE = 1000              # revisions in one message; it also ends once it has so many events
-PROGRESS_S = 600.0          # after which a silent watch that wants it is told where it is
+ALL = 2                     # TaskWatcher mode that reports the rows before and after
+AT_ONCE = 1000              # revisions per message; a message also ends at this many events
+PROGRESS_S = 600.0          # idle time before a progress notification, if requested
 EMPTY = {"created": True, "canceled": True, "cancel_reason": "mvcc: watcher range is empty"}
 TAKEN = {"created": True, "canceled": True,
          "cancel_reason": "mvcc: duplicate watch ID provided on the WatchStream"}
-PUT, DELETE = 0, 1          # types of events, and filters that leave them out
+PUT, DELETE = 0, 1          # event types, and the filters that exclude them
 
 
 class Watch:
-    """One of them: what is to be told next."""
+    """One watch and its position in the history."""
 
     def __init__(self, gate: Gate, asked: Any, number: int) -> None:
         self.asked, self.number = asked, number
-        self.end: dict[str, Any] | None = None          # the message that ends it
+        self.end: dict[str, Any] | None = None          # the cancellation message
         revision, _, compacted, base = history.position(gate)
         of = bounds(asked.key or b"\0", asked.range_end)
         since = revision if asked.start_revision <= 0 else asked.start_revision - 2
         self.told = since = max(0, min(since, revision))
-        self.first = asked.start_revision               # one of the future is awaited
+        self.first = asked.start_revision               # may be a future revision
         oldest = max(compacted, base + 2 if base else 0)
         self.watcher = None
         if 0 < asked.start_revision < oldest:
@@ -53,13 +53,13 @@ class Watch:
                             TaskWatcher(gate, asked.key, None, None, None, since, ALL))
 
     def step(self) -> dict[str, Any] | asyncio.Future[bool | None] | None:
-        """The next message; or what to wait for; None: ask again at once."""
+        """Return the next message, a future to wait for, or None to be called again at once."""
         if self.end is not None:
             end, self.end = self.end, None
             self.close()
             return end
         if self.watcher is None:
-            return asyncio.get_running_loop().create_future()       # for good
+            return asyncio.get_running_loop().create_future()       # never resolves
         events: list[dict[str, Any]] = []
         try:
             for _ in range(AT_ONCE):
@@ -85,7 +85,7 @@ class Watch:
         return found
 
     def events(self, changes: Iterable[Any]) -> list[dict[str, Any]]:
-        """`changes`: as `ALL` says."""
+        """Convert (key, row before, row after) changes to etcd events."""
         found = []
         before: Row | None
         after: Row | None
@@ -102,7 +102,7 @@ class Watch:
 
     @property
     def complete(self) -> int:
-        """Up to this revision all was told."""
+        """The revision up to which all events have been sent."""
         return self.told if self.watcher is None else max(self.told, self.watcher.revision)
 
     def close(self) -> None:
@@ -112,7 +112,7 @@ class Watch:
 
 
 class Watches:
-    """The handler's part that speaks: `header` makes the header of a message at a revision."""
+    """Produces watch streams. `header` builds a message header for a revision."""
 
     def __init__(self, gate: Gate, quorum: Quorum, header: Any) -> None:
         self.gate = gate
@@ -120,13 +120,13 @@ class Watches:
         self.header = header
 
     def begin(self, requests: list[Any]) -> AsyncGenerator[bytes, None]:
-        """The answer to the requests that a body has."""
+        """Return the response stream for the requests in one body."""
         if not any(each.create_request for each in requests):
             return self.nothing()
         return self.stream(requests)
 
     async def nothing(self) -> AsyncGenerator[bytes, None]:
-        """A cancel or progress request alone is not answered."""
+        """Wait forever: a cancel or progress request without a watch gets no response."""
         await asyncio.get_running_loop().create_future()
         yield b""
 
@@ -154,7 +154,7 @@ class Watches:
             asks = any(request.progress_request is not None for request in requests)
             while True:
                 for watch in ready:
-                    async for piece in self.told(watch, waits):
+                    async for piece in self.pending(watch, waits):
                         yield piece
                 if asks and watches:
                     asks = False
@@ -166,7 +166,7 @@ class Watches:
                             yield self.message(watch.number, watch.complete, {})
         except Refused as refusal:
             yield refusal.in_stream()
-        except ClosedError:                     # the client asks another node
+        except ClosedError:                     # the client will retry on another node
             return
         except Error as error:
             yield refused(error).in_stream()
@@ -174,9 +174,9 @@ class Watches:
             for watch in watches:
                 watch.close()
 
-    async def told(self, watch: Watch, waits: dict[asyncio.Future[bool | None], Watch],
-                   ) -> AsyncGenerator[bytes, None]:
-        """All that a watch has to say now."""
+    async def pending(self, watch: Watch, waits: dict[asyncio.Future[bool | None], Watch],
+                      ) -> AsyncGenerator[bytes, None]:
+        """Yield the watch's pending messages, then add its future to `waits`."""
         while not isinstance(found := watch.step(), asyncio.Future):
             if found is None:
                 await asyncio.sleep(0)
@@ -185,10 +185,10 @@ class Watches:
         waits[found] = watch
 
     async def next(self, waits: dict[asyncio.Future[bool | None], Watch]) -> list[Watch]:
-        """Those that may have something to say; none: it was long silent."""
-        if not waits:                           # none was begun: the client may close
+        """Wait for watches with new events and return them; none after PROGRESS_S of silence."""
+        if not waits:                           # no watch was created; wait for a disconnect
             await asyncio.get_running_loop().create_future()
-        if len(waits) == 1:                     # most have one, and wait for nothing else
+        if len(waits) == 1:                     # fast path for the common case
             (only, watch), = waits.items()
             if not watch.asked.progress_notify:
                 with self.quorum.required(only):
@@ -204,6 +204,6 @@ class Watches:
         return [waits.pop(each) for each in done]
 
     def message(self, number: int, revision: int | None, said: dict[str, Any]) -> bytes:
-        """`revision`: up to which the watch is complete; None: that of the store."""
+        """Encode a WatchResponse that is complete up to `revision` (default: the store's)."""
         response = {"header": self.header(revision), "watch_id": number, **said}
         return b'{"result":%b}\n' % written("WatchResponse", response)

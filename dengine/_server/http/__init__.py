@@ -1,1 +1,1 @@
-"""What is served over HTTP beside the hot path: health and metrics."""
+"""The Python handlers of the application port and the health port."""

@@ -1,7 +1,7 @@
-"""Who may use which path of the HTTP ports, and which keys: what handlers ask before they answer.
+"""Access control for Python handlers: the permissions needed for each path and key.
 
-Requests for single keys are looked at by compiled code (_core/http/access), by the same rules. Who
-somebody is, dengine/_security/tokens.py knows. Without access control whoever reaches a port may do all.
+Compiled code (_core/http/access.pyx) applies the same rules to single-key requests. Tokens are
+looked up in dengine/_security/tokens.py. With access control off, every request is allowed.
 """
 from __future__ import annotations
 
@@ -24,28 +24,28 @@ if TYPE_CHECKING:
     from dengine._core.calls.engine import Gate
     from dengine._core.http.server import Reply
 
-ANYBODY, KNOWN = 0, -1  # beside the rights: no token is needed; any token will do
-# By path, or by what is above it. The handlers of the application port look at the keys that are
-# asked for; what is not here needs the right admin on the health port, and a token on the others.
+ANYBODY, KNOWN = 0, -1  # in addition to the permissions: no token needed; any valid token
+# By path or parent path. Other paths need the admin permission on the health port, and a valid
+# token on the other ports, whose handlers then check the keys involved.
 NEEDS = {
     "/primary": ANYBODY, "/replica": ANYBODY, "/ready": ANYBODY, "/health": ANYBODY,
     "/openapi.json": ANYBODY, "/version": ANYBODY, "/v3/auth/authenticate": ANYBODY,
     "/": KNOWN, "/page/": KNOWN, "/metrics": KNOWN, "/admin/members": KNOWN, "/admin/status": KNOWN,
     "/limits": KNOWN, "/admin/snapshot": Right.BACKUP,
 }  # fmt: skip
-BARRIER_S = 1.0  # for a token that this node may not know yet
-WRITES = ("put", "delete", "delete_range", "add")  # steps of a transaction; the others read
+BARRIER_S = 1.0  # timeout of the read that refreshes the token records
+WRITES = ("put", "delete", "delete_range", "add")  # transaction operations; the others are reads
 
 
 class Admission:
-    """Of one node. `gate` has its reads, `own` is the hash of its operator's token. `eventual`: so
-    it reads where a request does not say it."""
+    """A node's access control. `operator_hash` is the hash of its operator token, and `eventual` is
+    whether reads default to eventual consistency."""
 
     def __init__(self, gate: Gate, own: bytes, *, eventual: bool = False) -> None:
         self.gate = gate
         self.own = own
         self.eventual = eventual
-        self.guard = Guard(gate.turn, self.holder_of, names_of, self.refuse)
+        self.guard = Guard(gate.turn, self.holder_of, names_of, self.on_unknown)
 
     def holder_of(self, records: dict[bytes, bytes], authorization: bytes | None,
                   certificate: tuple[str, ...]) -> Holder:
@@ -59,12 +59,12 @@ class Admission:
                          if path.count("/") > 1 else otherwise)
 
     def before(self, path: str, handler: Handler, otherwise: int) -> Handler:
-        """The handler for those only who may use this path."""
+        """Wrap the handler with the check that this path requires."""
         needed = self.needed(path, otherwise)
 
         async def admit(request: Request) -> Answer | Problem:
             if needed != ANYBODY:
-                # On the health port an operator has to see a node that has no leader.
+                # On the health port, an operator must be able to inspect a node without a leader.
                 holder = await self.identify(
                     request, stale=otherwise == Right.ADMIN or self.reads_old(request))
                 if holder is None:
@@ -82,26 +82,26 @@ class Admission:
         return admit
 
     async def identify(self, request: Request, *, stale: bool) -> Holder | None:
-        """Returns who asks, for any port: a Holder without a name if the cluster does not know him,
-        and None if this node cannot tell, as it has no leader. `stale`: the request may be answered
-        by the tokens that this node knows, even if some were revoked since."""
+        """Return the caller, whose name is empty if it is unknown, or None if the node cannot tell
+        because it has no leader. With `stale`, the local token records are good enough, even though
+        they may miss recent revocations."""
         if not (self.guard.sure or stale or await self.confirm()):
             return None
         holder = request.who()
         token = token_of(request)
         if holder.name or token is None or fault_in(token) or is_operator(token):
             return holder
-        return request.who() if await self.confirm() else None      # the token may be a new one
+        return request.who() if await self.confirm() else None      # the token may be new
 
     def reads_old(self, request: Request) -> bool:
-        """What this node has, whatever the others know by now."""
+        """Return whether the request is a read with eventual consistency."""
         if request.method not in ("GET", "HEAD"):
             return False
-        said = [part for part in request.query.split("&") if part.startswith("consistency=")]
-        return said == ["consistency=eventual"] if said else self.eventual
+        given = [part for part in request.query.split("&") if part.startswith("consistency=")]
+        return given == ["consistency=eventual"] if given else self.eventual
 
     async def confirm(self) -> bool:
-        """Has this node heard of all changes of tokens? It may have been cut off."""
+        """Refresh the token records with a linearizable read. Return whether it succeeded."""
         doubts = self.guard.doubts
         try:
             async with asyncio.timeout(BARRIER_S):
@@ -111,31 +111,31 @@ class Admission:
         self.guard.confirm(doubts)
         return True
 
-    async def refuse(self, reply: Reply) -> None:
-        """Answers a request for a key whose token this node did not know when it came."""
-        async def answer(request: Request) -> Answer | Problem:
+    async def on_unknown(self, reply: Reply) -> None:
+        """Respond to a single-key request whose token was unknown here when it arrived."""
+        async def handler(request: Request) -> Answer | Problem:
             holder = await self.identify(request, stale=True)
             if holder is None:
                 return no_leader(request)
             return heard_late(request) if holder.name else unknown(request)
 
-        said = {} if reply.authorization is None else {
+        headers = {} if reply.authorization is None else {
             "authorization": reply.authorization.decode("latin-1")}
-        await respond(answer, Request("", "", "", said, b"", reply.holder, reply.who), reply)
+        await respond(handler, Request("", "", "", headers, b"", reply.holder, reply.who), reply)
 
 
 def token_of(request: Request) -> str | None:
-    said = request.headers.get("authorization")
-    return None if said is None else token_in(said.encode("latin-1"))
+    header = request.headers.get("authorization")
+    return None if header is None else token_in(header.encode("latin-1"))
 
 
 def is_operator(token: str) -> bool:
-    """Returns whether it is from the admin.token of a node, and so unknown to all others."""
+    """Return whether this is some node's admin.token, which other nodes do not accept."""
     return token.startswith(f"{OWN}.")
 
 
 def unknown(request: Request) -> Answer | Problem:
-    """Returns the 401 for somebody whom the cluster does not know."""
+    """Return the 401 response for an unknown caller."""
     token = token_of(request)
     if token is None:
         return Problem.NO_TOKEN
@@ -143,21 +143,21 @@ def unknown(request: Request) -> Answer | Problem:
         return unauthorized(fault)
     if is_operator(token):
         return unauthorized(
-            "this is the admin.token of another node, or from before a restart: such a token is "
-            "valid only on its own node. `dengine token new NAME --admin` makes one for all nodes")
-    return unauthorized(f"the nodes do not know the token {token.partition('.')[0]}, or not with "
-                        "this secret: it was revoked, or belongs to another cluster")
+            "this admin.token is from another node or from before a restart; it is valid only on "
+            "its own node. Create a cluster-wide token with `dengine token new NAME --admin`")
+    return unauthorized(f"unknown token {token.partition('.')[0]} or wrong secret: it was revoked, "
+                        "or belongs to another cluster")
 
 
 def no_leader(request: Request) -> Problem:
-    """For whoever is to ask again, or another node."""
+    """Return the problem that tells the client to retry, here or on another node."""
     return Problem.NO_LEADER if request.method in ("GET", "HEAD") else Problem.PROPOSED_NOTHING
 
 
 def heard_late(request: Request) -> Answer:
-    """It is known by now: there is nothing to wait for."""
+    """Ask for an immediate retry, because the token has now replicated to this node."""
     row = OUTCOMES[no_leader(request).name]
-    return refusal(f"{row.detail('this node heard of the token only now')}.", row.code, row.http,
+    return refusal(f"{row.detail('the token has only just reached this node')}.", row.code, row.http,
                    {"Retry-After": "0"})
 
 
@@ -168,18 +168,18 @@ def unauthorized(why: str) -> Answer:
 
 
 def names_of(transport: asyncio.BaseTransport) -> tuple[str, ...]:
-    """What the certificate of a client calls its owner."""
-    said: Mapping[str, Any] = transport.get_extra_info("peercert") or {}
-    common = [value for part in said.get("subject", ()) for name, value in part
+    """Return the common names and alternative names in the client's certificate."""
+    certificate: Mapping[str, Any] = transport.get_extra_info("peercert") or {}
+    common = [value for part in certificate.get("subject", ()) for name, value in part
               if name == "commonName"]
-    names = [*common, *(name for _, name in said.get("subjectAltName", ()))]
+    names = [*common, *(name for _, name in certificate.get("subjectAltName", ()))]
     return tuple(dict.fromkeys(name for name in names if name))
 
 
-# --------------------------------------------------------------------------------- what is asked
+# ----------------------------------------------------------------------------- permission checks
 def permit(holder: Holder, right: int, prefix: bytes = b"", start: bytes = b"",
            end: bytes | None = b"") -> None:
-    """Raises AccessError, unless he may do this to all keys of the range."""
+    """Raise AccessError unless the caller has the permission on the whole range."""
     low, high = max(prefix, start), behind(prefix)
     if end and (high is None or end < high):
         high = end
@@ -190,28 +190,28 @@ def permit(holder: Holder, right: int, prefix: bytes = b"", start: bytes = b"",
 
 
 def permit_keys(holder: Holder, right: int, keys: Iterable[bytes]) -> None:
-    """Raises AccessError, unless he may do this to each of them."""
+    """Raise AccessError unless the caller has the permission on each of the keys."""
     for key in keys:
         if not holder.may(right, key):
             raise forbidden(holder, right, quoted(key))
 
 
 def permit_some(holder: Holder, right: int) -> None:
-    """Raises AccessError, unless he may do this to any key."""
+    """Raise AccessError unless the caller has the permission on at least some keys."""
     if not holder.rights & (right | Right.ADMIN):
         raise forbidden(holder, right)
 
 
 def permit_lease(holder: Holder, right: int, id: int) -> None:
-    """Raises AccessError, unless he may do this to every key on the lease. To renew a lease, to end
-    it and to put a key on it take WRITE."""
+    """Raise AccessError unless the caller has the permission on every key attached to the lease.
+    Renewing a lease, revoking it and attaching a key to it need WRITE."""
     permit_some(holder, right)
     if 0 < id < 2**63 and not holder.may_lease(right, id):
         raise forbidden_lease(holder, right, id)
 
 
 async def permit_lease_now(gate: Gate, holder: Holder, right: int, id: int) -> None:
-    """Like `permit_lease`, but first waits for the keys that other nodes have put on the lease."""
+    """Like `require_lease`, but first catch up on keys attached through other nodes."""
     permit_some(holder, right)
     if not holder.may_all(right, b"", None):
         await gate.pin(consistency="linearizable")
@@ -219,8 +219,8 @@ async def permit_lease_now(gate: Gate, holder: Holder, right: int, id: int) -> N
 
 
 def permit_steps(holder: Holder, compare: Any, then: Any, otherwise: Any) -> None:
-    """Raises AccessError, unless he may do all that a transaction says, whatever comes of it. The
-    transaction is known to be a valid one."""
+    """Raise AccessError unless the caller may run every comparison and both branches. The
+    transaction must already have been validated."""
     if holder.rights & Right.ADMIN:
         return
     for each in compare or ():
@@ -231,7 +231,7 @@ def permit_steps(holder: Holder, compare: Any, then: Any, otherwise: Any) -> Non
             permit_steps(holder, *(fields.get(part) for part in ("compare", "then", "otherwise")))
         else:
             permit_step(holder, Right.WRITE if name in WRITES else Right.READ, fields)
-            if name == "add":  # it gives the number
+            if name == "add":  # returns the resulting value
                 permit_step(holder, Right.READ, fields)
             if fields.get("lease") is not None:
                 permit_lease(holder, Right.WRITE, fields["lease"])
@@ -248,7 +248,7 @@ def permit_step(holder: Holder, right: int, fields: Mapping[str, Any]) -> None:
 
 
 def forbidden_lease(holder: Holder, right: int, id: int) -> AccessError:
-    """Does not name the keys of the lease: the caller may not know them."""
+    """Return the error for a lease, without naming its keys, which the caller may not see."""
     return forbidden(holder, right, f"the keys of lease {id}")
 
 

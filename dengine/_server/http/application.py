@@ -1,6 +1,7 @@
-"""The application port, as far as it is Python: everything but single keys.
+"""The Python routes of the application port.
 
-Requests for /kv/KEY and POST /kv never come here: compiled code answers them.
+Routes are built from the operations in openapi.py, so every route that is served is documented.
+Compiled code serves /kv/KEY and POST /kv; those requests never get here.
 """
 from __future__ import annotations
 
@@ -8,11 +9,12 @@ from typing import TYPE_CHECKING
 
 from dengine._core.calls.engine import Gate
 from dengine._core.http.response import Problem
-from dengine._server.http.leases import Leases
+from dengine._server.http.handler import Handler, with_problems
+from dengine._server.http.leases import Leases, only_post
 from dengine._server.http.limits import Limits
 from dengine._server.http.locks import Waiters
 from dengine._server.http.machines import Machines
-from dengine._server.http.openapi import describe
+from dengine._server.http.openapi import OPERATIONS, describe
 from dengine._server.http.ranges import Ranges
 from dengine._server.http.routes import Table
 from dengine._server.http.txn import Deletions, Transactions
@@ -25,14 +27,29 @@ if TYPE_CHECKING:
 
 def routes(gate: Gate, config: Config, watches: int = 1024,
            runner: AsyncRunner | None = None) -> Table:
-    """`gate` has the calls of the node; so many `watches` may be open; `runner` has machines."""
-    return {
-        "/kv": {"GET": Ranges(gate), "DELETE": Deletions(gate), "*": lambda _: Problem.METHOD_KV},
-        "/txn": {"POST": Transactions(gate, config.limits)},
-        "/limits": {"GET": Limits(gate, config)},
-        "/waiter": {"GET": Waiters(gate)},
-        "/openapi.json": {"GET": describe},
-        "/watch": {"GET": Watching(gate, watches)},
-        **Leases(gate).routes(),
-        **({} if runner is None else Machines(gate, runner).routes()),
+    """Return the routing table. `watches` limits open watches; `runner` enables /machines."""
+    leases = Leases(gate)
+    handlers: dict[str, Handler] = {
+        "getRange": Ranges(gate),
+        "deleteRange": Deletions(gate),
+        "transact": Transactions(gate, config.limits),
+        "watch": Watching(gate, watches),
+        "getItem": with_problems(leases.item, "bad_lease"),
+        "listLeases": with_problems(leases.all, "bad_lease"),
+        "grantLease": with_problems(leases.grant, "bad_lease"),
+        "renewLeases": with_problems(leases.renew, "bad_lease"),
+        "getLease": with_problems(leases.get, "bad_lease"),
+        "revokeLease": with_problems(leases.revoke, "bad_lease"),
+        "getWaiter": Waiters(gate),
+        "getLimits": Limits(gate, config),
+        "getOpenApi": describe,
     }
+    if runner is not None:
+        machines = Machines(gate, runner)
+        handlers |= {"listMachines": machines.all, "callMachine": machines.call}
+    table: dict[str, dict[str, Handler]] = {"/kv": {"*": lambda _: Problem.METHOD_KV},
+                                            "/leases/renew": {"*": only_post}}
+    for name, handler in handlers.items():
+        method, path = OPERATIONS[name].route.split()
+        table.setdefault(path.partition("{")[0], {})[method] = handler
+    return table

@@ -1,7 +1,7 @@
-"""The health port: what a load balancer, a supervisor, Prometheus and an operator ask.
+"""The routes of the health port, for load balancers, supervisors, Prometheus and operators.
 
-It decides what each path means; the node knows the answers. One request per connection, small and
-quick, so that nobody can keep it busy; but whoever reaches this port may take a backup.
+Each connection gets one small request with a short timeout, so that no client can tie up the port.
+Note that without access control, anyone who can reach this port can download a backup.
 """
 import asyncio
 import os
@@ -26,18 +26,18 @@ from dengine._server.http.routes import Routes, Table
 from dengine._server.http.tokens import Tokens
 from dengine.errors import Error, OutcomeUnknownError, RequestError
 
-REQUEST_BYTES = 8192        # a whole request; checks are far smaller
-CONNECTIONS = 128           # a few checkers, each one connection at a time
-TIMEOUT_MS = 5000           # for the whole connection, but for what /admin takes
-PIECE = 1 << 20             # bytes of a snapshot at once
-STALLED_MS = 60_000         # for a client that reads nothing of it
+REQUEST_BYTES = 8192        # limit for a whole request; health checks are much smaller
+CONNECTIONS = 128           # enough for a few checkers with one connection each
+TIMEOUT_MS = 5000           # for the whole connection, excluding the time in /admin handlers
+PIECE = 1 << 20             # bytes of a snapshot read at once
+STALLED_MS = 60_000         # for a client that stops reading a response
 PUBLIC = ("node_id", "role", "term", "leader", "commit", "applied", "formed", "ready", "recovering",
           "disk_full", "level", "version")
-CHANGES = ("add", "promote", "remove", "replace")         # of the members
+CHANGES = ("add", "promote", "remove", "replace")         # membership changes
 
 
 class Node(Status, Protocol):
-    """A node, as far as it is asked here."""
+    """The node interface that the health port uses."""
 
     def is_primary(self) -> bool: ...
 
@@ -58,18 +58,18 @@ class Node(Status, Protocol):
 
 
 class Health:
-    """Answers by path; called by the event loop for each new connection."""
+    """The health port's routes, and the protocol factory for its listener."""
 
     def __init__(self, node: Node, http: Requests | None, names: Set[str] = frozenset(),
                  gate: Gate | None = None, admission: Admission | None = None,
                  audit: Audit | None = None, cluster: str = "") -> None:
         self.node = node
-        self.cluster = cluster          # its name
-        self.gate = gate or Gate()      # for what is a write
+        self.cluster = cluster          # cluster name
+        self.gate = gate or Gate()      # for routes that write
         self.audit = audit or Audit(0)
         self.closed = admission is not None
         self.metrics = Metrics(node, http)
-        self.stopping = False           # no new requests, please: only /health is still 200
+        self.stopping = False           # if set, of the checks only /health returns 200
         self.page = Page(self.overview, lambda: self.stopping)
         self.server = HttpServer(
             None, find=Routes(self.routes(), Problem.NO_CHECK, admission, Right.ADMIN,
@@ -77,7 +77,7 @@ class Health:
             guard=None if admission is None else admission.guard, brief=True, names=names,
             max_connections=CONNECTIONS, idle_timeout_ms=TIMEOUT_MS, header_timeout_ms=TIMEOUT_MS,
             stalled_timeout_ms=STALLED_MS, max_header_bytes=REQUEST_BYTES,
-            # What is below is never reached: the whole request is counted.
+            # The limit on the whole request applies before any of these.
             max_line_bytes=REQUEST_BYTES, max_headers=REQUEST_BYTES, max_body_bytes=1 << 62)
 
     def __call__(self) -> Connection:
@@ -107,13 +107,13 @@ class Health:
         }
 
     def noted(self, method: str, path: str, handler: Handler) -> Handler:
-        """With a line in the audit for whatever changes the cluster or takes its data, also if it
-        is refused, or nobody waits for the answer."""
+        """Wrap a handler so that cluster changes and backups are written to the audit log, even if
+        they are denied or the client disconnects."""
         if method in ("GET", "HEAD") and path != "/admin/snapshot":
             return handler
 
         async def run(request: Request) -> Answer | Problem:
-            status = 0                          # it is not known what came of it
+            status = 0                          # outcome unknown
             try:
                 answer = handler(request)
                 answer = await answer if isawaitable(answer) else answer
@@ -126,12 +126,12 @@ class Health:
         return run
 
     def overview(self) -> dict[str, object]:
-        """Returns what /admin/status and the page show."""
+        """Return the data for /admin/status and the status page."""
         return self.node.overview() | {"cluster_name": self.cluster, "tls": self.tls(),
                                        "access_required": self.closed}
 
     def tls(self) -> dict[str, object] | None:
-        """Returns the state of TLS; None: it is off."""
+        """Return the TLS status, or None if TLS is off."""
         identity = self.node.identity
         if identity is None:
             return None
@@ -140,21 +140,21 @@ class Health:
                 "expiring": [{"file": file, "in_s": seconds} for file, seconds in left.items()
                              if seconds < SOON_S]}
 
-    def verdict(self, asked: Callable[[], bool]) -> Answer:
-        """200 or 503, with the state in the body either way."""
-        return as_json(self.state(), 200 if not self.stopping and asked() else 503)
+    def verdict(self, is_ok: Callable[[], bool]) -> Answer:
+        """Return 200 or 503, with the node's status as the body."""
+        return as_json(self.state(), 200 if not self.stopping and is_ok() else 503)
 
     def state(self, *without: str, public: bool = True) -> dict[str, object]:
-        """What is asked often is short: /admin/status has all. Where a token is needed for that,
-        `public` answers say only what a load balancer has to know."""
-        said = self.node.status()
+        """Return a short status for frequent polling; /admin/status has everything. With access
+        control on, `public` responses contain only what a load balancer needs."""
+        status = self.node.status()
         if self.closed and public:
-            return {name: said[name] for name in PUBLIC if name in said}
-        return {name: value for name, value in said.items()
+            return {name: status[name] for name in PUBLIC if name in status}
+        return {name: value for name, value in status.items()
                 if name not in (without or ("counters", "latency"))}
 
     async def transfer(self, request: Request) -> Answer:
-        """The lead goes to node to=ID, or to the one that is ahead; the answer says to whom."""
+        """Transfer leadership to node ?to=ID, or the most up-to-date one. Return the new leader."""
         try:
             to = request.parameters("to").get("to")
             leader = await self.node.transfer(0 if to is None else number_of("to", to))
@@ -165,7 +165,7 @@ class Health:
             return refusal(str(error), "not_transferred", 503)
 
     async def upgrade(self, request: Request) -> Answer | Problem:
-        """The cluster is to use what only this version knows, as far as all of its nodes do."""
+        """Raise the cluster version to the highest one that all nodes support."""
         if request.query:
             return Problem.NO_CHECK
         try:
@@ -174,10 +174,10 @@ class Health:
         except RequestError as error:
             return refusal(str(error), "not_upgraded", 501)
         except Error as error:
-            return refusal(f"{error}; to ask again does no harm", "not_confirmed", 503)
+            return refusal(f"{error}; it is safe to retry", "not_confirmed", 503)
 
     async def change_members(self, request: Request) -> Answer | Problem:
-        """id=ID, and with add address=HOST:PORT and promote=1: a member is added, say."""
+        """Change the membership. Takes id=ID, and for add also address=HOST:PORT and promote=1."""
         what = request.path.rpartition("/")[2]
         if what not in CHANGES:
             return Problem.NO_CHECK
@@ -204,7 +204,7 @@ class Health:
             return refusal(str(error), "no_snapshot", 503)
 
     async def send_snapshot(self, request: Request) -> Answer | Problem:
-        """The bytes of the newest one."""
+        """Stream the latest snapshot file."""
         if request.query:
             return Problem.NO_CHECK
         path = self.node.newest_snapshot()
@@ -219,14 +219,14 @@ class Health:
 
 
 def number_of(name: str, text: str) -> int:
-    """The id that is meant. Raises RequestError."""
+    """Parse a node ID. Raise RequestError if it is not a number."""
     if not re.fullmatch("[0-9]{1,9}", text):
-        raise RequestError(f"{name}={text} names no node: nothing was changed; give a number")
+        raise RequestError(f"{name}={text} is not a valid node ID; expected a number")
     return int(text)
 
 
 async def pieces(path: str) -> AsyncGenerator[bytes, None]:
-    """Reads the file in threads, as its disk may be slow; it is closed in one that may wait."""
+    """Yield the file in pieces. All I/O, including close, runs in threads: the disk may be slow."""
     file = await asyncio.to_thread(open, path, "rb")
     try:
         while piece := await asyncio.to_thread(file.read, PIECE):

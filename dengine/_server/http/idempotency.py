@@ -1,44 +1,44 @@
-"""How late a copy of a write may come and still be known.
+"""Time limits that keep a delayed write from being applied twice.
 
-A write under an Idempotency-Key is sent again, through another node, when no answer came. The copy
-before may lie in the send buffer of a kernel all the while, because its path is cut: TCP delivers
-it when the path heals, even if whoever sent it has closed the socket. If the result of the copy
-that was applied is forgotten by then, it is applied again, over newer writes. So this holds, for
-proxies and clients as they are shipped:
+A client that gets no response retries a write on another node, with the same Idempotency-Key. The
+earlier attempt may meanwhile sit in a kernel send buffer behind a network partition, and TCP
+delivers it when the partition heals, even if the sender has closed the socket. If the result of the
+applied attempt has expired by then, the write is applied again and overwrites newer data. With the
+shipped clients and proxy configurations, the delays are bounded as follows:
 
-      a copy leaves its client, and from there its proxy              CLIENT + PROXY   16 + 14 s
-    + the node takes its connection: before, only the sender had it   HANDSHAKE              3 s
-    + the node begins it, or never                                    late                  18 s
-    + it reaches the leader                                           LINK                   2 s
-    = 53 s, while results are kept for                                retention             55 s
+      an attempt leaves the client, then the proxy             CLIENT + PROXY   16 + 14 s
+    + the node accepts the connection                          HANDSHAKE              3 s
+    + the node starts the write, or rejects it                 late                  18 s
+    + the write reaches the leader                             LINK                   2 s
+    = 53 s, while results are retained for                     retention             55 s
 
-The node cannot see how old a request is. It knows when the client of a connection had its last
-answer, and so that the next request is younger: `late` is counted from there, whatever was read
-when, and in how many pieces. So that nobody is refused for a pause, a connection is closed where
-nothing came for `idle`, which is less. Both are parts of the retention: who shortens it must
-shorten the time-outs before the node too.
+A node cannot see a request's age, but it knows that the request is younger than the previous
+response on its connection. `late` is measured from that response, regardless of when and in how
+many pieces the request is read. Idle connections are closed after the shorter time `idle`, so that
+a client is never rejected merely for pausing. Both are fractions of the retention; if you shorten
+it, also shorten the client and proxy timeouts.
 
-A node that stood still itself takes care of what lay in its sockets (Requests.wake_up). A client
-that gives up a request which it sent to a proxy resets the connection (SO_LINGER of 0 s), so that
-nothing of it is left in its own kernel. While a flood of new connections makes the kernel answer
-with SYN cookies, a handshake may take two minutes.
+A node that was itself paused deals with the data left in its sockets (Requests.wake_up). A client
+that abandons a request to a proxy resets the connection (SO_LINGER of 0 s), so that nothing stays
+in its own kernel. During a connection flood that triggers SYN cookies, a handshake may take two
+minutes.
 """
 from typing import NamedTuple
 
-CLIENT_MS = 16_000      # from the first copy that a client sends to its last
-PROXY_MS = 14_000       # likewise of a proxy
-LINK_MS = 2_000         # a silent connection between nodes is given up sooner
-HANDSHAKES = 1          # sent again so often: the kernel forgets a half-open connection after 3 s
+CLIENT_MS = 16_000      # from a client's first attempt to its last
+PROXY_MS = 14_000       # the same for a proxy
+LINK_MS = 2_000         # a silent peer connection is dropped within this time
+HANDSHAKES = 1          # SYN-ACK retries, so that a half-open connection expires after 3 s
 HANDSHAKE_MS = 3_000
 
 
 class Patience(NamedTuple):
-    """Of a node with its clients, in ms."""
+    """A node's timeouts for client connections, in milliseconds."""
 
-    idle: int           # a connection on which nothing arrives
-    late: int           # from a client's last answer until its next write is begun
+    idle: int           # until an idle connection is closed
+    late: int           # from a client's last response until its next write must start
 
 
 def patience(idle_timeout_ms: int, retention_ms: int) -> Patience:
-    """What is safe where results are kept for so long."""
+    """Return timeouts that are safe for the given retention of results."""
     return Patience(min(idle_timeout_ms, retention_ms * 28 // 100), retention_ms * 33 // 100)

@@ -1,13 +1,9 @@
-"""/leases: to make, renew, look at and end leases; /item/KEY: all that is known of a key.
-
-It decides what the JSON of both says. When a lease is renewed is its holder's.
-"""
+"""/leases: grant, renew, inspect and revoke leases. /item/KEY: a key with its metadata."""
 from __future__ import annotations
 
 import re
 from base64 import b64encode
-from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import unquote_to_bytes
 
 import msgspec
@@ -15,7 +11,6 @@ import msgspec
 from dengine._core.calls import leases
 from dengine._core.calls.engine import Gate
 from dengine._core.http.access import Right
-from dengine._core.http.response import Problem
 from dengine._recipes.leases import check_ttl
 from dengine._server.http.admission import (
     forbidden_lease,
@@ -24,41 +19,67 @@ from dengine._server.http.admission import (
     permit_lease_now,
     permit_some,
 )
-from dengine._server.http.handler import Answer, Request, once, refusal, refused
+from dengine._server.http.handler import Answer, Request, once, refusal
 from dengine._server.http.ranges import consistency, number, shown, text_of
-from dengine.errors import Error, RequestError
+from dengine.errors import RequestError
 
-if TYPE_CHECKING:
-    from dengine._server.http.routes import Table
-
-PAGE = 1000                 # leases of one answer, if no limit is given
+PAGE = 1000                 # leases per response if no limit is given
 MOST = 10_000
-Handle = Callable[[Request], Awaitable[Answer]]
+
+
+class LeaseInfo(msgspec.Struct):
+    """A lease and its keys. Times are in seconds; a key that is not UTF-8 is {"base64": ...}."""
+
+    id: int
+    ttl: float
+    remaining: float
+    keys: list[str | dict[str, str]]
+
+
+class LeaseSummary(msgspec.Struct):
+    """A lease and the number of its keys. Times are in seconds."""
+
+    id: int
+    ttl: float
+    remaining: float
+    count: int
+
+
+class LeasePage(msgspec.Struct):
+    """Leases in order of ID. `next` is the `start` of the next page, or null on the last one."""
+
+    leases: list[LeaseSummary]
+    next: int | None
+
+
+class Renewal(msgspec.Struct):
+    """The number of leases renewed, and the IDs that no longer exist or are not permitted."""
+
+    renewed: int
+    gone: list[int]
+
+
+class Revocation(msgspec.Struct):
+    """Whether the lease existed."""
+
+    ended: bool
 
 
 class Leases:
-    """The handlers."""
+    """Handlers for /leases and /item. They raise dengine errors; see `with_problems`."""
 
     def __init__(self, gate: Gate) -> None:
         self.gate = gate
 
-    def routes(self) -> Table:
-        return {
-            "/leases": {"GET": answered(self.all), "POST": answered(self.make)},
-            "/leases/renew": {"POST": answered(self.renew), "*": only_post},
-            "/leases/": {"GET": answered(self.look), "DELETE": answered(self.end)},
-            "/item/": {"GET": answered(self.item)},
-        }
-
-    async def make(self, request: Request) -> Answer:
+    async def grant(self, request: Request) -> Answer:
         request.parameters()
         permit_some(request.holder, Right.WRITE)
         ttl = check_ttl(fields(request, "ttl")["ttl"])
         id = await leases.grant(self.gate, round(ttl * 1000), once=once(request))
-        return self.told({"id": id, "ttl": ttl, "remaining": ttl, "keys": []})
+        return self.told(LeaseInfo(id, ttl, ttl, []))
 
     async def renew(self, request: Request) -> Answer:
-        """No write: it may be sent again, and its Idempotency-Key is not looked at."""
+        """Renew leases. This is always safe to retry, so Idempotency-Key is ignored."""
         request.parameters()
         permit_some(request.holder, Right.WRITE)
         ids = fields(request, "ids")["ids"]
@@ -66,9 +87,9 @@ class Leases:
             ids = [int(id) if type(id) is float and id.is_integer() else id for id in ids]
         if not isinstance(ids, list) or not all(
                 type(id) is int and 0 < id < 2**63 for id in ids):
-            raise RequestError("ids is no list of ids of leases: none was renewed; send "
-                               '{"ids": [N, …]}, with the numbers that POST /leases gave')
-        # A client renews all its leases at once: one that it may not renew must not cost the rest.
+            raise RequestError('ids must be a list of lease IDs; send {"ids": [N, …]} with the IDs '
+                               "returned by POST /leases")
+        # Clients renew all their leases at once, so one forbidden lease must not fail the others.
         own = ids
         foreign: list[int] = []
         if not request.holder.may_all(Right.WRITE, b"", None):
@@ -78,10 +99,10 @@ class Leases:
         if foreign and not own:
             raise forbidden_lease(request.holder, Right.WRITE, foreign[0])
         gone = await leases.renew(self.gate, own) + foreign
-        return self.told({"renewed": len(ids) - len(gone), "gone": gone})
+        return self.told(Renewal(len(ids) - len(gone), gone))
 
-    async def look(self, request: Request) -> Answer:
-        said = {name: value for name, value in request.raw_parameters("consistency").items()}
+    async def get(self, request: Request) -> Answer:
+        said = request.raw_parameters("consistency")
         permit_some(request.holder, Right.READ)
         found = await leases.lease(self.gate, id_of(request), consistency=consistency(said))
         if found is None:
@@ -89,14 +110,13 @@ class Leases:
         id, ttl, left, keys = found
         if not all(request.holder.may(Right.READ, key) for key in keys):
             raise forbidden_lease(request.holder, Right.READ, id)
-        return self.told({"id": id, "ttl": seconds(ttl), "remaining": seconds(left),
-                          "keys": [text(key) for key in keys]})
+        return self.told(LeaseInfo(id, seconds(ttl), seconds(left), [text(key) for key in keys]))
 
-    async def end(self, request: Request) -> Answer:
+    async def revoke(self, request: Request) -> Answer:
         request.parameters()
         await permit_lease_now(self.gate, request.holder, Right.WRITE, id_of(request))
         ended = await leases.revoke(self.gate, id_of(request), once=once(request))
-        return self.told({"ended": ended})
+        return self.told(Revocation(ended))
 
     async def all(self, request: Request) -> Answer:
         said = {name: value for name, value in request.raw_parameters(
@@ -106,16 +126,16 @@ class Leases:
         limit = number("limit", said, MOST)
         limit = PAGE if limit is None else limit
         found = await leases.leases(self.gate, start - 1, limit + 1, consistency=consistency(said))
-        return self.told({
-            "leases": [{"id": id, "ttl": seconds(ttl), "remaining": seconds(left), "count": count}
-                       for id, ttl, left, count in found[:limit]],
-            "next": found[limit][0] if len(found) > limit else None})
+        return self.told(LeasePage(
+            [LeaseSummary(id, seconds(ttl), seconds(left), count)
+             for id, ttl, left, count in found[:limit]],
+            found[limit][0] if len(found) > limit else None))
 
     async def item(self, request: Request) -> Answer:
         said = request.raw_parameters("consistency")
         key = unquote_to_bytes(request.path.removeprefix("/item/"))
         if not key:
-            raise RequestError("the key is empty: nothing was read; name one, /item/KEY")
+            raise RequestError("key must not be empty; use /item/KEY")
         permit_keys(request.holder, Right.READ, [key])
         found = await leases.item(self.gate, key, consistency=consistency(said))
         if found is None:
@@ -125,17 +145,16 @@ class Leases:
                           "created": created, "version": version, "lease": lease,
                           "remaining": None if left is None else seconds(left)})
 
-    def told(self, what: dict[str, Any]) -> Answer:
-        return Answer(msgspec.json.encode(what), headers=revision(self.gate))
+    def told(self, value: object) -> Answer:
+        return Answer(msgspec.json.encode(value), headers=revision(self.gate))
 
 
 def only_post(_: Request) -> Answer:
-    return refusal("This path takes POST. Nothing was changed. Use that.", "method_not_allowed",
-                   405, {"Allow": "POST"})
+    return refusal("This path accepts only POST.", "method_not_allowed", 405, {"Allow": "POST"})
 
 
 def revision(gate: Gate) -> dict[str, str]:
-    """The header by which clients know an answer of a node."""
+    """Return the Dengine-Revision header, by which clients recognize a node's response."""
     return {"Dengine-Revision": str(gate.turn.core.kv.revision)}
 
 
@@ -143,37 +162,24 @@ def missing(what: str, gate: Gate) -> Answer:
     return refusal(f"There is no such {what}.", f"{what}_not_found", 404, revision(gate))
 
 
-def answered(handle: Handle) -> Handle:
-    """With the problem that each error is."""
-    async def run(request: Request) -> Answer | Problem:
-        try:
-            return await handle(request)
-        except Error as error:
-            return refused(error, "bad_lease")
-
-    return run  # type: ignore[return-value]
-
-
 def id_of(request: Request) -> int:
     name = request.path.rpartition("/")[2]
     if not re.fullmatch("[0-9]{1,19}", name) or not 0 < int(name) < 2**63:
-        raise RequestError(f"{shown(name.encode())} is no id of a lease: nothing was changed; use "
-                           "the number that POST /leases gave")
+        raise RequestError(f"invalid lease ID {shown(name.encode())}; use the ID returned by "
+                           "POST /leases")
     return int(name)
 
 
 def fields(request: Request, *names: str) -> dict[str, Any]:
-    """Of a JSON object that has just these."""
-    wanted = "{" + ", ".join(f'"{name}": …' for name in names) + "}"
+    """Parse the body as a JSON object with exactly these fields, or raise RequestError."""
+    expected = "{" + ", ".join(f'"{name}": …' for name in names) + "}"
     try:
-        said = msgspec.json.decode(request.body)
+        body = msgspec.json.decode(request.body)
     except (ValueError, RecursionError) as error:
-        raise RequestError(f"the body is no JSON, {error}: nothing was changed; send {wanted}"
-                           ) from None
-    if not isinstance(said, dict) or {*said} != {*names}:
-        raise RequestError(f"the body is not {wanted}: nothing was changed; send that, and nothing "
-                           "else")
-    return said
+        raise RequestError(f"the body is not valid JSON: {error}; send {expected}") from None
+    if not isinstance(body, dict) or {*body} != {*names}:
+        raise RequestError(f"the body must be {expected}, with no other fields")
+    return body
 
 
 def seconds(ms: int) -> float:
@@ -181,7 +187,7 @@ def seconds(ms: int) -> float:
 
 
 def text(key: bytes) -> str | dict[str, str]:
-    """As text where it is UTF-8."""
+    """Return the key as a string if it is UTF-8, else as an object with its base64."""
     try:
         return key.decode()
     except UnicodeDecodeError:

@@ -1,4 +1,4 @@
-"""GET /limits: how large a write to this node may be."""
+"""GET /limits: the size limits for writes to this node."""
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
@@ -13,8 +13,17 @@ if TYPE_CHECKING:
     from dengine.config._schema import Config
 
 
+class NodeLimits(msgspec.Struct):
+    """The maximum sizes of a key, a value and a request body, and the cluster version (`level`)."""
+
+    key_bytes: int
+    value_bytes: int
+    body_bytes: int
+    level: int
+
+
 class Limits:
-    """The handler. Clients ask it before they let a batch grow beyond the default limits."""
+    """Handler for GET /limits. Clients call it before growing a batch beyond the default limits."""
 
     def __init__(self, gate: Gate, config: Config) -> None:
         self.gate = gate
@@ -22,8 +31,7 @@ class Limits:
 
     def __call__(self, request: Request) -> Answer:
         state = status.report(self.gate.turn)
-        limits = {"key_bytes": self.config.limits.key_bytes,
-                  "value_bytes": self.config.limits.value_bytes,
-                  "body_bytes": self.config.http.max_body_bytes, "level": state["level"]}
+        limits = NodeLimits(self.config.limits.key_bytes, self.config.limits.value_bytes,
+                            self.config.http.max_body_bytes, state["level"])
         return Answer(msgspec.json.encode(limits),
                       headers={"Dengine-Revision": str(state["revision"])})

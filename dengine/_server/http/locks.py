@@ -1,4 +1,4 @@
-"""GET /waiter: where a key is in the queue of its lock, so that no waiter reads the whole queue."""
+"""GET /waiter: a key's position in a lock's queue, so that waiters need not read all of it."""
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
@@ -18,8 +18,17 @@ if TYPE_CHECKING:
     from dengine._core.calls.engine import Gate
 
 
+class QueuePosition(msgspec.Struct):
+    """Whether the key is queued, the key ahead of it (percent-encoded, without the lock's prefix;
+    null if there is none), and whether that key has no lease and so will never expire."""
+
+    queued: bool
+    ahead: str | None
+    orphan: bool
+
+
 class Waiters:
-    """The handler."""
+    """Handler for GET /waiter."""
 
     def __init__(self, gate: Gate) -> None:
         self.gate = gate
@@ -30,14 +39,13 @@ class Waiters:
             key, token = fields.get("key", b""), number("token", fields, 2**63 - 1)
             name, separator, _ = key.partition(WAITERS)
             if not (name and separator and token):
-                raise RequestError("a waiter is named by its key and its token: send "
-                                   "?key=NAME/lock@ID&token=N")
+                raise RequestError("key and token are required; send ?key=NAME/lock@ID&token=N")
             prefix = name + separator
             permit(request.holder, Right.READ, prefix)
             pin = await self.gate.pin(consistency="linearizable")
         except Error as error:
             return refused(error, "bad_query")
         ahead, revision, orphan = predecessor(self.gate.turn, pin, prefix, key, token)
-        place = {"queued": ahead is not None,
-                 "ahead": quote(ahead[len(prefix):]) if ahead else None, "orphan": orphan}
+        place = QueuePosition(ahead is not None, quote(ahead[len(prefix):]) if ahead else None,
+                              orphan)
         return Answer(msgspec.json.encode(place), headers={"Dengine-Revision": str(revision)})

@@ -1,8 +1,7 @@
-"""POST /machines/NAME/COMMAND: the state machines of the program, for clients.
+"""/machines: list the application's state machines and call their commands and queries.
 
-It decides how arguments and results lie in JSON: arguments as an object by their names, as a list
-by their places, or both, with the list under the name `*`. Under an Idempotency-Key a command is
-done once, and every copy is told its result.
+Arguments are a JSON object (by name), a list (by position), or an object with the positional ones
+under the name `*`. With an Idempotency-Key, a command runs once and every retry gets its result.
 """
 from __future__ import annotations
 
@@ -23,30 +22,26 @@ from dengine.errors import Error, Refused, RequestError
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Gate
     from dengine._machines.async_runner import AsyncRunner
-    from dengine._server.http.routes import Table
 
 PREFIX = "/machines/"
 
 
 class Machines:
-    """The handlers. `gate` has the calls of the node."""
+    """Handlers for /machines."""
 
     def __init__(self, gate: Gate, runner: AsyncRunner) -> None:
         self.gate = gate
         self.runner = runner
 
-    def routes(self) -> Table:
-        return {"/machines": {"GET": self.all}, PREFIX: {"POST": self.call}}
-
     def all(self, _: Request) -> Answer:
-        """Which there are, and what each takes."""
+        """List the machines with their methods and parameters."""
         found = {name: {each.name: {"takes": each.takes, "changes": each.changes}
                         for each in methods.values() if not each.retired}
                  for name, methods in self.runner.runner.methods.items()}
         return Answer(msgspec.json.encode(found), headers=revision(self.gate))
 
     def changes(self, machine: str, name: str) -> bool:
-        """Is it a command? What there is not is refused later."""
+        """Return whether the method is a command. Unknown ones count as such and fail later."""
         method = self.runner.runner.methods.get(machine, {}).get(name)
         return method is None or method.changes
 
@@ -63,15 +58,15 @@ class Machines:
         except Refused as error:
             return refusal(str(error), "refused", 406, revision(self.gate))
         except Error as error:
-            summary = getattr(error, "summary", None)      # of an exception in a query
+            summary = getattr(error, "summary", None)      # set for an exception in a query
             return refused(error if summary is None else RequestError(summary), "bad_call")
         if request.headers.get("accept") == MSGPACK:
             return Answer(msgspec.msgpack.encode({"result": result}), MSGPACK,
                           headers=revision(self.gate))
         try:
             body = msgspec.json.encode({"result": result})
-        except (TypeError, ValueError, ArithmeticError) as error:       # such as a long integer
-            return refusal(f"The call has succeeded, and its result cannot be written as JSON, "
+        except (TypeError, ValueError, ArithmeticError) as error:       # such as a huge integer
+            return refusal("The call succeeded, but its result cannot be encoded as JSON: "
                            f"{error}.", "no_json", 500)
         return Answer(body, headers=revision(self.gate))
 
@@ -81,13 +76,13 @@ def arguments(body: bytes, packed: bool) -> tuple[list[Any], dict[str, Any]]:
         said = (msgspec.msgpack.decode(body) if packed else
                 msgspec.json.decode(body) if body.strip() else [])
     except (TypeError, ValueError, RecursionError) as error:
-        raise RequestError(f"the body is no JSON, {error}: nothing was changed; send the arguments "
-                           'as an object such as {"amount": 5}, or as a list') from None
+        raise RequestError(f"the body is not valid JSON: {error}; send the arguments as an object "
+                           'such as {"amount": 5}, or as a list') from None
     if isinstance(said, list):
         return said, {}
     if isinstance(said, dict) and all(isinstance(name, str) for name in said):
-        first = said.pop("*", [])               # those that have a place only
+        first = said.pop("*", [])               # positional arguments
         if isinstance(first, list):
             return first, said
-    raise RequestError("the body is neither an object nor a list: nothing was changed; send the "
-                       'arguments as an object such as {"amount": 5}, or as a list')
+    raise RequestError("the body is neither an object nor a list; send the arguments as an object "
+                       'such as {"amount": 5}, or as a list')

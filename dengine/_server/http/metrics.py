@@ -1,7 +1,4 @@
-"""What Prometheus reads: one scrape is one look at the node and at the HTTP server.
-
-It decides the names; it keeps no numbers of its own.
-"""
+"""Prometheus metrics. Each scrape reads the current status of the node and the HTTP server."""
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
@@ -26,86 +23,87 @@ if TYPE_CHECKING:
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 ROLES = ("leader", "follower", "candidate", "precandidate")
 GAUGES = {
-    "term": "current term",
-    "leader": "id of the leader, 0 if unknown",
-    "commit": "highest index known to be committed",
-    "applied": "highest index applied",
-    "first": "oldest index that is in the log",
-    "last": "last index of the log",
-    "snapshot": "index of the last entry in the newest snapshot, 0 if there is none",
-    "revision": "revision of the store",
-    "keys": "keys in the store",
-    "recovering": "1 while this node may have forgotten what it acknowledged",
-    "disk_full": "1 while the disk has no room for the next segment of the log",
-    "diverged": "1 if the log of this node differs from the leader's where it must not",
-    "lease_ms": "remaining lease of a leader, in milliseconds",
-    "level": "The cluster level: 1 is readable by version 0.1, 2 by 0.2, 3 by later ones only",
+    "term": "Current Raft term.",
+    "leader": "ID of the leader, or 0 if unknown.",
+    "commit": "Highest log index known to be committed.",
+    "applied": "Highest log index applied.",
+    "first": "Oldest index in the log.",
+    "last": "Last index in the log.",
+    "snapshot": "Last log index covered by the latest snapshot, or 0 if there is none.",
+    "revision": "Current revision of the store.",
+    "keys": "Number of keys in the store.",
+    "recovering": "1 while this node may have lost entries that it acknowledged.",
+    "disk_full": "1 while there is no disk space for the next log segment.",
+    "diverged": "1 if this node's log has diverged from the leader's.",
+    "lease_ms": "Remaining leader lease, in milliseconds.",
+    "level": "Cluster version: 1 is readable by dengine 0.1, 2 by 0.2, and 3 only by later ones.",
 }
 
-# Of what the core counts, in its order: since the start of the process; and as it is now.
+# The core's counters, in its order: first the totals since process start, then the current values.
 COUNTERS = {
-    "turns": "turns of the loop",
-    "turns_blocked": "turns that waited for a disk for more than 10 ms",
-    "elections": "elections that this node began",
-    "steps_down": "times this node stopped leading",
-    "forwarded": "writes passed on to the leader",
-    "log_bytes_written": "bytes of entries written to the log",
-    "log_stalls": "times a write waited for prepared space",
-    "log_stall_us": "time spent waiting for prepared space, in microseconds",
-    "log_disk_full": "times the disk had no room for the next segment of the log",
-    "syncs": "completed syncs of the log",
-    "sync_bytes": "bytes of the pages that these syncs brought to the device",
-    "sync_us": "time spent in these syncs, in microseconds",
-    "snapshots_taken": "snapshots of the state written to disk",
-    "snapshots_failed": "snapshots that could not be written",
-    "snapshots_installed": "snapshots of a leader that took the place of this node's log",
-    "snapshot_bytes_received": "bytes of a leader's snapshots received",
-    "leases_expired": "leases whose time was over; those of single keys, too",
-    "leases_renewed": "renewals of leases",
-    "watch_events": "events given to watches",
-    "watches_compacted": "times a watch was told that changes it needs are not kept any more",
+    "turns": "Steps of the node's loop.",
+    "turns_blocked": "Steps of the node's loop that waited more than 10 ms for the disk.",
+    "elections": "Elections started by this node.",
+    "steps_down": "Times this node stepped down as leader.",
+    "forwarded": "Writes forwarded to the leader.",
+    "log_bytes_written": "Bytes of entries written to the log.",
+    "log_stalls": "Times a write waited for log space to be preallocated.",
+    "log_stall_us": "Time spent waiting for log preallocation, in microseconds.",
+    "log_disk_full": "Times there was no disk space for the next log segment.",
+    "syncs": "Completed log fsyncs.",
+    "sync_bytes": "Bytes of the pages flushed by log fsyncs.",
+    "sync_us": "Time spent in log fsyncs, in microseconds.",
+    "snapshots_taken": "Snapshots written to disk.",
+    "snapshots_failed": "Snapshots that could not be written.",
+    "snapshots_installed": "Snapshots from a leader that replaced this node's log.",
+    "snapshot_bytes_received": "Snapshot bytes received from a leader.",
+    "leases_expired": "Leases that expired, including those of keys with a TTL.",
+    "leases_renewed": "Lease renewals.",
+    "watch_events": "Events delivered to watches.",
+    "watches_compacted": "Watches that failed because the changes they needed were compacted.",
 }
 NOW = {
-    "longest_turn_us": "longest turn since the start: processor time and time in system calls "
-                       "that block, in microseconds",
-    "longest_turn_wall_us": "the same by the clock, with what the machine gave to others",
-    "longest_sync_us": "longest sync of the log since the start, in microseconds",
-    "writes_in_flight": "writes of this node that are proposed or forwarded and not yet applied",
-    "writes_waiting": "writes that wait for a leader",
-    "reads_waiting": "reads that wait for a leader or for an entry to be applied",
-    "leases": "leases; each key with a time to live has one",
-    "watches": "open watches",
-    "history_bytes": "bytes that the newest changes take, which watches read",
-    "history_base": "the oldest revision after which no change is missing there",
+    "longest_turn_us": "Longest step of the node's loop since startup, as CPU time plus time in "
+                       "blocking system calls, in microseconds.",
+    "longest_turn_wall_us": "Longest step of the node's loop since startup, as wall-clock time, in "
+                            "microseconds.",
+    "longest_sync_us": "Longest log fsync since startup, in microseconds.",
+    "writes_in_flight": "Writes that this node has proposed or forwarded but not yet applied.",
+    "writes_waiting": "Writes waiting for a leader.",
+    "reads_waiting": "Reads waiting for a leader or for an entry to be applied.",
+    "leases": "Number of leases, including one for each key with a TTL.",
+    "watches": "Open watches.",
+    "history_bytes": "Size of the change history kept for watches, in bytes.",
+    "history_base": "Oldest revision after which the change history is complete.",
 }
 
-# The same in the units and with the names that Prometheus wants: what it is of, and how many of its
-# units make one of these. The names above stay for who has them on a dashboard.
+# Aliases that follow Prometheus naming conventions: (source metric, divisor, help text). The
+# original names remain for existing dashboards.
 BASE = {
-    "lease_seconds": ("lease_ms", 1e3, "remaining lease of a leader"),
+    "lease_seconds": ("lease_ms", 1e3, "Remaining leader lease."),
     "longest_turn_seconds": (
-        "longest_turn_us", 1e6, "longest turn since the start: processor time and time in system "
-        "calls that block"),
+        "longest_turn_us", 1e6, "Longest step of the node's loop since startup, as CPU time plus "
+        "time in blocking system calls."),
     "longest_turn_wall_seconds": (
-        "longest_turn_wall_us", 1e6, "the same by the clock, with what the machine gave to others"),
-    "longest_sync_seconds": ("longest_sync_us", 1e6, "longest sync of the log since the start"),
-    "log_written_bytes_total": (
-        "log_bytes_written", 1, "bytes of entries written to the log"),
-    "log_stall_seconds_total": ("log_stall_us", 1e6, "time spent waiting for prepared space"),
-    "sync_seconds_total": ("sync_us", 1e6, "time spent in syncs of the log"),
+        "longest_turn_wall_us", 1e6,
+        "Longest step of the node's loop since startup, as wall-clock time."),
+    "longest_sync_seconds": ("longest_sync_us", 1e6, "Longest log fsync since startup."),
+    "log_written_bytes_total": ("log_bytes_written", 1, "Bytes of entries written to the log."),
+    "log_stall_seconds_total": ("log_stall_us", 1e6, "Time spent waiting for log preallocation."),
+    "sync_seconds_total": ("sync_us", 1e6, "Time spent in log fsyncs."),
     "snapshot_received_bytes_total": (
-        "snapshot_bytes_received", 1, "bytes of a leader's snapshots received"),
+        "snapshot_bytes_received", 1, "Snapshot bytes received from a leader."),
 }
 LATENCY = {
-    "put": "writes, from the moment this node took one to its answer",
-    "read": "reads, from the moment this node took one to its answer",
-    "sync": "syncs of the log",
-    "apply": "passes that applied committed entries to the store",
+    "put": "Write latency, from acceptance by this node to the response.",
+    "read": "Read latency, from acceptance by this node to the response.",
+    "sync": "Duration of log fsyncs.",
+    "apply": "Time taken to apply a batch of committed entries to the store.",
 }
 
 
 class Requests(Protocol):
-    """The hot HTTP server, as far as it is measured."""
+    """The HTTP server interface that the metrics use."""
 
     @property
     def connections(self) -> int: ...
@@ -114,7 +112,7 @@ class Requests(Protocol):
 
 
 class Status(Protocol):
-    """A node, as far as it is measured."""
+    """The node interface that the metrics use."""
 
     @property
     def identity(self) -> Identity | None: ...
@@ -123,7 +121,7 @@ class Status(Protocol):
 
 
 class Metrics(Collector):
-    """`text()` is the body of GET /metrics."""
+    """The collector for one node. `text()` returns the body of GET /metrics."""
 
     def __init__(self, node: Status, http: Requests | None) -> None:
         self.node = node
@@ -142,13 +140,13 @@ class Metrics(Collector):
         status = self.node.status()
         counters = status["counters"]
         assert isinstance(counters, dict)
-        yield labelled("build_info", "1 for the version that runs", {(VERSION,): 1}, "version")
-        yield labelled("role", "1 for the role of this node",
+        yield labelled("build_info", "1 for the running version.", {(VERSION,): 1}, "version")
+        yield labelled("role", "1 for this node's current role.",
                        {(name,): status["role"] == name for name in ROLES}, "role")
         for name, meaning in GAUGES.items():
             yield GaugeMetricFamily(f"dengine_{name}", meaning, value=number(status[name]))
         lag = number(status["commit"]) - number(status["applied"])
-        yield GaugeMetricFamily("dengine_lag", "entries committed but not applied", value=lag)
+        yield GaugeMetricFamily("dengine_lag", "Entries committed but not yet applied.", value=lag)
         yield from members(status)
         for name, value in counters.items():
             if name in NOW:
@@ -159,33 +157,33 @@ class Metrics(Collector):
         yield from histograms(status["latency"])
         if self.node.identity is not None:
             yield labelled("tls_certificate_expiry_timestamp_seconds",
-                           "when the certificate in this file expires, as Unix time",
+                           "Expiry of the certificate in this file, as Unix time.",
                            {(file,): at for file, at in self.node.identity.now.expires.items()},
                            "file")
         yield from self.answers()
 
     def answers(self) -> Iterator[Metric]:
-        if self.http is None:                   # this node has no such port
+        if self.http is None:                   # no application port
             return
         requests = CounterMetricFamily(
-            "dengine_http_requests", "answers", labels=["route", "status", "code"])
+            "dengine_http_requests", "HTTP requests served.", labels=["route", "status", "code"])
         for (route, code, word), count in self.http.requests().items():
             requests.add_metric([route, str(code), word], count)
         yield requests
         yield GaugeMetricFamily(
-            "dengine_http_connections", "open connections", value=self.http.connections)
+            "dengine_http_connections", "Open HTTP connections.", value=self.http.connections)
 
 
 def members(status: Mapping[str, object]) -> Iterator[Metric]:
-    """The other members, as this node sees them."""
-    yield labelled("level_kept", "1 for each member that keeps the cluster at its level",
+    """Yield metrics about the other members, as seen from this node."""
+    yield labelled("level_kept", "1 for each member that holds back the cluster version.",
                    {(str(member["id"]), str(member["why"])): 1
                     for member in listed(status["level_kept_by"])}, "node", "why")
     seen: dict[tuple[str, ...], float] = {
         (str(member["id"]),): 0 for member in listed(status["unreached"])}
     seen |= {(str(node),): 1 for node in listed(status["connected"])}
-    yield labelled("connected", "1 for each other node with which there is a connection, 0 for one "
-                   "that is not reached", seen, "node")
+    yield labelled("connected", "1 for each connected peer, 0 for each unreachable one.", seen,
+                   "node")
 
 
 def in_base_units(values: Mapping[str, object]) -> Iterator[Metric]:
@@ -195,7 +193,7 @@ def in_base_units(values: Mapping[str, object]) -> Iterator[Metric]:
 
 
 def histograms(latency: object) -> Iterator[Metric]:
-    """Prometheus counts in each bucket all that the ones before it have, too."""
+    """Yield the latency histograms, with the cumulative buckets that Prometheus expects."""
     assert isinstance(latency, dict)
     for name, meaning in LATENCY.items():
         measured = latency[name]

@@ -1,28 +1,187 @@
-"""GET /openapi.json: the description of the application port.
+"""The operations of the application port, and their OpenAPI document (GET /openapi.json).
 
-A test asks a running node whatever this describes, and compares the answers with it. What becomes
-of a request stands in the table of outcomes, from which the problems here come.
+application.py builds its routes from OPERATIONS. Schemas come from the msgspec structs that the
+handlers use, and error responses from the outcome table. Only JSON that is parsed or written
+without a struct is spelled out here. A test checks a running node against the document.
 """
 from __future__ import annotations
 
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from functools import cache
 from typing import Any
 
 import msgspec
 
+from dengine._core.http.body import Post
 from dengine._model.outcomes import OUTCOMES
+from dengine._server.http import leases, ranges, txn, watch
 from dengine._server.http.handler import Answer, Request
+from dengine._server.http.limits import NodeLimits
+from dengine._server.http.locks import QueuePosition
 from dengine.version import VERSION
 
 Spec = dict[str, Any]
-TEXT = {"type": "string"}
-BOOL = {"type": "boolean"}
-FLAG = {"type": "string", "enum": ["1", "0"]}
-NUMBER = {"type": "integer", "minimum": 0, "maximum": 2**63 - 1}
-COUNTER = {"type": "integer", "minimum": -2**63, "maximum": 2**63 - 1}
-TTL = {"type": "number", "minimum": 0.001, "maximum": 3.1e9}
-LEASE = {"type": "integer", "minimum": 1, "maximum": 2**63 - 1}
-POLICY = {"type": "string", "enum": ["linearizable", "lease", "eventual"]}
+JSON, BYTES, PROBLEM = "application/json", "application/octet-stream", "application/problem+json"
+REF = "#/components/schemas/{name}"
+ANY_REQUEST = (400, 401, 403, 405, 408, 413, 414, 431)  # statuses below 500 that all routes share
+
+
+def fields(required: str = "", *, closed: bool = False, **properties: Spec) -> Spec:
+    return {"type": "object", "properties": properties, "required": required.split(),
+            **({"additionalProperties": False} if closed else {})}
+
+
+def array(items: Spec) -> Spec:
+    return {"type": "array", "items": items}
+
+
+def ref(name: str) -> Spec:
+    return {"$ref": REF.format(name=name)}
+
+
+TEXT, BOOL, OBJECT = {"type": "string"}, {"type": "boolean"}, {"type": "object"}
+NAME, FLAG = TEXT | {"minLength": 1}, TEXT | {"enum": ["1", "0"]}
+NUMBER: Spec = {"type": "integer", "minimum": 0, "maximum": 2**63 - 1}
+LEASE = NUMBER | {"minimum": 1}
+TXN_OPERATIONS = array(OBJECT | {"minProperties": 1, "maxProperties": 1,
+                                 "additionalProperties": OBJECT})
+WRITTEN = fields("revision", revision=NUMBER)
+DELETED = fields("revision deleted", revision=NUMBER, deleted=NUMBER)
+STRUCTS = (Post, leases.LeaseInfo, leases.LeasePage, leases.Renewal, leases.Revocation, NodeLimits,
+           QueuePosition)
+SCHEMAS = {
+    "Problem": fields("type title status code detail", type=TEXT, title=TEXT, status=NUMBER,
+                      code=TEXT, detail=TEXT, revision=NUMBER),
+    "Item": fields("revision", key=TEXT, key_base64=TEXT, value=TEXT, value_base64=TEXT,
+                   revision=NUMBER, created=NUMBER, version=NUMBER,
+                   lease={"type": ["integer", "null"]}, remaining={"type": ["number", "null"]}),
+    "Outcome": fields("succeeded revision number results", succeeded=BOOL, revision=NUMBER,
+                      number=NUMBER | {"minimum": -2**63}, results={"type": ["array", "null"]}),
+}
+
+# Schema and description by parameter name. An operation may override an entry.
+PARAMETERS: dict[str, tuple[Spec, str]] = {
+    "key": (NAME, "The key, percent-encoded."),
+    "id": (LEASE, "The lease ID."),
+    "machine": (NAME, "The name of the state machine."),
+    "method": (NAME, "The name of the command or query."),
+    "consistency": (TEXT | {"enum": ["linearizable", "lease", "eventual"]},
+                    "The read consistency. Defaults to the node's configured policy."),
+    "ttl": ({"type": "number", "minimum": 0.001, "maximum": 3.1e9},
+            "Delete the key after this many seconds."),
+    "lease": (LEASE, "Attach the key to this lease."),
+    "lock": (TEXT, "Apply the write only while this lock is held with `token`."),
+    "token": (NUMBER, "The fencing token of `lock`."),
+    "prefix": (TEXT, "Only keys with this prefix."),
+    "start": (TEXT, "The lower bound of the range, inclusive."),
+    "end": (TEXT, "The upper bound of the range, exclusive."),
+    "limit": (NUMBER | {"maximum": 10_000}, "The maximum number of results."),
+    "reverse": (FLAG, "Return the keys in descending order."),
+    "keys": (FLAG, "Return only the keys, without values."),
+    "count": (FLAG, "Return only the number of keys."),
+    "since": (NUMBER, "Send changes after this revision. Defaults to the current revision. A "
+                      "`Last-Event-ID` header takes precedence."),
+    "previous": (FLAG, "Include the previous value with each change."),
+    "Idempotency-Key": (NAME | {"maxLength": 255, "pattern": "^[!-~]+$"},
+                        "A unique random value. Retries with the same value are applied once."),
+}
+
+
+@dataclass(frozen=True)
+class Operation:
+    """One method on one path. Bodies map content types to schemas."""
+
+    route: str                              # "METHOD /path/{parameter}"
+    summary: str
+    returns: str                            # description of the 200 response
+    response: Mapping[str, Spec]
+    query: Sequence[str] = ()
+    body: Mapping[str, Spec] = field(default_factory=dict)
+    optional_body: bool = False
+    errors: Sequence[int] = ()              # in addition to those implied by the other fields
+    not_found: str = ""                     # description of the 404 response
+    idempotency_key: bool = True            # accepted, unless this is a GET
+    overrides: Mapping[str, tuple[Spec, str]] = field(default_factory=dict)
+
+
+NO_KEY, NO_MACHINES = "The key does not exist.", "This node has no state machines."
+OPERATIONS = {
+    "getKey": Operation(
+        "GET /kv/{key}", "Read a key", "The value, as JSON or raw bytes depending on `Accept`.",
+        {JSON: fields(value=TEXT, value_base64=TEXT), BYTES: TEXT}, ["consistency"],
+        not_found=NO_KEY),
+    "putKey": Operation(
+        "PUT /kv/{key}", "Write a key", "The revision of the write.", {JSON: WRITTEN},
+        ["ttl", "lease", "lock", "token"], {BYTES: TEXT}, errors=[412, 415]),
+    "deleteKey": Operation(
+        "DELETE /kv/{key}", "Delete a key", "The revision, and 1 if the key existed or else 0.",
+        {JSON: DELETED}, ["lock", "token"], errors=[412, 415]),
+    "getRange": Operation(
+        "GET /kv", "Read a range of keys",
+        "A page of items and the `next` key, a count, or with NDJSON one item per line.",
+        {JSON: fields(items=array(ref("Item")), revision=NUMBER, next={"type": ["string", "null"]},
+                      next_base64=TEXT, count=NUMBER), ranges.LINES: TEXT}, ranges.PARAMETERS),
+    "deleteRange": Operation(
+        "DELETE /kv", "Delete a range of keys", "The revision and the number of keys deleted.",
+        {JSON: DELETED}, txn.BOUNDS,
+        overrides={"limit": (LEASE | {"maximum": 10**18}, "Delete at most this many keys.")}),
+    "postKey": Operation(
+        "POST /kv", "Write a key and value given as JSON", "The revision of the write.",
+        {JSON: WRITTEN}, body={JSON: ref("Post")}, errors=[412, 415]),
+    "transact": Operation(
+        "POST /txn", "Run a transaction",
+        "Whether the comparisons held, and the results of the branch that ran.",
+        {JSON: ref("Outcome")}, body={JSON: fields(
+            closed=True, compare=array(OBJECT), then=TXN_OPERATIONS, otherwise=TXN_OPERATIONS)}),
+    "listLeases": Operation(
+        "GET /leases", "List leases", "A page of leases.", {JSON: ref("LeasePage")},
+        ["start", "limit", "consistency"],
+        overrides={"start": (NUMBER, "The lowest lease ID to return.")}),
+    "grantLease": Operation(
+        "POST /leases", "Grant a lease with a TTL in seconds", "The new lease.",
+        {JSON: ref("LeaseInfo")}, body={JSON: fields(
+            "ttl", closed=True, ttl={"type": "number", "minimum": 1, "maximum": 1e9})}),
+    "renewLeases": Operation(
+        "POST /leases/renew", "Renew leases", "How many were renewed, and which are gone.",
+        {JSON: ref("Renewal")}, body={JSON: fields("ids", closed=True, ids=array(LEASE))},
+        idempotency_key=False),
+    "getLease": Operation(
+        "GET /leases/{id}", "Read a lease", "The lease and its keys.", {JSON: ref("LeaseInfo")},
+        ["consistency"], not_found="The lease does not exist."),
+    "revokeLease": Operation(
+        "DELETE /leases/{id}", "Revoke a lease and delete its keys", "Whether the lease existed.",
+        {JSON: ref("Revocation")}),
+    "getItem": Operation(
+        "GET /item/{key}", "Read a key with its metadata",
+        "The value with its revisions, version, lease and remaining TTL.", {JSON: ref("Item")},
+        ["consistency"], not_found=NO_KEY),
+    "watch": Operation(
+        "GET /watch", "Watch a key or a range", "Server-sent events, one per revision.",
+        {watch.EVENTS: TEXT}, watch.PARAMETERS,
+        overrides={"key": (TEXT, "Watch this single key instead of a range.")}),
+    "getLimits": Operation(
+        "GET /limits", "Read this node's size limits", "The limits and the cluster version.",
+        {JSON: ref("NodeLimits")}),
+    "getWaiter": Operation(
+        "GET /waiter", "Read a waiter's position in a lock's queue",
+        "Whether it is queued, and behind which key.", {JSON: ref("QueuePosition")},
+        ["key", "token"], overrides={"key": (TEXT, "The waiter's key, `NAME/lock@ID`."),
+                                     "token": (NUMBER, "The waiter's fencing token.")}),
+    "listMachines": Operation(
+        "GET /machines", "List the state machines", "Each machine's commands and queries by name.",
+        {JSON: OBJECT | {"additionalProperties": OBJECT | {
+            "additionalProperties": fields("takes changes", changes=BOOL)}}},
+        not_found=NO_MACHINES),
+    "callMachine": Operation(
+        "POST /machines/{machine}/{method}", "Call a state machine's command or query",
+        "The return value.", {JSON: fields("result", result={})}, ["consistency"],
+        {JSON: {"type": ["object", "array"], "description": "The arguments, by name or position."}},
+        optional_body=True, errors=[406], not_found=NO_MACHINES),
+    "getOpenApi": Operation(
+        "GET /openapi.json", "Read this document", "An OpenAPI 3.1 document.", {JSON: OBJECT}),
+}
 
 
 def describe(_: Request) -> Answer:
@@ -31,227 +190,52 @@ def describe(_: Request) -> Answer:
 
 @cache
 def description() -> bytes:
-    """JSON of OpenAPI 3.1."""
+    """Return the OpenAPI 3.1 document as JSON."""
+    paths: Spec = {}
+    for name, operation in OPERATIONS.items():
+        method, path = operation.route.split()
+        paths.setdefault(path, {})[method.lower()] = {"operationId": name, **render(operation)}
+    _, structs = msgspec.json.schema_components(STRUCTS, REF)
     return msgspec.json.encode({
         "openapi": "3.1.0",
         "info": {"title": "dengine", "version": VERSION, "description": (
-            "Keys and values of a strongly consistent store. Bytes that are no UTF-8 come, and are "
-            "sent, in base64 under a name that ends with _base64.")},
-        "paths": {"/kv/{key}": one_key(), "/kv": ranges(), "/txn": transactions(),
-                  "/leases": leases(), "/leases/renew": renewal(), "/leases/{id}": lease(),
-                  "/item/{key}": item(), "/watch": watch(), "/limits": limits(),
-                  "/waiter": waiter(),
-                  "/machines": machines(), "/machines/{machine}/{method}": machine_call(),
-                  "/openapi.json": itself()},
-        "components": {"schemas": {"Problem": PROBLEM, "Item": ITEM, "Outcome": OUTCOME}},
-    })
+            "A strongly consistent key-value store. In JSON, bytes that are not UTF-8 are "
+            "base64-encoded, in a field whose name ends with _base64.")},
+        "paths": paths, "components": {"schemas": SCHEMAS | structs}})
 
 
-# ------------------------------------------------------------------------------------------ schemas
-def fields(required: str = "", **of: Spec) -> Spec:
-    return {"type": "object", "properties": of, "required": required.split()}
+def render(operation: Operation) -> Spec:
+    """Return the OpenAPI Operation Object."""
+    is_write = not operation.route.startswith("GET")
+    keyed = is_write and operation.idempotency_key
+    known = {**PARAMETERS, **operation.overrides}
+    locations = {"path": re.findall(r"{(\w+)}", operation.route),
+                 "header": ["Idempotency-Key"] if keyed else [], "query": operation.query}
+    errors = error_codes(is_write, *operation.errors, *((409, 422) if keyed else ()))
+    if operation.not_found:
+        errors[404] = operation.not_found
+    spec: Spec = {
+        "summary": operation.summary,
+        "parameters": [{"name": name, "in": location, "required": location == "path",
+                        "schema": known[name][0], "description": known[name][1]}
+                       for location, names in locations.items() for name in names],
+        "responses": {"200": {"description": operation.returns, **content(operation.response)}} | {
+            str(status): {"description": text, **content({PROBLEM: ref("Problem")})}
+            for status, text in sorted(errors.items())}}
+    if operation.body:
+        spec["requestBody"] = {"required": not operation.optional_body, **content(operation.body)}
+    return spec
 
 
-def to(name: str) -> Spec:
-    return {"$ref": f"#/components/schemas/{name}"}
+def content(schemas: Mapping[str, Spec]) -> Spec:
+    return {"content": {kind: {"schema": schema} for kind, schema in schemas.items()}}
 
 
-PROBLEM = fields("type title status code detail", type=TEXT, title=TEXT, status=NUMBER, detail=TEXT,
-                 revision=NUMBER, code={"type": "string"})
-ITEM = fields("revision", key=TEXT, key_base64=TEXT, value=TEXT, value_base64=TEXT, revision=NUMBER,
-              created=NUMBER, version=NUMBER, lease={"type": ["integer", "null"]},
-              remaining={"type": ["number", "null"]})
-OUTCOME = fields("succeeded revision number results", succeeded=BOOL, revision=NUMBER,
-                 number=COUNTER, results={"type": ["array", "null"]})
-STEP = {"type": "object", "minProperties": 1, "maxProperties": 1, "additionalProperties": {
-    "type": "object"}}
-COMPARISON = {"type": "object"}
-
-
-def answer(status: int, what: str, schema: Spec | None = None,
-           kind: str = "application/json") -> Spec:
-    content = {} if schema is None else {"content": {kind: {"schema": schema}}}
-    return {str(status): {"description": what, **content}}
-
-
-def problems(write: bool, *more: int) -> Spec:
-    """What any request may come to."""
-    found: dict[int, list[str]] = {}
+def error_codes(is_write: bool, *extra: int) -> dict[int, str]:
+    """Return the problem codes that an operation can produce, comma-separated by status."""
+    codes: dict[int, list[str]] = {}
     for row in OUTCOMES.values():
-        if row.error is not None and (row.http >= 500 or row.http in (400, 401, 403, 405, 408, 413,
-                                                                      414, 431, *more)):
-            found.setdefault(row.http, []).append(row.code)
-    return {str(status): {
-        "description": ", ".join(dict.fromkeys(codes)),
-        "content": {"application/problem+json": {"schema": to("Problem")}}}
-        for status, codes in sorted(found.items()) if write or status not in (504, 507)}
-
-
-def query(**of: Spec) -> list[Spec]:
-    return [{"name": name, "in": "query", "schema": schema} for name, schema in of.items()]
-
-
-KEY = {"name": "key", "in": "path", "required": True, "schema": {"type": "string", "minLength": 1}}
-ONCE = {"name": "Idempotency-Key", "in": "header", "schema": {
-    "type": "string", "minLength": 1, "maxLength": 255, "pattern": "^[!-~]+$"}}
-WRITTEN = fields("revision", revision=NUMBER)
-DELETED = fields("revision deleted", revision=NUMBER, deleted=NUMBER)
-
-
-def body(schema: Spec, kind: str = "application/json") -> Spec:
-    return {"required": True, "content": {kind: {"schema": schema}}}
-
-
-# -------------------------------------------------------------------------------------------- paths
-def one_key() -> Spec:
-    read = {"parameters": [KEY, *query(consistency=POLICY)]}
-    found = answer(200, "the value", fields(value=TEXT, value_base64=TEXT))
-    found["200"]["content"]["application/octet-stream"] = {"schema": TEXT}
-    lock = query(lock=TEXT, token=NUMBER)
-    return {
-        "get": {"summary": "Read a key", **read, "responses": {
-            **found, **problems(False), **answer(404, "there is no such key", to("Problem"),
-                                                 "application/problem+json")}},
-        "put": {"summary": "Write a key",
-                "parameters": [KEY, ONCE, *query(ttl=TTL, lease=LEASE), *lock],
-                "requestBody": body(TEXT, "application/octet-stream"),
-                "responses": {**answer(200, "the revision of the write", WRITTEN),
-                              **problems(True, 409, 412, 415, 422)}},
-        "delete": {"summary": "Delete a key", "parameters": [KEY, ONCE, *lock], "responses": {
-            **answer(200, "whether there was such a key", DELETED),
-            **problems(True, 409, 412, 415, 422)}},
-    }
-
-
-def ranges() -> Spec:
-    bounds = {"prefix": TEXT, "start": TEXT, "end": TEXT}
-    page = fields(items={"type": "array", "items": to("Item")}, revision=NUMBER,
-                  next={"type": ["string", "null"]}, next_base64=TEXT, count=NUMBER)
-    found = answer(200, "a page of the range, or its count", page)
-    found["200"]["content"]["application/x-ndjson"] = {"schema": TEXT}
-    return {
-        "get": {"summary": "Read a range", "parameters": query(
-            **bounds, limit={**NUMBER, "maximum": 10_000}, reverse=FLAG, keys=FLAG, count=FLAG,
-            consistency=POLICY), "responses": {**found, **problems(False)}},
-        "delete": {"summary": "Delete a range", "parameters": [ONCE, *query(
-            **bounds, limit={**NUMBER, "minimum": 1, "maximum": 10**18})], "responses": {
-                **answer(200, "how many keys went", DELETED), **problems(True, 409, 422)}},
-        "post": {"summary": "Write a key that is named in JSON", "parameters": [ONCE],
-                 "requestBody": body({**fields("key value", key={**TEXT, "minLength": 1},
-                                               value=TEXT, ttl=TTL, lease=LEASE),
-                                      "additionalProperties": False}),
-                 "responses": {**answer(200, "the revision of the write", WRITTEN),
-                               **problems(True, 409, 412, 415, 422)}},
-    }
-
-
-def transactions() -> Spec:
-    steps = {"type": "array", "items": STEP}
-    asked = fields(compare={"type": "array", "items": COMPARISON}, then=steps, otherwise=steps)
-    return {"post": {
-        "summary": "Change several keys in one step, if comparisons hold", "parameters": [ONCE],
-        "requestBody": body({**asked, "additionalProperties": False}),
-        "responses": {**answer(200, "which steps were made, and what they gave", to("Outcome")),
-                      **problems(True, 409, 422)}}}
-
-
-HELD = fields("id ttl remaining", id=LEASE, ttl=TTL, remaining={"type": "number"},
-              keys={"type": "array"}, count=NUMBER)
-
-
-def leases() -> Spec:
-    return {
-        "get": {"summary": "List leases", "parameters": query(
-            start=NUMBER, limit={**NUMBER, "maximum": 10_000}, consistency=POLICY), "responses": {
-                **answer(200, "leases by their ids", fields(
-                    "leases next", leases={"type": "array", "items": HELD},
-                    next={"type": ["integer", "null"]})), **problems(False)}},
-        "post": {"summary": "Make a lease", "parameters": [ONCE], "requestBody": body({
-            **fields("ttl", ttl={**TTL, "minimum": 1, "maximum": 1e9}),
-            "additionalProperties": False}), "responses": {
-                **answer(200, "the lease", HELD), **problems(True, 409, 422)}},
-    }
-
-
-def renewal() -> Spec:
-    return {"post": {
-        "summary": "Renew leases", "requestBody": body({
-            **fields("ids", ids={"type": "array", "items": LEASE}),
-            "additionalProperties": False}),
-        "responses": {**answer(200, "how many were renewed, and which have ended", fields(
-            "renewed gone", renewed=NUMBER, gone={"type": "array", "items": LEASE})),
-            **problems(True)}}}
-
-
-def lease() -> Spec:
-    id = {"name": "id", "in": "path", "required": True, "schema": LEASE}
-    return {
-        "get": {"summary": "Look at a lease", "parameters": [id, *query(consistency=POLICY)],
-                "responses": {**answer(200, "the lease and its keys", HELD), **problems(False),
-                              **answer(404, "there is no such lease", to("Problem"),
-                                       "application/problem+json")}},
-        "delete": {"summary": "End a lease, and delete its keys", "parameters": [id, ONCE],
-                   "responses": {**answer(200, "was there one?", fields("ended", ended=BOOL)),
-                                 **problems(True, 409, 422)}},
-    }
-
-
-def item() -> Spec:
-    return {"get": {"summary": "All that is known of a key",
-                    "parameters": [KEY, *query(consistency=POLICY)],
-                    "responses": {**answer(200, "the key", to("Item")), **problems(False),
-                                  **answer(404, "there is no such key", to("Problem"),
-                                           "application/problem+json")}}}
-
-
-def watch() -> Spec:
-    return {"get": {
-        "summary": "Follow the changes of a key or of a range, as server-sent events",
-        "parameters": query(key=TEXT, prefix=TEXT, start=TEXT, end=TEXT, since=NUMBER,
-                            previous=FLAG),
-        "responses": {**answer(200, "an event for each revision", TEXT, "text/event-stream"),
-                      **problems(False)}}}
-
-
-NO_MACHINES = answer(404, "this node has no state machines", to("Problem"),
-                     "application/problem+json")
-
-
-def machines() -> Spec:
-    methods = {"type": "object", "additionalProperties": fields("takes changes", changes=BOOL)}
-    return {"get": {"summary": "List the state machines", "responses": {
-        **answer(200, "the commands and queries of each machine, by name",
-                 {"type": "object", "additionalProperties": methods}),
-        **NO_MACHINES, **problems(False)}}}
-
-
-def machine_call() -> Spec:
-    names = [{**KEY, "name": name} for name in ("machine", "method")]
-    arguments = {"type": ["object", "array"], "description": "the arguments, by name or position"}
-    return {"post": {
-        "summary": "Call a command or a query of a state machine",
-        "parameters": [*names, ONCE, *query(consistency=POLICY)],
-        "requestBody": {**body(arguments), "required": False},
-        "responses": {**answer(200, "what it returned", fields("result", result={})),
-                      **NO_MACHINES, **problems(True, 406, 409, 422)}}}
-
-
-def limits() -> Spec:
-    names = ("key_bytes", "value_bytes", "body_bytes", "level")
-    return {"get": {"summary": "How large a write to this node may be", "responses": {
-        **answer(200, "its limits, and the cluster level",
-                 fields(" ".join(names), **dict.fromkeys(names, NUMBER))), **problems(False)}}}
-
-
-def waiter() -> Spec:
-    return {"get": {
-        "summary": "Where a key is in the queue of its lock",
-        "parameters": query(key=TEXT, token=NUMBER),
-        "responses": {**answer(200, "whether it is queued, and behind whom", fields(
-            "queued ahead orphan", queued={"type": "boolean"}, ahead={"type": ["string", "null"]},
-            orphan={"type": "boolean"})), **problems(False)}}}
-
-
-def itself() -> Spec:
-    return {"get": {"summary": "This description", "responses": {
-        **answer(200, "OpenAPI 3.1", {"type": "object"}), **problems(False)}}}
+        if row.error is not None and (row.http >= 500 or row.http in (*ANY_REQUEST, *extra)):
+            codes.setdefault(row.http, []).append(row.code)
+    return {status: ", ".join(dict.fromkeys(names)) for status, names in codes.items()
+            if is_write or status not in (504, 507)}

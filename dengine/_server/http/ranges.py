@@ -1,6 +1,6 @@
-"""GET /kv: a range of keys as a page, as their number, or as lines that come as they are taken.
+"""GET /kv: a range of keys as a page, a count, or a stream of JSON lines.
 
-It decides what a query means and what an answer says. Compiled code makes the JSON of the items.
+The items themselves are encoded by compiled code.
 """
 from __future__ import annotations
 
@@ -29,23 +29,23 @@ if TYPE_CHECKING:
 
 LARGE = 1 << 20  # bytes: the largest value of version 0.2
 LINES = "application/x-ndjson"
-PIECE = 64 << 10            # bytes of lines that are made at once
-KEPT_S = 60.0               # how long one state is kept for a reader
-COUNTED = 1_000_000         # keys from which on a count leaves the loop to others
+PIECE = 64 << 10            # bytes of lines generated at once
+KEPT_S = 60.0               # how long a read view stays pinned for a streaming client
+COUNTED = 1_000_000         # keys; in a larger store, counting runs in a thread
 PARAMETERS = ("prefix", "start", "end", "limit", "reverse", "keys", "count", "consistency")
 
 
 @dataclass(frozen=True, slots=True)
 class Asked:
     range: Range
-    keys: bool                  # without their values
+    keys: bool                  # omit the values
     count: bool
     lines: bool
-    consistency: Consistency | None     # None: as the node is configured
+    consistency: Consistency | None     # None for the node's default
 
 
 class Ranges:
-    """The handler. `gate` has the reads of the node, `kept_s` is for tests."""
+    """Handler for GET /kv. Tests override `pin_s`."""
 
     def __init__(self, gate: Gate, kept_s: float = KEPT_S) -> None:
         self.gate = gate
@@ -65,13 +65,13 @@ class Ranges:
             return Answer(await counted(asked.range, pin), headers=headers)
         scan = asked.range.scan(pin, Part.KEYS if asked.keys else Part.PAIRS)
         if asked.lines:
-            # A proxy that took all of it at once would hide how fast the reader is.
+            # A buffering proxy would hide how fast the client reads.
             return Answer(self.stream(scan, pin.revision), LINES,
                           headers={**headers, "X-Accel-Buffering": "no"})
         return Answer(page(scan, pin.revision), headers=headers)
 
     async def stream(self, scan: Scan[object], revision: int) -> AsyncGenerator[bytes, None]:
-        """A line for each item, and a last one that says where the rest begins, if there is any."""
+        """Yield one line per item, then a last line with the revision and the next key, if any."""
         kept = Kept(scan, self.kept_s)
         try:
             while not (scan.ended or kept.over):
@@ -80,26 +80,26 @@ class Ranges:
             last = {"revision": revision, **text_of("next", kept.rest)}
             if kept.late:
                 last |= {"code": "too_slow", "detail": (
-                    f"This node keeps one state for {self.kept_s:g} s, and that time is over. "
-                    "Nothing is missing so far. Read on from `next`, which is of a newer state.")}
+                    f"The read exceeded this node's time limit of {self.kept_s:g} s. The items so "
+                    "far are complete. Continue from `next`, which will read a newer revision.")}
             yield msgspec.json.encode(last) + b"\n"
         finally:
             kept.end()
 
 
 class Kept:
-    """One state of the store, kept until its reader has all of the range or the time is over, also
-    while nothing is read."""
+    """Keeps a scan's read view until the range is read or a timeout expires. The timer also runs
+    while the client is not reading."""
 
     def __init__(self, scan: Scan[object], seconds: float) -> None:
         self.scan = scan
         self.over = False
-        self.late = False               # it was over before all was read
-        self.rest: bytes | None = None  # where what was not read begins
+        self.late = False               # timed out before the end of the range
+        self.rest: bytes | None = None  # first key not read
         self._timer = asyncio.get_running_loop().call_later(seconds, self.end)
 
     def end(self) -> None:
-        """Lets the state go. To free what was changed meanwhile may take long."""
+        """Release the read view in a thread, since freeing old versions may be slow."""
         if not self.over:
             self.over = True
             self.late = not self.scan.ended
@@ -120,17 +120,17 @@ async def counted(of: Range, pin: Pin) -> bytes:
 
 
 def text_of(name: str, value: bytes | None) -> dict[str, object]:
-    """A field of JSON; bytes that are no UTF-8 stand in base64 under a name that says so."""
+    """Return a JSON field. Bytes that are not UTF-8 are base64-encoded under NAME_base64."""
     if value is not None and len(value) > LARGE and b"\0" in value:
-        return {f"{name}_base64": value}        # binary data: its escapes would take six times more
+        return {f"{name}_base64": value}  # binary data; escaping could take six times the space
     try:
         return {name: None if value is None else value.decode()}
     except UnicodeDecodeError:
-        return {f"{name}_base64": value}        # as msgspec writes bytes
+        return {f"{name}_base64": value}        # msgspec encodes bytes as base64
 
 
 def problem_of(error: Error) -> Problem:
-    """Why a read was not answered."""
+    """Return the problem for a failed read."""
     if isinstance(error, OverloadedError):
         return Problem.TOO_BUSY
     return Problem.NO_LEADER if isinstance(error, UnavailableError) else Problem.HAS_STOPPED
@@ -138,14 +138,14 @@ def problem_of(error: Error) -> Problem:
 
 # ---------------------------------------------------------------------------------- the query
 def read(request: Request) -> Asked:
-    """What is asked for. Raises RequestError. An empty parameter counts as none, and
-    a flag without a value, as in `?reverse`, as 1."""
+    """Parse the query, or raise RequestError. Empty parameters are ignored, and a flag without a
+    value, as in `?reverse`, means 1."""
     fields = {name: value for name, value in request.raw_parameters(*PARAMETERS).items() if value}
     fields |= dict.fromkeys({"reverse", "keys", "count"} & {*request.query.split("&")}, b"1")
     keys, count, reverse = (flag(name, fields) for name in ("keys", "count", "reverse"))
     lines = LINES in request.headers.get("accept", "").lower()
     if keys and count:
-        raise RequestError("keys=1 and count=1 are two questions: ask one of them")
+        raise RequestError("keys=1 and count=1 cannot be combined")
     limit = number("limit", fields, MOST_ITEMS if not (lines or count) else 10**18)
     if limit is None and not (lines or count):
         limit = PAGE_ITEMS
@@ -155,20 +155,19 @@ def read(request: Request) -> Asked:
 
 
 def check(prefix: bytes, start: bytes, end: bytes) -> None:
-    """Bounds between which no key can lie are a mistake."""
+    """Raise RequestError if the bounds contradict each other."""
     if start > prefix and not start.startswith(prefix):
-        raise RequestError("start is above all keys that begin with prefix: leave one of them out, "
-                           "or begin start with prefix")
+        raise RequestError("start is above all keys that begin with prefix; omit one of them, or "
+                           "use a start that begins with the prefix")
     if end and end < max(prefix, start):
-        raise RequestError(f"end is below {'start' if start > prefix else 'prefix'}: end is the "
-                           "upper bound also with reverse=1; the key end itself is left out")
+        raise RequestError(f"end is below {'start' if start > prefix else 'prefix'}; end is the "
+                           "exclusive upper bound, even with reverse=1")
 
 
 def flag(name: str, fields: dict[str, bytes]) -> bool:
     value = fields.get(name, b"0")
     if value not in (b"0", b"1"):
-        raise RequestError(f"the parameter {name}={shown(value)} is neither 1 nor 0: write "
-                           f"{name}=1, or leave it out")
+        raise RequestError(f"the parameter {name}={shown(value)} must be 1 or 0")
     return value == b"1"
 
 
@@ -177,16 +176,16 @@ def number(name: str, fields: dict[str, bytes], most: int) -> int | None:
     if value is None:
         return None
     if not re.fullmatch(b"[0-9]{1,19}", value) or int(value) > most:
-        longer = f", and read a longer range in pages, or as lines with Accept: {LINES}"
-        raise RequestError(f"the parameter {name}={shown(value)} is no number from 0 to {most}: "
-                           f"use one{longer * (most == MOST_ITEMS)}")
+        longer = f"; read a longer range in pages, or as a stream with Accept: {LINES}"
+        raise RequestError(f"the parameter {name}={shown(value)} must be a number from 0 to "
+                           f"{most}{longer * (most == MOST_ITEMS)}")
     return int(value)
 
 
 def consistency(fields: dict[str, bytes]) -> Consistency | None:
     value = fields.get("consistency")
     if value not in (None, b"linearizable", b"lease", b"eventual"):
-        raise RequestError(f"the parameter consistency={shown(value)} is none that there is: use "
+        raise RequestError(f"the parameter consistency={shown(value)} must be "
                            "linearizable, lease or eventual")
     return None if value is None else cast("Consistency", value.decode())
 

@@ -1,7 +1,4 @@
-"""Runs a handler and writes its answer: head, chunks, back-pressure, and what a fault becomes.
-
-It does not know which handler that is, nor when its turn on the connection has come.
-"""
+"""Runs a handler and writes its response, with chunking, backpressure and error handling."""
 import asyncio
 import logging
 from collections.abc import AsyncGenerator
@@ -13,15 +10,15 @@ from dengine._core.http.response import REASONS, Problem
 from dengine._core.http.server import Reply
 from dengine._server.http.handler import Answer, Handler, Request, refusal
 
-FAULT = refusal("The node could not answer because of a fault of its own, which its log names. "
-                "Whether something was changed is unknown.", "internal_error", 500)
+FAULT = refusal("Internal error; see the node's log. The request may or may not have been applied.",
+                "internal_error", 500)
 
 logger = logging.getLogger("dengine.http")
 
 
 async def respond(handler: Handler, request: Request, reply: Reply) -> None:
-    """Answers the request. After a fault the client gets a problem, or notices that a part of the
-    answer is missing."""
+    """Run the handler and send its response. If it raises, send a 500, or abort the connection if
+    the response has already started."""
     try:
         answer = handler(request)
         if isawaitable(answer):
@@ -34,7 +31,7 @@ async def respond(handler: Handler, request: Request, reply: Reply) -> None:
             async with aclosing(answer.body) as pieces:
                 await stream(reply, answer, pieces)
     except Exception:
-        logger.exception("%s %s: the handler of this request failed", request.method, request.path)
+        logger.exception("%s %s: the request handler failed", request.method, request.path)
         if reply.begun:
             reply.drop()
         else:
@@ -42,14 +39,14 @@ async def respond(handler: Handler, request: Request, reply: Reply) -> None:
 
 
 def finish(reply: Reply, answer: Answer) -> None:
-    """Writes a whole answer."""
+    """Write a complete response."""
     assert isinstance(answer.body, bytes)
     body = b"" if reply.bare else answer.body
     reply.end(head(reply, answer, len(answer.body)) + body, answer.status, answer.code)
 
 
 async def stream(reply: Reply, answer: Answer, pieces: AsyncGenerator[bytes, None]) -> None:
-    """Writes an answer of pieces, to its end or until the server ends it."""
+    """Write a streamed response until it ends or the server stops it."""
     if reply.bare:
         reply.end(head(reply, answer, answer.size), answer.status, answer.code)
         return
@@ -64,7 +61,7 @@ async def stream(reply: Reply, answer: Answer, pieces: AsyncGenerator[bytes, Non
     try:
         sent = await pour(reply, start, pieces, chunked)
         if answer.size not in (None, sent):
-            raise ValueError(f"the handler gave {sent} bytes, not {answer.size}")
+            raise ValueError(f"the handler produced {sent} bytes instead of {answer.size}")
     except asyncio.CancelledError:
         if not reply.stopping:
             raise
@@ -76,11 +73,11 @@ async def stream(reply: Reply, answer: Answer, pieces: AsyncGenerator[bytes, Non
 
 async def pour(reply: Reply, start: bytes, pieces: AsyncGenerator[bytes, None],
                chunked: bool) -> int:
-    """Writes each piece when the client takes more; returns how many bytes they had. The head goes
-    with the first one: until then a fault can still be told."""
+    """Write the pieces as the client reads them and return their total size. The head is sent with
+    the first piece, so that an earlier failure can still produce an error response."""
     sent = 0
     async for piece in pieces:
-        if piece:                       # an empty chunk would end the answer
+        if piece:                       # an empty chunk would end the response
             data = b"%x\r\n%b\r\n" % (len(piece), piece) if chunked else piece
             reply.write(data if reply.begun else start + data)
             sent += len(piece)
@@ -89,7 +86,7 @@ async def pour(reply: Reply, start: bytes, pieces: AsyncGenerator[bytes, None],
 
 
 def head(reply: Reply, answer: Answer, size: int | None) -> bytes:
-    """`size`: of the body; None: it is not known."""
+    """Return the status line and headers. `size` is the body length, or None if unknown."""
     fields = {"Date": formatdate(usegmt=True), "Content-Type": answer.content_type,
               "Cache-Control": "no-store"}
     if size is not None:

@@ -1,4 +1,4 @@
-"""Which handler answers which path and method of a port. It does not know what the handlers do."""
+"""Routing: maps a request's method and path to a handler."""
 from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
 
@@ -8,30 +8,30 @@ from dengine._server.http.admission import KNOWN, Admission
 from dengine._server.http.handler import Answer, Handler, Request, refusal
 from dengine._server.http.respond import respond
 
-# By path, then by method; the handler of GET also answers HEAD. A path that ends with a slash
-# stands for all below it that have no entry of their own. The method * stands for all others; where
-# it is missing, they get a 405 that names those of the table.
+# Handlers by path, then by method. The GET handler also serves HEAD. A path ending in a slash
+# matches everything below it that has no entry of its own. The method * matches all other methods;
+# without it, they get a 405 that lists the allowed ones.
 Table = Mapping[str, Mapping[str, Handler]]
 Respond = Callable[[Reply], Coroutine[None, None, None]]
-# What a path answers to other methods than those it has.
+# Predefined 405 responses, by the methods that a path allows.
 WRONG_METHOD = {("GET",): Problem.METHOD_HEALTH, ("POST",): Problem.METHOD_ADMIN}
 
 
 class Routes:
-    """`find` is what an HttpServer asks for each request that compiled code does not serve."""
+    """A port's routes. HttpServer calls `find` for requests that compiled code does not serve."""
 
     def __init__(self, table: Table, missing: Problem | None = None,
                  admission: Admission | None = None, needed: int = KNOWN,
                  noted: Callable[[str, str, Handler], Handler] | None = None) -> None:
         self.table = table
-        self.admission = admission  # None: whoever reaches the port may do everything
-        self.needed = needed        # for a path that says nothing else
-        self.noted = noted          # makes a handler one that notes who asked, refused or not
-        self.missing = missing      # of a path without an entry; None: as compiled code has it
+        self.admission = admission  # None if access control is off
+        self.needed = needed        # permission for paths without a rule of their own
+        self.noted = noted          # wraps a handler with audit logging
+        self.missing = missing      # for unknown paths; None leaves them to compiled code
 
     def find(self, method: bytes, target: bytes,
              fields: list[tuple[bytes, bytes]]) -> Respond | None:
-        """What answers a request with this head; None: compiled code does."""
+        """Return the function that serves this request, or None to leave it to compiled code."""
         path, _, query = target.decode("latin-1").partition("?")
         handler = self.handler(method.decode(), path)
         if handler is None:
@@ -44,7 +44,7 @@ class Routes:
 
     def handler(self, method: str, path: str) -> Handler | None:
         methods = self.table.get(path)
-        while methods is None and "/" in path.strip("/"):       # the entry / is for itself only
+        while methods is None and "/" in path.strip("/"):       # / matches only itself
             path = path[:path.rstrip("/").rfind("/") + 1]
             methods = self.table.get(path)
         if methods is None:
@@ -55,7 +55,7 @@ class Routes:
 
 async def run(handler: Handler, method: str, path: str, query: str,
               fields: list[tuple[bytes, bytes]], reply: Reply) -> None:
-    """Answers a request whose body has come too."""
+    """Build the Request, now that its body has arrived, and respond to it."""
     headers: dict[str, str] = {}
     for name, value in fields:
         key, text = name.decode("latin-1").lower(), value.decode("latin-1").strip()
@@ -73,5 +73,5 @@ def wrong_method(methods: Mapping[str, Handler]) -> Answer | Problem:
     if names in WRONG_METHOD:
         return WRONG_METHOD[names]
     allowed = ", ".join(sorted({*names, "HEAD"} if "GET" in names else names))
-    return refusal(f"This path takes {allowed}. Nothing was changed. Use one of them.",
-                   "method_not_allowed", 405, {"Allow": allowed})
+    return refusal(f"This path accepts only {allowed}.", "method_not_allowed", 405,
+                   {"Allow": allowed})

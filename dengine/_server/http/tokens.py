@@ -1,12 +1,11 @@
-"""/admin/tokens: to make, change, see and revoke tokens, on the health port of any node.
+"""/admin/tokens: create, update, list and revoke tokens through any node's health port.
 
-It decides what the JSON says. The secret of a token is known to whoever made it, and to no node: a
-program may send the hash only, as `dengine token` does.
+Nodes never store a token's secret. A client may send only the hash, as `dengine token` does, so
+that they never see it either.
 """
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated
 
 import msgspec
 
@@ -24,8 +23,8 @@ from dengine._security.tokens import (
     record_of,
     shown,
 )
-from dengine._server.http.handler import Answer, Request, as_json, refusal, refused
-from dengine.errors import Error, RequestError
+from dengine._server.http.handler import Answer, Request, as_json, refusal, with_problems
+from dengine.errors import RequestError
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Gate
@@ -33,13 +32,13 @@ if TYPE_CHECKING:
 
 PATH = "/admin/tokens"
 HASH_BYTES = 32
-NEW_LEVEL = 3  # has the right backup, and changes that compare the record which they replace
-ATTEMPTS = 8  # of a change that others overtake
+NEW_LEVEL = 3  # cluster version with the backup permission and compare-and-swap of records
+ATTEMPTS = 8  # for an update that races with others
 EXAMPLE = '{"rights": ["read"], "prefixes": ["app/"]}'
 
 
 class Said(msgspec.Struct, forbid_unknown_fields=True):
-    """What a request may say of a token."""
+    """The request body for creating or updating a token."""
 
     rights: tuple[str, ...] = ()
     prefixes: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
@@ -50,15 +49,16 @@ class Said(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class Tokens:
-    """The handlers. `gate` has the writes of the node."""
+    """Handlers for /admin/tokens."""
 
     def __init__(self, gate: Gate) -> None:
         self.gate = gate
 
     def routes(self) -> Table:
-        return {PATH: {"GET": answered(self.all)},
-                f"{PATH}/": {"PUT": answered(self.make), "POST": answered(self.change),
-                             "DELETE": answered(self.revoke)}}
+        table = {PATH: {"GET": self.all},
+                 f"{PATH}/": {"PUT": self.create, "POST": self.change, "DELETE": self.revoke}}
+        return {path: {method: with_problems(handler, "bad_token")
+                       for method, handler in methods.items()} for path, methods in table.items()}
 
     async def all(self, request: Request) -> Answer:
         request.parameters()
@@ -70,26 +70,26 @@ class Tokens:
     def records(self) -> dict[bytes, bytes]:
         return tokens.records(self.gate.turn)
 
-    async def make(self, request: Request) -> Answer:
-        """Without a hash and without a certificate the answer has the new token, once."""
+    async def create(self, request: Request) -> Answer:
+        """Create a token. Unless a hash or certificate is given, generate it and return it once."""
         name = name_in(request)
         said = read(request)
         token = "" if said.hash or said.certificate else new_token(name)
         record = wanted(said, token)
         if len(self.records) >= MOST:
-            raise RequestError(f"there are {MOST} tokens: nothing was changed; revoke some")
+            raise RequestError(f"the limit of {MOST} tokens is reached; revoke some first")
         if record.certificate:
             await self.gate.pin(consistency="linearizable")
         if taken := self.other_owner(name, record.certificate):
             return taken
         await self.prepare(record)
         if await tokens.make(self.gate, name.encode(), record.encode()):
-            return refusal(f"There is a token {name} already. Nothing was changed. Choose another "
-                           "name, or revoke that one.", "token_exists", 409)
+            return refusal(f"The token {name} already exists. Choose another name, or revoke it "
+                           "first.", "token_exists", 409)
         return as_json({**shown(name, record.encode()), **({"token": token} if token else {})})
 
     async def change(self, request: Request) -> Answer:
-        """Sets its rights. The secret stays, and so do the prefixes unless others are given."""
+        """Replace a token's permissions. Keep its secret, and its prefixes unless given."""
         name = name_in(request)
         said = read(request)
         for _ in range(ATTEMPTS):
@@ -111,18 +111,18 @@ class Tokens:
                 failed = await tokens.replace(self.gate, name.encode(), record.encode())
             if not failed:
                 return as_json(shown(name, record.encode()))
-        return refusal(f"Others keep changing the token {name}. Nothing was changed. Try again.",
-                       "token_changed", 409)
+        return refusal(f"The token {name} kept being modified concurrently. Nothing was changed. "
+                       "Try again.", "token_changed", 409)
 
     def other_owner(self, name: str, certificate: str) -> Answer | None:
-        """Returns the refusal if the certificate belongs to another token."""
+        """Return an error response if the certificate is bound to another token."""
         owner = owners(self.records).get(certificate, name)
         return None if owner == name else refusal(
-            f"The certificate {certificate} has the token {owner} already. Nothing was changed. "
-            "Change that token, or revoke it.", "token_exists", 409)
+            f"The certificate {certificate} is already bound to the token {owner}. Update or "
+            "revoke that token.", "token_exists", 409)
 
     async def prepare(self, record: Record) -> None:
-        """Raises the cluster level if nodes of an older version would not honour the record."""
+        """Raise the cluster version if older nodes would not honor the record."""
         if "backup" in record.rights and level(self.gate.turn) < NEW_LEVEL:
             await rise(self.gate)
 
@@ -133,17 +133,6 @@ class Tokens:
         return as_json({"revoked": name})
 
 
-def answered(handle: Callable[[Request], Awaitable[Answer]]) -> Callable[[Request], Any]:
-    """With the problem that each error is."""
-    async def run(request: Request) -> Answer:
-        try:
-            return await handle(request)
-        except Error as error:
-            return refused(error, "bad_token")
-
-    return run
-
-
 def missing(name: str) -> Answer:
     return refusal(f"There is no token {name}.", "token_not_found", 404)
 
@@ -152,29 +141,29 @@ def name_in(request: Request) -> str:
     request.parameters()
     name = request.path.removeprefix(f"{PATH}/")
     if name == OWN:
-        raise RequestError(f"the name {name} belongs to the token in the directory of each node: "
-                           "nothing was changed; choose another")
+        raise RequestError(f"the name {name} is reserved for the admin.token in each node's data "
+                           "directory; choose another")
     return check_name(name)
 
 
 def read(request: Request) -> Said:
-    """What the body says. Raises RequestError."""
+    """Parse the request body, or raise RequestError."""
     try:
         return msgspec.json.decode(request.body or b"{}", type=Said)
-    except ValueError as error:  # of msgspec too
-        raise RequestError(f"the body says no rights, {str(error).replace('`', '')}: nothing was "
-                           f"changed; send an object such as {EXAMPLE}") from None
+    except ValueError as error:  # includes msgspec errors
+        raise RequestError(f"invalid body: {str(error).replace('`', '')}; send an object such as "
+                           f"{EXAMPLE}") from None
 
 
 def wanted(said: Said, token: str, kept: tuple[bytes, ...] = ()) -> Record:
-    """`kept`: the prefixes if the request names none. Raises RequestError."""
+    """Build the record, or raise RequestError. `kept` are the prefixes to use if none are given."""
     try:
         hash = bytes.fromhex(said.hash)
     except ValueError:
         hash = b"?"
     if len(hash) not in (0, HASH_BYTES):
-        raise RequestError(f"hash is not {2 * HASH_BYTES} hexadecimal digits: nothing was changed; "
-                           "send the SHA-256 of the token")
+        raise RequestError(f"hash must be the token's SHA-256 as {2 * HASH_BYTES} hexadecimal "
+                           "digits")
     prefixes = said.prefixes_base64 or kept
     if said.prefixes is not msgspec.UNSET:
         prefixes = (*(text.encode() for text in said.prefixes), *said.prefixes_base64)

@@ -1,8 +1,8 @@
-"""Spans of OpenTelemetry, one for each request of the application port.
+"""OpenTelemetry tracing: one span per request on the application port.
 
-Decides what a span says, by OpenTelemetry's conventions for HTTP, and where spans go if the program
-did not say so. The compiled protocol tells of requests when they were answered, many at once: so no
-answer waits for its span. Only a node that traces loads this module, which needs opentelemetry.
+Spans follow the OpenTelemetry HTTP conventions. The server reports requests in batches after
+responding, so tracing never delays a response. This module needs the opentelemetry packages and is
+imported only if tracing is enabled.
 """
 from __future__ import annotations
 
@@ -23,15 +23,15 @@ from dengine.version import VERSION
 
 CLOSE_S = 2.0
 METHODS = {"GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "PATCH", "TRACE"}
-# By header.
+# Span attributes taken from request headers.
 ASKED = {"host": "server.address", "user-agent": "user_agent.original"}
 logger = logging.getLogger("dengine.http")
 Ended = tuple[int, bytes, bytes, list[tuple[bytes, bytes]], int, int, str, int, object, bool]
 
 
 class Provider:
-    """Where the spans of a node go: to the provider that the program has, as it has one under
-    `opentelemetry-instrument`; else by OTLP to where the variables OTEL_... say."""
+    """The node's tracer. Uses the process's tracer provider if there is one, as under
+    `opentelemetry-instrument`, and otherwise exports by OTLP according to the OTEL_* variables."""
 
     own: TracerProvider | None = None
 
@@ -46,7 +46,7 @@ class Provider:
         self.tracer = trace.get_tracer("dengine.http", VERSION)
 
     def close(self) -> None:
-        """Sends what is left. A stop does not wait long for a collector that is not there."""
+        """Flush the remaining spans, waiting at most CLOSE_S for an unreachable collector."""
         if self.own is not None:
             last = threading.Thread(target=self.own.shutdown, name="dengine-spans", daemon=True)
             last.start()
@@ -54,8 +54,8 @@ class Provider:
 
 
 class Complaints(logging.Handler):
-    """What opentelemetry says goes into the log of the node, where nobody waits for a reader, and
-    seldom: it says the same for each batch that no collector takes."""
+    """Forwards OpenTelemetry's warnings to the node's non-blocking log. They are rate-limited,
+    because the same warning repeats for every batch while the collector is down."""
 
     def __init__(self) -> None:
         super().__init__(logging.WARNING)
@@ -68,7 +68,7 @@ class Complaints(logging.Handler):
 
 
 class Spans:
-    """What an HttpServer tells of the requests that it answered."""
+    """The `trace` callback of an HttpServer: turns completed requests into spans."""
 
     def __init__(self, tracer: trace.Tracer) -> None:
         self.tracer = tracer
@@ -80,9 +80,9 @@ class Spans:
     def add(self, began_ns: int, method: bytes, target: bytes, fields: list[tuple[bytes, bytes]],
             ended_ns: int, status: int, code: str, waited_us: int, peer: object,
             secure: bool) -> None:
-        """See _core/http/server.pyi. The parent is the span that the headers name, if they do."""
+        """Record one request (see _core/http/server.pyi). The headers may name a parent span."""
         headers: dict[str, str] = {}
-        for field, value in fields:             # tracestate and baggage may come in several
+        for field, value in fields:             # tracestate and baggage may be repeated
             key, text = field.decode("latin-1").lower(), value.decode("latin-1").strip()
             headers[key] = f"{headers[key]},{text}" if key in headers else text
         url = urlsplit(target.decode("latin-1"))

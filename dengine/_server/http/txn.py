@@ -1,7 +1,6 @@
-"""POST /txn, and DELETE /kv with the bounds of a range: writes of more than one key.
+"""Multi-key writes: POST /txn, and DELETE /kv for a range.
 
-It decides how keys and values lie in the JSON of both. What a transaction may hold is decided where
-its bytes are made.
+This module converts between JSON and Python values. The transaction builder validates the contents.
 """
 from __future__ import annotations
 
@@ -39,14 +38,14 @@ if TYPE_CHECKING:
 MARKS = {b"\xef\xbb\xbf": "utf-8-sig", b"\xff\xfe": "utf-16", b"\xfe\xff": "utf-16"}
 EXAMPLE = '{"compare": [{"key": "a", "revision": 5}], "then": [{"delete": {"key": "a"}}]}'
 BOUNDS = ("prefix", "start", "end", "limit")
-DEPTH = 7                       # of lists and objects, down to a comparison of a nested transaction
-# The only field in the result of these steps.
+DEPTH = 7                       # JSON nesting down to a comparison in a nested transaction
+# The name of the single field in each of these operations' results.
 FIELDS = {"put": "revision", "delete": "deleted", "delete_range": "deleted", "count": "count",
           "add": "value"}
 
 
 class Transactions:
-    """The handler of POST /txn. `gate` has the writes of the node."""
+    """Handler for POST /txn."""
 
     def __init__(self, gate: Gate, limits: Limits) -> None:
         self.gate = gate
@@ -54,22 +53,22 @@ class Transactions:
 
     async def __call__(self, request: Request) -> Answer:
         try:
-            check_conditions(request, "write it into `compare`, without the header")
+            check_conditions(request, "put the condition in `compare` instead")
             if parse_qs(request.query).keys() & {"lock", "token"}:
-                raise RequestError("a transaction has no fence in its query: nothing was changed; "
+                raise RequestError("a transaction does not accept lock and token in its query; "
                                    'compare {"prefix": "NAME/lock@", "oldest": TOKEN} instead')
             steps, write = await offload(len(request.body), self.parse, request)
             told = await commit(self.gate, request, write)
         except Error as error:
             if (isinstance(error, TooLargeError) and error.outcome not in OUTCOMES
-                    and "the key is empty" not in str(error)):  # that is a TooLargeError too
+                    and "empty" not in str(error)):     # an empty key is a TooLargeError too
                 return refusal(f"{sentence(str(error))}.", "transaction_too_large", 413)
             return refused(error, "bad_json")
         return Answer(body_of(encoded(steps, told)),
                       headers={"Dengine-Revision": str(told.revision)})
 
     def parse(self, request: Request) -> tuple[list[Any], Write[Any]]:
-        """Returns the three lists of the transaction and its command, if it may be proposed."""
+        """Validate and authorize the transaction. Return its three lists and its write."""
         said = read(request.body)
         steps = [said.get(name) or () for name in ("compare", "then", "otherwise")]
         write = writes.txn(*steps)
@@ -79,7 +78,7 @@ class Transactions:
 
 
 class Deletions:
-    """The handler of DELETE /kv."""
+    """Handler for DELETE /kv."""
 
     def __init__(self, gate: Gate) -> None:
         self.gate = gate
@@ -87,7 +86,7 @@ class Deletions:
     async def __call__(self, request: Request) -> Answer:
         revision = deleted = 0
         try:
-            check_conditions(request, "POST /txn can compare, and delete a range")
+            check_conditions(request, "use POST /txn to delete a range conditionally")
             said = request.raw_parameters(*BOUNDS)
             fields = {name: value for name, value in said.items() if value}
             permit(request.holder, Right.WRITE, *(fields.get(name, b"") for name in BOUNDS[:3]))
@@ -104,16 +103,15 @@ class Deletions:
 
 
 def check_conditions(request: Request, instead: str) -> None:
-    """Raises RequestError: one that is not heeded would be a promise."""
+    """Raise RequestError for a conditional header, rather than silently ignoring it."""
     for name in ("If-Match", "If-None-Match"):
         if name.lower() in request.headers:
-            raise RequestError(f"{name} is a condition of a single key: nothing was changed; "
-                               f"{instead}")
+            raise RequestError(f"{name} applies only to a single key; {instead}")
 
 
 async def commit(gate: Gate, request: Request, write: Write[Any], place: int = 0) -> Told:
-    """Under the Idempotency-Key of the request, if it has one; `place`: of several writes of one
-    request, each of which has a key of its own."""
+    """Commit the write with the request's Idempotency-Key, if any. `index` distinguishes the writes
+    of one request, so that each gets its own key."""
     key, command = once(request), write.command
     if key is not None:
         command = under(command, key + (b"\0%d" % place if place else b""))
@@ -122,7 +120,7 @@ async def commit(gate: Gate, request: Request, write: Write[Any], place: int = 0
 
 # -------------------------------------------------------------------------------------------- JSON
 def read(body: bytes) -> dict[str, Any]:
-    """What a transaction says. Raises RequestError."""
+    """Parse the body of a transaction, or raise RequestError."""
     for mark, name in MARKS.items():
         if body.startswith(mark):
             body = body.decode(name, "replace").encode()
@@ -130,16 +128,16 @@ def read(body: bytes) -> dict[str, Any]:
     try:
         said = msgspec.json.decode(body)
     except (ValueError, RecursionError) as error:
-        raise RequestError(f"the body is no JSON, {error}: nothing was changed; send an object "
-                           f"such as {EXAMPLE}") from None
+        raise RequestError(f"the body is not valid JSON: {error}; send an object such as "
+                           f"{EXAMPLE}") from None
     if not isinstance(said, dict) or not {*said} <= {"compare", "then", "otherwise"}:
-        raise RequestError("the body is no object with compare, then and otherwise: nothing was "
-                           f"changed; send one such as {EXAMPLE}")
+        raise RequestError("the body must be an object with only compare, then and otherwise, "
+                           f"such as {EXAMPLE}")
     return {name: plain(value) for name, value in said.items()}
 
 
 def plain(said: Any, depth: int = 1) -> Any:
-    """The same with bytes instead of fields in base64. What is too deep is refused later."""
+    """Replace NAME_base64 fields with decoded NAME fields. Excess nesting is rejected later."""
     if depth > DEPTH or not isinstance(said, (list, dict)):
         return said
     if isinstance(said, list):
@@ -152,13 +150,13 @@ def plain(said: Any, depth: int = 1) -> Any:
             try:
                 found[short] = from_base64(value)
             except (AttributeError, ValueError):
-                raise RequestError(f"{name[:60]} is not in base64: nothing was changed; encode it, "
-                                   f"or send {short[:60]} as text") from None
+                raise RequestError(f"{name[:60]} is not valid base64; encode it, or send "
+                                   f"{short[:60]} as text") from None
     return found
 
 
 def encoded(steps: list[Any], told: Told) -> Iterator[bytes]:
-    """Yields the JSON of the answer, in pieces of at most one key and value."""
+    """Yield the JSON response in pieces, each with at most one key and value."""
     yield b'{"succeeded":%b,"revision":%d,"number":%d,"results":' % (
         encode(told.held), told.revision, writes.signed(told.number))
     if told.results is None:
@@ -169,7 +167,7 @@ def encoded(steps: list[Any], told: Told) -> Iterator[bytes]:
 
 
 def results(steps: Any, given: list[Any], revision: int) -> Iterator[bytes]:
-    """Yields the list of what each step gave."""
+    """Yield the JSON list of the operations' results."""
     yield b"["
     for place, (step, raw) in enumerate(zip(steps, given, strict=True)):
         (name, fields), = step.items()

@@ -1,8 +1,4 @@
-"""GET /watch: the changes of a key or of a range, as server-sent events.
-
-It decides what a query means, what a silent stream says, and how one ends. Which changes there are
-the core knows; it makes the text of each event, too.
-"""
+"""GET /watch: changes to a key or range, as server-sent events."""
 from __future__ import annotations
 
 import asyncio
@@ -25,9 +21,9 @@ from dengine._server.http.ranges import check, flag, number, problem_of, shown
 from dengine.errors import ClosedError, CompactedError, Error, RequestError, UnavailableError
 
 EVENTS = "text/event-stream"
-PIECE = 64 << 10            # bytes of an event that are written at once
-BEAT_S = 3.0                # after which a silent stream says where it is; a proxy cuts one off
-ROUNDS = 3                  # in which the streams of this time are woken
+PIECE = 64 << 10            # bytes of an event written at once
+BEAT_S = 3.0                # idle streams report their revision this often, so proxies keep them
+ROUNDS = 3                  # buckets that idle streams are woken in, per interval
 LAST = "last-event-id"
 PARAMETERS = ("key", "prefix", "start", "end", "since", "previous")
 
@@ -44,20 +40,20 @@ class Asked(TypedDict):
 
 
 class Watching:
-    """The handler. `most`: so many watches may be open."""
+    """Handler for GET /watch."""
 
     def __init__(self, gate: Gate, most: int, beat_s: float = BEAT_S) -> None:
         self.gate = gate
         self.most = most
         self.beats = Beats(beat_s)
-        # Query and last id of the streams that ended with `compacted`. An EventSource reconnects
-        # with both until it gets an error status.
+        # Hashes of the query and last ID of streams that ended with `compacted`. An EventSource
+        # keeps reconnecting with both until it gets an error status.
         self.ended: deque[int] = deque(maxlen=most)
-        self.last: tuple[Event | None, bool, bytes] = None, False, b""     # many get the same
+        self.last: tuple[Event | None, bool, bytes] = None, False, b""     # shared by streams
 
     async def __call__(self, request: Request) -> Answer | Problem:
         if hash((request.query, request.headers.get(LAST))) in self.ended:
-            return refusal("The changes that this watch needs are no longer kept. Read the keys "
+            return refusal("The changes that this watch needs have been compacted. Read the keys "
                            "again, and watch from the revision of that read.", "compacted", 410)
         try:
             asked = read(request)
@@ -77,7 +73,7 @@ class Watching:
 
     async def stream(self, watch: AsyncWatch, previous: bool,
                      query: str) -> AsyncGenerator[bytes, None]:
-        """Each event once its client takes more; who is slow costs its position in the history."""
+        """Yield events as the client reads. A slow client costs only a position in the history."""
         told, waits = watch.revision, False
         try:
             yield b"id: %d\n\n" % told
@@ -91,17 +87,17 @@ class Watching:
                 if found is None:
                     await asyncio.sleep(0)
                     continue
-                passed = not waits and watch.revision > told        # all that it did not ask for
+                passed = not waits and watch.revision > told        # skipped unrelated changes
                 waits = True
                 if passed or await self.beats.wait(found):
                     watch.forget(found)
                     told = watch.revision
-                    yield b"id: %d\n\n" % told      # moves Last-Event-ID, and gives no event
+                    yield b"id: %d\n\n" % told      # advances Last-Event-ID without an event
         except CompactedError as error:
             self.ended.append(hash((query, str(told))))
             yield b"event: compacted\ndata: %b\n\n" % msgspec.json.encode(
                 {"revision": error.revision, "detail": f"{sentence(str(error))}."})
-        except (ClosedError, UnavailableError):             # the client asks another node
+        except (ClosedError, UnavailableError):             # the client will retry on another node
             return
         finally:
             watch.close()
@@ -113,7 +109,7 @@ class Watching:
 
 
 class Beats:
-    """One timer for all who wait: it wakes those who have waited for `seconds`, or a bit less."""
+    """A shared timer that wakes streams after they have been idle for up to `seconds`."""
 
     def __init__(self, seconds: float) -> None:
         self.pause = seconds / ROUNDS
@@ -121,20 +117,20 @@ class Beats:
         self.timer: asyncio.TimerHandle | None = None
 
     def wait(self, change: asyncio.Future[bool | None]) -> asyncio.Future[bool | None]:
-        """Gives True after this time, what the change gives if that is sooner."""
+        """Return `change`, and resolve it with True if it is still pending after the interval."""
         self.rounds[-1].append(change)
         if self.timer is None:
-            self.timer = asyncio.get_running_loop().call_later(self.pause, self.turn)
+            self.timer = asyncio.get_running_loop().call_later(self.pause, self.tick)
         return change
 
-    def turn(self) -> None:
+    def tick(self) -> None:
         self.timer = None
         self.rounds.append([])
         for change in self.rounds.popleft():
             if not change.done():
                 change.set_result(True)
         if any(self.rounds):
-            self.timer = asyncio.get_running_loop().call_later(self.pause, self.turn)
+            self.timer = asyncio.get_running_loop().call_later(self.pause, self.tick)
 
 
 # ---------------------------------------------------------------------------------- the query
@@ -146,19 +142,18 @@ def permit_watch(holder: Holder, asked: Asked) -> None:
 
 
 def read(request: Request) -> Asked:
-    """What is asked for. Raises RequestError. An empty parameter counts as none, as in GET /kv."""
+    """Parse the query, or raise RequestError. Empty parameters are ignored, as in GET /kv."""
     fields = {name: value for name, value in request.raw_parameters(*PARAMETERS).items() if value}
     fields |= dict.fromkeys({"previous"} & {*request.query.split("&")}, b"1")
     key, prefix, start, end = (fields.get(name) for name in PARAMETERS[:4])
     if key and (prefix or start or end):
-        raise RequestError("the parameter key names one key, and prefix, start and end name a "
-                           "range: give either")
+        raise RequestError("key cannot be combined with prefix, start or end")
     check(prefix or b"", start or b"", end or b"")
     since = number("since", fields, 10**18)
-    if last := request.headers.get(LAST):       # of a client that has begun, and goes on
+    if last := request.headers.get(LAST):       # the client is resuming
         if not (last.isascii() and last.isdigit() and len(last) < 20):
-            raise RequestError(f"the header Last-Event-ID: {shown(last.encode())} is no revision: "
-                               "send the id of the last event, or none")
+            raise RequestError(f"the header Last-Event-ID: {shown(last.encode())} is not a "
+                               "revision; send the ID of the last event, or omit the header")
         since = int(last)
     return Asked(key=key, prefix=prefix, start=start, end=end, since=since,
                  previous=flag("previous", fields))

@@ -1,7 +1,7 @@
-"""The page of a node, for people: `/` on its health port, and how the page stays up to date.
+"""The status page, served at `/` on the health port, and its live updates.
 
-It decides what is served where, and how many may look at once. What the page says is decided in
-`shown`, how it looks in page.html and page.css. While nobody looks only samples are kept.
+The content comes from view.py and the layout from page.html and page.css. With no viewers, the
+only work is sampling the counters.
 """
 from __future__ import annotations
 
@@ -19,46 +19,45 @@ from dengine._server.http.page.template import filled
 from dengine._server.http.page.view import Past, Shown, State, shown
 
 FILES = {"page.css": "text/css", "page.js": "text/javascript", "icon.svg": "image/svg+xml"}
-# The page loads nothing from elsewhere and runs nothing that stands in it, whatever it shows.
+# The page loads nothing from other origins and runs no inline code, whatever data it displays.
 HEADERS = {
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; "
                                "img-src 'self'; connect-src 'self'; base-uri 'none'; "
                                "form-action 'none'; frame-ancestors 'none'",
     "X-Content-Type-Options": "nosniff", "Referrer-Policy": "no-referrer"}
-MOST = 16                   # pages that are kept up to date at once; the checks have the other
-                            # connections
-PERIOD_S = 1.0              # between two states
-RARELY_S = 5                # the same for a page beyond MOST, which asks anew each time
+MOST = 16                   # live pages at once; the other connections are left for health checks
+PERIOD_S = 1.0              # between updates
+RARELY_S = 5                # polling interval for pages beyond MAX_STREAMS
 
 
 class Page:
-    """Of one node, of which `state` gives all that it knows; `stopping`: whether it ends soon."""
+    """A node's status page. `state` returns the node's overview; `stopping` reports a shutdown."""
 
     def __init__(self, state: Callable[[], State], stopping: Callable[[], bool]) -> None:
         self.state = state
         self.stopping = stopping
         self.past = Past()
-        self.open = 0                           # streams
-        self.newest = 0.0, b""                  # when it was made, and the event: all get the same
+        self.open = 0                           # number of open streams
+        self.newest = 0.0, b""                  # (creation time, event), shared by all streams
 
     def shown(self) -> Shown:
         return shown(self.state(), self.past, stopping=self.stopping())
 
     def show(self, _: Request) -> Answer:
-        """The page, with the state of now."""
+        """Render the page with the current state."""
         page = filled(read("page.html").decode(), self.shown())
         return Answer(page.encode(), "text/html; charset=utf-8", headers=HEADERS)
 
     def file(self, request: Request) -> Answer | Problem:
-        """What the page is made of."""
+        """Serve one of the page's static files."""
         name = request.path.rpartition("/")[2]
         if name not in FILES or request.path != f"/page/{name}":
             return Problem.NO_CHECK
         return Answer(read(name), f"{FILES[name]}; charset=utf-8", headers=HEADERS)
 
     def follow(self, _: Request) -> Answer:
-        """The state of each second, as server-sent events. Where too many look already it is one
-        event, and the browser asks again a bit later."""
+        """Stream the state every second as server-sent events. With too many viewers, send a single
+        event and let the browser reconnect later."""
         if self.open >= MOST:
             return Answer(pace(RARELY_S) + self.event(), "text/event-stream")
         return Answer(self.events(), "text/event-stream", endless=True,
@@ -75,7 +74,7 @@ class Page:
             self.open -= 1
 
     def event(self) -> bytes:
-        """One state is enough for all who look within the same half of a second."""
+        """Return the current state as an event, cached for half a period."""
         made, event = self.newest
         if time.monotonic() - made > PERIOD_S / 2:
             event = b"data: %b\n\n" % msgspec.json.encode(self.shown())
@@ -84,11 +83,11 @@ class Page:
 
 
 def pace(seconds: float) -> bytes:
-    """Tells the browser when to ask again, and the page when it may call a silence one."""
+    """Tell the browser its reconnect delay, and the page how often to expect updates."""
     return b"retry: %d\nevent: pace\ndata: %d\n\n" % (seconds * 1000, seconds)
 
 
 @cache
 def read(name: str) -> bytes:
-    """A file that lies beside this one."""
+    """Return the contents of a file in this package."""
     return Path(__file__).with_name(name).read_bytes()

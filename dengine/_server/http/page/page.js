@@ -1,35 +1,35 @@
-// Keeps the page up to date, and says so when it cannot. What each place shows is decided by the
-// node; it is put there as text. template.py says what the attributes mean.
+// Keeps the page up to date and shows when the connection is lost. The node supplies every value,
+// and each is inserted as text. See template.py for the data attributes.
 "use strict";
 
-const AGAIN_MS = 5000;          // after an answer that this page can do nothing with
+const RETRY_MS = 5000;          // delay after an unusable response
 const $ = (id) => document.getElementById(id);
 
 let stream = null;
-let pace = 1;                   // seconds between two states
-let asked = 0;                  // when the stream was asked for
-let heard = 0;                  // when the last state came by it
+let pace = 1;                   // seconds between updates
+let openedAt = 0;               // when the stream was requested
+let updatedAt = 0;              // when the last update arrived
 let asOf = $("heard").textContent;
 
-function put(element, text) {
+function setText(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
-function fill(element, shown) {
+function fill(element, view) {
   const { text, mark, show, path } = element.dataset;
-  if (mark) element.dataset.is = shown[mark];
-  if (path) element.setAttribute("d", shown[path]);
-  if (show) element.hidden = !shown[show].length;
+  if (mark) element.dataset.is = view[mark];
+  if (path) element.setAttribute("d", view[path]);
+  if (show) element.hidden = !view[show].length;
   if (text) {
-    put(element, shown[text]);
+    setText(element, view[text]);
     return;
   }
   const template = element.querySelector(":scope > template");
   if (template) {
-    repeat(element, template, shown[template.dataset.each]);
+    repeat(element, template, view[template.dataset.each]);
     return;
   }
-  for (const child of element.children) fill(child, shown);
+  for (const child of element.children) fill(child, view);
 }
 
 function repeat(list, template, rows) {
@@ -40,51 +40,51 @@ function repeat(list, template, rows) {
   rows.forEach((row, i) => fill(list.children[i + 1], row));
 }
 
-function take(event) {
-  const shown = JSON.parse(event.data);
-  if (shown.version !== $("version").textContent) {     // its page has other places, perhaps
+function onUpdate(event) {
+  const view = JSON.parse(event.data);
+  if (view.version !== $("version").textContent) {     // another version may have another layout
     stream.close();
-    setTimeout(() => location.reload(), AGAIN_MS);
+    setTimeout(() => location.reload(), RETRY_MS);
     return;
   }
-  heard = Date.now();
-  asOf = shown.at;
-  fill(document.documentElement, shown);
-  tell();
+  updatedAt = Date.now();
+  asOf = view.at;
+  fill(document.documentElement, view);
+  showLink();
 }
 
-// A connection may be gone without a word, so silence counts, not errors.
-function tell() {
+// A connection can die without an error, so detect loss by the absence of updates.
+function showLink() {
   const now = Date.now();
-  const lost = now - Math.max(heard, asked) > (2 * pace + 1) * 1000;
+  const lost = now - Math.max(updatedAt, openedAt) > (2 * pace + 1) * 1000;
   document.documentElement.classList.toggle("lost", lost);
-  put($("link"), lost ? "Connection lost" : heard < asked ? "Connecting" : "Live");
-  put($("heard"), !lost ? asOf
-    : `last heard ${Math.round((now - (heard || asked)) / 1000)} s ago, at ${asOf}`);
+  setText($("link"), lost ? "Connection lost" : updatedAt < openedAt ? "Connecting" : "Live");
+  setText($("heard"), !lost ? asOf
+    : `last update ${Math.round((now - (updatedAt || openedAt)) / 1000)} s ago, at ${asOf}`);
 }
 
-function follow() {
+function connect() {
   if (document.hidden) return;
   if (stream) stream.close();
   stream = new EventSource("page/live");
   stream.addEventListener("pace", (event) => { pace = Number(event.data); });
-  stream.addEventListener("message", take);
+  stream.addEventListener("message", onUpdate);
   stream.addEventListener("error", () => {
-    // The browser tries again by itself, unless it was refused.
-    if (stream.readyState === EventSource.CLOSED) setTimeout(follow, AGAIN_MS);
+    // The browser reconnects by itself unless the request was rejected.
+    if (stream.readyState === EventSource.CLOSED) setTimeout(connect, RETRY_MS);
   });
 }
 
-function look() {
-  asked = Date.now();
-  follow();
-  tell();
+function start() {
+  openedAt = Date.now();
+  connect();
+  showLink();
 }
 
-// Nobody looks at a hidden page: the node has no work with it.
+// Close the stream while the page is hidden, to spare the node.
 document.addEventListener("visibilitychange", () => {
   if (document.hidden) stream.close();
-  else look();
+  else start();
 });
-setInterval(() => document.hidden || tell(), 1000);
-look();
+setInterval(() => document.hidden || showLink(), 1000);
+start();

@@ -1,14 +1,14 @@
-"""Puts texts into the page where it is served; page.js does the same where it is looked at.
+"""Fills in the page template on the server. page.js does the same in the browser.
 
-A place is an element with one of these attributes, each of which names what belongs there:
+A placeholder is an element with one of these attributes, whose value names a field of the view:
 
-    data-text="NAME"    the text of the element
-    data-mark="NAME"    its attribute data-is, which the style sheet reads
-    data-show="NAME"    the element is hidden where that is empty
-    data-path="NAME"    its attribute d: the element is a path of SVG
-    data-each="NAME"    of a <template> with one element: that is repeated after it, for each row
+    data-text="NAME"    sets the element's text
+    data-mark="NAME"    sets its data-is attribute, which the style sheet reads
+    data-show="NAME"    hides the element if the field is empty
+    data-path="NAME"    sets the d attribute of an SVG path
+    data-each="NAME"    on a <template> with one child: repeats the child after it for each row
 
-What belongs there is text, whatever it looks like. It knows no names and no page.
+Values are always escaped as text.
 """
 import re
 from collections.abc import Iterator
@@ -35,7 +35,7 @@ def parts(page: str, shown: dict[str, Any]) -> Iterator[str]:
 
 
 def places(part: str, shown: dict[str, Any]) -> str:
-    """A part without lists."""
+    """Fill in a fragment that contains no <template>."""
     def fill(found: re.Match[str]) -> str:
         tag, names = found[0], dict(NAMED.findall(found[0]))
         if "mark" in names:

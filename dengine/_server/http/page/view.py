@@ -1,7 +1,6 @@
-"""What the page of a node says: the state of the node in the words and numbers that people read.
+"""Turns a node's state into the text and numbers on the status page.
 
-It decides the wording, the order of troubles, and what is computed from earlier states: rates,
-latencies and their charts. It knows neither HTML nor who looks.
+Also computes rates, latencies and chart paths from earlier samples. Contains no HTML.
 """
 from __future__ import annotations
 
@@ -11,23 +10,23 @@ from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import Any, NamedTuple
 
-State = dict[str, Any]          # what Node.overview gives
-# What stands in each place of the page, by its name: a text; the rows of a list, each with places
-# of its own; or the path of a line to be drawn.
+State = dict[str, Any]          # the result of Node.overview
+# The value of each placeholder by name: a text, a list of rows with their own placeholders, or an
+# SVG path.
 Shown = dict[str, Any]
 
-SAMPLE_S = 2.0          # between two looks that are kept
-HISTORY_S = 300.0       # of the charts, and of the latencies
-WINDOW_S = 4.0          # of the current rate, at least
-WIDTH, HEIGHT = 300, 60         # of a chart: its viewBox in page.html
-SLOW_S = 1.0            # a sync that takes longer is a trouble
-EVENTS = 12             # the newest; a node keeps more in /admin/status
+SAMPLE_S = 2.0          # between samples
+HISTORY_S = 300.0       # period covered by the charts and latencies
+WINDOW_S = 4.0          # minimum period for the current rate
+WIDTH, HEIGHT = 300, 60         # a chart's viewBox in page.html
+SLOW_S = 1.0            # an fsync that takes longer produces a warning
+EVENTS = 12             # recent events shown; /admin/status has more
 UNKNOWN = "–"
-LATENCIES = {"put": "write", "read": "read", "sync": "sync of the log", "apply": "entry applied"}
+LATENCIES = {"put": "write", "read": "read", "sync": "log fsync", "apply": "apply"}
 
 
 class Look(NamedTuple):
-    """One state, as far as a later one is compared with it."""
+    """The parts of a state that later states are compared with."""
 
     at: float           # monotonic
     commit: int
@@ -36,7 +35,7 @@ class Look(NamedTuple):
 
 
 class Past:
-    """The looks at a node of the last HISTORY_S, one every SAMPLE_S."""
+    """The samples of the last HISTORY_S seconds, one every SAMPLE_S."""
 
     def __init__(self) -> None:
         self.looks: deque[Look] = deque(maxlen=int(HISTORY_S / SAMPLE_S) + 1)
@@ -45,7 +44,7 @@ class Past:
         self.looks.append(look_at(state))
 
     def until(self, state: State) -> list[Look]:
-        """Returns the looks to be shown, the oldest first. The last one is at this state."""
+        """Return the samples to display, oldest first, ending with one of this state."""
         now = look_at(state)
         looks = [look for look in self.looks if 0 < now.at - look.at <= HISTORY_S]
         if len(looks) > 1 and now.at - looks[-1].at < SAMPLE_S / 2:     # too short for a rate
@@ -58,7 +57,7 @@ def look_at(state: State) -> Look:
 
 
 def shown(state: State, past: Past, *, stopping: bool = False) -> Shown:
-    """All that the page says of this state."""
+    """Return the values of all placeholders for this state."""
     looks = past.until(state)
     verdict, mark = verdict_of(state, stopping)
     troubles = list(troubles_of(state))
@@ -80,37 +79,36 @@ def shown(state: State, past: Past, *, stopping: bool = False) -> Shown:
     }
 
 
-# ------------------------------------------------------------------------------ who leads, and what
-# stands in the way
+# ----------------------------------------------------------------------------- headline and warnings
 def verdict_of(state: State, stopping: bool) -> tuple[str, str]:
-    """The one line to read if there is time for one, and how good it is."""
+    """Return the page's headline and its severity."""
     node, leader = state["node_id"], state["leader"]
     if stopping:
         return f"Node {node} is stopping", "warn"
     if not state["formed"]:
-        return "The cluster has not begun yet", "warn"
+        return "The cluster has not formed yet", "warn"
     if state["diverged"]:
-        return f"Node {node} has to be replaced", "bad"
+        return f"Node {node} must be replaced", "bad"
     if not leader:
         return "No leader is known", "bad"
-    return f"Node {leader} leads", "bad" if state["disk_full"] else "good"
+    return f"Node {leader} is the leader", "bad" if state["disk_full"] else "good"
 
 
 def standing(state: State) -> str:
-    """What this node is to the others."""
+    """Describe this node's role and connectivity."""
     node, term = f"This page is from node {state['node_id']}", state["term"]
     members = state["members"]
     voters = [member for member in members if member["role"] != "learner"]
     reached = sum(member["connected"] for member in voters)
     if not state["formed"]:
-        return (f"{node}. The cluster begins when all its first nodes are connected; "
+        return (f"{node}. The cluster forms once all initial members are connected; "
                 f"{reached} of {len(voters)} are.")
     if len(members) == 1:
-        return f"{node}, which runs alone."
+        return f"{node}, a single-node cluster."
     if not state["leader"]:
-        return (f"{node}, in term {term}. An election takes {len(voters) // 2 + 1} of the "
-                f"{len(voters)} voters, and this node reaches {reached}, itself included. Writes "
-                "wait for a leader.")
+        return (f"{node}, in term {term}. An election needs {len(voters) // 2 + 1} of the "
+                f"{len(voters)} voters, and this node reaches {reached}, including itself. Writes "
+                "are waiting for a leader.")
     away = sum(not member["connected"] for member in members)
     others = (f"All {len(members)} members are connected." if not away else
               f"{away} of {len(members)} members {'is' if away == 1 else 'are'} not connected.")
@@ -119,28 +117,28 @@ def standing(state: State) -> str:
 
 
 def troubles_of(state: State) -> Iterator[str]:
-    """What an operator should look after, the worst first: what it is, and what it means."""
+    """Yield warnings for the operator, most severe first."""
     disk = state["disk"]
     if state["diverged"]:
-        yield ("The log of this node differs from the leader's where it must not. The node "
-               "acknowledges nothing and does not vote.")
+        yield ("This node's log has diverged from the leader's. The node does not acknowledge "
+               "writes and does not vote.")
     if state["disk_full"]:
-        yield ("The disk is full: there is no room for the next part of the log, and writes are "
-               f"refused. {size(disk['free_bytes'])} are free.")
+        yield ("The disk is full: there is no space for the next log segment, so writes are "
+               f"rejected. Free space: {size(disk['free_bytes'])}.")
     if disk["busy_s"] > SLOW_S:
-        yield (f"The disk is slow: a sync takes {disk['busy_s']:.0f} s so far. Until it ends, this "
-               "node confirms no write.")
+        yield (f"The disk is slow: an fsync has taken {disk['busy_s']:.0f} s so far. This node "
+               "cannot acknowledge writes until it completes.")
     if state["recovering"]:
-        yield ("This node is recovering: it may have forgotten what it acknowledged, and its vote "
-               "does not count until it has caught up.")
+        yield ("This node is recovering: it may have lost entries that it acknowledged, so its "
+               "vote does not count until it has caught up.")
     for each in state["tls"]["expiring"] if state["tls"] else ():
         when = f"expires in {span(each['in_s'])}" if each["in_s"] > 0 else "has expired"
         yield f"The certificate in {each['file']} {when}. Renew it; no restart is needed."
     for other in state["unreached"]:
-        yield (f"Node {other['id']} at {other['address']} has not been reached for "
+        yield (f"Node {other['id']} at {other['address']} has been unreachable for "
                f"{span(other['for_s'])}: {other['why']}.")
     for other in state["level_kept_by"]:
-        if "version" in other["why"]:           # one that is down is named above
+        if "version" in other["why"]:           # unreachable nodes are reported above
             yield (f"The cluster stays at level {state['level']}: node {other['id']} "
                    f"{other['why']}.")
 
@@ -155,25 +153,25 @@ def security_of(state: State) -> str:
 
 
 def members_of(state: State) -> Shown:
-    """The table of members, and who cannot be seen from here."""
+    """Return the table of members."""
     away = {other["id"]: other for other in state["unreached"]}
     rows = []
     for member in state["members"]:
         node, own = member["id"], member["id"] == state["node_id"]
         role = "leader" if node == state["leader"] else member["role"]
         link = ("this node" if own else "connected" if member["connected"] else
-                f"not reached for {span(away[node]['for_s'])}" if node in away else "not connected")
+                f"unreachable for {span(away[node]['for_s'])}" if node in away else "not connected")
         behind = member["match"]
         rows.append({
             "id": str(node), "address": member["address"],
-            "role": f"{role}, will vote" if member["promoting"] else role, "link": link,
+            "role": f"{role}, being promoted" if member["promoting"] else role, "link": link,
             "link_mark": "good" if member["connected"] else "bad",
             "behind": UNKNOWN if behind is None else number(max(0, state["commit"] - behind))})
     return {"members": rows, "unseen": "" if state["leader"] == state["node_id"] or len(rows) == 1
-            else "Only the leader knows how far the others are behind."}
+            else "Only the leader knows how far behind the other members are."}
 
 
-# --------------------------------------------------------------------------- disk, times and facts
+# --------------------------------------------------------------------------- disk, latency and store
 def disk_of(state: State, now: Look, before: Look | None) -> Shown:
     disk = state["disk"]
     syncs = 0 if before is None else now.counters["syncs"] - before.counters["syncs"]
@@ -181,18 +179,18 @@ def disk_of(state: State, now: Look, before: Look | None) -> Shown:
     rows = [("full", "yes" if state["disk_full"] else "no"),
             ("recovering", "yes" if state["recovering"] else "no"),
             ("log", size(disk["log_bytes"])),
-            ("newest snapshot", size(disk["snapshot_bytes"]) if disk["snapshot_bytes"] else "none"),
-            ("syncs", UNKNOWN if before is None else
-             f"{number(syncs / (now.at - before.at))} a second"),
-            ("mean of a sync", duration(took / syncs / 1e6) if syncs else "no syncs"),
-            ("longest sync", duration(now.counters["longest_sync_us"] / 1e6))]
+            ("latest snapshot", size(disk["snapshot_bytes"]) if disk["snapshot_bytes"] else "none"),
+            ("fsyncs", UNKNOWN if before is None else
+             f"{number(syncs / (now.at - before.at))} per second"),
+            ("mean fsync", duration(took / syncs / 1e6) if syncs else "no fsyncs"),
+            ("longest fsync", duration(now.counters["longest_sync_us"] / 1e6))]
     return {"free": size(disk["free_bytes"]),
             "taken": size(disk["log_bytes"] + disk["snapshot_bytes"]),
             "disk": [{"name": name, "value": value} for name, value in rows]}
 
 
 def throughput_of(looks: list[Look]) -> Shown:
-    """The rate of the last seconds, and the chart of all."""
+    """Return the current commit rate and its chart."""
     now = looks[-1]
     rates = [rate(*pair) for pair in pairwise(looks)]
     before = next((look for look in reversed(looks) if now.at - look.at >= WINDOW_S), looks[0])
@@ -206,8 +204,8 @@ def rate(before: Look, after: Look) -> float:
 
 
 def latencies_of(looks: list[Look]) -> Shown:
-    """Of all that a node has timed: the median, and what 99 of 100 do not exceed. The chart is of
-    writes or, on a node through which nobody writes, of the syncs of its log."""
+    """Return the median and 99th percentile of each measured operation. The chart shows writes, or
+    log fsyncs on a node that receives no writes."""
     first, now = looks[0], looks[-1]
     rows = {key: {"name": name, "median": quantile(*found, 0.5), "most": quantile(*found, 0.99)}
             for key, name in LATENCIES.items()
@@ -218,7 +216,7 @@ def latencies_of(looks: list[Look]) -> Shown:
     top = max(filter(None, most), default=0)
     row = rows.get(key, {})
     return {"latencies": [*rows.values()],
-            "latency_of": "Write latency" if key == "put" else "Log sync latency",
+            "latency_of": "Write latency" if key == "put" else "Log fsync latency",
             "median": row.get("median", ""), "most": row.get("most", ""),
             "idle": "" if row else "no writes",
             "median_line": line(looks, medians, top), "most_line": line(looks, most, top),
@@ -226,14 +224,14 @@ def latencies_of(looks: list[Look]) -> Shown:
 
 
 def timed(before: Look, after: Look, key: str) -> tuple[list[float], list[int]]:
-    """Returns the histogram of what was timed between two looks: its bounds and its counts."""
+    """Return the bounds and counts of the latency histogram between two samples."""
     earlier, later = before.latency[key]["counts"], after.latency[key]["counts"]
     return after.latency[key]["bounds_s"], [b - a for a, b in zip(earlier, later, strict=True)]
 
 
 def seconds_of(bounds: list[float], counts: list[int], part: float) -> float | None:
-    """The time that this part of all did not exceed, as if each span were filled evenly. It is the
-    last bound at most; None: nothing was timed."""
+    """Return a quantile in seconds, interpolated linearly within its bucket and capped at the last
+    bound. Return None for an empty histogram."""
     left = part * sum(counts)
     if not left:
         return None
@@ -245,7 +243,7 @@ def seconds_of(bounds: list[float], counts: list[int], part: float) -> float | N
 
 
 def quantile(bounds: list[float], counts: list[int], part: float) -> str:
-    """The same in words."""
+    """Return a quantile formatted for display."""
     seconds = seconds_of(bounds, counts, part)
     if seconds is None:
         return UNKNOWN
@@ -253,8 +251,8 @@ def quantile(bounds: list[float], counts: list[int], part: float) -> str:
 
 
 def line(looks: list[Look], values: Sequence[float | None], top: float) -> str:
-    """Returns an SVG path of the value between each two looks, with a gap where that is None. The
-    right edge is now, the left one HISTORY_S ago."""
+    """Return an SVG path with one value per pair of consecutive samples, and gaps for None. The
+    right edge is now and the left edge is HISTORY_S ago."""
     def x(look: Look) -> str:
         return f"{WIDTH * (1 - (looks[-1].at - look.at) / HISTORY_S):.1f}"
 
@@ -268,20 +266,20 @@ def line(looks: list[Look], values: Sequence[float | None], top: float) -> str:
 
 
 def facts_of(state: State) -> Iterator[tuple[str, str]]:
-    """What is worth a look now and then."""
+    """Yield the rows of the Store table."""
     counters = state["counters"]
-    yield "answers reads", "yes" if state["ready"] else "not now"
+    yield "serving reads", "yes" if state["ready"] else "no"
     yield "keys", number(state["keys"])
     yield "revision", number(state["revision"])
-    yield "committed entry", number(state["commit"])
-    yield "writes under way", number(counters["writes_in_flight"])
+    yield "commit index", number(state["commit"])
+    yield "writes in flight", number(counters["writes_in_flight"])
     yield "writes waiting", number(counters["writes_waiting"])
     yield "reads waiting", number(counters["reads_waiting"])
     yield "watches", number(counters["watches"])
     yield "leases", number(counters["leases"])
 
 
-# ------------------------------------------------------------------------------ numbers for people
+# -------------------------------------------------------------------------------------- formatting
 def number(value: float) -> str:
     return f"{value:,.0f}" if value >= 10 or value == int(value) else f"{value:.1f}"
 
@@ -298,14 +296,14 @@ def size(count: int | None) -> str:
 
 
 def duration(seconds: float) -> str:
-    """With two digits that count."""
+    """Format a latency with two significant digits."""
     value, unit = next((seconds * n, unit) for n, least, unit in (
         (1, 1, "s"), (1e3, 1e-4, "ms"), (1e6, 0, "µs")) if seconds >= least)
     return f"{value:.0f} {unit}" if value >= 10 else f"{value:.2g} {unit}"
 
 
 def span(seconds: float) -> str:
-    """How long something has lasted."""
+    """Format a longer period in seconds, minutes, hours or days."""
     if seconds < 120:
         return f"{seconds:.0f} s"
     if seconds < 7200:
@@ -314,7 +312,7 @@ def span(seconds: float) -> str:
 
 
 def clock(at: float) -> str:
-    """As in the log of the node; with the date, if that is another one."""
+    """Format a time as in the node's log, with the date unless it is today."""
     then, today = time.localtime(at), time.localtime()
     day = "" if then[:3] == today[:3] else "%Y-%m-%d "
     return time.strftime(f"{day}%H:%M:%S", then)
