@@ -20,7 +20,7 @@ class Audit:
         self.node = node
         self.file = file
 
-    async def note(self, who: str, peer: str, method: str, what: str, status: int) -> None:
+    async def record(self, who: str, peer: str, method: str, what: str, status: int) -> None:
         line = json.dumps({"at": round(time.time(), 3), "node": self.node, "who": who or None,
                            "from": peer, "method": method, "what": what, "status": status})
         if not self.file:

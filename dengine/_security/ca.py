@@ -21,11 +21,11 @@ from dengine.errors import ConfigError
 AUTHORITY = "ca"
 DAY = datetime.timedelta(days=1)
 AUTHORITY_DAYS = 3650
-HERE = ("localhost", "127.0.0.1", "::1")  # included in every node certificate
+LOOPBACK = ("localhost", "127.0.0.1", "::1")  # included in every node certificate
 BOTH = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
 
 
-class Wanted(NamedTuple):
+class CertSpec(NamedTuple):
     """A certificate to issue. Clients have no hosts. Only a `peer` may connect to other nodes."""
 
     name: str
@@ -38,43 +38,44 @@ class Signer(NamedTuple):
     key: ec.EllipticCurvePrivateKey
 
 
-def make(folder: Path, wanted: list[Wanted], days: int, *, force: bool = False) -> list[Path]:
+def write_certificates(directory: Path, specs: list[CertSpec], days: int, *,
+                       force: bool = False) -> list[Path]:
     """Write the certificates and return their paths. On ConfigError, no file has been written."""
-    there = [] if force else [path for each in wanted for path in files(folder, each.name)
-                              if path.exists()]
-    if there:
-        raise ConfigError(f"{there[0]} exists: nothing was written; choose another directory, or "
-                          "use --force to replace it")
-    texts = issue(folder, wanted, days)
-    folder.mkdir(mode=0o755, parents=True, exist_ok=True)
+    existing = [] if force else [path for each in specs for path in files(directory, each.name)
+                                 if path.exists()]
+    if existing:
+        raise ConfigError(f"{existing[0]} exists: nothing was written; choose another directory, "
+                          "or use --force to replace it")
+    texts = issue(directory, specs, days)
+    directory.mkdir(mode=0o755, parents=True, exist_ok=True)
     for name, text in texts.items():
-        put(folder / name, text.encode(), 0o600 if name.endswith(".key") else 0o644)
-    return [folder / name for name in texts]
+        write_file(directory / name, text.encode(), 0o600 if name.endswith(".key") else 0o644)
+    return [directory / name for name in texts]
 
 
-def issue(folder: Path, wanted: list[Wanted], days: int) -> dict[str, str]:
+def issue(directory: Path, specs: list[CertSpec], days: int) -> dict[str, str]:
     """Return the PEM texts by file name, including a new CA if there is none. Writes no files."""
     texts: dict[str, str] = {}
-    signer = authority(folder, texts)
-    for each in wanted:
+    signer = authority(directory, texts)
+    for each in specs:
         key = ec.generate_private_key(ec.SECP256R1())
-        texts |= encoded(each.name, signed(each, key, signer, days), key)
+        texts |= encoded(each.name, sign_certificate(each, key, signer, days), key)
     return texts
 
 
-def is_usable(folder: Path, wanted: Wanted) -> bool:
+def is_usable(directory: Path, spec: CertSpec) -> bool:
     """Return whether the certificate exists with its key, has not expired, covers the hosts and
     was issued by the directory's CA."""
-    path, key_path = files(folder, wanted.name)
+    path, key_path = files(directory, spec.name)
     try:
         own = x509.load_pem_x509_certificate(path.read_bytes())
         key = serialization.load_pem_private_key(key_path.read_bytes(), None)
-        issuers = x509.load_pem_x509_certificates(files(folder, AUTHORITY)[0].read_bytes())
+        issuers = x509.load_pem_x509_certificates(files(directory, AUTHORITY)[0].read_bytes())
         hosts = own.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except (OSError, TypeError, ValueError, x509.ExtensionNotFound):
         return False
     return (own.public_key() == key.public_key() and now() < own.not_valid_after_utc
-            and all(host(each) in hosts for each in wanted.hosts)
+            and all(host(each) in hosts for each in spec.hosts)
             and any(is_issued_by(own, issuer) for issuer in issuers))
 
 
@@ -86,27 +87,27 @@ def is_issued_by(certificate: x509.Certificate, issuer: x509.Certificate) -> boo
     return True
 
 
-def files(folder: Path, name: str) -> tuple[Path, Path]:
-    return folder / f"{name}.crt", folder / f"{name}.key"
+def files(directory: Path, name: str) -> tuple[Path, Path]:
+    return directory / f"{name}.crt", directory / f"{name}.key"
 
 
-def authority(folder: Path, texts: dict[str, str]) -> Signer:
+def authority(directory: Path, texts: dict[str, str]) -> Signer:
     """Load the directory's CA, or create one and add its files to `texts`."""
-    path, key_path = files(folder, AUTHORITY)
+    path, key_path = files(directory, AUTHORITY)
     if path.exists() != key_path.exists():
         missing = key_path if path.exists() else path
         raise ConfigError(f"{missing} is missing: nothing was written; restore it to sign more "
                           "certificates with this CA, or choose another directory")
     if path.exists():
         try:
-            known = serialization.load_pem_private_key(key_path.read_bytes(), None)
-            assert isinstance(known, ec.EllipticCurvePrivateKey)
-            signer = Signer(x509.load_pem_x509_certificate(path.read_bytes()), known)
+            loaded = serialization.load_pem_private_key(key_path.read_bytes(), None)
+            assert isinstance(loaded, ec.EllipticCurvePrivateKey)
+            signer = Signer(x509.load_pem_x509_certificate(path.read_bytes()), loaded)
         except (AssertionError, TypeError, ValueError) as error:
             raise ConfigError(f"{path} and {key_path} are not a CA created by `dengine "
                               f"certificates` ({error}): nothing was written; choose another "
                               "directory") from None
-        if signer.certificate.public_key() != known.public_key():
+        if signer.certificate.public_key() != loaded.public_key():
             raise ConfigError(f"{key_path} is not the key of {path}: nothing was written; restore "
                               "the matching key, or choose another directory")
         if signer.certificate.not_valid_after_utc < now():
@@ -114,31 +115,32 @@ def authority(folder: Path, texts: dict[str, str]) -> Signer:
                               "to create a new CA")
         return signer
     key = ec.generate_private_key(ec.SECP256R1())
-    name = named("dengine authority")
-    certificate = begun(name, name, key.public_key(), AUTHORITY_DAYS).add_extension(
+    name = common_name("dengine authority")
+    certificate = new_builder(name, name, key.public_key(), AUTHORITY_DAYS).add_extension(
         x509.BasicConstraints(ca=True, path_length=0), critical=True).add_extension(
         usage(signs=True), critical=True).sign(key, hashes.SHA256())
     texts |= encoded(AUTHORITY, certificate, key)
     return Signer(certificate, key)
 
 
-def signed(wanted: Wanted, key: ec.EllipticCurvePrivateKey, signer: Signer,
-           days: int) -> x509.Certificate:
-    builder = begun(named(wanted.name), signer.certificate.subject, key.public_key(), days)
-    purposes = BOTH[1:] if not wanted.hosts else BOTH if wanted.peer else BOTH[:1]
+def sign_certificate(spec: CertSpec, key: ec.EllipticCurvePrivateKey, signer: Signer,
+                     days: int) -> x509.Certificate:
+    builder = new_builder(common_name(spec.name), signer.certificate.subject, key.public_key(),
+                          days)
+    purposes = BOTH[1:] if not spec.hosts else BOTH if spec.peer else BOTH[:1]
     builder = (builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), True)
                .add_extension(usage(signs=False), critical=True)
                .add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
                .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(
                    signer.key.public_key()), critical=False))
-    if wanted.hosts:
+    if spec.hosts:
         builder = builder.add_extension(x509.SubjectAlternativeName(
-            [host(each) for each in dict.fromkeys(wanted.hosts + HERE)]), critical=False)
+            [host(each) for each in dict.fromkeys(spec.hosts + LOOPBACK)]), critical=False)
     return builder.sign(signer.key, hashes.SHA256())
 
 
-def begun(subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey,
-          days: int) -> x509.CertificateBuilder:
+def new_builder(subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey,
+                days: int) -> x509.CertificateBuilder:
     """Start a certificate that is valid from yesterday, to allow for clock skew."""
     today = now()
     return (x509.CertificateBuilder().subject_name(subject).issuer_name(issuer).public_key(key)
@@ -151,7 +153,7 @@ def now() -> datetime.datetime:
     return datetime.datetime.now(datetime.UTC)
 
 
-def named(name: str) -> x509.Name:
+def common_name(name: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
 
 
@@ -178,7 +180,7 @@ def encoded(name: str, certificate: x509.Certificate,
             f"{name}.crt": certificate.public_bytes(pem).decode()}
 
 
-def put(path: Path, data: bytes, mode: int) -> None:
+def write_file(path: Path, data: bytes, mode: int) -> None:
     new = path.with_name(f"{path.name}.new")
     new.unlink(missing_ok=True)
     fd = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode)

@@ -27,10 +27,10 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("dengine.tls")
 
-SOON_S = 14 * 86400.0  # warn this long before a certificate expires
+EXPIRY_WARNING_S = 14 * 86400.0  # warn this long before a certificate expires
 
 
-class Telling(ssl.SSLObject):
+class AlertKeepingSSLObject(ssl.SSLObject):
     """Attaches the TLS alert to a handshake error so that it can be sent. asyncio drops the alert,
     and without it a client cannot tell that its request was never read."""
 
@@ -38,11 +38,11 @@ class Telling(ssl.SSLObject):
 
     @classmethod
     def _create(cls, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO, *more: Any,
-                **named: Any) -> Telling:
-        made: Telling = super()._create(  # type: ignore[misc]
+                **named: Any) -> AlertKeepingSSLObject:
+        instance: AlertKeepingSSLObject = super()._create(  # type: ignore[misc]
             incoming, outgoing, *more, **named)
-        made._outgoing = outgoing
-        return made
+        instance._outgoing = outgoing
+        return instance
 
     def do_handshake(self) -> None:
         try:
@@ -59,7 +59,7 @@ class Contexts(NamedTuple):
 
     clients: ssl.SSLContext  # for the client ports
     peers: ssl.SSLContext  # for incoming peer connections
-    dialling: ssl.SSLContext  # for outgoing peer connections
+    outgoing: ssl.SSLContext  # for outgoing peer connections
     expires: dict[str, float]  # Unix time, by file
 
 
@@ -73,8 +73,8 @@ class Identity:
         self.settings = settings
         self.host = host
         self.mixed = settings.mixed
-        self._seldom = Seldom()
-        self._print = self._look_at_files()
+        self._limiter = Seldom()
+        self._fingerprint = self._hash_files()
         self.now = self._load()
 
     def files(self) -> dict[str, str]:
@@ -83,28 +83,28 @@ class Identity:
                  "client_authority")
         return {name: path for name in names if (path := getattr(self.settings, name))}
 
-    def look(self) -> None:
+    def reload(self) -> None:
         """Reload changed files and warn about expiry. A key pair may be replaced file by file."""
-        found = self._look_at_files()
-        if found != self._print:
+        found = self._hash_files()
+        if found != self._fingerprint:
             try:
                 self.now = self._load()
             except ConfigError as error:
-                self._say(f"the changed TLS files cannot be used: {error}; keeping the previous "
-                          "ones")
+                self._warn(f"the changed TLS files cannot be used: {error}; keeping the previous "
+                           "ones")
             else:
                 log.info("reloaded the TLS files; new connections will use them")
-                self._print = found
+                self._fingerprint = found
         for file, at in self.now.expires.items():
-            if (left := at - time.time()) < SOON_S:
+            if (left := at - time.time()) < EXPIRY_WARNING_S:
                 when = f"expires in {left / 86400:.1f} days" if left > 0 else "has expired"
-                self._say(f"the certificate in {file} {when}; renew it (no restart needed)", file)
+                self._warn(f"the certificate in {file} {when}; renew it (no restart needed)", file)
 
-    def _say(self, what: str, key: str = "files") -> None:
-        if times := self._seldom.due(key):
+    def _warn(self, what: str, key: str = "files") -> None:
+        if times := self._limiter.due(key):
             log.warning("%s", counted(what, times))
 
-    def _look_at_files(self) -> bytes:
+    def _hash_files(self) -> bytes:
         found = hashlib.sha256()
         for path in self.files().values():
             try:
@@ -114,7 +114,7 @@ class Identity:
         return found.digest()
 
     def _load(self) -> Contexts:
-        said = self.settings
+        settings = self.settings
         for name, path in self.files().items():
             try:
                 with open(path, "rb"):
@@ -126,32 +126,32 @@ class Identity:
             now = self._contexts()
         except OSError as error:  # a file disappeared in the meantime
             raise ConfigError(f"{error.filename or 'a [tls] file'}: {error.strerror}") from None
-        if self.host and (why := peer_refusal(now, self.host)):
-            name = "peer_certificate" if said.peer_certificate else "certificate"
+        if self.host and (why := peer_rejection(now, self.host)):
+            name = "peer_certificate" if settings.peer_certificate else "certificate"
             log.warning("nodes that trust tls.authority = %s will refuse tls.%s = %s at %s: %s",
-                        said.authority, name, getattr(said, name), self.host, why)
+                        settings.authority, name, getattr(settings, name), self.host, why)
         return now
 
     def _contexts(self) -> Contexts:
-        said = self.settings
-        peer = "peer_" if said.peer_certificate else ""
+        settings = self.settings
+        peer = "peer_" if settings.peer_certificate else ""
         clients = self._context(ssl.PROTOCOL_TLS_SERVER, "",
-                                "client_authority" if said.client_authority else "authority")
-        if said.client_certificates == "Optional":
+                                "client_authority" if settings.client_authority else "authority")
+        if settings.client_certificates == "Optional":
             clients.verify_mode = ssl.CERT_OPTIONAL
         clients.set_alpn_protocols(["http/1.1"])
         peers = self._context(ssl.PROTOCOL_TLS_SERVER, peer, "authority")
-        dialling = self._context(ssl.PROTOCOL_TLS_CLIENT, peer, "authority")
+        outgoing = self._context(ssl.PROTOCOL_TLS_CLIENT, peer, "authority")
         found = {name: certificates_in(path, name) for name, path in self.files().items()
                  if not name.endswith("key")}
         for name in {"certificate", f"{peer}certificate"}:
-            check_purposes(found[name][0], f"tls.{name} = {getattr(said, name)}",
-                           dials=bool(self.host) and name == f"{peer}certificate")
+            check_purposes(found[name][0], f"tls.{name} = {getattr(settings, name)}",
+                           connects=bool(self.host) and name == f"{peer}certificate")
         expires: dict[str, float] = {}
         for name, at in expiries(found).items():
-            path = getattr(said, name)
+            path = getattr(settings, name)
             expires[path] = min(at, expires.get(path, at))
-        return Contexts(clients, peers, dialling, expires)
+        return Contexts(clients, peers, outgoing, expires)
 
     def _context(self, side: ssl._SSLMethod, prefix: str, authority: str) -> ssl.SSLContext:
         """Build a context that presents the certificate and key whose settings start with `prefix`,
@@ -163,33 +163,34 @@ class Identity:
         context.verify_mode = ssl.CERT_REQUIRED
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # trust an intermediate CA on its own
         if side == ssl.PROTOCOL_TLS_SERVER:
-            context.sslobject_class = Telling
+            context.sslobject_class = AlertKeepingSSLObject
         try:
             context.load_cert_chain(certificate, key or None, password=no_password)
         except (ssl.SSLError, ValueError) as error:
             also = f" with tls.{prefix}key = {key}" if key else f" without tls.{prefix}key"
-            raise ConfigError(f"tls.{prefix}certificate = {certificate}{also}: {words(error)}; "
-                              "expected PEM files with a certificate and its key") from None
+            raise ConfigError(f"tls.{prefix}certificate = {certificate}{also}: "
+                              f"{error_text(error)}; expected PEM files with a certificate and its "
+                              "key") from None
         try:
             context.load_verify_locations(trusted)
         except ssl.SSLError as error:
-            raise ConfigError(f"tls.{authority} = {trusted}: {words(error)}; expected a PEM file "
-                              "with a CA certificate") from None
+            raise ConfigError(f"tls.{authority} = {trusted}: {error_text(error)}; expected a PEM "
+                              "file with a CA certificate") from None
         return context
 
 
-def peer_refusal(contexts: Contexts, host: str) -> str:
+def peer_rejection(contexts: Contexts, host: str) -> str:
     """Run an in-memory handshake of this node with itself. Return the reason why a peer with the
     same CA would reject it, or "" on success."""
-    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+    sent, received = ssl.MemoryBIO(), ssl.MemoryBIO()
     try:
-        sides = (contexts.dialling.wrap_bio(back, there, server_hostname=host),
-                 contexts.peers.wrap_bio(there, back, server_side=True))
+        sides = (contexts.outgoing.wrap_bio(received, sent, server_hostname=host),
+                 contexts.peers.wrap_bio(sent, received, server_side=True))
         for side in sides * 3:  # TLS 1.2 takes two round trips
             with suppress(ssl.SSLWantReadError):
                 side.do_handshake()
     except (ssl.SSLError, ValueError) as error:
-        return getattr(error, "verify_message", "") or words(error)
+        return getattr(error, "verify_message", "") or error_text(error)
     return ""
 
 
@@ -197,7 +198,7 @@ def no_password() -> str:
     raise ValueError("the key has a password, which is not supported")
 
 
-def words(error: Exception) -> str:
+def error_text(error: Exception) -> str:
     reason = getattr(error, "reason", None)
     return str(reason or error).replace("_", " ").lower()
 
@@ -212,7 +213,7 @@ def certificates_in(file: str, name: str) -> list[Certificate]:
                           "certificates` can create") from None
 
 
-def check_purposes(own: Certificate, setting: str, *, dials: bool) -> None:
+def check_purposes(own: Certificate, setting: str, *, connects: bool) -> None:
     """Raise ConfigError unless the certificate allows server use, and client use if `connects`."""
     from cryptography.x509 import ExtendedKeyUsage
     from cryptography.x509.oid import ExtendedKeyUsageOID as Purpose
@@ -220,7 +221,7 @@ def check_purposes(own: Certificate, setting: str, *, dials: bool) -> None:
     for purposes in (e.value for e in own.extensions if isinstance(e.value, ExtendedKeyUsage)):
         if Purpose.SERVER_AUTH not in purposes:
             raise ConfigError(f"{setting}: not a server certificate; use a node certificate")
-        if dials and Purpose.CLIENT_AUTH not in purposes:
+        if connects and Purpose.CLIENT_AUTH not in purposes:
             raise ConfigError(f"{setting}: the certificate is for servers only, but nodes also "
                               "connect to each other as clients; set tls.peer_certificate to one "
                               "that allows both")
@@ -250,8 +251,8 @@ def expiries(found: Mapping[str, list[Certificate]]) -> dict[str, float]:
             for each in chain(own[0], [*own[1:], *found["authority"]])}
     now, expires = time.time(), {}
     for name, certificates in found.items():
-        ends = sorted(map(end_of, certificates))
-        in_use = [end_of(each) for each in certificates
+        ends = sorted(map(expiry_of, certificates))
+        in_use = [expiry_of(each) for each in certificates
                   if each in used and name != "client_authority"]
         expires[name] = min(in_use or [at for at in ends if at > now] or ends[-1:])
     return expires
@@ -261,13 +262,13 @@ def chain(own: Certificate, pool: Iterable[Certificate]) -> list[Certificate]:
     """Return the certificate and its issuers, choosing the longest-lived copy of a renewed one."""
     from dengine._security.ca import is_issued_by
 
-    found, pool = [own], sorted(pool, key=end_of, reverse=True)
+    found, pool = [own], sorted(pool, key=expiry_of, reverse=True)
     while (issuer := next((c for c in pool if is_issued_by(found[-1], c)), own)) not in found:
         found.append(issuer)
     return found
 
 
-def end_of(certificate: Certificate) -> float:
+def expiry_of(certificate: Certificate) -> float:
     return certificate.not_valid_after_utc.timestamp()
 
 
@@ -283,10 +284,10 @@ def is_for(certificate: Mapping[str, Any], host: str) -> bool:
     wanted = {host.lower(), "*" + host[host.find("."):].lower() if "." in host else ""}
     with suppress(ValueError):
         wanted = {str(ip_address(host))}
-    return any(plain(known) in wanted for known in hosts_in(certificate))
+    return any(normalize_host(known) in wanted for known in hosts_in(certificate))
 
 
-def plain(known: str) -> str:
+def normalize_host(known: str) -> str:
     with suppress(ValueError):
         return str(ip_address(known))
     return known.lower()

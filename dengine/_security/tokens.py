@@ -19,20 +19,20 @@ from functools import lru_cache
 
 import msgspec
 
-from dengine._core.http.access import Holder, Right
+from dengine._core.http.access import Caller, Permission
 from dengine._model.names import OWN_FILE
 from dengine.errors import RequestError
 
 NAME = re.compile("[A-Za-z0-9_-]{1,64}")
 TOKEN = re.compile(rf"({NAME.pattern})\.[A-Za-z0-9_-]{{36}}")
-RIGHTS = {"read": Right.READ, "write": Right.WRITE, "watch": Right.WATCH, "admin": Right.ADMIN,
-          "backup": Right.BACKUP}
+PERMISSIONS = {"read": Permission.READ, "write": Permission.WRITE, "watch": Permission.WATCH,
+               "admin": Permission.ADMIN, "backup": Permission.BACKUP}
 SECRET_BYTES = 24
 CHECK_BYTES = 3  # checksum that detects a truncated or mistyped token
-MOST = 10_000  # per cluster
-OWN = "local"  # name of the admin token that each node creates for its operator
-NOBODY = Holder("", 0, ())
-OPERATOR = Holder(OWN, Right.ADMIN, (b"",))
+MAX_TOKENS = 10_000  # per cluster
+OPERATOR_NAME = "local"  # name of the admin token that each node creates for its operator
+ANONYMOUS = Caller("", 0, ())
+OPERATOR = Caller(OPERATOR_NAME, Permission.ADMIN, (b"",))
 
 
 class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -48,20 +48,21 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return msgspec.json.encode(self)
 
 
-def record_of(rights: Collection[str], prefixes: Collection[bytes], token: str = "",
-              certificate: str = "") -> Record:
+def new_record(rights: Collection[str], prefixes: Collection[bytes], token: str = "",
+               certificate: str = "") -> Record:
     """Build a record. Raise RequestError for invalid permissions or prefixes."""
-    for right in rights:
-        if right not in RIGHTS:
-            raise RequestError(f"unknown permission {right!r}; choose from {', '.join(RIGHTS)}")
+    for permission in rights:
+        if permission not in PERMISSIONS:
+            raise RequestError(f"unknown permission {permission!r}; choose from "
+                               f"{', '.join(PERMISSIONS)}")
     if b"" in prefixes:
         raise RequestError("a prefix is empty and would match all keys; omit it if that is "
                            "intended")
-    for right in ("admin", "backup"):
-        if right in rights and prefixes:
-            raise RequestError(f"the {right} permission applies to all keys and cannot be "
+    for permission in ("admin", "backup"):
+        if permission in rights and prefixes:
+            raise RequestError(f"the {permission} permission applies to all keys and cannot be "
                                "combined with a prefix")
-    return Record(rights=tuple(name for name in RIGHTS if name in rights),
+    return Record(rights=tuple(name for name in PERMISSIONS if name in rights),
                   prefixes=tuple(sorted({*prefixes})), hash=hashed(token) if token else b"",
                   certificate=certificate, made=int(time.time()))
 
@@ -79,16 +80,16 @@ def check_name(name: str) -> str:
 def redacted(text: str) -> str:
     """Return the text with token secrets and URL credentials removed."""
     text = re.sub(r"://[^/\s]+@", "://…@", text)
-    return TOKEN.sub(lambda found: found[0] if fault_in(found[0]) else f"{found[1]}.…", text)
+    return TOKEN.sub(lambda found: found[0] if token_error(found[0]) else f"{found[1]}.…", text)
 
 
 def new_token(name: str) -> str:
     """Return a random token NAME.SECRET. Both parts consist of letters, digits, - and _."""
     secret = secrets.token_bytes(SECRET_BYTES)
-    return f"{name}.{urlsafe_b64encode(secret + check_of(name, secret)).decode()}"
+    return f"{name}.{urlsafe_b64encode(secret + checksum(name, secret)).decode()}"
 
 
-def check_of(name: str, secret: bytes) -> bytes:
+def checksum(name: str, secret: bytes) -> bytes:
     return hashlib.sha256(name.encode() + b"." + secret).digest()[:CHECK_BYTES]
 
 
@@ -97,7 +98,7 @@ def hashed(token: str) -> bytes:
     return hashlib.sha256(token.encode()).digest()
 
 
-def fault_in(token: str) -> str:
+def token_error(token: str) -> str:
     """Return a message if the token is malformed or fails its checksum, else ""."""
     name, dot, secret = token.partition(".")
     if not dot or not NAME.fullmatch(name):
@@ -106,19 +107,19 @@ def fault_in(token: str) -> str:
         data = b64decode(secret, b"-_", validate=True)
     except ValueError:
         data = b""
-    whole = data[:SECRET_BYTES], data[SECRET_BYTES:]
-    if len(data) != SECRET_BYTES + CHECK_BYTES or check_of(name, whole[0]) != whole[1]:
+    parts = data[:SECRET_BYTES], data[SECRET_BYTES:]
+    if len(data) != SECRET_BYTES + CHECK_BYTES or checksum(name, parts[0]) != parts[1]:
         return f"the token {name} is incomplete or was copied incorrectly"
     return ""
 
 
-def own_token(directory: str) -> bytes:
+def create_operator_token(directory: str) -> bytes:
     """Write a new operator token to the data directory and return its hash.
 
     The token has all permissions, on this node only. Anyone who can read it can already read the
     data. It is used to create the first token or to replace a lost one.
     """
-    token = new_token(OWN)
+    token = new_token(OPERATOR_NAME)
     path = os.path.join(directory, OWN_FILE)
     with suppress(FileNotFoundError):
         os.unlink(path)
@@ -129,7 +130,7 @@ def own_token(directory: str) -> bytes:
 
 
 # ----------------------------------------------------------------------------------- authentication
-def token_in(authorization: bytes) -> str:
+def parse_authorization(authorization: bytes) -> str:
     """Extract the token from an Authorization header. Accepts `Bearer TOKEN`, `Basic` with either
     NAME:SECRET or the whole token as the password, and the bare token that etcd clients send."""
     text = authorization.decode("latin-1").strip()
@@ -145,20 +146,20 @@ def token_in(authorization: bytes) -> str:
     return secret if "." in secret else f"{name}.{secret}"
 
 
-def holder_of(records: Mapping[bytes, bytes], authorization: bytes | None,
-              certificate: tuple[str, ...]) -> Holder:
+def find_caller(records: Mapping[bytes, bytes], authorization: bytes | None,
+                certificate: tuple[str, ...]) -> Caller:
     """Return the caller, or ANONYMOUS if unknown. A token takes precedence over a certificate."""
     if authorization is not None:
-        token = token_in(authorization)
+        token = parse_authorization(authorization)
         name = token.partition(".")[0]
         found = records.get(name.encode())
-        if found is None or not hmac.compare_digest(decoded(found).hash, hashed(token)):
-            return NOBODY
-        return holder(name, found)
+        if found is None or not hmac.compare_digest(decode_record(found).hash, hashed(token)):
+            return ANONYMOUS
+        return caller_from_record(name, found)
     for each in certificate:
         if (owner := owners(records).get(each)) is not None:
-            return holder(owner, records[owner.encode()])
-    return NOBODY
+            return caller_from_record(owner, records[owner.encode()])
+    return ANONYMOUS
 
 
 _owners: tuple[Mapping[bytes, bytes], dict[str, str]] = {}, {}
@@ -172,13 +173,13 @@ def owners(records: Mapping[bytes, bytes]) -> dict[str, str]:
     """
     global _owners
     if _owners[0] is not records:
-        _owners = records, {said.certificate: name.decode() for name in sorted(records)
-                            if (said := decoded(records[name])).certificate}
+        _owners = records, {fields.certificate: name.decode() for name in sorted(records)
+                            if (fields := decode_record(records[name])).certificate}
     return _owners[1]
 
 
-@lru_cache(MOST)
-def decoded(record: bytes) -> Record:
+@lru_cache(MAX_TOKENS)
+def decode_record(record: bytes) -> Record:
     """Decode a record. One that this version cannot read grants no permissions."""
     try:
         return msgspec.json.decode(record, type=Record)
@@ -186,19 +187,19 @@ def decoded(record: bytes) -> Record:
         return Record()
 
 
-@lru_cache(MOST)
-def holder(name: str, record: bytes) -> Holder:
-    said = decoded(record)
-    rights = 0
-    for right in said.rights:
-        rights |= RIGHTS.get(right, 0)  # ignore permissions added by later versions
-    return Holder(name, rights, said.prefixes or (b"",))
+@lru_cache(MAX_TOKENS)
+def caller_from_record(name: str, record: bytes) -> Caller:
+    fields = decode_record(record)
+    permissions = 0
+    for permission in fields.rights:
+        permissions |= PERMISSIONS.get(permission, 0)  # ignore permissions added by later versions
+    return Caller(name, permissions, fields.prefixes or (b"",))
 
 
-def shown(name: str, record: bytes) -> dict[str, object]:
+def public_fields(name: str, record: bytes) -> dict[str, object]:
     """Return the fields of a token that may be shown, which exclude its hash."""
-    said = decoded(record)
-    return {"name": name, "rights": said.rights,
-            "prefixes": [prefix.decode("utf-8", "backslashreplace") for prefix in said.prefixes],
-            "prefixes_base64": [b64encode(prefix).decode() for prefix in said.prefixes],
-            "certificate": said.certificate, "made": said.made}
+    fields = decode_record(record)
+    return {"name": name, "rights": fields.rights,
+            "prefixes": [prefix.decode("utf-8", "backslashreplace") for prefix in fields.prefixes],
+            "prefixes_base64": [b64encode(prefix).decode() for prefix in fields.prefixes],
+            "certificate": fields.certificate, "made": fields.made}

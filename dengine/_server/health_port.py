@@ -15,7 +15,7 @@ from dengine._core.calls.engine import Gate
 from dengine._node.ports import let_go
 from dengine._node.transport import open_door
 from dengine._security.audit import Audit
-from dengine._security.tokens import own_token
+from dengine._security.tokens import create_operator_token
 from dengine._server.http.admission import Admission
 from dengine._server.http.health import STALLED_MS, Health
 from dengine._server.http.page.view import SAMPLE_S
@@ -33,7 +33,7 @@ CONSISTENCY = ("linearizable", "lease", "eventual")         # indexed by the val
 BACKLOG = 1024              # connections waiting to be accepted
 
 
-class Checks:
+class HealthPort:
     """The health port. `http` and `gate` belong to the application port, if there is one.
     `admission` is shared by all ports. `host` overrides http.host."""
 
@@ -41,8 +41,8 @@ class Checks:
                  gate: Gate | None = None, admission: Admission | None = None, *,
                  host: str = "") -> None:
         if gate is None:
-            gate = gate_to(node, config)
-            admission = admission_to(gate, node, config, host)
+            gate = create_gate(node, config)
+            admission = create_admission(gate, node, config, host)
         self.health = Health(node, http, host_names(config, host), gate, admission,
                              Audit(config.cluster.node_id, config.access.audit_file),
                              config.cluster.name)
@@ -63,7 +63,7 @@ class Checks:
     def sample(self) -> None:
         """Sample the node's counters for the charts on the status page."""
         self.timer = asyncio.get_running_loop().call_later(SAMPLE_S, self.sample)
-        self.health.page.past.add(self.node.status())
+        self.health.page.history.add(self.node.status())
 
     def mark_stopping(self) -> None:
         """Fail the readiness checks so that load balancers stop sending requests."""
@@ -83,22 +83,22 @@ class Checks:
         let_go([*listening, *self.health.server.sockets()])
 
 
-def gate_to(node: Node, config: Config, most_s: float = 1e6) -> Gate:
+def create_gate(node: Node, config: Config, max_timeout_s: float = 1e6) -> Gate:
     """Return the interface through which handlers call the node, as an Engine's tasks do."""
     gate = Gate()
     gate.attach(node.turn, asyncio.get_running_loop(),
-                min(config.http.request_timeout_ms / 1000, most_s),
+                min(config.http.request_timeout_ms / 1000, max_timeout_s),
                 CONSISTENCY[POLICIES[config.raft.read_consistency.default_policy]])
     return gate
 
 
-def admission_to(gate: Gate, node: Node, config: Config, host: str = "") -> Admission | None:
+def create_admission(gate: Gate, node: Node, config: Config, host: str = "") -> Admission | None:
     """Return the access control, or None if it is off. Warn if it is off on a non-local host."""
     host = host or config.http.host
     if config.access.required:
-        admission = Admission(gate, own_token(node.directory.path), eventual=(
+        admission = Admission(gate, create_operator_token(node.directory.path), eventual=(
             config.raft.read_consistency.default_policy == "EventualRead"))
-        node.on_role.append(admission.guard.doubt)
+        node.on_role.append(admission.guard.invalidate)
         return admission
     if not is_local(host):
         log.warning("anyone who can reach %s can read and change all data and remove nodes; set "

@@ -23,9 +23,16 @@ from dengine._node.join import cluster_to_join
 from dengine._node.node import Node
 from dengine._node.transport import open_door
 from dengine._security.tls import identity_of
-from dengine._server.health_port import BACKLOG, POLICIES, Checks, admission_to, gate_to, host_names
+from dengine._server.health_port import (
+    BACKLOG,
+    POLICIES,
+    HealthPort,
+    create_admission,
+    create_gate,
+    host_names,
+)
 from dengine._server.http.application import routes
-from dengine._server.http.idempotency import HANDSHAKES, patience
+from dengine._server.http.idempotency import HANDSHAKES, safe_timeouts
 from dengine._server.http.routes import Routes
 from dengine._system import logs
 from dengine._system.dirlock import Patience
@@ -45,7 +52,7 @@ DRAIN_S = 1.0               # added to the request timeout, for the last respons
 CLOSE_S = 10.0              # for the node to flush; the log is safe even if this is exceeded
 UNSENT = 128 << 10          # unsent bytes that the kernel buffers for a slow client
 TCP_NOTSENT_LOWAT = 25      # Linux value; missing from Pythons built with old headers
-GARBAGE = 100_000           # GC threshold; one change may wake 10,000 watches, each of
+GC_THRESHOLD = 100_000          # GC threshold; one change may wake 10,000 watches, each of
                             # which allocates a few objects
 OTHER_FILES = 512           # file descriptors reserved for other uses than client connections
 
@@ -57,7 +64,7 @@ def run(config: Config, log_level: str) -> int:
     logs.setup(log_level, config.cluster.node_id)
     allow_files()
     gc.freeze()                                 # exclude imported modules from collection
-    gc.set_threshold(GARBAGE, 10, 10)
+    gc.set_threshold(GC_THRESHOLD, 10, 10)
     return uvloop.run(serve(config))
 
 
@@ -77,13 +84,13 @@ async def serve(config: Config) -> int:
 
 def check(config: Config) -> None:
     """Load everything that the configuration refers to, as on startup. Raise ConfigError."""
-    with contextlib.ExitStack() as held:
+    with contextlib.ExitStack() as stack:
         if config.tracing.enabled:
-            spans_of(config, held)
+            start_tracing(config, stack)
         if config.machines:
-            runner_of(config, held)
+            load_machines(config, stack)
         if identity := identity_of(config):
-            identity.look()
+            identity.reload()
 
 
 class Service:
@@ -106,9 +113,9 @@ class Service:
             self.loop.add_signal_handler(signal.SIGHUP, self.on_hangup, has_terminal())
 
     def on_signal(self, number: signal.Signals) -> None:
-        for future, how in ((self.stop, "shutting down"), (self.stop_now, "shutting down now")):
+        for future, message in ((self.stop, "shutting down"), (self.stop_now, "shutting down now")):
             if not future.done():
-                logger.info("%s: %s", number.name, how)
+                logger.info("%s: %s", number.name, message)
                 future.set_result(None)
                 self.systemd.stops()
                 return
@@ -122,21 +129,21 @@ class Service:
 
     async def run(self) -> None:
         """Return after a graceful shutdown, or raise the error that made the node fail."""
-        with contextlib.ExitStack() as held:
-            held.callback(self.systemd.close)
+        with contextlib.ExitStack() as stack:
+            stack.callback(self.systemd.close)
             if self.config.tracing.enabled:
-                self.spans = spans_of(self.config, held)
+                self.spans = start_tracing(self.config, stack)
             if self.config.machines:
-                self.runner = runner_of(self.config, held)
-            opening = self.loop.create_task(self.open(held))
-            await first(opening, self.stop)
+                self.runner = load_machines(self.config, stack)
+            opening = self.loop.create_task(self.open(stack))
+            await wait_first(opening, self.stop)
             if not opening.done():
                 opening.cancel()
                 logger.info("stopped during startup, while waiting for other nodes or for DNS")
                 return
             serving = opening.result()
             starting = self.loop.create_task(self.node.start())
-            await first(starting, self.stop)
+            await wait_first(starting, self.stop)
             try:
                 if starting.done():
                     starting.result()
@@ -145,7 +152,7 @@ class Service:
             finally:
                 starting.cancel()
                 closing = self.loop.create_task(self.node.close())
-                await first(closing, self.stop_now, within_s=CLOSE_S)
+                await wait_first(closing, self.stop_now, timeout_s=CLOSE_S)
             if not closing.done():
                 closing.cancel()
                 logger.warning("exiting before the node finished closing; no acknowledged write "
@@ -153,13 +160,13 @@ class Service:
             elif closing.exception():
                 closing.result()
 
-    async def open(self, held: contextlib.ExitStack) -> list[socket.socket]:
+    async def open(self, stack: contextlib.ExitStack) -> list[socket.socket]:
         """Bind all ports, then open the data directory. Return the HTTP sockets (`http_ports`)."""
         raft: list[socket.socket] = []
-        serving = [held.enter_context((await ports.hold(port, one=True))[0])
+        serving = [stack.enter_context((await ports.hold(port, one=True))[0])
                    for port in ports.http_ports(self.config)]
         if self.config.cluster.peers:
-            raft = [held.enter_context(each)
+            raft = [stack.enter_context(each)
                     for each in await ports.hold(ports.raft_port(self.config))]
         to_join = await cluster_to_join(self.config)
         patience = Patience(self.config.cluster.lock_timeout_ms / 1000)
@@ -171,68 +178,69 @@ class Service:
             except LockedError as error:
                 await asyncio.sleep(patience.again(error))
 
-    async def serve_clients(self, business: socket.socket, health: socket.socket,
+    async def serve_clients(self, application: socket.socket, health: socket.socket,
                             *etcd: socket.socket) -> None:
         """Serve until shutdown, then drain the connections. `etcd` is at most one socket."""
-        gate = gate_to(self.node, self.config)
-        most = connections(self.config.http.max_connections)
-        many = watches(self.config.watch.max_connections, most)
+        gate = create_gate(self.node, self.config)
+        limit = connection_limit(self.config.http.max_connections)
+        max_watches = watch_limit(self.config.watch.max_connections, limit)
         if self.runner is not None:
             self.runner.start(gate, self.config.cluster.node_id)
-        admission = admission_to(gate, self.node, self.config)
+        admission = create_admission(gate, self.node, self.config)
         guard = None if admission is None else admission.guard
         gate.turn.requests.value_bytes = self.config.limits.value_bytes
-        find = Routes(routes(gate, self.config, many, self.runner), admission=admission).find
-        http = http_server(self.config, most, find, gate.turn, guard, self.spans)
+        find = Routes(routes(gate, self.config, max_watches, self.runner), admission=admission).find
+        http = http_server(self.config, limit, find, gate.turn, guard, self.spans)
         servers = [http]
-        checks = Checks(self.node, self.config, http, gate, admission)
-        for each in (business, *etcd):
-            patient(each, self.config.http.idle_timeout_ms)
+        health_port = HealthPort(self.node, self.config, http, gate, admission)
+        for each in (application, *etcd):
+            set_client_timeouts(each, self.config.http.idle_timeout_ms)
         listeners: list[Door | asyncio.Server] = []
         try:
-            listeners.append(await open_door(business, http, self.node.identity, backlog=BACKLOG))
-            await checks.listen(health)
+            listeners.append(await open_door(application, http, self.node.identity,
+                                             backlog=BACKLOG))
+            await health_port.listen(health)
             for each in etcd:
                 from dengine._server.etcd.gateway import Gateway  # rarely needed
 
-                gateway = Gateway(gate_to(self.node, self.config, ETCD_S), self.node, self.config,
-                                  many, admission)
-                servers.append(http_server(self.config, most, gateway.find, guard=guard))
-                servers[-1].reword = gateway.reword
+                gateway = Gateway(create_gate(self.node, self.config, ETCD_S), self.node,
+                                  self.config, max_watches, admission)
+                servers.append(http_server(self.config, limit, gateway.find, guard=guard))
+                servers[-1].translate = gateway.translate
                 listeners.append(await open_door(each, servers[-1], self.node.identity,
                                                  backlog=BACKLOG))
                 logger.info("serving the etcd gateway on port %d", each.getsockname()[1])
-            self.tell_ports(business, health)
-            await first(self.node.failed, self.stop)
+            self.announce_ports(application, health)
+            await wait_first(self.node.failed, self.stop)
             if not self.node.failed.done():
                 logger.info("stopping: finishing requests in progress")
-                checks.mark_stopping()
-                await first(self.loop.create_task(self.node.hand_over()), self.stop_now)
+                health_port.mark_stopping()
+                await wait_first(self.loop.create_task(self.node.hand_over()), self.stop_now)
                 for listener in listeners:
                     listener.close()
-                await first(asyncio.gather(*(server.drain() for server in servers)),
-                            self.node.failed, self.stop_now,
-                            within_s=self.config.http.request_timeout_ms / 1000 + DRAIN_S)
+                await wait_first(asyncio.gather(*(server.drain() for server in servers)),
+                                 self.node.failed, self.stop_now,
+                                 timeout_s=self.config.http.request_timeout_ms / 1000 + DRAIN_S)
         finally:
             for listener in listeners:
                 listener.close()
             for server in servers:
                 server.close()
-            checks.close()
+            health_port.close()
         if self.node.failed.done():
             self.node.failed.result()
 
-    def tell_ports(self, business: socket.socket, health: socket.socket) -> None:
+    def announce_ports(self, application: socket.socket, health: socket.socket) -> None:
         host = self.config.http.host
         logger.info("serving on %s://%s:%d, health on port %d",
                     "http" if self.node.identity is None else "https",
                     f"[{host}]" if ":" in host else host,
-                    business.getsockname()[1], health.getsockname()[1])
-        self.node.on_role.append(self.tell_role)
-        self.tell_role()
+                    application.getsockname()[1], health.getsockname()[1])
+        self.node.on_role.append(self.report_role)
+        self.report_role()
         self.systemd.serves()
 
-    def tell_role(self) -> None:
+    def report_role(self) -> None:
         """Report the node's role for `systemctl status`."""
         state = self.node.status()
         role, leader = state["role"], state["leader"]
@@ -240,32 +248,32 @@ class Service:
                             else f"{role}, no leader known")
 
 
-async def first(*futures: "asyncio.Future[Any]", within_s: float | None = None) -> None:
+async def wait_first(*futures: "asyncio.Future[Any]", timeout_s: float | None = None) -> None:
     """Wait until one of the futures is done or the timeout expires."""
-    await asyncio.wait(futures, timeout=within_s, return_when=asyncio.FIRST_COMPLETED)
+    await asyncio.wait(futures, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
 
 
-def connections(most: int) -> int:
+def connection_limit(limit: int) -> int:
     """Cap the connection limit so that descriptors remain for the log, peers and health checks."""
-    return fitting(most, 0, "connections", "http.max_connections")
+    return fit_to_file_limit(limit, 0, "connections", "http.max_connections")
 
 
-def watches(most: int, others: int) -> int:
+def watch_limit(limit: int, others: int) -> int:
     """Cap the watch limit likewise, given `others` regular connections."""
-    return fitting(most, others, "watches", "watch.max_connections")
+    return fit_to_file_limit(limit, others, "watches", "watch.max_connections")
 
 
-def fitting(most: int, others: int, what: str, key: str) -> int:
+def fit_to_file_limit(limit: int, others: int, what: str, key: str) -> int:
     files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if files == resource.RLIM_INFINITY or most + others + OTHER_FILES <= files:
-        return most
-    fewer = min(most, max(files - others - OTHER_FILES, files // (16 if others else 4)))
+    if files == resource.RLIM_INFINITY or limit + others + OTHER_FILES <= files:
+        return limit
+    fewer = min(limit, max(files - others - OTHER_FILES, files // (16 if others else 4)))
     logger.warning("the open file limit is %d: allowing %d %s instead of %s = %d; raise the limit "
-                   "(ulimit -n, LimitNOFILE=)", files, fewer, what, key, most)
+                   "(ulimit -n, LimitNOFILE=)", files, fewer, what, key, limit)
     return fewer
 
 
-def patient(port: socket.socket, idle_timeout_ms: int) -> None:
+def set_client_timeouts(port: socket.socket, idle_timeout_ms: int) -> None:
     """Set the socket options that deal with slow and dead clients."""
     with contextlib.suppress(OSError):          # a sandbox may not support these options
         port.setsockopt(socket.IPPROTO_TCP, socket.TCP_SYNCNT, HANDSHAKES)
@@ -278,16 +286,16 @@ def patient(port: socket.socket, idle_timeout_ms: int) -> None:
             port.setsockopt(socket.IPPROTO_TCP, option, KEEPALIVE_S)
 
 
-def runner_of(config: Config, held: contextlib.ExitStack) -> "AsyncRunner":
+def load_machines(config: Config, stack: contextlib.ExitStack) -> "AsyncRunner":
     """Load the configured state machines. Raise ConfigError on failure."""
     from dengine._machines.worker import Workshop, named  # rarely needed
 
     workshop = Workshop(named(config.machines))
-    held.callback(workshop.close)
+    stack.callback(workshop.close)
     return workshop.runner
 
 
-def spans_of(config: Config, held: contextlib.ExitStack) -> "Spans":
+def start_tracing(config: Config, stack: contextlib.ExitStack) -> "Spans":
     """Set up OpenTelemetry tracing. Raise ConfigError on failure."""
     try:
         from dengine._server.http.tracing import Provider, Spans  # optional dependency
@@ -299,15 +307,15 @@ def spans_of(config: Config, held: contextlib.ExitStack) -> "Spans":
     except (ValueError, StopIteration) as error:
         raise ConfigError(f"an OTEL_... environment variable names an unknown component: {error!r};"
                           " correct it, or install the component") from None
-    held.callback(provider.close)
+    stack.callback(provider.close)
     return Spans(provider.tracer)
 
 
-def http_server(config: Config, most: int, find: Any, turn: Turn | None = None,
+def http_server(config: Config, limit: int, find: Any, turn: Turn | None = None,
                 guard: Guard | None = None, spans: "Spans | None" = None) -> HttpServer:
     """Build an HttpServer from the configuration. With a driver it also serves single keys."""
     http, limits = config.http, config.limits
-    idle, late = patience(http.idle_timeout_ms, http.idempotency_retention_ms)
+    idle, late = safe_timeouts(http.idle_timeout_ms, http.idempotency_retention_ms)
     if idle < http.idle_timeout_ms:
         logger.info("closing idle connections after %d ms instead of http.idle_timeout_ms = %d: "
                     "with http.idempotency_retention_ms = %d, a longer timeout could let a "
@@ -321,7 +329,7 @@ def http_server(config: Config, most: int, find: Any, turn: Turn | None = None,
         idle_timeout_ms=idle,
         late_ms=late,
         header_timeout_ms=http.header_timeout_ms,
-        max_connections=most,
+        max_connections=limit,
         max_pipeline=http.max_pipeline,
         max_line_bytes=http.max_line_bytes,
         max_header_bytes=http.max_header_bytes,

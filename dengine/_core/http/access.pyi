@@ -5,8 +5,8 @@ from typing import Any
 
 from dengine._core.node.driver import Turn
 
-class Right(IntFlag):
-    """What somebody may do."""
+class Permission(IntFlag):
+    """The permissions that a token can grant."""
 
     READ = ...
     WRITE = ...
@@ -14,63 +14,66 @@ class Right(IntFlag):
     ADMIN = ...
     BACKUP = ...
 
-class Holder:
-    """Somebody who asks, as the cluster knows him: by the name of his token, "" where it does not.
-    `prefixes`: of the keys that his rights are for. With the right ADMIN he may do everything."""
+class Caller:
+    """An authenticated identity. `name` is the token name, or "" for an unknown caller.
+    The permissions apply to keys under `prefixes`; ADMIN allows everything."""
 
     name: str
-    rights: int
+    permissions: int
     prefixes: tuple[bytes, ...]
 
-    def __init__(self, name: str, rights: int, prefixes: tuple[bytes, ...]) -> None: ...
-    def may(self, right: int, key: bytes) -> bool:
-        """Has he this right, or one of these, for the key?"""
+    def __init__(self, name: str, permissions: int, prefixes: tuple[bytes, ...]) -> None: ...
+    def may(self, permission: int, key: bytes) -> bool:
+        """Return whether the caller has any of the given permissions on the key."""
 
-    def may_all(self, right: int, low: bytes, high: bytes | None) -> bool:
-        """The same for all keys from `low` on and below `high`."""
+    def may_all(self, permission: int, low: bytes, high: bytes | None) -> bool:
+        """Return whether the caller has the permission on all keys in [low, high)."""
 
-    def may_lease(self, right: int, id: int) -> bool:
-        """The same for every key on the lease, as this node has applied the log."""
+    def may_lease(self, permission: int, id: int) -> bool:
+        """Return whether the caller has the permission on every key attached to the lease,
+        according to the locally applied state."""
 
-    def lacks(self, right: int, what: str) -> str:
-        """Returns the words of every 403. `what` may quote only what the request itself named."""
+    def denial_message(self, permission: int, what: str) -> str:
+        """Return the message for a 403. `what` must only quote data from the request itself."""
 
 def quoted(key: bytes) -> str:
-    """Returns the key as a message shows it."""
+    """Return the key quoted and truncated for use in a message."""
 
-EVERYBODY: Holder
-"""Whoever reaches a port without access control."""
+UNRESTRICTED: Caller
+"""The caller of every request on a port without access control."""
 
-def behind(prefix: bytes) -> bytes | None:
-    """The first key behind all those that begin so; None: there is none."""
+def prefix_end(prefix: bytes) -> bytes | None:
+    """Return the first key after all keys with this prefix, or None if there is none."""
 
 class Guard:
-    """What a port with access control asks. `find` gives who somebody is by the records of all
-    tokens, the header Authorization and the names in his certificate; `names_of` has these, by the
-    transport. `refuse` answers a request for a key of somebody who is not known."""
+    """Authenticates requests on a port with access control.
+
+    `find` maps the token records, the Authorization header and the client certificate's names to
+    a Caller. `names_of` extracts those names from a transport. `on_unknown` handles single-key
+    requests with an unknown token.
+    """
 
     def __init__(
         self,
         turn: Turn,
-        find: Callable[[dict[bytes, bytes], bytes | None, tuple[str, ...]], Holder],
+        find: Callable[[dict[bytes, bytes], bytes | None, tuple[str, ...]], Caller],
         names_of: Callable[[asyncio.BaseTransport], tuple[str, ...]],
-        refuse: Callable[[Any], Coroutine[None, None, None]],
+        on_unknown: Callable[[Any], Coroutine[None, None, None]],
     ) -> None: ...
     @property
-    def sure(self) -> bool:
-        """Has this node heard of all changes of tokens, up to some moment since it has its leader?
-        """
+    def is_current(self) -> bool:
+        """Whether the token records were confirmed up to date since the last leader change."""
     @property
-    def doubts(self) -> int:
-        """How often that ended."""
-    def doubt(self) -> None:
-        """Another node leads, or none does."""
-    def confirm(self, doubts: int) -> None:
-        """A linearizable read succeeded, which began when `doubts` was this."""
-    def ask(self, authorization: bytes | None, certificate: tuple[str, ...]) -> Holder:
-        """Who says this, and shows a certificate with these names."""
+    def epoch(self) -> int:
+        """The number of calls to `invalidate`."""
+    def invalidate(self) -> None:
+        """Mark the token records as possibly stale, because the leader changed or was lost."""
+    def confirm(self, epoch: int) -> None:
+        """Record a successful linearizable read that started in the given epoch."""
+    def authenticate(self, authorization: bytes | None, certificate: tuple[str, ...]) -> Caller:
+        """Return the caller for an Authorization header and the names in a client certificate."""
 
-def refused(host: bytes | None, origin: bytes | None, site: bytes | None,
-            names: Set[str]) -> bool:
-    """Must a web page not ask this? `host`, `origin` and `site` are the headers Host, Origin and
-    Sec-Fetch-Site, `names`: of this node's machines."""
+def is_cross_site(host: bytes | None, origin: bytes | None, site: bytes | None,
+                  names: Set[str]) -> bool:
+    """Return whether a browser request must be rejected as cross-site. `host`, `origin` and `site`
+    are the Host, Origin and Sec-Fetch-Site headers; `names` are this node's host names."""

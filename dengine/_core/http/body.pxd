@@ -1,5 +1,5 @@
-# The JSON body of POST /kv. Knows no limits and no command.
+# Parses the JSON body of POST /kv. Size limits are checked by the caller.
 
-# key, value and ttl of `body`, bytes or a bytearray; ttl is msgspec.UNSET where there is none.
-# Raises ValueError, whose text says what is wrong in the body and what to do about it.
+# Decode `body` (bytes or bytearray) into a Post; absent optional fields are msgspec.UNSET.
+# Raises ValueError with a message that explains the mistake and how to fix it.
 cdef object read_post(object body)

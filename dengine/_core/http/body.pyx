@@ -1,69 +1,79 @@
-"""The JSON body of POST /kv: what it says, or what is wrong in it. See body.pxd.
+"""Parses the JSON body of POST /kv. See body.pxd.
 
-msgspec decodes. Where it refuses, its reason is put into a sentence for whoever typed the body; a
-body that an editor saved with a byte-order mark, in UTF-8 or UTF-16, is read all the same.
+Decoding errors from msgspec are turned into messages for someone who typed the body by hand. A body
+with a UTF-8 or UTF-16 byte-order mark, as some editors write, is accepted.
 """
 import codecs
 import re
+from typing import Annotated
 
 import msgspec
 
 from dengine._core.http.response import SAFE
 
-MARKS = {codecs.BOM_UTF8: "utf-8-sig", codecs.BOM_UTF16_LE: "utf-16", codecs.BOM_UTF16_BE: "utf-16"}
-EXAMPLE = 'Send {"key": "a name", "value": "a text"}'
-AS_BYTES = "To store any bytes as they are, use PUT /kv/KEY"
-KINDS = {"str": "a string", "int": "a number", "float": "a number", "bool": "true or false",
+BOMS = {codecs.BOM_UTF8: "utf-8-sig", codecs.BOM_UTF16_LE: "utf-16", codecs.BOM_UTF16_BE: "utf-16"}
+EXAMPLE = 'Send {"key": "name", "value": "text"}'
+AS_BYTES = "To store raw bytes, use PUT /kv/KEY"
+KINDS = {"str": "a string", "int": "a number", "float": "a number", "bool": "a boolean",
          "null": "null", "array": "a list", "object": "an object"}
 
-decode = msgspec.json.Decoder(msgspec.defstruct(
-    "Post",
-    [("key", str), ("value", str), ("ttl", int | float | msgspec.UnsetType, msgspec.UNSET),
-     ("lease", int | msgspec.UnsetType, msgspec.UNSET)],
-    forbid_unknown_fields=True, gc=False)).decode
+
+def documented(kind, description, **limits):
+    """Annotate a type for the OpenAPI document. The limits are enforced later, not by msgspec."""
+    return Annotated[kind, msgspec.Meta(description=description, extra_json_schema=limits)]
+
+
+Post = msgspec.defstruct("Post", [
+    ("key", documented(str, "The key.", minLength=1)),
+    ("value", documented(str, "The value.")),
+    ("ttl", documented(int | float, "Delete the key after this many seconds.", minimum=0.001,
+                       maximum=3.1e9) | msgspec.UnsetType, msgspec.UNSET),
+    ("lease", documented(int, "Attach the key to this lease.", minimum=1, maximum=2**63 - 1)
+     | msgspec.UnsetType, msgspec.UNSET)], forbid_unknown_fields=True, gc=False)
+decode = msgspec.json.Decoder(Post).decode
 
 
 cdef object read_post(object body):
     try:
         return decode(body)
     except (ValueError, RecursionError) as error:
-        return look_again(bytes(body), error)
+        return decode_with_bom(bytes(body), error)
 
 
-cdef object look_again(bytes body, object error):
-    for mark, name in MARKS.items():
-        if body.startswith(mark):
+cdef object decode_with_bom(bytes body, object error):
+    for bom, name in BOMS.items():
+        if body.startswith(bom):
             try:
                 body = body.decode(name).encode()
                 return decode(body)
-            except (ValueError, RecursionError) as another:
-                error = another
+            except (ValueError, RecursionError) as retry_error:
+                error = retry_error
             break
-    what, advice = reason(body, error)
+    what, advice = describe_error(body, error)
     raise ValueError(f"{what}. {SAFE} {advice}") from None
 
 
-cdef tuple reason(bytes body, object error):
-    """What is wrong, and what to do."""
-    cdef str said = str(error)
+cdef tuple describe_error(bytes body, object error):
+    """Return a description of the error and advice on fixing it."""
+    cdef str message = str(error)
     if not body.strip():
         return "The body is empty", EXAMPLE
     if isinstance(error, RecursionError):
-        return "The JSON has too many lists or objects in each other", EXAMPLE
+        return "The JSON is nested too deeply", EXAMPLE
     if isinstance(error, msgspec.ValidationError):
-        return misfit(said)
-    if "truncated" in said:
-        return (f"The JSON is cut off: it ends after {len(body)} bytes, before its last string or"
-                " object is closed", "Close them, with a quotation mark and a brace")
-    if "UTF-8" in said or isinstance(error, UnicodeError):
-        return "The body is not in UTF-8", f"Encode it so. {AS_BYTES}"
-    return broken(body, said)
+        return schema_error(message)
+    if "truncated" in message:
+        return (f"The JSON is truncated: it ends after {len(body)} bytes, inside a string or"
+                " object", "Add the missing quotation mark or brace")
+    if "UTF-8" in message or isinstance(error, UnicodeError):
+        return "The body is not valid UTF-8", f"Encode it as UTF-8. {AS_BYTES}"
+    return syntax_error(body, message)
 
 
-cdef tuple misfit(str said):
-    """What is JSON, but no key and value."""
-    kinds = re.search(r"Expected `[^`]+`, got `(\w+)`(?: - at `\$\.(\w+)`)?", said)
-    field = re.search(r"field `(.*)`", said, re.DOTALL)
+cdef tuple schema_error(str message):
+    """Describe valid JSON that does not match the schema."""
+    kinds = re.search(r"Expected `[^`]+`, got `(\w+)`(?: - at `\$\.(\w+)`)?", message)
+    field = re.search(r"field `(.*)`", message, re.DOTALL)
     if kinds is not None and kinds[2] is None:
         return f"The JSON is {KINDS.get(kinds[1], kinds[1])}, not an object", EXAMPLE
     if kinds is not None and kinds[2] in ("ttl", "lease"):
@@ -73,26 +83,26 @@ cdef tuple misfit(str said):
         return (f"The {kinds[2]} in the JSON is {KINDS.get(kinds[1], kinds[1])}, not a string",
                 f"Put it in quotation marks. {AS_BYTES}")
     if field is None:
-        return f"The JSON does not fit: {said}", EXAMPLE
-    if "missing" in said:
+        return f"The JSON has the wrong structure: {message}", EXAMPLE
+    if "missing" in message:
         return f'The JSON has no "{field[1]}"', EXAMPLE
     return f'The JSON has an unknown field "{field[1][:40]}"', 'Send "key" and "value" only'
 
 
-cdef tuple broken(bytes body, str said):
-    """What is no JSON, with the place."""
+cdef tuple syntax_error(bytes body, str message):
+    """Describe a JSON syntax error, with its position."""
     cdef int at
-    found = re.fullmatch(r"JSON is malformed: (.*) \(byte (\d+)\)", said)
+    found = re.fullmatch(r"JSON is malformed: (.*) \(byte (\d+)\)", message)
     if found is None:
-        return f"The body is no JSON: {said}", EXAMPLE
+        return f"The body is not valid JSON: {message}", EXAMPLE
     at = int(found[2])
     before = body[:at]
     line, column = before.count(b"\n") + 1, at - before.rfind(b"\n")
-    what = (f"The body is no JSON: {found[1]}, at line {line}, column {column}, before"
+    what = (f"The body is not valid JSON: {found[1]}, at line {line}, column {column}, before"
             f" {body[at:at + 12].decode(errors='replace')!r}")
     if b"'" in before or body[at:at + 1] == b"'":
-        return what, ("Put strings in double quotation marks; in the command line of Windows write"
-                      ' each of them as \\"')
+        return what, ("Put strings in double quotation marks; on the Windows command line, escape"
+                      ' each one as \\"')
     if re.match(rb"\w+=", body):
         return f"{what}. It looks like a form", EXAMPLE
     return what, EXAMPLE

@@ -1,5 +1,5 @@
 from dengine._core.base.interfaces import Event
 
 def event_text(event: Event, previous: bool) -> bytes:
-    """A server-sent event: `id` is its revision, `data` the list of its changes. `previous`: with
-    the values before."""
+    """Encode a server-sent event: `id` is the revision and `data` the list of changes. With
+    `previous`, include the previous values."""

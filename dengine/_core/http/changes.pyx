@@ -1,12 +1,12 @@
-"""An event as a client reads it in a stream: its revision, and its changes as JSON."""
+"""Encodes watch events as server-sent events."""
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdlib cimport free
 
-from dengine._core.http.response cimport Out, cut, put, put_field, put_number
+from dengine._core.http.response cimport Out, pop_since, put, put_field, put_number
 
 
 def event_text(event, bint previous) -> bytes:
-    """A server-sent event. `previous`: with the values before."""
+    """Encode a server-sent event. With `previous`, include the previous values."""
     cdef Out out = Out(NULL, 0, 0)
     cdef bint first = True
     try:
@@ -23,13 +23,13 @@ def event_text(event, bint previous) -> bytes:
             put(&out, b"}", 1)
             first = False
         put(&out, b"]\n\n", 3)
-        return cut(&out, 0)
+        return pop_since(&out, 0)
     finally:
         free(out.data)
 
 
 cdef int put_bytes(Out *out, bytes name, bytes value) except -1:
-    """None is null."""
+    """Write a JSON field; None becomes null."""
     if value is not None:
         return put_field(out, name, PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value))
     put(out, name, len(name))

@@ -1,16 +1,16 @@
-# What the headers of a request mean whose values are more than a word. Knows no request and no
-# connection. All but is_host are called where such a header is there only.
+# Parsers for structured request headers. Except for is_valid_host, they are called only when the
+# header is present.
 from libc.stdint cimport uint64_t
 
-# Is this what a Host header may say (RFC 9110, 7.2): a name or address, and a port or none?
-cdef bint is_host(const char *p, size_t n) noexcept nogil
+# Return whether this is a valid Host header (RFC 9110, 7.2): a name or address and optional port.
+cdef bint is_valid_host(const char *p, size_t n) noexcept nogil
 
-# Accept: would the client rather have a value as application/octet-stream than as JSON?
+# Return whether the Accept header prefers application/octet-stream to JSON.
 cdef bint prefers_bytes(bytes accept) except -1
 
-# If-Match and If-None-Match of a read, or None, of a key that was changed last at this revision.
-# The answer's Problem instead of the value; NONE: the value.
-cdef int weigh(bytes match, bytes none_match, uint64_t revision, bint raw) except -1
+# Evaluate If-Match and If-None-Match (None if absent) for a read of a key last modified at
+# `revision`. Return the Problem to respond with, or NONE to send the value.
+cdef int check_preconditions(bytes match, bytes none_match, uint64_t revision, bint raw) except -1
 
-# If-Match of a write: the revision that all its tags mean; 0: they do not mean one.
-cdef uint64_t revision_of(bytes match) except? 0
+# Return the revision named by a write's If-Match, or 0 unless all its ETags name the same one.
+cdef uint64_t if_match_revision(bytes match) except? 0

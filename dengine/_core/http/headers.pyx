@@ -1,8 +1,8 @@
-"""What the headers of a request mean whose values are more than a word. See headers.pxd.
+"""Parsers for the Host, Accept, If-Match and If-None-Match headers. See headers.pxd.
 
-A value has two representations, and each has a tag of its own: "17" is the JSON of revision 17,
-"017" are its bytes. So a cache never takes one for the other, and whoever reads a tag as a number
-has the revision, as dengine's client does.
+A value has two representations, each with its own ETag: at revision 17, "17" for JSON and "017" for
+the raw bytes. Caches therefore never confuse the two, and a client that parses the ETag as a number
+(as dengine's does) gets the revision either way.
 """
 import re
 
@@ -21,16 +21,16 @@ TAG = rb'(W/)?"([\x21\x23-\x7e\x80-\xff]*)"'
 one_tag = re.compile(TAG)
 tags = re.compile(rb'[ \t,]*%b(?:[ \t]*,[ \t,]*%b)*[ \t,]*' % (TAG, TAG))
 weight = re.compile(rb";[ \t]*[qQ]=([01](?:\.[0-9]{0,3})?)[ \t]*(?:;|$)")
-RANGES = 64         # of an Accept that are looked at
+MAX_RANGES = 64     # maximum media ranges examined in an Accept header
 
 
-cdef uint8_t in_name[256]       # may a character be in a name or an IPv4 address?
+cdef uint8_t in_name[256]       # characters allowed in a host name or IPv4 address
 for code in range(128):
     in_name[<int>code] = chr(code).isalnum() or chr(code) in "-._~%!$&'()*+,;="
 
 
 # --------------------------------------------------------------------------------------- Host
-cdef bint is_host(const char *p, size_t n) noexcept nogil:
+cdef bint is_valid_host(const char *p, size_t n) noexcept nogil:
     cdef size_t i = 0
     cdef const char *end
     if n and p[0] == c'[':
@@ -52,7 +52,7 @@ cdef bint is_host(const char *p, size_t n) noexcept nogil:
 
 
 cdef bint is_ipv6(const char *p, size_t n) noexcept nogil:
-    """The address may be followed by % and a zone."""
+    """Return whether this is an IPv6 address, optionally followed by % and a zone."""
     cdef char text[INET6_ADDRSTRLEN]
     cdef uint8_t address[16]
     cdef const char *zone = <const char *>memchr(p, c'%', n)
@@ -67,48 +67,47 @@ cdef bint is_ipv6(const char *p, size_t n) noexcept nogil:
 
 # ------------------------------------------------------------------------------------- Accept
 cdef bint prefers_bytes(bytes accept) except -1:
-    """The weight of each type is that of the range that names it most closely (RFC 9110, 12.5.1).
-    Among equals counts what is named more closely, then what is named first. Who takes neither gets
-    JSON."""
+    """Each type gets the quality of the most specific matching range (RFC 9110, 12.5.1). Ties go to
+    the more specific range, then to the earlier one. If neither is acceptable, JSON is used."""
     cdef dict best = {}
-    cdef int place, closeness
+    cdef int position, specificity
     if accept == b"application/octet-stream":
         return True
-    for place, part in enumerate(accept.lower().split(b",", RANGES)[:RANGES]):
+    for position, part in enumerate(accept.lower().split(b",", MAX_RANGES)[:MAX_RANGES]):
         media = part.partition(b";")[0].strip()
-        said = weight.search(part)
-        q = 1.0 if said is None else float(said[1])
+        quality = weight.search(part)
+        q = 1.0 if quality is None else float(quality[1])
         for name in (b"application/octet-stream", b"application/json"):
-            closeness = (3 if media == name else 2 if media == b"application/*"
-                         else 1 if media == b"*/*" else 0)
-            if closeness and closeness > best.get(name, (0, 0))[1]:
-                best[name] = q, closeness, -place
+            specificity = (3 if media == name else 2 if media == b"application/*"
+                           else 1 if media == b"*/*" else 0)
+            if specificity and specificity > best.get(name, (0, 0))[1]:
+                best[name] = q, specificity, -position
     raw = best.get(b"application/octet-stream", (0.0,))
     return raw[0] > 0 and raw > best.get(b"application/json", (0.0,))
 
 
 # --------------------------------------------------------------------------------- conditions
-cdef int weigh(bytes match, bytes none_match, uint64_t revision, bint raw) except -1:
-    """What is no list of tags is ignored. If-Match is satisfied by any tag of this revision."""
+cdef int check_preconditions(bytes match, bytes none_match, uint64_t revision, bint raw) except -1:
+    """Malformed ETag lists are ignored. If-Match accepts either ETag of the revision."""
     if match is not None and match != b"*" and tags.fullmatch(match):
         if not any(not weak and number_of(tag) == revision
                    for weak, tag in one_tag.findall(match)):
             return CONFLICTED
     if none_match is not None:
-        own = b"0%d" % revision if raw else b"%d" % revision
+        etag = b"0%d" % revision if raw else b"%d" % revision
         if none_match == b"*" or tags.fullmatch(none_match) and any(
-                tag == own for _, tag in one_tag.findall(none_match)):
+                tag == etag for _, tag in one_tag.findall(none_match)):
             return NOT_CHANGED
     return NONE
 
 
-cdef uint64_t revision_of(bytes match) except? 0:
+cdef uint64_t if_match_revision(bytes match) except? 0:
     if not tags.fullmatch(match):
         return 0
-    meant = {0 if weak else number_of(tag) for weak, tag in one_tag.findall(match)}
-    return meant.pop() if len(meant) == 1 else 0
+    revisions = {0 if weak else number_of(tag) for weak, tag in one_tag.findall(match)}
+    return revisions.pop() if len(revisions) == 1 else 0
 
 
 cdef uint64_t number_of(bytes tag) except? 0:
-    """The revision that a tag of ours means; 0: it is none of ours."""
+    """Return the revision in an ETag, or 0 if it is not a dengine ETag."""
     return int(tag) if tag.isdigit() and len(tag) <= 18 else 0

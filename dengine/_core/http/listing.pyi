@@ -2,8 +2,8 @@ from typing import Any
 
 from dengine._core.store.scan import Scan
 
-def listing(scan: Scan[Any], most: int, most_bytes: int, lines: bool = False) -> bytes:
-    """The next items as JSON objects with commas between them or, as `lines`, each with a line end.
+def listing(scan: Scan[Any], max_items: int, max_bytes: int, lines: bool = False) -> bytes:
+    """Encode the next items as JSON objects, separated by commas or, with `lines`, one per line.
 
-    They are at most so many, and end with the one that reaches so many bytes.
+    Stops after `max_items`, or after the item that brings the output to `max_bytes`.
     """

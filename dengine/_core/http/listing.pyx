@@ -1,20 +1,20 @@
-"""Items of a range as JSON, many in one call. It decides how many, and what stands between them."""
+"""Encodes the items of a range as JSON, a batch per call."""
 from libc.stdlib cimport free
 
 from dengine._core.base.interfaces cimport Item
-from dengine._core.http.response cimport Out, cut, put, put_item
+from dengine._core.http.response cimport Out, pop_since, put, put_item
 from dengine._core.store.scan cimport KEYS, Scan
 
 
-def listing(Scan scan not None, size_t most, size_t most_bytes, bint lines=False) -> bytes:
-    """The next items as JSON objects with commas between them or, as `lines`, each with a line end.
+def listing(Scan scan not None, size_t max_items, size_t max_bytes, bint lines=False) -> bytes:
+    """Encode the next items as JSON objects, separated by commas or, with `lines`, one per line.
 
-    They are at most so many, and end with the one that reaches so many bytes.
+    Stops after `max_items`, or after the item that brings the output to `max_bytes`.
     """
     cdef Out out = Out(NULL, 0, 0)
     cdef const Item *item
     try:
-        while most > 0 and out.size < most_bytes:
+        while max_items > 0 and out.size < max_bytes:
             item = scan.step()
             if item == NULL:
                 break
@@ -23,7 +23,7 @@ def listing(Scan scan not None, size_t most, size_t most_bytes, bint lines=False
             put_item(&out, item, scan.part != KEYS)
             if lines:
                 put(&out, b"\n", 1)
-            most -= 1
-        return cut(&out, 0)
+            max_items -= 1
+        return pop_since(&out, 0)
     finally:
         free(out.data)

@@ -1,136 +1,136 @@
-# From bytes to one request at a time, within limits. Knows no answers and no store.
+# Parses bytes into requests, one at a time, and enforces size limits.
 cimport cython
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
-from dengine._core.http.access cimport Asker
+from dengine._core.http.access cimport Authorizer
 from dengine._core.http.response cimport Shape
 
-cdef enum Kind:                 # what the counters tell apart
+cdef enum Kind:                 # request types, as counted in the metrics
     OTHER = 0
-    GET_KEY = 1                 # HEAD too
+    GET_KEY = 1                 # includes HEAD
     POST_KEY = 2
     PUT_KEY = 3
     DELETE_KEY = 4
     KINDS = 5
 
-cdef enum Phase:                # of a connection's input
+cdef enum Phase:                # state of a connection's input
     IDLE = 0                    # between requests
-    HEAD = 1                    # a request line or headers have begun
+    HEAD = 1                    # reading the request line or headers
     BODY = 2
-    ENDED = 3                   # nothing more is parsed
-    LEAVING = 4                 # all answers are written: the peer closes, or the sweep does
+    ENDED = 3                   # no further input is parsed
+    LEAVING = 4                 # all responses written; waiting for the peer or the sweep to close
 
 cdef enum Condition:
     UNCONDITIONAL = 0
-    IF_REVISION = 1             # the key's mod_revision equals `revision`; 0: it does not exist
+    IF_REVISION = 1  # the key's mod_revision equals `revision`; 0 means it must not exist
     IF_EXISTS = 2
 
 ctypedef struct Request:
-    # One request as far as it was read. Zeroed at its first byte.
+    # The request being parsed. Zeroed when its first byte arrives.
     uint8_t kind
-    uint8_t policy              # of a GET
+    uint8_t policy              # read consistency of a GET
     uint8_t condition
-    uint8_t problem             # to be answered instead, once the whole request is read; 0: none
-    uint8_t refusal             # what `authorise` said; it goes before what is wrong in the request
-    bint handled                # by a handler in Python: `respond`
-    bint fenced                 # a write that names a lock
-    uint64_t revision           # of the condition
-    Shape shape                 # of the answer
-    # counted as they come
-    uint32_t line_bytes         # of the target
+    uint8_t problem             # error to send once the request is fully read; 0 if none
+    uint8_t auth_problem        # result of `authorize`; takes precedence over `problem`
+    bint handled                # served by a Python handler, `respond`
+    bint fenced                 # a write with a fencing token
+    uint64_t revision           # revision to compare, for IF_REVISION
+    Shape shape                 # response format
+    # running totals
+    uint32_t line_bytes         # length of the request target
     uint32_t headers
     uint32_t header_bytes
-    # what was said, checked when the head is complete
-    bint length_said            # Content-Length; the parser refuses a second one
-    bint chunked                # Transfer-Encoding, exactly chunked
-    bint coded                  # Transfer-Encoding, anything else
-    bint connection_said
-    bint upgrade_said
-    uint32_t keyed              # Idempotency-Key, how often
-    bint expects                # 100-continue
+    # headers seen, validated when the head is complete
+    bint has_length             # Content-Length; the parser rejects duplicates
+    bint chunked                # Transfer-Encoding: chunked
+    bint other_coding           # any other Transfer-Encoding
+    bint has_connection
+    bint has_upgrade
+    uint32_t keyed              # number of Idempotency-Key headers
+    bint expects                # Expect: 100-continue
     bint partial                # Content-Range
-    bint compressed             # Content-Encoding, anything but identity
-    uint64_t length             # bytes of the body, as announced
+    bint compressed             # Content-Encoding other than identity
+    uint64_t length             # declared body length in bytes
 
 ctypedef struct Limits:
-    # Of one request. Counted here, as it comes: the parser has none.
-    uint32_t line_bytes         # of the target
-    uint32_t header_bytes       # names, values and four bytes for each
+    # Per-request limits, enforced here as data arrives because the parser has none.
+    uint32_t line_bytes         # length of the request target
+    uint32_t header_bytes       # names and values, plus four bytes per header
     uint32_t headers
     size_t body_bytes
-    size_t waiting_bytes        # of all bodies that are not complete
+    size_t waiting_bytes        # total of all incomplete bodies
     size_t key_bytes
     size_t value_bytes
-    uint8_t policy              # of a GET that names none
-    bint last                   # each request is its connection's last, as where the server drains
-    bint keys                   # /kv is served here, by compiled code
-    bint traced                 # of each request `head` is kept
+    uint8_t policy              # default read consistency
+    bint close_after            # close each connection after one request, as when draining
+    bint keys                   # serve /kv on this port, in compiled code
+    bint traced                 # keep `head` for each request
 
-# A command under an Idempotency-Key.
-cdef bytes under(bytes idempotency, bytes command)
+# Wrap a command with an Idempotency-Key.
+cdef bytes with_idempotency_key(bytes idempotency, bytes command)
 
 
-cdef class Listener:
-    # Whom a reader tells: the whole request is read; its body may be sent now.
-    cdef int asked(self) except -1
-    cdef int proceed(self) except -1
+cdef class RequestSink:
+    # Callbacks of a RequestReader: a request is complete; the client awaits 100 Continue.
+    cdef int on_request(self) except -1
+    cdef int send_continue(self) except -1
 
 
 @cython.final
 cdef class RequestReader:
-    # set by its owner
-    cdef Listener listener
+    # set by the owner
+    cdef RequestSink sink
     cdef const Limits *limits
-    cdef size_t *arriving       # bytes of all bodies that are not complete
-    cdef object parser          # httptools.HttpRequestParser; it holds bound methods of this object
+    cdef size_t *pending_bytes  # total bytes of all incomplete bodies on the server
+    cdef object parser          # httptools.HttpRequestParser; holds bound methods of this object
     cdef object feed            # parser.feed_data
     cdef object get_method      # parser.get_method
-    cdef Request request        # as far as it was read
+    cdef Request request        # the request being parsed
     cdef bytes target
-    cdef bytes key              # None: of a POST, or there is a problem
-    cdef bytes idempotency      # of a write: its Idempotency-Key; None
-    # headers that are rare, None where they are not there; `kept`: one of them is
-    cdef bint kept
+    cdef bytes key              # None for a POST or after an error
+    cdef bytes idempotency      # Idempotency-Key of a write, or None
+    # Rare headers, None if absent. `has_rare` is set if any is present.
+    cdef bint has_rare
     cdef bytes accept
     cdef bytes match            # If-Match
     cdef bytes none_match
-    cdef dict more              # what the query of a write says; None: it has none
-    cdef str detail             # of request.problem; None: as the table has it
-    cdef list fields            # all headers, (name, value), where a handler may want them
-    # (nanoseconds since 1970 when it was complete, method, target, fields); None: it is not traced
+    cdef dict params            # parsed query of a write, or None
+    cdef str detail             # message for request.problem; None for the default
+    cdef list fields            # all (name, value) headers, if a handler may need them
+    # (completion time in Unix ns, method, target, fields); None if tracing is off
     cdef tuple head
-    cdef object respond         # what `find` gave
-    cdef Asker asker            # set by its owner; `hosts` is of this request
-    # Set by its owner, may be None. find(method, target, fields) gives what answers a request
-    # that compiled code does not serve: a coroutine function of its Reply; None: nothing does.
+    cdef object respond         # handler returned by `find`
+    cdef Authorizer auth        # set by the owner; `hosts` refers to the current request
+    # Set by the owner, may be None. For requests that compiled code does not serve,
+    # find(method, target, fields) returns a coroutine function taking a ResponseWriter, or None.
     cdef object find
-    cdef object body            # None; bytes when it came in one piece, else bytearray
+    cdef object body            # None, bytes if it arrived in one piece, else bytearray
     cdef size_t body_bytes
     cdef uint8_t phase
-    cdef uint8_t fault          # Problem that stopped the parser; 0: none
-    cdef uint32_t events        # callbacks of the parser, modulo 2^32
-    cdef size_t quiet           # bytes since the newest: what the parser may be hoarding
-    cdef bint switches          # the parser takes what follows for another protocol
+    cdef uint8_t fault          # Problem that stopped the parser; 0 if none
+    cdef uint32_t events        # number of parser callbacks, modulo 2^32
+    cdef size_t unparsed_bytes  # fed since the last callback; the parser may be buffering them
+    cdef bint upgrading         # the parser treats the following bytes as another protocol
 
     cdef int open(self) except -1
     cdef int close(self) except -1
-    # Parses n bytes; returns a Problem after which nothing more can be parsed, or 0.
-    cdef int take(self, object data, size_t n) except -1
-    cdef int stay(self) except -1
-    cdef void forget_body(self) noexcept
-    # No more requests: what was begun is forgotten, the answer given now closes the connection.
+    # Parse n bytes. Return 0, or a Problem after which parsing cannot continue.
+    cdef int parse(self, object data, size_t n) except -1
+    cdef int decline_upgrade(self) except -1
+    cdef void clear_body(self) noexcept
+    # Stop parsing and discard the partial request. The next response closes the connection.
     cdef int end(self, int problem) except -1
-    # The command that the write just read asks for; None: request.problem says why not.
+    # Return the command for the write just parsed, or None with request.problem set.
     cdef bytes command(self)
     cdef bytes script(self, bytes key, bytes value, object post)
-    cdef int keep(self, int what, bytes value) except -1
-    cdef int keep_fields(self) except -1
-    cdef int look_at_rights(self) except -1
-    cdef int take_more(self, bytes query) except -1
-    cdef int explain(self, int problem, object error) except -1
+    cdef int store_header(self, int what, bytes value) except -1
+    cdef int collect_fields(self) except -1
+    cdef int check_permissions(self) except -1
+    cdef int parse_write_query(self, bytes query) except -1
+    cdef int set_problem(self, int problem, object error) except -1
     cdef int check_sizes(self, size_t key_size, size_t value_size) except -1
-    cdef str exceeded(self, int problem)
-    cdef int weigh_head(self) except -1
-    cdef int look_up(self, bytes method, uint8_t expectation) except -1
-    cdef int forget_head(self) except -1
-    cdef int head_fault(self, bint stays, bytes method) except -1
+    cdef str limit_detail(self, int problem)
+    cdef int apply_rare_headers(self) except -1
+    cdef int find_handler(self, bytes method, uint8_t expectation) except -1
+    cdef int clear_head(self) except -1
+    cdef int check_framing(self, bint keep_alive, bytes method) except -1

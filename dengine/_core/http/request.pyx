@@ -1,9 +1,9 @@
-"""From bytes to one request at a time, within limits.
+"""Parses bytes into requests, one at a time, and enforces size limits.
 
-This module decides what a request may be, what its path, query, headers and body ask for, and
-which command that is. httptools parses; what it lets through and must not pass is refused here.
-A request for anything but a key is for a handler in Python, which gets all of it. This module does
-not know answers, the order of requests, or the store.
+httptools does the parsing. This module rejects invalid input that httptools accepts, interprets the
+path, query, headers and body, and builds the command for a write. Requests for anything other than
+a single key are passed whole to a Python handler. Responses, their ordering and the store are
+handled in server.pyx.
 """
 cimport cython
 from time import time_ns
@@ -16,16 +16,16 @@ from libc.string cimport memchr, memcmp, memset, strncmp
 
 from dengine._core.base.interfaces cimport EVENTUAL, LEASE, LINEARIZABLE, likely, unlikely
 from dengine._core.base.digest cimport digest
-from dengine._core.http.access cimport READ, WRITE, Holder
+from dengine._core.http.access cimport READ, WRITE, Caller
 from dengine._core.http.response cimport (BAD_CONDITION, BAD_FRAMING, BAD_HOST, BAD_IDEMPOTENCY,
-                                        BAD_JSON, BAD_QUERY, BAD_REQUEST, BAD_TARGET, BAD_VERSION,
-                                        BODY_TOO_LARGE, CLOSE, CODED_BODY, EMPTY_KEY, FORBIDDEN,
-                                        HEADERS_TOO_LARGE, KEEP_ALIVE, KEY_TOO_LARGE, LINE_TOO_LONG,
-                                        METHOD_KEY, METHOD_KV, NONE, NOT_FOUND, NO_EXPECTATION,
-                                        NO_TOKEN, NO_UPGRADE, PART_OF_VALUE, TOO_BUSY,
-                                        VALUE_TOO_LARGE)
+                                          BAD_JSON, BAD_QUERY, BAD_REQUEST, BAD_TARGET, BAD_VERSION,
+                                          BODY_TOO_LARGE, CLOSE, CODED_BODY, EMPTY_KEY, FORBIDDEN,
+                                          HEADERS_TOO_LARGE, KEEP_ALIVE, KEY_TOO_LARGE,
+                                          LINE_TOO_LONG, METHOD_KEY, METHOD_KV, NONE, NOT_FOUND,
+                                          NO_EXPECTATION, NO_TOKEN, NO_UPGRADE, PART_OF_VALUE,
+                                          TOO_BUSY, VALUE_TOO_LARGE)
 from dengine._core.http.body cimport read_post
-from dengine._core.http.headers cimport is_host, prefers_bytes, revision_of
+from dengine._core.http.headers cimport is_valid_host, prefers_bytes, if_match_revision
 from dengine._core.store.command cimport (EXISTS, IS_REVISION, encode_delete, encode_delete_if,
                                           encode_keyed, encode_put, encode_put_if)
 
@@ -36,7 +36,7 @@ from dengine._model.outcomes import OUTCOMES
 cdef extern from "<strings.h>" nogil:
     int strncasecmp(const char *a, const char *b, size_t n)
 
-cdef enum Kept:                 # headers whose value is looked at when the head is complete
+cdef enum Deferred:                 # headers that are evaluated when the head is complete
     NOTHING = 0
     HOST
     IDEMPOTENCY_KEY
@@ -51,14 +51,14 @@ cdef enum Kept:                 # headers whose value is looked at when the head
 
 
 class Stop(Exception):
-    """Ends the parser's work on a connection: `fault` says why, or it had ended before."""
+    """Aborts parsing on a connection. `fault` has the reason, unless input had already ended."""
 
 
-cdef class Listener:
-    cdef int asked(self) except -1:
+cdef class RequestSink:
+    cdef int on_request(self) except -1:
         raise NotImplementedError
 
-    cdef int proceed(self) except -1:
+    cdef int send_continue(self) except -1:
         raise NotImplementedError
 
 
@@ -71,47 +71,48 @@ cdef class RequestReader:
         return 0
 
     cdef int close(self) except -1:
-        self.parser = self.feed = self.get_method = self.listener = None
+        self.parser = self.feed = self.get_method = self.sink = None
         self.target = self.key = self.idempotency = self.head = None
-        self.forget_head()
-        self.forget_body()
+        self.clear_head()
+        self.clear_body()
         return 0
 
     cdef int end(self, int problem) except -1:
-        cdef str detail = self.exceeded(problem)
-        cdef bint bare = self.phase == HEAD and self.get_method() == b"HEAD"
+        cdef str detail = self.limit_detail(problem)
+        cdef bint head_only = self.phase == HEAD and self.get_method() == b"HEAD"
         memset(&self.request, 0, sizeof(Request))
         self.request.shape.persistence = CLOSE
-        self.request.shape.bare = bare
+        self.request.shape.head_only = head_only
         self.phase = ENDED
         self.target = self.key = self.idempotency = None
-        self.forget_head()
-        self.forget_body()
+        self.clear_head()
+        self.clear_body()
         self.detail = detail
         return 0
 
-    cdef str exceeded(self, int problem):
-        """Returns the detail of a problem that ends the connection, with the limit's numbers."""
-        cdef const Limits *most = self.limits
+    cdef str limit_detail(self, int problem):
+        """Return the detail for an error that closes the connection, including the limit."""
+        cdef const Limits *limits = self.limits
         if problem == BODY_TOO_LARGE:
-            size = (f"{self.request.length}" if self.request.length_said
-                    and self.request.length != UINT64_MAX else f"more than {most.body_bytes}")
+            size = (f"{self.request.length}" if self.request.has_length
+                    and self.request.length != UINT64_MAX else f"more than {limits.body_bytes}")
             return OUTCOMES["BODY_TOO_LARGE"].detail(
-                f"the body has {size} bytes, and http.max_body_bytes is {most.body_bytes}")
-        if problem == LINE_TOO_LONG and most.keys:
+                f"the body has {size} bytes, and http.max_body_bytes is {limits.body_bytes}")
+        if problem == LINE_TOO_LONG and limits.keys:
             row = OUTCOMES["LINE_TOO_LONG"]
-            return row.detail(f"{row.what}, which is {most.line_bytes}")
-        if problem == HEADERS_TOO_LARGE and most.keys:
+            return row.detail(f"{row.what} (limit: {limits.line_bytes} bytes)")
+        if problem == HEADERS_TOO_LARGE and limits.keys:
             row = OUTCOMES["HEADERS_TOO_LARGE"]
-            return row.detail(f"{row.what}, which are {most.headers} and {most.header_bytes}")
+            return row.detail(
+                f"{row.what} (limits: {limits.headers} headers, {limits.header_bytes} bytes)")
         return self.detail if problem == self.request.problem else None
 
-    cdef void forget_body(self) noexcept:
-        self.arriving[0] -= self.body_bytes
+    cdef void clear_body(self) noexcept:
+        self.pending_bytes[0] -= self.body_bytes
         self.body_bytes = 0
         self.body = None
 
-    cdef int take(self, object data, size_t n) except -1:
+    cdef int parse(self, object data, size_t n) except -1:
         cdef uint32_t events = self.events
         cdef Py_ssize_t left
         cdef int fault
@@ -123,45 +124,45 @@ cdef class RequestReader:
                 left = error.args[0]
             except HttpParserError as error:
                 if error.__context__ is not None and not isinstance(error.__context__, Stop):
-                    raise                   # not theirs: a callback of ours failed
+                    raise                   # a bug in our callback, not bad input
                 return self.fault or BAD_REQUEST
             if likely(left == 0):
                 break
-            fault = self.stay()
+            fault = self.decline_upgrade()
             if fault or <size_t>left == n:
                 return fault
             data = data[left:]
             n -= left
         if likely(self.events != events):
-            self.quiet = 0
+            self.unparsed_bytes = 0
             return 0
-        self.quiet += n
+        self.unparsed_bytes += n
         if self.phase == IDLE:
-            self.phase = HEAD               # half a method
-        if self.quiet > self.limits.header_bytes:
+            self.phase = HEAD               # part of a method has arrived
+        if self.unparsed_bytes > self.limits.header_bytes:
             return HEADERS_TOO_LARGE if self.phase == HEAD else BAD_REQUEST
         return 0
 
-    cdef int stay(self) except -1:
-        """A client would like another protocol, and does not get it (RFC 9110 7.8). Its parser left
-        at the end of the head: a new one reads the body."""
-        self.switches = False
+    cdef int decline_upgrade(self) except -1:
+        """Ignore a protocol upgrade request (RFC 9110, 7.8). The parser stops at the end of such a
+        head, so a new one is primed to read the body."""
+        self.upgrading = False
         self.open()
-        return self.take(b"POST / HTTP/1.1\r\n%b\r\n\r\n" % (
+        return self.parse(b"POST / HTTP/1.1\r\n%b\r\n\r\n" % (
             b"Transfer-Encoding: chunked" if self.request.chunked
             else b"Content-Length: %d" % self.request.length), 0)
 
-    # ------------------------------------------------------------------ from the parser
+    # ------------------------------------------------------------------ parser callbacks
     def on_url(self, bytes part not None):
         cdef Request *r = &self.request
         self.events += 1
-        if unlikely(self.phase == BODY):    # of `stay`
+        if unlikely(self.phase == BODY):    # synthetic head from `decline_upgrade`
             return
         if self.phase == ENDED:
             raise Stop
         if likely(self.target is None):
             memset(r, 0, sizeof(Request))
-            self.asker.hosts = 0
+            self.auth.hosts = 0
             self.phase = HEAD
         else:
             part = self.target + part
@@ -171,14 +172,14 @@ cdef class RequestReader:
             self.fault = LINE_TOO_LONG
             raise Stop
         if unlikely(not (self.limits.keys and is_below_kv(part)) or self.limits.traced):
-            self.keep_fields()
+            self.collect_fields()
 
-    cdef int keep_fields(self) except -1:
-        """The path may be a handler's, which gets all headers; so does who traces requests."""
+    cdef int collect_fields(self) except -1:
+        """Start collecting all headers, which Python handlers and tracing need."""
         if (not self.limits.keys or self.target != b"/kv" or self.get_method() != b"POST"
-                or self.limits.traced):
+            or self.limits.traced):
             self.fields = []
-            self.kept = True
+            self.has_rare = True
         return 0
 
     def on_header(self, bytes name not None, bytes value not None):
@@ -190,26 +191,26 @@ cdef class RequestReader:
                     or r.header_bytes > self.limits.header_bytes):
             self.fault = HEADERS_TOO_LARGE
             raise Stop
-        cdef int kept
-        if likely(self.phase == HEAD):      # else a trailer
+        cdef int deferred
+        if likely(self.phase == HEAD):      # otherwise it is a trailer
             if unlikely(self.fields is not None):
                 self.fields.append((name, value))
-            kept = take_header(r, name, value)
-            if kept == HOST:
-                self.asker.hosts += 1
-                self.asker.odd_host = not is_host(
+            deferred = parse_header(r, name, value)
+            if deferred == HOST:
+                self.auth.hosts += 1
+                self.auth.bad_host = not is_valid_host(
                     PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value))
-                self.asker.host = value
-            elif unlikely(kept):
-                self.keep(kept, value)
+                self.auth.host = value
+            elif unlikely(deferred):
+                self.store_header(deferred, value)
 
-    cdef int keep(self, int what, bytes value) except -1:
-        """A list may come in several lines."""
+    cdef int store_header(self, int what, bytes value) except -1:
+        """Store a rare header. List-valued headers may be repeated and are joined."""
         value = value.strip()
         if what == IDEMPOTENCY_KEY:
             self.idempotency = value
             return 0
-        self.kept = True
+        self.has_rare = True
         if what == ACCEPT:
             self.accept = value if self.accept is None else self.accept + b"," + value
         elif what == IF_MATCH:
@@ -217,96 +218,97 @@ cdef class RequestReader:
         elif what == IF_NONE_MATCH:
             self.none_match = value if self.none_match is None else self.none_match + b"," + value
         elif what == AUTHORIZATION:
-            self.asker.authorization = value
+            self.auth.authorization = value
         else:
-            self.asker.of_browser = True
+            self.auth.from_browser = True
             if what == ORIGIN:
-                self.asker.origin = value
+                self.auth.origin = value
             elif what == FETCH_SITE:
-                self.asker.site = value
+                self.auth.site = value
             elif what == FETCH_MODE:
-                self.asker.mode = value
+                self.auth.mode = value
         return 0
 
-    cdef int forget_head(self) except -1:
-        self.kept = False
-        self.accept = self.match = self.none_match = self.detail = self.fields = self.more = None
-        self.respond = self.asker.origin = self.asker.site = self.asker.mode = None
-        self.asker.authorization = None
-        self.asker.of_browser = False
+    cdef int clear_head(self) except -1:
+        self.has_rare = False
+        self.accept = self.match = self.none_match = self.detail = self.fields = self.params = None
+        self.respond = self.auth.origin = self.auth.site = self.auth.mode = None
+        self.auth.authorization = None
+        self.auth.from_browser = False
         return 0
 
     def on_headers_complete(self):
         cdef Request *r = &self.request
         self.events += 1
-        if unlikely(self.phase == BODY):    # of `stay`
+        if unlikely(self.phase == BODY):    # synthetic head from `decline_upgrade`
             return
         cdef bytes method = self.get_method()
-        cdef bint stays = self.parser.should_keep_alive()
-        cdef uint8_t expectation = r.problem        # one that cannot be met; 0: none
+        cdef bint keep_alive = self.parser.should_keep_alive()
+        cdef uint8_t expectation = r.problem        # set by an unsupported Expect header; else 0
         if unlikely(self.limits.traced):
             self.head = time_ns(), method, self.target, self.fields
-        self.fault = self.head_fault(stays, method)
+        self.fault = self.check_framing(keep_alive, method)
         if unlikely(self.fault):
             raise Stop
         self.phase = BODY
-        if unlikely(not stays or self.limits.last):
+        if unlikely(not keep_alive or self.limits.close_after):
             r.shape.persistence = CLOSE
-        r.shape.bare = method == b"HEAD"
+        r.shape.head_only = method == b"HEAD"
         r.policy = self.limits.policy
-        self.key = take_target(r, method, self.target)
+        self.key = parse_target(r, method, self.target)
         if unlikely(r.kind >= PUT_KEY and not r.problem and b"?" in self.target):
-            self.take_more(self.target.partition(b"?")[2])
+            self.parse_write_query(self.target.partition(b"?")[2])
         if unlikely(r.problem or not self.limits.keys):
-            self.look_up(method, expectation)
-        if unlikely(r.refusal):
-            r.problem = r.refusal
-        elif unlikely(self.asker.guard is not None and not r.handled):
-            self.look_at_rights()
+            self.find_handler(method, expectation)
+        if unlikely(r.auth_problem):
+            r.problem = r.auth_problem
+        elif unlikely(self.auth.guard is not None and not r.handled):
+            self.check_permissions()
         self.target = None
-        if unlikely(self.kept or r.partial or r.compressed):
-            self.weigh_head()
+        if unlikely(self.has_rare or r.partial or r.compressed):
+            self.apply_rare_headers()
         if unlikely(r.problem):
             pass
         elif unlikely(r.keyed and r.kind != GET_KEY and not r.handled
-                      and (r.keyed > 1 or not is_key(self.idempotency))):
+                      and (r.keyed > 1 or not is_idempotency_key(self.idempotency))):
             r.problem = BAD_IDEMPOTENCY
         elif self.key is not None and <size_t>PyBytes_GET_SIZE(self.key) > self.limits.key_bytes:
             self.check_sizes(PyBytes_GET_SIZE(self.key), 0)
         if unlikely(r.expects):
-            if r.problem:                   # it sends no body before it hears
+            if r.problem:                   # the client awaits a response before sending the body
                 self.fault = r.problem
                 raise Stop
-            self.listener.proceed()
+            self.sink.send_continue()
 
-    cdef int look_at_rights(self) except -1:
-        """Of a request for a key. What a handler answers it decides for itself."""
+    cdef int check_permissions(self) except -1:
+        """Authorize a single-key request. Python handlers do their own checks."""
         cdef Request *r = &self.request
-        cdef Holder holder = self.asker.who()
-        if not holder.name and self.asker.authorization is None:
+        cdef Caller caller = self.auth.current_caller()
+        if not caller.name and self.auth.authorization is None:
             r.problem = NO_TOKEN
-        elif not holder.name:                   # this node may not know the token yet
-            self.respond = self.asker.guard.refuse
+        elif not caller.name:                   # the token may not have replicated here yet
+            self.respond = self.auth.guard.on_unknown
             r.handled = True
             r.kind = OTHER
             r.problem = NONE
             self.key = None
         elif self.key is not None and not r.problem:
-            self.detail = holder.denial(READ if r.kind == GET_KEY else WRITE, self.key, None, None)
+            self.detail = caller.denial(READ if r.kind == GET_KEY else WRITE, self.key, None, None)
             if self.detail is not None:
                 r.problem = FORBIDDEN
         return 0
 
-    cdef int take_more(self, bytes query) except -1:
-        """What the query of a write says, before its body comes."""
+    cdef int parse_write_query(self, bytes query) except -1:
+        """Parse the query of a write, before its body arrives."""
         try:
-            self.more = said_in(query, (b"lock", b"token") if self.request.kind == DELETE_KEY
-                                else (b"ttl", b"lease", b"lock", b"token"))
+            self.params = parse_parameters(
+                query, (b"lock", b"token") if self.request.kind == DELETE_KEY
+                else (b"ttl", b"lease", b"lock", b"token"))
         except RequestError as error:
-            self.explain(BAD_QUERY, error)
+            self.set_problem(BAD_QUERY, error)
         return 0
 
-    cdef int explain(self, int problem, object error) except -1:
+    cdef int set_problem(self, int problem, object error) except -1:
         self.request.problem = problem
         self.detail = f"{str(error)[:1].upper()}{str(error)[1:]}"
         return 0
@@ -315,12 +317,12 @@ cdef class RequestReader:
         try:
             check_put(key_size, value_size, self.limits.key_bytes, self.limits.value_bytes)
         except TooLargeError as error:
-            self.explain(KEY_TOO_LARGE if error.outcome == "KEY_TOO_LARGE" else VALUE_TOO_LARGE,
-                         error)
+            self.set_problem(KEY_TOO_LARGE if error.outcome == "KEY_TOO_LARGE" else VALUE_TOO_LARGE,
+                             error)
         return 0
 
-    cdef int weigh_head(self) except -1:
-        """What rare headers ask for, of a write or of a read."""
+    cdef int apply_rare_headers(self) except -1:
+        """Apply the rare headers to the request."""
         cdef Request *r = &self.request
         if self.accept is not None:
             r.shape.raw = prefers_bytes(self.accept)
@@ -331,11 +333,11 @@ cdef class RequestReader:
         elif r.compressed:
             r.problem = CODED_BODY
         elif self.match is not None or self.none_match is not None:
-            take_condition(r, self.match, self.none_match)
+            parse_condition(r, self.match, self.none_match)
         return 0
 
-    cdef int look_up(self, bytes method, uint8_t expectation) except -1:
-        """Finds the handler of a request that compiled code does not serve, if there is one."""
+    cdef int find_handler(self, bytes method, uint8_t expectation) except -1:
+        """Look up a Python handler for a request that compiled code does not serve."""
         cdef Request *r = &self.request
         cdef bytes target = self.target
         if self.find is None or self.limits.keys and r.problem not in (NOT_FOUND, METHOD_KV):
@@ -350,30 +352,30 @@ cdef class RequestReader:
             self.key = None
         return 0
 
-    cdef int head_fault(self, bint stays, bytes method) except -1:
-        """Where framing is in doubt, the Problem; 0: it is not."""
+    cdef int check_framing(self, bint keep_alive, bytes method) except -1:
+        """Return the Problem if the request's framing is ambiguous or unacceptable, else 0."""
         cdef Request *r = &self.request
-        if unlikely(not stays or r.connection_said):
+        if unlikely(not keep_alive or r.has_connection):
             version = self.parser.get_http_version()
             if version == "1.0":
                 if r.chunked:
                     return BAD_FRAMING
-                if self.asker.hosts == 0:
-                    self.asker.hosts = 1    # it may be missing there
-                    self.asker.host = None  # of the request before
+                if self.auth.hosts == 0:
+                    self.auth.hosts = 1     # Host is optional in HTTP/1.0
+                    self.auth.host = None  # left over from the previous request
                 r.expects = False
                 r.shape.persistence = KEEP_ALIVE
             elif version != "1.1":
                 return BAD_VERSION
-        r.refusal = self.asker.authorise(method)
-        if unlikely(r.refusal == BAD_HOST):
-            return BAD_HOST                 # a proxy may have taken the request for another one
-        if unlikely(r.coded or r.chunked and r.length_said):
+        r.auth_problem = self.auth.authorize(method)
+        if unlikely(r.auth_problem == BAD_HOST):
+            return BAD_HOST                 # a proxy may have interpreted the request differently
+        if unlikely(r.other_coding or r.chunked and r.has_length):
             return BAD_FRAMING
         if unlikely(method == b"CONNECT"):
             return NO_UPGRADE
-        self.switches = r.upgrade_said and self.parser.should_upgrade()
-        if unlikely(r.length_said and r.length > self.limits.body_bytes):
+        self.upgrading = r.has_upgrade and self.parser.should_upgrade()
+        if unlikely(r.has_length and r.length > self.limits.body_bytes):
             return BODY_TOO_LARGE
         return 0
 
@@ -383,9 +385,9 @@ cdef class RequestReader:
     def on_body(self, bytes part not None):
         self.events += 1
         self.body_bytes += PyBytes_GET_SIZE(part)
-        self.arriving[0] += PyBytes_GET_SIZE(part)
+        self.pending_bytes[0] += PyBytes_GET_SIZE(part)
         if unlikely(self.body_bytes > self.limits.body_bytes
-                    or self.arriving[0] > self.limits.waiting_bytes):
+                    or self.pending_bytes[0] > self.limits.waiting_bytes):
             self.fault = BODY_TOO_LARGE if self.body_bytes > self.limits.body_bytes else TOO_BUSY
             raise Stop
         if self.request.kind == GET_KEY or self.request.problem:
@@ -399,15 +401,15 @@ cdef class RequestReader:
 
     def on_message_complete(self):
         self.events += 1
-        if unlikely(self.switches):         # its body is still to come: see `stay`
+        if unlikely(self.upgrading):        # the body is still to come; see `decline_upgrade`
             return
         self.phase = ENDED if self.request.shape.persistence == CLOSE else IDLE
-        self.listener.asked()
+        self.sink.on_request()
         self.key = self.idempotency = None
-        if unlikely(self.kept or self.detail is not None or self.more is not None):
-            self.forget_head()
+        if unlikely(self.has_rare or self.detail is not None or self.params is not None):
+            self.clear_head()
             self.head = None
-        self.forget_body()
+        self.clear_body()
 
     # ------------------------------------------------------------------ commands
     cdef bytes command(self):
@@ -432,9 +434,9 @@ cdef class RequestReader:
             value = bytes(self.body)
         if PyBytes_GET_SIZE(key) == 0:
             r.problem = EMPTY_KEY
-        elif unlikely(post is not None and self.asker.guard is not None):
+        elif unlikely(post is not None and self.auth.guard is not None):
             self.key = key
-            self.detail = self.asker.who().denial(WRITE, key, None, None)
+            self.detail = self.auth.current_caller().denial(WRITE, key, None, None)
             if self.detail is not None:
                 r.problem = FORBIDDEN
         if unlikely(<size_t>PyBytes_GET_SIZE(key) > self.limits.key_bytes
@@ -442,7 +444,7 @@ cdef class RequestReader:
             self.check_sizes(PyBytes_GET_SIZE(key), PyBytes_GET_SIZE(value))
         if r.problem:
             return None
-        if unlikely(self.more is not None or (
+        if unlikely(self.params is not None or (
                 post is not None and (post.ttl is not UNSET or post.lease is not UNSET))):
             command = self.script(key, value, post)
             if command is None:
@@ -453,54 +455,56 @@ cdef class RequestReader:
         else:
             command = (encode_put(key, value) if r.condition == UNCONDITIONAL
                        else encode_put_if(key, value, compare, r.revision))
-        return command if likely(self.idempotency is None) else under(self.idempotency, command)
+        return (command if likely(self.idempotency is None)
+                else with_idempotency_key(self.idempotency, command))
 
     cdef bytes script(self, bytes key, bytes value, object post):
-        """The command of a write that names a time, a lease or a lock; None: wrongly."""
+        """Build the command for a write with a TTL, lease or lock. Return None on error."""
         cdef Request *r = &self.request
         cdef object revision = None if r.condition == UNCONDITIONAL else r.revision
         cdef bint exists = r.condition == IF_EXISTS
         try:
-            more = self.more or {}
+            params = self.params or {}
             if post is not None:
-                more = {name: given for name, given in ((b"ttl", post.ttl), (b"lease", post.lease))
-                        if given is not UNSET}
-            if (b"lock" in more) != (b"token" in more):
-                raise RequestError("lock and token belong together: nothing was changed; give both")
-            if self.asker.guard is not None:
-                self.detail = self.asker.who().denial(WRITE, key, more.get(b"lock"),
-                                                      more.get(b"lease"))
+                params = {name: given
+                          for name, given in ((b"ttl", post.ttl), (b"lease", post.lease))
+                          if given is not UNSET}
+            if (b"lock" in params) != (b"token" in params):
+                raise RequestError("lock and token must be given together; nothing was changed")
+            if self.auth.guard is not None:
+                self.detail = self.auth.current_caller().denial(WRITE, key, params.get(b"lock"),
+                                                                params.get(b"lease"))
                 if self.detail is not None:
                     r.problem = FORBIDDEN
                     return None
-            fence = (more[b"lock"], more[b"token"]) if b"lock" in more else None
+            fence = (params[b"lock"], params[b"token"]) if b"lock" in params else None
             r.fenced = fence is not None
             if r.kind == DELETE_KEY:
                 return delete_script(key, revision, fence, exists)
-            return put_script(key, value, revision, more.get(b"ttl"), more.get(b"lease"), fence,
+            return put_script(key, value, revision, params.get(b"ttl"), params.get(b"lease"), fence,
                               exists)
         except RequestError as error:
-            self.explain(BAD_JSON if r.kind == POST_KEY else BAD_QUERY, error)
+            self.set_problem(BAD_JSON if r.kind == POST_KEY else BAD_QUERY, error)
             return None
 
 
-cdef dict said_in(bytes query, tuple names):
-    """What the query of a write says. RequestError: something else than these."""
+cdef dict parse_parameters(bytes query, tuple names):
+    """Parse a write's query. Raise RequestError for invalid, repeated or unknown parameters."""
     cdef dict found = {}
     cdef bytes field, name, value, text
     for field in query.split(b"&"):
         name, _, value = field.partition(b"=")
         text = unescaped(PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value))
         if name not in names or name in found or text is None:
-            raise RequestError(f"{field.decode(errors='replace')[:60]} is no part of this write: "
-                               "nothing was changed; use each of "
-                               f"{', '.join([n.decode() for n in names])} at most once")
+            raise RequestError(f"invalid parameter {field.decode(errors='replace')[:60]}: this "
+                               f"write accepts {', '.join([n.decode() for n in names])}, each at "
+                               "most once; nothing was changed")
         found[name] = text if name == b"lock" else as_number(name, text)
     return found
 
 
 cdef object as_number(bytes name, bytes text):
-    """The number that it is, or the text, which is refused where the number is needed."""
+    """Return the value as a number, or as text so that later validation rejects it."""
     try:
         return float(text) if name == b"ttl" else int(text)
     except ValueError:
@@ -508,8 +512,8 @@ cdef object as_number(bytes name, bytes text):
 
 
 # ------------------------------------------------------------------------------------ headers
-cdef int take_header(Request *r, bytes name, bytes value) except -1:
-    """Notes what matters here; returns a Kept for what is looked at later."""
+cdef int parse_header(Request *r, bytes name, bytes value) except -1:
+    """Record a header in the request. Return a Deferred value if it is evaluated later."""
     cdef const char *p = PyBytes_AS_STRING(name)
     cdef Py_ssize_t n = PyBytes_GET_SIZE(name)
     if n == 4:
@@ -520,21 +524,21 @@ cdef int take_header(Request *r, bytes name, bytes value) except -1:
             if value != b"*/*":
                 return ACCEPT
         elif strncasecmp(p, b"expect", 6) == 0:
-            r.expects = said(value, b"100-continue")
+            r.expects = equals_word(value, b"100-continue")
             if not r.expects:
                 r.problem = NO_EXPECTATION
-                r.expects = True            # of an answer
+                r.expects = True            # the client is waiting for a response
         elif strncasecmp(p, b"origin", 6) == 0:
             return ORIGIN
     elif n == 7:
         if strncasecmp(p, b"upgrade", 7) == 0:
-            r.upgrade_said = True
+            r.has_upgrade = True
     elif n == 8:
         if strncasecmp(p, b"if-match", 8) == 0:
             return IF_MATCH
     elif n == 10:
         if strncasecmp(p, b"connection", 10) == 0:
-            r.connection_said = True
+            r.has_connection = True
         elif strncasecmp(p, b"user-agent", 10) == 0:
             if strncmp(PyBytes_AS_STRING(value), b"Mozilla/", 8) == 0:
                 return USER_AGENT
@@ -547,7 +551,7 @@ cdef int take_header(Request *r, bytes name, bytes value) except -1:
             return AUTHORIZATION
     elif n == 14:
         if strncasecmp(p, b"content-length", 14) == 0:
-            r.length_said = True
+            r.has_length = True
             r.length = number(PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value))
         elif strncasecmp(p, b"sec-fetch-site", 14) == 0:
             return FETCH_SITE
@@ -559,18 +563,18 @@ cdef int take_header(Request *r, bytes name, bytes value) except -1:
             return IDEMPOTENCY_KEY
     elif n == 16:
         if strncasecmp(p, b"content-encoding", 16) == 0:
-            r.compressed = r.compressed or not said(value, b"identity")
+            r.compressed = r.compressed or not equals_word(value, b"identity")
         elif strncasecmp(p, b"proxy-connection", 16) == 0:
-            r.connection_said = True        # the parser heeds it
+            r.has_connection = True         # the parser honors it like Connection
     elif n == 17:
         if strncasecmp(p, b"transfer-encoding", 17) == 0:
-            r.coded = r.coded or r.chunked or not said(value, b"chunked")
+            r.other_coding = r.other_coding or r.chunked or not equals_word(value, b"chunked")
             r.chunked = True
     return NOTHING
 
 
-cdef bint is_key(bytes value) noexcept:
-    """1 to 255 visible characters."""
+cdef bint is_idempotency_key(bytes value) noexcept:
+    """Return whether the value is 1 to 255 visible ASCII characters."""
     cdef const char *p = PyBytes_AS_STRING(value)
     cdef Py_ssize_t i, n = PyBytes_GET_SIZE(value)
     for i in range(n):
@@ -579,18 +583,18 @@ cdef bint is_key(bytes value) noexcept:
     return 0 < n <= 255
 
 
-cdef bytes under(bytes idempotency, bytes command):
-    """The command under that key: what is equal but for the key is the same request."""
+cdef bytes with_idempotency_key(bytes idempotency, bytes command):
+    """The command's digest is included so that reuse of the key for another write is detected."""
     return encode_keyed(command, digest(idempotency, 16) + digest(command, 8))
 
 
-cdef bint said(bytes value, bytes word) noexcept:
-    """Is the value this one word, whatever its case?"""
+cdef bint equals_word(bytes value, bytes word) noexcept:
+    """Compare a header value with a lowercase word, ignoring case and surrounding whitespace."""
     return value.strip().lower() == word
 
 
-cdef int take_condition(Request *r, bytes match, bytes none_match) except -1:
-    """If-Match: * or the tag of one revision; If-None-Match: *; only one of them."""
+cdef int parse_condition(Request *r, bytes match, bytes none_match) except -1:
+    """Set a write's condition from either If-Match (* or one revision) or If-None-Match: *."""
     if none_match is not None:
         r.condition = IF_REVISION
         if match is not None or none_match != b"*":
@@ -599,14 +603,14 @@ cdef int take_condition(Request *r, bytes match, bytes none_match) except -1:
         r.condition = IF_EXISTS
     else:
         r.condition = IF_REVISION
-        r.revision = revision_of(match)
+        r.revision = if_match_revision(match)
         if r.revision == 0:
             r.problem = BAD_CONDITION
     return 0
 
 
 cdef uint64_t number(const char *p, size_t n) noexcept nogil:
-    """The decimal number at p; UINT64_MAX: not one, or 19 digits and more."""
+    """Parse a decimal number. Return UINT64_MAX if it is invalid or has more than 18 digits."""
     cdef uint64_t x = 0
     cdef size_t i
     while n > 0 and (p[n - 1] == c' ' or p[n - 1] == c'\t'):
@@ -621,19 +625,19 @@ cdef uint64_t number(const char *p, size_t n) noexcept nogil:
 
 
 # ------------------------------------------------------------------------------------- target
-cdef bytes take_target(Request *r, bytes method, bytes target):
-    """Decides kind, policy and problem. Returns the key; None on POST and with a problem."""
+cdef bytes parse_target(Request *r, bytes method, bytes target):
+    """Set kind, policy and problem from the target. Return the key; None for POST or on error."""
     cdef const char *p = PyBytes_AS_STRING(target)
     cdef size_t n = PyBytes_GET_SIZE(target)
     cdef const char *mark
-    cdef size_t query = n                   # where it begins, behind the question mark
+    cdef size_t query = n                   # offset of the query, after the question mark
     cdef int found
-    if unlikely(n == 0 or p[0] != c'/'):    # a proxy's absolute form
+    if unlikely(n == 0 or p[0] != c'/'):    # absolute form, as sent to proxies
         target = path_of(target)
         if target is None:
             r.problem = NOT_FOUND
             return None
-        return take_target(r, method, target)
+        return parse_target(r, method, target)
     if unlikely(memchr(p, c'#', n) != NULL):
         r.problem = BAD_TARGET
         return None
@@ -644,32 +648,32 @@ cdef bytes take_target(Request *r, bytes method, bytes target):
     if n < 3 or memcmp(p, <const char *>b"/kv", 3) or n > 3 and p[3] != c'/':
         r.problem = NOT_FOUND
         return None
-    found = take_method(r, method, n > 3)
+    found = parse_method(r, method, n > 3)
     if found:
         r.problem = found
         return None
     if query < <size_t>PyBytes_GET_SIZE(target):
-        take_query(r, p + query, PyBytes_GET_SIZE(target) - query)
+        parse_query(r, p + query, PyBytes_GET_SIZE(target) - query)
     if n == 3:
         return None
-    return take_key(r, p + 4, n - 4)
+    return parse_key(r, p + 4, n - 4)
 
 
 cdef bint is_below_kv(bytes target) noexcept:
-    """Has it the path of a key?"""
+    """Return whether the target starts with /kv/."""
     return (PyBytes_GET_SIZE(target) > 3
             and memcmp(PyBytes_AS_STRING(target), <const char *>b"/kv/", 4) == 0)
 
 
 cdef bytes path_of(bytes target):
-    """The path and query of http://host/path?query; None: not of that form."""
+    """Return the path and query of http://host/path?query, or None for any other form."""
     if target[:7].lower() != b"http://":
         return None
     return b"/" + target[7:].partition(b"/")[2]
 
 
-cdef int take_method(Request *r, bytes method, bint has_key) except -1:
-    """Sets the kind; returns the problem."""
+cdef int parse_method(Request *r, bytes method, bint has_key) except -1:
+    """Set the request kind. Return the Problem, or 0."""
     if has_key:
         if method == b"GET" or method == b"HEAD":
             r.kind = GET_KEY
@@ -686,8 +690,8 @@ cdef int take_method(Request *r, bytes method, bint has_key) except -1:
     return 0
 
 
-cdef int take_query(Request *r, const char *p, size_t n) except -1:
-    """consistency=…, once, of a GET; nothing else. That of a write: see `take_more`."""
+cdef int parse_query(Request *r, const char *p, size_t n) except -1:
+    """Parse a GET's query, which may only be consistency=...; writes use `parse_write_query`."""
     cdef bytes query = p[:n]
     if r.kind != GET_KEY:
         r.problem = BAD_QUERY if r.kind == POST_KEY else 0
@@ -702,7 +706,7 @@ cdef int take_query(Request *r, const char *p, size_t n) except -1:
     return 0
 
 
-cdef bytes take_key(Request *r, const char *p, size_t n):
+cdef bytes parse_key(Request *r, const char *p, size_t n):
     cdef bytes key
     if n == 0:
         r.problem = EMPTY_KEY
@@ -716,7 +720,7 @@ cdef bytes take_key(Request *r, const char *p, size_t n):
 
 
 cdef bytes unescaped(const char *p, size_t n):
-    """The bytes that percent escapes mean; None: an invalid one."""
+    """Decode percent escapes. Return None if one is invalid."""
     cdef bytes out = PyBytes_FromStringAndSize(NULL, n)
     cdef char *to = PyBytes_AS_STRING(out)
     cdef size_t i = 0
@@ -738,7 +742,7 @@ cdef bytes unescaped(const char *p, size_t n):
 
 
 cdef int hex_digit(char c) noexcept nogil:
-    """Its value; -1: not one."""
+    """Return the value of a hex digit, or -1."""
     if c'0' <= c <= c'9':
         return c - c'0'
     c |= 0x20

@@ -1,4 +1,4 @@
-# Bytes of answers: heads, JSON of values, problems. Knows no connection and no request.
+# Serializes responses: status lines, headers, values as JSON, and problem documents.
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport uint8_t, uint64_t
@@ -6,7 +6,7 @@ from libc.string cimport memcpy
 
 from dengine._core.base.interfaces cimport Item, likely, unlikely
 
-# What went wrong, a row each of the table in dengine/_model/outcomes.py; NONE: 200.
+# Error responses, one per row of the table in dengine/_model/outcomes.py. NONE means 200.
 cpdef enum Problem:
     NONE = 0
     BAD_REQUEST
@@ -44,28 +44,28 @@ cpdef enum Problem:
     KEY_REUSED
     NO_MORE_KEYS
     TOO_BUSY
-    NOT_CHANGED                 # not a problem: the client has this value already
+    NOT_CHANGED                 # 304; not an error
     PART_OF_VALUE
     CODED_BODY
     BAD_ORIGIN
     TOO_MANY_WATCHES
     NO_TOKEN
     FORBIDDEN
-    NAMELESS                    # from here on: rows of outcomes that only a Status leads to
-    PROBLEMS = 64               # no more than these
+    FIRST_UNNAMED               # first number for outcomes that are reached only through a Status
+    PROBLEMS = 64               # capacity of the tables
 
-cdef enum Persistence:          # what the answer says of the connection
-    UNSAID = 0                  # HTTP/1.1, stays open
+cdef enum Persistence:          # the Connection header of a response
+    OMITTED = 0                 # HTTP/1.1, stays open
     CLOSE = 1
     KEEP_ALIVE = 2              # HTTP/1.0, stays open
 
 ctypedef struct Shape:
     uint8_t persistence
-    bint bare                   # HEAD: no body
-    bint raw                    # a value as application/octet-stream, not as JSON
+    bint head_only              # response to HEAD: no body
+    bint raw                    # send the value as application/octet-stream instead of JSON
 
 ctypedef struct Out:
-    # A growing buffer. Zeroed: empty. Whoever holds it frees `data`.
+    # A growable buffer, empty when zeroed. The owner frees `data`.
     char *data
     size_t size                 # bytes in use
     size_t capacity             # bytes
@@ -79,56 +79,56 @@ cdef inline int put(Out *out, const char *p, size_t n) except -1:
     out.size += n
     return 0
 
-cdef inline bytes cut(Out *out, size_t before):
-    # What was put since `before` is taken back out.
-    cdef bytes answer = PyBytes_FromStringAndSize(out.data + before, out.size - before)
+cdef inline bytes pop_since(Out *out, size_t before):
+    # Remove and return the bytes written since offset `before`.
+    cdef bytes response = PyBytes_FromStringAndSize(out.data + before, out.size - before)
     out.size = before
-    return answer
+    return response
 
 cdef enum:
-    LARGE = 64 << 10            # bytes of a value that is written in pieces, as its client takes it
-    PIECE = 64 << 10            # bytes of such a piece, about
+    LARGE = 64 << 10            # bytes; larger values are written in pieces as the client reads
+    PIECE = 64 << 10            # approximate bytes per piece
 
-cdef enum Coding:               # how the bytes of a value become those of the body
+cdef enum Coding:               # how a value is encoded in the body
     AS_BYTES = 0
-    AS_TEXT = 1                 # nothing needs an escape
+    AS_TEXT = 1                 # needs no escaping
     AS_ESCAPED = 2
     AS_BASE64 = 3
 
 
 @cython.final
-cdef class Large:
-    # The answer with a large value. It holds the value, and copies of it a piece only.
+cdef class LargeResponse:
+    # A response with a large value. Holds a reference to the item and copies one piece at a time.
     cdef Item *item
-    cdef uint64_t revision      # of the store
+    cdef uint64_t revision      # store revision
     cdef uint8_t coding
-    cdef bint begun             # the head was put
-    cdef size_t at              # bytes of the value that were put
+    cdef bint started           # the head has been written
+    cdef size_t at              # bytes of the value written so far
 
-    # Puts the next piece; returns whether there is more.
+    # Write the next piece. Return whether more remains.
     cdef bint put_next(self, Out *out, Shape shape) except -1
 
 
-cdef Large large(const Item *item, uint64_t revision)
+cdef LargeResponse large(const Item *item, uint64_t revision)
 
-# The answer to a Waiter of this op that is told this; returns the Problem.
+# Write the response for an operation that completed with `status`. Return the Problem.
 cdef int put_outcome(Out *out, Shape shape, uint8_t op, int status, uint64_t revision,
                      const Item *item) except -1
-# revision: CONFLICTED the key's, NO_KEY the store's, else 0.
+# `revision` is the key's for CONFLICTED, the store's for NO_KEY, and otherwise 0.
 cdef int put_problem(Out *out, Shape shape, int problem, uint64_t revision) except -1
-# The same with a detail of its own: what happened and what to do, without a full stop at the end.
+# Write a problem with a custom detail, given without its final period.
 cdef int put_detailed(Out *out, Shape shape, int problem, str detail) except -1
-# The same in another protocol: reword(status, detail) returns its status and its JSON body.
-cdef int put_reworded(Out *out, Shape shape, int problem, str detail, object reword) except -1
-# To a Waiter that is told this, with what happened in the words of its node; returns the Problem.
-cdef int put_told(Out *out, Shape shape, int status, str what) except -1
-# To a read with If-None-Match: the client has this version, of this representation.
-cdef int put_not_changed(Out *out, Shape shape, const Item *item, uint64_t revision) except -1
-# One item of a list as a JSON object: its key, its revision and, if it is `whole`, its value.
-cdef int put_item(Out *out, const Item *item, bint whole) except -1
-# A field of JSON: in base64 where it is not UTF-8, as its name says then. `name`: all that stands
-# before it, and the name without its end.
+# Write a problem in another protocol's format: translate(status, detail) -> (status, JSON body).
+cdef int put_translated(Out *out, Shape shape, int problem, str detail, object translate) except -1
+# Write the problem for `status`, with the node's explanation `what`. Return the Problem.
+cdef int put_explained(Out *out, Shape shape, int status, str what) except -1
+# Write a 304 for a read whose If-None-Match matches this revision and representation.
+cdef int put_not_modified(Out *out, Shape shape, const Item *item, uint64_t revision) except -1
+# Write a list item as a JSON object: key, revision and, if `with_value` is set, the value.
+cdef int put_item(Out *out, const Item *item, bint with_value) except -1
+# Write a JSON string field. Data that is not UTF-8 is base64-encoded and the name gets the suffix
+# _base64. `name` includes the preceding punctuation but not its closing quote.
 cdef int put_field(Out *out, const char *name, const char *p, size_t n) except -1
-cdef int put_number(Out *out, uint64_t n) except -1         # in decimal; how many digits
-# Called about once a second: the Date of all answers.
+cdef int put_number(Out *out, uint64_t n) except -1         # decimal; returns the number of digits
+# Update the cached Date header. Called about once a second.
 cpdef int refresh_date() except -1

@@ -3,7 +3,7 @@ from enum import IntEnum
 REASONS: dict[int, str]
 
 class Problem(IntEnum):
-    """What went wrong; `title` gives its HTTP status and code."""
+    """An error response. `title` returns its HTTP status and code."""
 
     NONE = ...
     BAD_REQUEST = ...
@@ -24,13 +24,13 @@ class Problem(IntEnum):
     PROBLEMS = ...
 
 NUMBERS: dict[str, int]
-"""By the name of an outcome: its number, as a Problem has it."""
+"""The Problem number of each outcome, by name."""
 
 def title(problem: int) -> tuple[int, str]:
-    """(HTTP status, code) of a problem; NONE is (200, "ok")."""
+    """Return the HTTP status and code of a problem; (200, "ok") for NONE."""
 
-def problem(which: int, bare: bool = False) -> bytes:
-    """The whole answer for a problem, after which the connection closes."""
+def problem(which: int, head_only: bool = False) -> bytes:
+    """Return the complete response for a problem, with Connection: close."""
 
 def refresh_date() -> int:
-    """Sets the Date of all answers to now."""
+    """Update the cached Date header to the current time."""

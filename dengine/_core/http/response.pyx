@@ -1,8 +1,7 @@
-"""Bytes of answers: heads, JSON of values, problems (RFC 9457).
+"""Serializes responses: status lines, headers, values as JSON, and problem documents (RFC 9457).
 
-This module decides in which bytes a client reads each case. What a case means (status, code,
-advice) is a row of dengine/_model/outcomes.py, from which all problems are made at import. It does not know
-who asked, nor when the answer is written.
+The status, code and message of each problem come from the table in dengine/_model/outcomes.py and
+are pre-rendered at import. When a response is sent is up to server.pyx.
 """
 from binascii import b2a_base64
 from email.utils import formatdate
@@ -24,41 +23,41 @@ from dengine._core.base.interfaces import Status
 from dengine._model.outcomes import OUTCOMES, Data, sentence, told_by
 
 SAFE = f"{sentence(Data.UNCHANGED.value)}."
-# Of three, Python before 3.13 has the names from before RFC 9110.
+# Python before 3.13 has the pre-RFC 9110 phrases for these three.
 REASONS = {int(status): status.phrase for status in HTTPStatus} | {
     413: "Content Too Large", 414: "URI Too Long", 422: "Unprocessable Content"}
 
 
-cdef dict numbered():
-    """Of each row of outcomes its number: its Problem, or one behind those that have a name."""
-    cdef int nameless = NAMELESS
+cdef dict number_outcomes():
+    """Number the outcomes: by their Problem member if they have one, else from FIRST_UNNAMED."""
+    cdef int next_number = FIRST_UNNAMED
     cdef dict numbers = {}
     for name in OUTCOMES:
         if name in Problem.__members__:
             numbers[name] = int(Problem[name])
         else:
-            numbers[name] = nameless
-            nameless += 1
-    if nameless > PROBLEMS:
-        raise ValueError(f"{nameless} outcomes are too many: raise PROBLEMS in http/response.pxd")
+            numbers[name] = next_number
+            next_number += 1
+    if next_number > PROBLEMS:
+        raise ValueError(f"too many outcomes ({next_number}); raise PROBLEMS in http/response.pxd")
     return numbers
 
 
-NUMBERS = numbered()
+NUMBERS = number_outcomes()
 ROWS = {NUMBERS[name]: row for name, row in OUTCOMES.items()}
 
-# Of each problem: its status line, its other headers, its body without the closing brace.
+# Per problem: the status line, the other headers, and the body without its closing brace.
 cdef list PROBLEM_BYTES = [None] * PROBLEMS
-cdef char date[29]              # of all answers, as in RFC 9110: Sun, 06 Nov 1994 08:49:37 GMT
-cdef uint8_t width[128]         # bytes of an ASCII character in a JSON string
-cdef uint8_t letter[128]        # behind the backslash where width is 2
+cdef char date[29]              # cached Date header (RFC 9110): Sun, 06 Nov 1994 08:49:37 GMT
+cdef uint8_t width[128]         # encoded length of each ASCII character in a JSON string
+cdef uint8_t letter[128]        # character after the backslash, where width is 2
 cdef const char *HEX = "0123456789abcdef"
 
 
-cdef uint8_t[STATUSES] PROBLEM_OF       # what a Waiter is told, as a Problem
+cdef uint8_t[STATUSES] PROBLEM_OF       # maps a Waiter's status to a Problem
 
 
-# ------------------------------------------------------------------------------------ answers
+# ---------------------------------------------------------------------------------- responses
 cdef int put_outcome(Out *out, Shape shape, uint8_t op, int status, uint64_t revision,
                      const Item *item) except -1:
     cdef bint deletes = op == DELETE or op == DELETE_IF
@@ -75,16 +74,16 @@ cdef int put_outcome(Out *out, Shape shape, uint8_t op, int status, uint64_t rev
 
 
 cdef int put_value(Out *out, Shape shape, const Item *item, uint64_t revision) except -1:
-    """A value as JSON or as it is; `revision` is the store's."""
+    """Write a value as JSON or raw bytes. `revision` is the store revision."""
     cdef int coding = put_value_head(out, shape, item, revision)
-    if shape.bare:
+    if shape.head_only:
         return 0
     put_part(out, coding, item.data + item.key_size, item.value_size)
     return 0 if coding == AS_BYTES else put_c(out, b"\"}")
 
 
 cdef int put_value_head(Out *out, Shape shape, const Item *item, uint64_t revision) except -1:
-    """All that stands before the value; returns its Coding."""
+    """Write everything that precedes the value. Return its Coding."""
     cdef size_t n = item.value_size
     cdef int64_t size
     put_head(out, b"HTTP/1.1 200 OK\r\nDate: ", shape)
@@ -95,17 +94,17 @@ cdef int put_value_head(Out *out, Shape shape, const Item *item, uint64_t revisi
     size = text_size(<const uint8_t *>item.data + item.key_size, n)
     if size < 0:
         put_length(out, b"\r\nContent-Type: application/json", (n + 2) // 3 * 4 + 19)
-        if not shape.bare:
+        if not shape.head_only:
             put_c(out, b"{\"value_base64\":\"")
         return AS_BASE64
     put_length(out, b"\r\nContent-Type: application/json", size + 12)
-    if not shape.bare:
+    if not shape.head_only:
         put_c(out, b"{\"value\":\"")
     return AS_TEXT if <size_t>size == n else AS_ESCAPED
 
 
 cdef int put_part(Out *out, int coding, const char *p, size_t n) except -1:
-    """Of AS_BASE64 every part but the last has a multiple of three bytes."""
+    """Write part of a value. For AS_BASE64, all parts but the last must be multiples of 3 bytes."""
     cdef bytes coded
     if likely(coding <= AS_TEXT):
         return put(out, p, n)
@@ -115,9 +114,9 @@ cdef int put_part(Out *out, int coding, const char *p, size_t n) except -1:
     return put(out, coded, len(coded))
 
 
-cdef int put_item(Out *out, const Item *item, bint whole) except -1:
+cdef int put_item(Out *out, const Item *item, bint with_value) except -1:
     put_field(out, b"{\"key", item.data, item.key_size)
-    if whole:
+    if with_value:
         put_field(out, b",\"value", item.data + item.key_size, item.value_size)
     put_c(out, b",\"revision\":")
     put_number(out, item.mod_revision)
@@ -132,8 +131,8 @@ cdef int put_field(Out *out, const char *name, const char *p, size_t n) except -
     return put_c(out, b"\"")
 
 
-cdef Large large(const Item *item, uint64_t revision):
-    cdef Large self = Large.__new__(Large)
+cdef LargeResponse large(const Item *item, uint64_t revision):
+    cdef LargeResponse self = LargeResponse.__new__(LargeResponse)
     self.item = <Item *>item
     self.revision = revision
     item_hold(self.item)
@@ -141,15 +140,15 @@ cdef Large large(const Item *item, uint64_t revision):
 
 
 @cython.final
-cdef class Large:
+cdef class LargeResponse:
     def __dealloc__(self):
         item_drop(self.item)
 
     cdef bint put_next(self, Out *out, Shape shape) except -1:
         cdef size_t n
-        if not self.begun:
+        if not self.started:
             self.coding = put_value_head(out, shape, self.item, self.revision)
-            self.begun = True
+            self.started = True
         n = min(self.item.value_size - self.at, <size_t>PIECE // 3 * 3)
         put_part(out, self.coding, self.item.data + self.item.key_size + self.at, n)
         self.at += n
@@ -161,8 +160,8 @@ cdef class Large:
 
 
 cdef int put_tag(Out *out, Shape shape, const Item *item, uint64_t revision) except -1:
-    """The tag is the revision, of bytes with a 0 before it: each representation has its own, and
-    whoever reads a number gets the same."""
+    """Write the caching and revision headers. The ETag is the key's revision, with a leading 0 for
+    raw bytes, so that the representations differ but parse to the same number."""
     put_c(out, b"Cache-Control: no-store\r\nVary: Accept\r\nETag: \"")
     if shape.raw:
         put_c(out, b"0")
@@ -171,14 +170,14 @@ cdef int put_tag(Out *out, Shape shape, const Item *item, uint64_t revision) exc
     return put_number(out, revision)
 
 
-cdef int put_not_changed(Out *out, Shape shape, const Item *item, uint64_t revision) except -1:
+cdef int put_not_modified(Out *out, Shape shape, const Item *item, uint64_t revision) except -1:
     put_head(out, b"HTTP/1.1 304 Not Modified\r\nDate: ", shape)
     put_tag(out, shape, item, revision)
     return put_c(out, b"\r\n\r\n")
 
 
 cdef int put_written(Out *out, Shape shape, uint64_t revision, int deleted) except -1:
-    """A write's revision. deleted: 0 or 1 for a DELETE, -1 for a write of a value."""
+    """Write the response to a write. `deleted` is 0 or 1 for a DELETE, and -1 otherwise."""
     cdef size_t digits
     put_head(out, b"HTTP/1.1 200 OK\r\nDate: ", shape)
     if deleted < 0:
@@ -209,7 +208,7 @@ cdef int put_problem(Out *out, Shape shape, int problem, uint64_t revision) exce
         put_number(out, revision)
         put_c(out, b"\r\n")
     put_length(out, b"Content-Type: application/problem+json", len(body))
-    return 0 if shape.bare else put(out, body, len(body))
+    return 0 if shape.head_only else put(out, body, len(body))
 
 
 cdef int put_detailed(Out *out, Shape shape, int problem, str detail) except -1:
@@ -220,21 +219,21 @@ cdef int put_detailed(Out *out, Shape shape, int problem, str detail) except -1:
     put_head(out, line, shape)
     put(out, headers, len(headers))
     put_length(out, b"Content-Type: application/problem+json", len(body))
-    return 0 if shape.bare else put(out, body, len(body))
+    return 0 if shape.head_only else put(out, body, len(body))
 
 
-cdef int put_reworded(Out *out, Shape shape, int problem, str detail, object reword) except -1:
+cdef int put_translated(Out *out, Shape shape, int problem, str detail, object translate) except -1:
     cdef bytes line, headers = PROBLEM_BYTES[problem][1], body
     row = ROWS[problem]
-    status, body = reword(row.http, detail or row.detail())
+    status, body = translate(row.http, detail or row.detail())
     line = f"HTTP/1.1 {status} {REASONS[status]}\r\nDate: ".encode()
     put_head(out, line, shape)
     put(out, headers, len(headers))
     put_length(out, b"Content-Type: application/json", len(body))
-    return 0 if shape.bare else put(out, body, len(body))
+    return 0 if shape.head_only else put(out, body, len(body))
 
 
-cdef int put_told(Out *out, Shape shape, int status, str what) except -1:
+cdef int put_explained(Out *out, Shape shape, int status, str what) except -1:
     cdef int problem = PROBLEM_OF[status]
     put_detailed(out, shape, problem, ROWS[problem].detail(what))
     return problem
@@ -252,10 +251,10 @@ cdef inline int put_c(Out *out, const char *text) except -1:
 
 
 cdef int put_head(Out *out, const char *line, Shape shape) except -1:
-    """The status line, the date and what becomes of the connection."""
+    """Write the status line and the Date and Connection headers."""
     put_c(out, line)
     put(out, date, sizeof(date))
-    if likely(shape.persistence == UNSAID):
+    if likely(shape.persistence == OMITTED):
         return put_c(out, b"\r\n")
     if shape.persistence == CLOSE:
         return put_c(out, b"\r\nConnection: close\r\n")
@@ -263,7 +262,7 @@ cdef int put_head(Out *out, const char *line, Shape shape) except -1:
 
 
 cdef int put_length(Out *out, const char *content_type, size_t n) except -1:
-    """The last two headers and the empty line."""
+    """Write Content-Type, Content-Length and the blank line that ends the head."""
     put_c(out, content_type)
     put_c(out, b"\r\nContent-Length: ")
     put_number(out, n)
@@ -271,7 +270,7 @@ cdef int put_length(Out *out, const char *content_type, size_t n) except -1:
 
 
 cdef int put_number(Out *out, uint64_t n) except -1:
-    """Writes n in decimal; returns the number of digits."""
+    """Write n in decimal. Return the number of digits."""
     cdef char digits[20]
     cdef int at = sizeof(digits)
     while True:
@@ -291,7 +290,7 @@ cdef int grow(Out *out, size_t n) except -1:
 
 # --------------------------------------------------------------------------------------- JSON
 cdef int64_t text_size(const uint8_t *p, size_t n) noexcept nogil:
-    """Bytes of p in a JSON string; -1: not UTF-8."""
+    """Return the length of p as JSON string content, or -1 if it is not UTF-8."""
     cdef int64_t size = 0
     cdef size_t i = 0
     cdef size_t k
@@ -309,7 +308,7 @@ cdef int64_t text_size(const uint8_t *p, size_t n) noexcept nogil:
 
 
 cdef size_t rune_size(const uint8_t *p, size_t n) noexcept nogil:
-    """Bytes of the one non-ASCII character at p; 0: not UTF-8 (RFC 3629)."""
+    """Return the length of the non-ASCII character at p, or 0 if it is not UTF-8 (RFC 3629)."""
     cdef size_t size = 2 if p[0] < 0xE0 else 3 if p[0] < 0xF0 else 4
     cdef size_t i
     if p[0] < 0xC2 or p[0] > 0xF4 or n < size:
@@ -325,7 +324,7 @@ cdef size_t rune_size(const uint8_t *p, size_t n) noexcept nogil:
 
 
 cdef int put_text(Out *out, const uint8_t *p, size_t n) except -1:
-    """Writes p, which is UTF-8, as the inside of a JSON string."""
+    """Write the UTF-8 text p as JSON string content, without quotes."""
     cdef size_t from_, i = 0
     cdef char escape[6]
     while i < n:
@@ -349,14 +348,14 @@ cdef int put_text(Out *out, const uint8_t *p, size_t n) except -1:
 
 # ------------------------------------------------------------------------------------ at import
 def title(int problem) -> tuple[int, str]:
-    """(HTTP status, code) of a problem; NONE is (200, "ok")."""
+    """Return the HTTP status and code of a problem; (200, "ok") for NONE."""
     return ROWS[problem][:2] if problem else (200, "ok")
 
 
-def problem(int which, bint bare=False) -> bytes:
-    """The whole answer for a problem, after which the connection closes."""
+def problem(int which, bint head_only=False) -> bytes:
+    """Return the complete response for a problem, with Connection: close."""
     cdef Out out = Out(NULL, 0, 0)
-    cdef Shape shape = Shape(CLOSE, bare, False)
+    cdef Shape shape = Shape(CLOSE, head_only, False)
     try:
         put_problem(&out, shape, which, 0)
         return out.data[:out.size]

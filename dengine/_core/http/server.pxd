@@ -1,12 +1,12 @@
-# The protocol of both HTTP ports: one Connection per socket, one HttpServer for all of a port.
+# The HTTP protocol implementation: one Connection per socket and one HttpServer per port.
 cimport cython
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from posix.time cimport timespec
 
 from dengine._core.base.interfaces cimport Item, Waiter
-from dengine._core.http.access cimport Asker, Guard, Holder
-from dengine._core.http.response cimport PROBLEMS, Large, Out, Shape
-from dengine._core.http.request cimport KINDS, Limits, Listener, RequestReader
+from dengine._core.http.access cimport Authorizer, Guard, Caller
+from dengine._core.http.response cimport PROBLEMS, LargeResponse, Out, Shape
+from dengine._core.http.request cimport KINDS, Limits, RequestSink, RequestReader
 from dengine._core.node.core cimport Core
 from dengine._core.node.driver cimport Turn
 
@@ -20,38 +20,38 @@ cdef inline uint64_t now_us() noexcept nogil:
     return <uint64_t>now.tv_sec * 1000000 + <uint64_t>now.tv_nsec // 1000
 
 cdef enum:
-    SLICE = 4096                # bytes parsed at once: what they ask is queued, whatever the limits
-    HELD = 64 << 10             # bytes kept for one connection before it must wait
-    # What long input and large values may cost in one turn of the loop, of all connections
-    # together: about a millisecond, in bytes that are copied.
-    TURN = 512 << 10
-    EVENT = 400                 # as much as what the parser finds: a header, say
-    REFUSED = 64                # connections beyond the limit that are told so; more are dropped
+    SLICE = 4096                # bytes parsed at once; all their requests are queued despite limits
+    MAX_BUFFERED = 64 << 10     # bytes buffered per connection before backpressure applies
+    # Work allowed per event loop iteration for long input and large values, over all connections.
+    # Measured in bytes copied; about one millisecond.
+    LOOP_BUDGET = 512 << 10
+    CALLBACK_COST = 400         # cost of a parser callback, such as a header, in the same unit
+    MAX_REJECTED = 64           # excess connections that get an error response; more are dropped
 
 cdef enum:
-    HANDLED = 255               # op of a Slot whose `reply` a handler in Python writes
+    HANDLED = 255               # op of a Slot that a Python handler responds to
 
 cdef enum SlotState:
-    QUEUED = 0                  # read, not begun
-    RUNNING = 1                 # the turn has it
-    DONE = 2                    # `answer` waits for the answers before it
+    QUEUED = 0                  # parsed, not started
+    RUNNING = 1                 # submitted to the driver
+    DONE = 2                    # `response` is ready and waits for earlier responses
 
 
 @cython.final
 cdef class Slot(Waiter):
-    # One request and its place in the order of answers.
-    cdef Connection connection  # None: the client is gone
-    cdef Slot next              # asked after this one
-    cdef bytes answer           # once DONE
-    cdef Large large            # instead of it; the slot stays the first until all is written
-    cdef Reply reply            # of what a handler answers: `command` is its body; else None
-    cdef bint fenced            # a write that names a lock
-    # With a guard: what was said to be known, and the tokens when the rights were looked at. Then a
-    # write has its key, too.
+    # One request in a connection's pipeline.
+    cdef Connection connection  # None after the client has disconnected
+    cdef Slot next              # the following request
+    cdef bytes response         # set when DONE
+    cdef LargeResponse large    # replaces `response`; the slot stays first until it is written
+    cdef ResponseWriter writer  # for a Python handler (`command` is the request body); else None
+    cdef bint fenced            # a write with a fencing token
+    # With a guard: the Authorization header, and the token records at the last permission check.
+    # Writes then also have `key` set.
     cdef bytes authorization
     cdef dict records
-    cdef tuple conditions       # of a read: If-Match and If-None-Match; None: neither
-    cdef tuple head             # of RequestReader, until the end is traced; None: it is not
+    cdef tuple conditions       # (If-Match, If-None-Match) of a read; None if it has neither
+    cdef tuple head             # RequestReader.head, for tracing; None if not traced
     cdef Shape shape
     cdef uint8_t kind
     cdef uint8_t state
@@ -59,154 +59,155 @@ cdef class Slot(Waiter):
 
 @cython.final
 cdef class Probe(Waiter):
-    # A read of nothing, by which a node makes sure that it has heard of all changes of tokens.
+    # A dummy linearizable read that confirms that this node's token records are up to date.
     cdef HttpServer server
-    cdef uint32_t doubts        # of the guard, when it began
+    cdef uint32_t epoch         # the guard's epoch when the read started
 
 
 @cython.final
-cdef class Reply:
-    # A handler's way to its client. Its task begins when the slot is the first of its connection,
-    # and the slot stays the first until `end`: what is written goes out in order.
-    cdef Slot slot              # None: answered, or the client is gone
+cdef class ResponseWriter:
+    # A handler's output channel. Its task starts when the slot reaches the front of the pipeline,
+    # and the slot stays there until `end`, so responses are sent in order.
+    cdef Slot slot              # None once the response is complete or the client has disconnected
     cdef object respond         # a coroutine function that takes this object
-    cdef object task            # runs it; None: not begun
-    cdef object waiter          # future: the client takes more; None: nobody waits for that
+    cdef object task            # runs `respond`; None until started
+    cdef object waiter          # future that resolves when writing resumes, or None
     cdef readonly bytes body
-    cdef readonly Holder holder     # who asks
-    cdef readonly bytes authorization   # what he said; None: nothing
-    cdef Asker asker
-    cdef dict records           # of all tokens, as they were when his rights were looked at
-    cdef readonly bint old      # HTTP/1.0: it knows no chunks, and the connection closes
-    cdef readonly bint begun    # something was written
-    cdef readonly bint stopping     # the server stops: an answer without an end ends now
-    cdef bint endless           # the answer has no end of its own
+    cdef readonly Caller caller
+    cdef readonly bytes authorization   # the Authorization header, or None
+    cdef Authorizer auth
+    cdef dict records           # token records at the last permission check
+    cdef readonly bint is_http10    # HTTP/1.0: no chunked encoding, and the connection closes
+    cdef readonly bint started  # part of the response has been written
+    cdef readonly bint stopping     # the server is stopping, so an endless response must finish
+    cdef bint endless           # the response continues until it is cancelled
 
     cdef int begin(self, object loop) except -1
-    cdef int go_on(self) except -1
+    cdef int resume(self) except -1
     cdef int stop(self) except -1
-    cdef int leave(self) except -1
-    cdef int look_at_rights(self) except -1
+    cdef int cancel(self) except -1
+    cdef int check_permissions(self) except -1
 
 
 @cython.final
-cdef class Connection(Listener):
-    cdef RequestReader reader   # of its requests
+cdef class Connection(RequestSink):
+    cdef RequestReader reader
     cdef HttpServer server
-    cdef object transport       # None: closed
-    cdef uint64_t since         # sweep of the server at which the phase began
-    # What is being read was sent after this sweep. Of a client that waits for its answers: it had
-    # the last one then, or the connection was new.
-    cdef uint64_t heard
-    cdef uint64_t deaf          # sweep at which reading ended
-    cdef bint behind            # what is read may lie there since then
-    cdef bytes tail             # received, parsed up to `tail_at`; None: nothing
+    cdef object transport       # None when closed
+    cdef uint64_t since         # sweep count at which the current phase began
+    # The request being read was sent after this sweep. For a client that does not pipeline, this
+    # is when it got its last response or connected.
+    cdef uint64_t sent_after
+    cdef uint64_t read_paused_at        # sweep count at which reading was paused
+    cdef bint backlogged        # incoming data may have been waiting since then
+    cdef bytes tail             # received data, parsed up to `tail_at`; None if there is none
     cdef size_t tail_at
-    # requests under way, in order
+    # pipeline of requests in progress
     cdef Slot first
     cdef Slot last
     cdef uint32_t depth
-    cdef size_t held            # bytes of their commands and answers
-    # flow
-    cdef bint secure            # TLS, which knows no half-closed connection
-    cdef bint paused            # the peer does not read: nothing is begun or written
-    cdef size_t unsent          # bytes that the peer lacked when last looked at while paused
-    cdef bint reading           # from the socket
-    cdef bint half_closed       # by the peer
-    cdef size_t received        # bytes, where the server is brief
-    cdef bint lingers           # ENDED: more may be coming in, read it so that the answer arrives
-    cdef bint lasts             # has an answer without an end; in server.lasting
-    cdef bint waits_for_probe   # in server.doubtful
-    cdef bint busy              # inside work
+    cdef size_t buffered        # total bytes of their commands and responses
+    # flow control
+    cdef bint secure            # TLS, which does not support half-closed connections
+    cdef bint paused            # the peer is not reading; nothing is started or written
+    cdef size_t unsent          # unacknowledged bytes at the last check while paused
+    cdef bint reading           # the transport is being read
+    cdef bint half_closed       # the peer has closed its side
+    cdef size_t received        # total bytes, counted only in single-request mode
+    cdef bint lingers           # ENDED but input may follow; drain it so the response is not lost
+    cdef bint streaming         # has an endless response; counted in server.stream_count
+    cdef bint waits_for_probe   # in server.awaiting_probe
+    cdef bint busy              # inside `process`
     cdef bint dirty             # in server.dirty
-    cdef tuple origin           # of traced requests: (address, TLS?); None: not asked for yet
+    cdef tuple origin           # (address, is TLS) for tracing; None until first needed
 
-    # the driver
-    cdef int work(self) except -1
+    # main loop
+    cdef int process(self) except -1
     cdef bint must_wait(self) noexcept
     cdef int feed_slice(self) except -1
-    cdef int settle(self) except -1
-    cdef int steer(self) except -1
-    cdef int leave(self) except -1
+    cdef int run_pipeline(self) except -1
+    cdef int update_reading(self) except -1
+    cdef int close_gracefully(self) except -1
     # requests
     cdef int read(self, bytes key) except -1
     cdef int read_now(self, bytes key, uint8_t policy, Shape shape, tuple conditions,
                       tuple head) except -1
-    cdef int hand_over(self) except -1
-    cdef int give_problem(self, int problem) except -1
-    cdef int refuse(self, int problem) except -1
+    cdef int queue_handler(self) except -1
+    cdef int queue_problem(self, int problem) except -1
+    cdef int reject(self, int problem) except -1
     # the queue
     cdef Slot add(self, uint8_t state)
-    cdef int give(self, bytes answer) except -1
+    cdef int queue_response(self, bytes response) except -1
     cdef int begin(self) except -1
     cdef int start(self, Slot slot) except -1
     cdef uint64_t deadline(self, Slot slot) noexcept
-    cdef int answered(self, Slot slot, bytes last) except -1
-    cdef int give_up(self) except -1
-    cdef int wind_down(self) except -1
+    cdef int handler_done(self, Slot slot, bytes last) except -1
+    cdef int fail_queued_writes(self) except -1
+    cdef int begin_shutdown(self) except -1
     cdef int finish(self, Slot slot, int status, uint64_t revision) except -1
-    # May this write begin? False: it waits, or was answered.
-    cdef bint admits(self, Slot slot) except -1
-    cdef int fault_of(self, Slot slot) except -1        # the Problem, if its rights have gone
+    # Return whether the request may start. If not, it waits for a probe or has been denied.
+    cdef bint may_start(self, Slot slot) except -1
+    # Return the Problem if the caller has lost the permission, else NONE.
+    cdef int reauthorize(self, Slot slot) except -1
     cdef int deny(self, Slot slot, int problem) except -1
-    # What was put since `before` is its answer, and this Problem.
-    cdef int conclude(self, Slot slot, int problem, size_t before) except -1
+    # Complete the slot with the output written since offset `before`, and count it as `problem`.
+    cdef int complete(self, Slot slot, int problem, size_t before) except -1
     cdef int flush(self) except -1
-    cdef int pour(self, Slot slot) except -1
-    cdef int look_at_origin(self) except -1
-    cdef int ended(self, tuple head, tuple what, uint64_t waited_us) except -1
+    cdef int stream_large(self, Slot slot) except -1
+    cdef int record_origin(self) except -1
+    cdef int record_trace(self, tuple head, tuple what, uint64_t waited_us) except -1
     cdef Slot drop_first(self)
-    cdef size_t lacking(self) except? 0
+    cdef size_t unacked_bytes(self) except? 0
     cdef int sweep(self) except -1
 
 
 @cython.final
 cdef class HttpServer:
-    cdef Turn turn              # None: the port has no keys
-    cdef Core core              # of the turn
+    cdef Turn turn              # None if this port does not serve keys
+    cdef Core core
     cdef object loop
-    cdef Out out                # answers of the connection at work, in order
-    cdef dict open              # connections, the oldest first, each with None
-    cdef list dirty             # with new answers, for the next flush
-    cdef size_t spent           # of TURN, since the last flush
-    cdef object timer           # of the sweep; None: there was no connection
-    cdef object empty           # future: completed when the last connection of a drain is gone
-    cdef uint64_t sweeps        # how often `sweep_us` has passed since `began_us`, when last looked
+    cdef Out out                # output buffer of the connection being processed
+    cdef dict open              # open connections as keys, oldest first
+    cdef list dirty             # connections with new responses, for the next flush
+    cdef size_t spent           # part of LOOP_BUDGET used since the last flush
+    cdef object timer           # sweep timer; None while there are no connections
+    cdef object drained         # future that resolves when a drain has closed all connections
+    cdef uint64_t sweeps        # `sweep_us` intervals since `began_us`, as last computed
     cdef uint64_t sweep_us
     cdef uint64_t began_us
-    cdef Limits limits          # `last` while draining
-    cdef double grace_s         # when draining: for idle connections, to ask once more
-    cdef object grace           # its timer
-    cdef bint over              # it has passed: they are closed
+    cdef Limits limits          # `close_after` is set while draining
+    cdef double grace_s  # time in which idle connections may send one more request in a drain
+    cdef object grace           # timer for the grace period
+    cdef bint grace_over        # the grace period has ended; idle connections are closed
     cdef uint64_t request_timeout_us
-    cdef uint64_t late_us       # no write under an Idempotency-Key is begun so long after `heard`
+    cdef uint64_t late_us       # deadline after `sent_after` for writes with an Idempotency-Key
     cdef uint64_t idle_sweeps
     cdef uint64_t header_sweeps
     cdef uint64_t stalled_sweeps
-    # One request per connection, of max_header_bytes with its body, and idle_sweeps for all of it.
-    # The oldest connection that has not asked makes room for a new one.
-    cdef bint brief
+    # One request per connection, limited to max_header_bytes including the body and to idle_sweeps
+    # in total. At the limit, the oldest connection without a complete request is evicted.
+    cdef bint single_request
     cdef uint32_t max_connections
-    cdef uint32_t lasting       # connections that do not count for it: their answers have no end
-    cdef size_t arriving        # bytes of writes that are not begun, complete or not
+    cdef uint32_t stream_count  # connections with endless responses, exempt from that limit
+    cdef size_t pending_bytes   # bytes of writes not yet started, complete or partial
     cdef uint32_t max_pipeline
-    cdef uint64_t counts[KINDS][PROBLEMS]       # answers
-    cdef object handled         # Counter: answers of handlers by (status, code)
+    cdef uint64_t counts[KINDS][PROBLEMS]       # responses sent
+    cdef object handled         # Counter of handler responses by (status, code)
     cdef object find            # see RequestReader
-    cdef public object reword   # see put_reworded; None: problems are sent as in RFC 9457
-    cdef object names           # of this node's machines, for browsers
-    cdef Guard guard            # None: no access control
-    cdef Probe probe            # under way; None
-    cdef list doubtful          # connections that wait for it
-    cdef object trace           # is told of answered requests, many at once; None: nobody asks
-    cdef list traces            # for the next call of it
+    cdef public object translate    # see put_translated; None for RFC 9457 problems
+    cdef object names           # host names of this node, for the cross-site check
+    cdef Guard guard            # None if access control is off
+    cdef Probe probe            # the probe in flight, or None
+    cdef list awaiting_probe
+    cdef object trace           # callback for batches of completed requests, or None
+    cdef list traces            # the next batch
 
-    cdef int put_refusal(self, Shape shape, int problem, str detail) except -1
-    cdef size_t taken(self) except? 0           # of max_connections
-    cdef int look_at_the_clock(self) noexcept
-    cdef int make_room(self) except -1
-    cdef int mark(self, Connection connection) except -1
+    cdef int put_error(self, Shape shape, int problem, str detail) except -1
+    cdef size_t counted_connections(self) except? 0  # connections that count toward max_connections
+    cdef int update_clock(self) noexcept
+    cdef int evict_oldest(self) except -1
+    cdef int mark_dirty(self, Connection connection) except -1
     cdef int forget(self, Connection connection) except -1
-    cdef int make_sure(self, Connection connection) except -1
-    cdef int proved(self, Probe probe, bint good) except -1
+    cdef int await_probe(self, Connection connection) except -1
+    cdef int probe_done(self, Probe probe, bint succeeded) except -1
     cdef int arm(self) except -1

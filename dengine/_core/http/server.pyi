@@ -2,98 +2,98 @@ import asyncio
 from collections.abc import Callable, Coroutine, Set
 from socket import socket
 
-from dengine._core.http.access import Guard, Holder
+from dengine._core.http.access import Guard, Caller
 from dengine._core.node.driver import Turn
 
-_Respond = Callable[["Reply"], Coroutine[None, None, None]]
-# Of one request: when its head was complete, method, target, headers; when it was answered, both as
-# nanoseconds since 1970; status, 0: none was sent; code; microseconds that a write waited for its
-# commit; who asked, as the socket names it; over TLS?
+_Respond = Callable[["ResponseWriter"], Coroutine[None, None, None]]
+# A completed request: time its head was parsed, method, target, headers, time of the response (both
+# in Unix ns), status (0 if none was sent), code, microseconds a write waited for its commit, peer
+# address, and whether TLS was used.
 _Ended = tuple[int, bytes, bytes, list[tuple[bytes, bytes]], int, int, str, int, object, bool]
 
-class Reply:
-    """The way of a handler's answer to its client. Once the client has gone nothing here does
-    anything, and the task that answers is cancelled."""
+class ResponseWriter:
+    """A handler's output channel. After the client disconnects, the handler's task is cancelled
+    and all methods do nothing."""
 
     body: bytes
-    """Of the request."""
-    old: bool
-    """The request is HTTP/1.0, which knows no chunks: the end of the connection ends the answer."""
-    holder: Holder
-    """Who asks, and what he may do."""
+    """The request body."""
+    is_http10: bool
+    """Whether the request is HTTP/1.0, so that closing the connection ends a streamed response."""
+    caller: Caller
+    """The authenticated caller."""
     authorization: bytes | None
-    """What he said to be known."""
-    begun: bool
-    """Something was written."""
+    """The Authorization header, if any."""
+    started: bool
+    """Whether part of the response has been written."""
     stopping: bool
-    """The server has cancelled the task because it stops: the answer ends in an orderly way."""
+    """Whether the task was cancelled for shutdown and should finish the response cleanly."""
 
     @property
-    def bare(self) -> bool:
-        """The request is a HEAD."""
+    def head_only(self) -> bool:
+        """Whether this is a HEAD request."""
 
     @property
     def closes(self) -> bool:
-        """The answer is the last one of its connection, and has to say so."""
+        """Whether the response must carry Connection: close."""
 
     @property
     def peer(self) -> str:
-        """The address of the client, as this node sees it."""
+        """The client's address as seen by this node."""
 
-    def who(self) -> Holder:
-        """Who asks, as the tokens are now."""
+    def current_caller(self) -> Caller:
+        """Authenticate again, against the current token records."""
 
     def write(self, data: bytes) -> None:
-        """Writes a part of the answer."""
+        """Write part of the response."""
 
-    def room(self) -> asyncio.Future[None] | None:
-        """What to wait for before the next `write`; None: the client takes more now."""
+    def writable(self) -> asyncio.Future[None] | None:
+        """Return a future to await before the next `write`, or None if there is no need to wait."""
 
     def end(self, last: bytes, status: int, code: str) -> None:
-        """Writes the end of the answer, which is counted under this status and code."""
+        """Write the last bytes of the response, and count it under this status and code."""
 
-    def refuse(self, problem: int) -> None:
-        """Answers with a row of the table of problems; nothing was written before."""
+    def send_problem(self, problem: int) -> None:
+        """Respond with a predefined problem. Nothing may have been written yet."""
 
-    def drop(self) -> None:
-        """Cuts the connection off, so that the client notices that something is missing."""
+    def abort(self) -> None:
+        """Abort the connection, so that the client notices that the response is incomplete."""
 
-    def lasts(self) -> bool:
-        """Says that the answer has no end of its own: it ends when the client closes its half of
-        the connection, and when the server stops. It is the last one of its connection, unless more
-        was asked already. False: the server stops."""
+    def mark_endless(self) -> bool:
+        """Mark the response as endless: it ends when the client half-closes or the server stops.
+        The connection closes afterwards, unless more requests are already pipelined. Return False
+        if the server is already stopping."""
 
-    def ends_with_client(self) -> bool:
-        """Says that the answer may be long in coming: nobody makes it any more when the client has
-        closed its half of the connection, or the server stops. False: it does."""
+    def cancel_on_disconnect(self) -> bool:
+        """Cancel this long-running handler if the client half-closes or the server stops. Return
+        False if the server is already stopping."""
 
-    def reset_if_lost(self, on: bool) -> None:
-        """Whether a connection that is cut off looks to the client like an error, not an end."""
+    def reset_on_close(self, on: bool) -> None:
+        """Set whether closing the socket sends a reset, so that truncation appears as an error."""
 
 class Connection(asyncio.Protocol):
-    """One client; `HttpServer` makes it."""
+    """One client connection, created by `HttpServer`."""
 
 class HttpServer:
-    """A protocol factory for `loop.create_server`, with the limits of all its connections.
+    """A protocol factory for `loop.create_server` that enforces limits across its connections.
 
-    It is made inside the running loop that serves it. Without a turn it has no keys. `find` gives
-    what answers a request that compiled code does not serve, by method, target and headers. A
-    `brief` server takes one request per connection, of `max_header_bytes` with its body and within
-    `idle_timeout_ms`. With a `guard` only those are answered whom it knows.
-    `stalled_timeout_ms` is for a client that reads nothing; 0: as long as an idle one. `trace` is
-    told of the requests that were answered, many at once.
+    Create it inside the running loop that will serve it. Without a driver it does not serve keys.
+    `find` returns the handler, by method, target and headers, for requests that compiled code does
+    not serve. With `single_request`, each connection gets one request of at most `max_header_bytes`
+    including the body, within `idle_timeout_ms`. With a `guard`, requests must be authenticated.
+    `stalled_timeout_ms` applies to clients that stop reading; 0 means the idle timeout. `trace`
+    receives batches of completed requests.
     """
 
-    reword: Callable[[int, str], tuple[int, bytes]] | None
-    """For a port of another protocol: turns the status and the detail of a problem into the status
-    and the JSON body that its clients expect."""
+    translate: Callable[[int, str], tuple[int, bytes]] | None
+    """For ports that use another protocol: converts a problem's status and detail to the status
+    and JSON body that its clients expect."""
 
     def __init__(
         self,
         turn: Turn | None,
         *,
         find: Callable[[bytes, bytes, list[tuple[bytes, bytes]]], _Respond | None] | None = None,
-        brief: bool = False,
+        single_request: bool = False,
         default_policy: int = 0,
         request_timeout_us: int = 5_000_000,
         idle_timeout_ms: int = 60_000,
@@ -117,29 +117,29 @@ class HttpServer:
     def __call__(self) -> Connection: ...
     @property
     def connections(self) -> int:
-        """Open connections."""
+        """The number of open connections."""
 
     def sockets(self) -> list[socket]:
-        """Of the open connections."""
+        """Return the sockets of the open connections."""
 
     def requests(self) -> dict[tuple[str, int, str], int]:
-        """Answers since the start by (route, HTTP status, code); code is "ok" for 200."""
+        """Return response counts by (route, HTTP status, code). The code for 200 is "ok"."""
 
-    def tell_traces(self) -> None:
-        """Tells `trace`; the event loop calls it."""
+    def flush_traces(self) -> None:
+        """Pass the pending batch to `trace`. Called by the event loop."""
 
     def drain(self) -> asyncio.Future[None]:
-        """Ends each connection with its next answer, which says so, and after a short time those
-        that ask nothing; done when none is left."""
+        """Close each connection after its next response, and idle ones after a grace period. The
+        future resolves when none is left."""
 
     def end_grace(self) -> None:
-        """Closes what is idle; the timer of `drain` calls it."""
+        """Close idle connections. Called by the timer that `drain` starts."""
 
     def close(self) -> None:
-        """Drops all connections."""
+        """Abort all connections."""
 
     def sweep(self) -> None:
-        """Ends what took too long; the server's own timer calls it."""
+        """Enforce timeouts. Called by the server's own timer."""
 
     def flush(self) -> None:
-        """Writes the answers that have come; the event loop calls it."""
+        """Write the responses that are ready. Called by the event loop."""

@@ -1,13 +1,14 @@
-"""The protocol of both HTTP ports: requests in, answers out, in order and within limits.
+"""The HTTP/1.1 server: pipelining, flow control and timeouts.
 
-This module decides when a connection is read, which request begins next, what is written together
-and who waited too long. It does not know what a request means (request), what an answer looks like
-(answer), how a write becomes durable (turn), or what a handler in Python does (dengine/http).
+This module controls when a connection is read, which request starts next and which responses are
+written together. Parsing is in request.pyx, serialization in response.pyx, and the Python handlers
+in dengine/_server/http.
 
-Order: reads overlap; a write begins only when everything before it is answered; a read begins
-only when the write before it is. What a handler answers counts as a write. Memory: a connection
-that has HELD bytes or max_pipeline requests under way, or whose peer does not read, is not read
-from.
+Ordering: reads may overlap. A write starts only after all earlier requests have completed, and a
+read only after the preceding write has. Requests for Python handlers are ordered like writes.
+
+Memory: a connection is not read while it has MAX_BUFFERED bytes or max_pipeline requests in
+progress, or while its peer is not reading.
 """
 import asyncio
 import logging
@@ -20,21 +21,21 @@ from libc.stdint cimport SIZE_MAX
 from libc.stdlib cimport free
 
 from dengine._core.base.interfaces cimport (CONFLICT, LEASE_GONE, LINEARIZABLE, MAX_KEY, MAX_VALUE,
-                                         MISSING, NOT_PROPOSED, NOT_UPGRADED, OK, STOPPED, Outcome,
-                                         likely, unlikely)
+                                            MISSING, NOT_PROPOSED, NOT_UPGRADED, OK, STOPPED,
+                                            Outcome, likely, unlikely)
 from dengine._core.base.histogram cimport count_at_once
-from dengine._core.http.access cimport READ, WRITE, Asker, Guard, Holder
+from dengine._core.http.access cimport READ, WRITE, Authorizer, Guard, Caller
 from dengine._core.http.response cimport (CLOSE, CONFLICTED, FORBIDDEN, HAS_STOPPED,
-                                        HEADERS_TOO_LARGE, LARGE, NONE, NOT_CHANGED, NO_TOKEN,
-                                        TIMED_OUT, TOO_MANY_CONNECTIONS, cut, large, put,
-                                        put_detailed, put_not_changed, put_outcome, put_problem,
-                                        put_reworded, put_told, refresh_date)
-from dengine._core.http.headers cimport weigh
+                                          HEADERS_TOO_LARGE, LARGE, NONE, NOT_CHANGED, NO_TOKEN,
+                                          TIMED_OUT, TOO_MANY_CONNECTIONS, pop_since, large, put,
+                                          put_detailed, put_not_modified, put_outcome, put_problem,
+                                          put_translated, put_explained, refresh_date)
+from dengine._core.http.headers cimport check_preconditions
 from dengine._core.http.request cimport (BODY, DELETE_KEY, ENDED, GET_KEY, HEAD, IDLE, LEAVING,
                                          Limits, Request)
 from dengine._core.store.command cimport DELETE, GET, KEYED, PUT, TXN
 
-from dengine._core.http.access import EVERYBODY
+from dengine._core.http.access import UNRESTRICTED
 from dengine._core.http.response import title
 
 cdef extern from "<sys/ioctl.h>" nogil:
@@ -62,29 +63,29 @@ cdef class Slot(Waiter):
         cdef int status = outcome.status
         if connection is None:
             return 0
-        if unlikely(self.op == TXN):            # that is how it was written; it is one change
+        if unlikely(self.op == TXN):            # a single-key write encoded as a transaction
             self.op = DELETE if self.kind == DELETE_KEY else PUT
             if status == CONFLICT and self.fenced and outcome.number == 0:
                 status = LEASE_GONE
             elif status == OK and outcome.number == 0:
                 status = MISSING
-        connection.server.mark(connection)      # first: answers go out before traces are told
+        connection.server.mark_dirty(connection)    # first, so that responses go out before traces
         return connection.finish(self, status, outcome.revision)
 
 
 @cython.final
 cdef class Probe(Waiter):
     cdef int done(self, const Outcome *outcome) except -1:
-        return self.server.proved(self, outcome.status == OK or outcome.status == MISSING)
+        return self.server.probe_done(self, outcome.status == OK or outcome.status == MISSING)
 
 
 # ------------------------------------------------------------------------------ for handlers
 @cython.final
-cdef class Reply:
-    # ------------------------------------------------------------------ from the handler's task
+cdef class ResponseWriter:
+    # ------------------------------------------------------------------ called by the handler
     @property
-    def bare(self) -> bool:
-        return self.slot is not None and self.slot.shape.bare
+    def head_only(self) -> bool:
+        return self.slot is not None and self.slot.shape.head_only
 
     @property
     def closes(self) -> bool:
@@ -95,33 +96,34 @@ cdef class Reply:
         if self.slot is None:
             return
         connection = self.slot.connection
-        self.begun = True
+        self.started = True
         if not connection.transport.is_closing():
             connection.transport.write(data)
 
-    cdef int look_at_rights(self) except -1:
-        """Ends an answer that goes on, if a change of the tokens took its reader's rights."""
-        cdef dict records = self.asker.guard.turn.core.machine.tokens.records
-        if self.records is not records and (self.endless or self.begun):
+    cdef int check_permissions(self) except -1:
+        """Abort a response in progress if the caller's token has been changed or revoked."""
+        cdef dict records = self.auth.guard.turn.core.machine.tokens.records
+        if self.records is not records and (self.endless or self.started):
             self.records = records
-            if not self.holder.equals(self.who()):
-                logger.info("an answer to %s ends: its token was changed", self.holder.name)
-                self.drop()
+            if not self.caller.equals(self.current_caller()):
+                logger.info("aborting a response to %s: the token was changed", self.caller.name)
+                self.abort()
         return 0
 
     @property
     def peer(self) -> str:
-        """The address of the client, as this node sees it."""
+        """The client's address as seen by this node."""
         peer = None if self.slot is None else self.slot.connection.transport.get_extra_info(
             "peername")
         return str(peer[0]) if isinstance(peer, tuple) else ""
 
-    def who(self) -> Holder:
-        """Who asks, as the tokens are now."""
-        cdef Guard guard = self.asker.guard
-        return EVERYBODY if guard is None else guard.ask(self.authorization, self.asker.certificate)
+    def current_caller(self) -> Caller:
+        """Authenticate again, against the current token records."""
+        cdef Guard guard = self.auth.guard
+        return (UNRESTRICTED if guard is None
+                else guard.authenticate(self.authorization, self.auth.certificate))
 
-    def room(self):
+    def writable(self):
         if self.slot is None or not self.slot.connection.paused:
             return None
         self.waiter = self.slot.connection.server.loop.create_future()
@@ -131,38 +133,38 @@ cdef class Reply:
         cdef Slot slot = self.slot
         if slot is not None:
             slot.connection.server.handled[status, code] += 1
-            slot.connection.answered(slot, last)
+            slot.connection.handler_done(slot, last)
             if unlikely(slot.head is not None):
-                slot.connection.ended(slot.head, (status, code), 0)
+                slot.connection.record_trace(slot.head, (status, code), 0)
 
-    def refuse(self, int problem):
+    def send_problem(self, int problem):
         cdef Slot slot = self.slot
         cdef HttpServer server
         cdef size_t before
         if slot is not None:
             server = slot.connection.server
             before = server.out.size
-            server.put_refusal(slot.shape, problem, None)
+            server.put_error(slot.shape, problem, None)
             server.counts[slot.kind][problem] += 1
-            slot.connection.answered(slot, cut(&server.out, before))
+            slot.connection.handler_done(slot, pop_since(&server.out, before))
             if unlikely(slot.head is not None):
-                slot.connection.ended(slot.head, title(problem), 0)
+                slot.connection.record_trace(slot.head, title(problem), 0)
 
-    def drop(self):
+    def abort(self):
         if self.slot is not None:
             self.slot.connection.transport.abort()
 
-    def lasts(self) -> bool:
+    def mark_endless(self) -> bool:
         cdef Connection connection
         if self.slot is None:
             return True
         connection = self.slot.connection
-        if connection.server.empty is not None:
+        if connection.server.drained is not None:
             return False
         self.endless = True
-        if not connection.lasts:
-            connection.lasts = True
-            connection.server.lasting += 1
+        if not connection.streaming:
+            connection.streaming = True
+            connection.server.stream_count += 1
         if connection.half_closed:
             connection.transport.close()
         elif connection.reader.phase == IDLE and connection.tail is None and self.slot.next is None:
@@ -170,43 +172,43 @@ cdef class Reply:
             connection.reader.phase = ENDED
         return True
 
-    def ends_with_client(self) -> bool:
+    def cancel_on_disconnect(self) -> bool:
         if self.slot is None:
             return True
-        if self.slot.connection.server.empty is not None:
+        if self.slot.connection.server.drained is not None:
             return False
         self.endless = True
         if self.slot.connection.half_closed:
             self.slot.connection.transport.close()
         return True
 
-    def reset_if_lost(self, bint on):
+    def reset_on_close(self, bint on):
         cdef linger option = linger(on, 0)
         if self.slot is not None:
             setsockopt(self.slot.connection.transport.get_extra_info("socket").fileno(),
                        SOL_SOCKET, SO_LINGER, &option, sizeof(option))
 
-    # ------------------------------------------------------------------ from the connection
+    # ------------------------------------------------------------------ called by the connection
     cdef int begin(self, object loop) except -1:
         self.task = loop.create_task(self.respond(self))
         return 0
 
-    cdef int go_on(self) except -1:
-        """The client takes more."""
+    cdef int resume(self) except -1:
+        """Wake the handler now that the client is reading again."""
         if self.waiter is not None and not self.waiter.done():
             self.waiter.set_result(None)
         self.waiter = None
         return 0
 
     cdef int stop(self) except -1:
-        """The server stops: an answer that has no end of its own is told to end."""
+        """Ask an endless response to finish because the server is stopping."""
         if self.endless and not self.stopping:
             self.stopping = True
             self.task.cancel()
         return 0
 
-    cdef int leave(self) except -1:
-        """Nobody waits for this answer any more."""
+    cdef int cancel(self) except -1:
+        """Cancel the handler because its response is no longer wanted."""
         self.slot = None
         if self.task is not None:
             self.stopping = False
@@ -215,29 +217,29 @@ cdef class Reply:
 
 
 cdef int abandon(Slot slot) except -1:
-    """Ends the handler of this slot, which may hold the last reference to its reply."""
-    cdef Reply reply = slot.reply
-    slot.reply = None
-    return reply.leave()
+    """Cancel the slot's handler. The slot may hold the last reference to the writer."""
+    cdef ResponseWriter writer = slot.writer
+    slot.writer = None
+    return writer.cancel()
 
 
 @cython.final
-cdef class Connection(Listener):
-    """An asyncio protocol; `HttpServer` makes them."""
+cdef class Connection(RequestSink):
+    """The asyncio protocol for one client, created by `HttpServer`."""
 
     def __cinit__(self, HttpServer server not None):
         self.server = server
         self.reader = RequestReader.__new__(RequestReader)
-        self.reader.listener = self
+        self.reader.sink = self
         self.reader.limits = &server.limits
-        self.reader.arriving = &server.arriving
-        self.reader.asker = Asker.__new__(Asker, server.names, server.guard)
+        self.reader.pending_bytes = &server.pending_bytes
+        self.reader.auth = Authorizer.__new__(Authorizer, server.names, server.guard)
         self.reader.find = server.find
-        server.look_at_the_clock()
-        self.since = self.heard = server.sweeps     # a handshake may come before the connection
+        server.update_clock()
+        self.since = self.sent_after = server.sweeps  # a TLS handshake may precede connection_made
         self.reading = True
 
-    # ------------------------------------------------------------------ from the event loop
+    # ------------------------------------------------------------------ event loop callbacks
     def connection_made(self, transport):
         cdef HttpServer server = self.server
         self.transport = transport
@@ -245,17 +247,17 @@ cdef class Connection(Listener):
         server.arm()
         self.secure = transport.get_extra_info("sslcontext") is not None
         if unlikely(self.secure and server.guard is not None):
-            self.reader.asker.certificate = server.guard.names_of(transport)
-        if server.brief and server.over:
-            transport.abort()                   # an answer would say that the node is ill
-        elif server.brief:
-            server.make_room()
+            self.reader.auth.certificate = server.guard.names_of(transport)
+        if server.single_request and server.grace_over:
+            transport.abort()                   # an error response would look like a failed check
+        elif server.single_request:
+            server.evict_oldest()
             self.reader.open()
-        elif server.taken() > server.max_connections + REFUSED:
+        elif server.counted_connections() > server.max_connections + MAX_REJECTED:
             transport.abort()
-        elif server.over or server.taken() > server.max_connections:
-            self.refuse(HAS_STOPPED if server.over else TOO_MANY_CONNECTIONS)
-            self.work()
+        elif server.grace_over or server.counted_connections() > server.max_connections:
+            self.reject(HAS_STOPPED if server.grace_over else TOO_MANY_CONNECTIONS)
+            self.process()
         else:
             self.reader.open()
 
@@ -264,12 +266,13 @@ cdef class Connection(Listener):
         while slot is not None:
             slot.connection = None
             if unlikely(slot.head is not None and slot.state != DONE):
-                self.ended(slot.head, (200 if slot.reply is not None and slot.reply.begun else 0,
-                                       "client_gone"), 0)
-            if unlikely(slot.reply is not None):
+                self.record_trace(slot.head, (
+                    200 if slot.writer is not None and slot.writer.started else 0,
+                    "client_gone"), 0)
+            if unlikely(slot.writer is not None):
                 abandon(slot)
             if slot.state == QUEUED and slot.command is not None:
-                self.reader.arriving[0] -= PyBytes_GET_SIZE(slot.command)
+                self.reader.pending_bytes[0] -= PyBytes_GET_SIZE(slot.command)
             slot = slot.next
         self.first = self.last = None
         self.transport = self.tail = None
@@ -281,29 +284,29 @@ cdef class Connection(Listener):
         if unlikely(self.reader.phase >= ENDED):
             self.lingers = True
             return
-        if unlikely(self.server.brief):
+        if unlikely(self.server.single_request):
             self.received += PyBytes_GET_SIZE(data)
             if self.received > self.reader.limits.header_bytes:
-                self.refuse(HEADERS_TOO_LARGE)
-                self.work()
+                self.reject(HEADERS_TOO_LARGE)
+                self.process()
                 return
-        if likely(self.first is None or not self.behind):
-            self.behind = False
+        if likely(self.first is None or not self.backlogged):
+            self.backlogged = False
             if likely(self.reader.phase == IDLE):
-                self.heard = self.since
+                self.sent_after = self.since
         self.tail = data if likely(self.tail is None) else self.tail[self.tail_at:] + data
         self.tail_at = 0
-        self.work()
+        self.process()
 
     def eof_received(self):
-        """Answers what was asked completely before the end. An answer without an end of its own
-        ends here: a client that has gone looks the same."""
+        """Finish the requests that arrived complete. An endless response ends here, since a
+        half-close cannot be distinguished from a disconnect."""
         self.half_closed = True
         if (self.reader.phase == LEAVING or self.first is None or self.secure
-                or self.first.reply is not None and self.first.reply.endless):
+            or self.first.writer is not None and self.first.writer.endless):
             return False
         self.reader.phase = ENDED
-        self.work()
+        self.process()
         return True
 
     def pause_writing(self):
@@ -314,24 +317,24 @@ cdef class Connection(Listener):
     def resume_writing(self):
         self.paused = False
         self.since = self.server.sweeps
-        if unlikely(self.first is not None and self.first.reply is not None):
-            self.first.reply.go_on()
-        self.work()
+        if unlikely(self.first is not None and self.first.writer is not None):
+            self.first.writer.resume()
+        self.process()
 
-    # ------------------------------------------------------------------ the one driver
-    cdef int work(self) except -1:
-        """Parses, begins, writes, until the input ends or this connection must wait."""
+    # ------------------------------------------------------------------ main loop
+    cdef int process(self) except -1:
+        """Parse, start and respond to requests until input runs out or the connection must wait."""
         if self.busy or self.transport is None:
             return 0
         self.busy = True
         try:
-            self.settle()
+            self.run_pipeline()
             while self.feed_slice():
-                self.settle()
-            self.steer()
+                self.run_pipeline()
+            self.update_reading()
         except Exception:
-            if not self.transport.is_closing():     # else it broke under a write
-                logger.exception("a fault of dengine's own on an HTTP connection: it is dropped")
+            if not self.transport.is_closing():     # otherwise it broke during a write
+                logger.exception("internal error on an HTTP connection; closing it")
             self.server.out.size = 0
             self.reader.phase = LEAVING
             self.transport.abort()
@@ -340,10 +343,10 @@ cdef class Connection(Listener):
         return 0
 
     cdef bint must_wait(self) noexcept:
-        return self.paused or self.depth >= self.server.max_pipeline or self.held > HELD
+        return self.paused or self.depth >= self.server.max_pipeline or self.buffered > MAX_BUFFERED
 
     cdef int feed_slice(self) except -1:
-        """Parses the next slice; 0: there is none, or it must wait."""
+        """Parse the next slice of input. Return 0 if there is none or the connection must wait."""
         cdef object data = self.tail
         cdef size_t n
         cdef uint8_t problem, phase = self.reader.phase
@@ -353,8 +356,8 @@ cdef class Connection(Listener):
         n = PyBytes_GET_SIZE(<bytes>data) - self.tail_at
         if likely(n <= SLICE and self.tail_at == 0):
             self.tail = None
-        elif self.server.spent > TURN:
-            self.server.mark(self)          # others are served first
+        elif self.server.spent > LOOP_BUDGET:
+            self.server.mark_dirty(self)        # yield to other connections
             return 0
         else:
             n = min(n, <size_t>SLICE)
@@ -362,55 +365,56 @@ cdef class Connection(Listener):
             self.tail_at += n
             if self.tail_at == <size_t>PyBytes_GET_SIZE(self.tail):
                 self.tail = None
-        problem = self.reader.take(data, n)
+        problem = self.reader.parse(data, n)
         if unlikely(self.tail is not None):
-            self.server.spent += n + <size_t>(self.reader.events - events) * EVENT
+            self.server.spent += n + <size_t>(self.reader.events - events) * CALLBACK_COST
         if unlikely(problem):
             if self.reader.phase < ENDED:
-                self.refuse(problem)
+                self.reject(problem)
             else:
                 self.lingers = True
         elif self.reader.phase != phase and not (self.reader.phase == BODY and phase == HEAD):
             self.since = self.server.sweeps
         return 1
 
-    cdef int settle(self) except -1:
+    cdef int run_pipeline(self) except -1:
         while True:
             if self.first is not None:
                 self.begin()
             if not self.flush():
                 return 0
 
-    cdef int steer(self) except -1:
-        """Reads from the socket, or not; ends the connection when all is answered."""
+    cdef int update_reading(self) except -1:
+        """Pause or resume reading, and close the connection once its last response is written."""
         cdef bint read
         if self.first is None and not self.paused:
             if unlikely(self.reader.phase == ENDED
-                        or self.server.over and self.reader.phase == IDLE and self.tail is None):
-                return self.leave()
+                        or self.server.grace_over and self.reader.phase == IDLE
+                        and self.tail is None):
+                return self.close_gracefully()
         if self.reader.phase >= ENDED:
-            read = True                     # into the void
+            read = True                     # input is discarded
         elif self.reading:
             read = not self.must_wait() and self.tail is None
         else:
-            read = (not self.paused and self.held <= HELD and self.tail is None
+            read = (not self.paused and self.buffered <= MAX_BUFFERED and self.tail is None
                     and self.depth <= self.server.max_pipeline // 2)
         if read != self.reading:
             self.reading = read
             if read:
-                self.behind |= self.server.sweeps - self.deaf > 2
+                self.backlogged |= self.server.sweeps - self.read_paused_at > 2
                 self.since = self.server.sweeps
                 self.transport.resume_reading()
             else:
-                self.deaf = self.server.sweeps
+                self.read_paused_at = self.server.sweeps
                 self.transport.pause_reading()
         return 0
 
-    cdef int leave(self) except -1:
-        """All is written. Lingers where a close with unread input would destroy the answer."""
+    cdef int close_gracefully(self) except -1:
+        """Close after the last response. Linger if unread input could make the peer lose it."""
         self.reader.phase = LEAVING
         self.since = self.server.sweeps
-        if self.lingers and not self.secure:    # TLS takes leave in a way of its own
+        if self.lingers and not self.secure:    # TLS has its own shutdown
             if not self.reading:
                 self.transport.resume_reading()
             self.transport.write_eof()
@@ -419,7 +423,7 @@ cdef class Connection(Listener):
         return 0
 
     # ------------------------------------------------------------------ requests
-    cdef int asked(self) except -1:
+    cdef int on_request(self) except -1:
         cdef Request *r = &self.reader.request
         cdef bytes command
         cdef Slot slot
@@ -427,22 +431,22 @@ cdef class Connection(Listener):
         if likely(r.kind == GET_KEY and not r.problem):
             return self.read(self.reader.key)
         if unlikely(r.handled and not r.problem):
-            return self.hand_over()
+            return self.queue_handler()
         command = self.reader.command()
         if command is None:
-            return self.give_problem(r.problem)
+            return self.queue_problem(r.problem)
         slot = self.add(QUEUED)
         slot.op = PyBytes_AS_STRING(command)[0] & ~KEYED
         slot.command = command
         slot.fenced = r.fenced
         if unlikely(self.server.guard is not None):
             slot.key = self.reader.key
-        self.held += PyBytes_GET_SIZE(command)
-        self.reader.arriving[0] += PyBytes_GET_SIZE(command)
+        self.buffered += PyBytes_GET_SIZE(command)
+        self.reader.pending_bytes[0] += PyBytes_GET_SIZE(command)
         return 0
 
-    cdef int proceed(self) except -1:
-        return self.give(b"HTTP/1.1 100 Continue\r\n\r\n")
+    cdef int send_continue(self) except -1:
+        return self.queue_response(b"HTTP/1.1 100 Continue\r\n\r\n")
 
     cdef int read(self, bytes key) except -1:
         cdef Request *r = &self.reader.request
@@ -450,8 +454,8 @@ cdef class Connection(Listener):
         cdef tuple conditions = None
         if unlikely(self.reader.match is not None or self.reader.none_match is not None):
             conditions = self.reader.match, self.reader.none_match
-        if (likely(self.first is None and not self.paused and self.server.out.size <= HELD)
-                and self.read_now(key, r.policy, r.shape, conditions, self.reader.head)):
+        if (likely(self.first is None and not self.paused and self.server.out.size <= MAX_BUFFERED)
+            and self.read_now(key, r.policy, r.shape, conditions, self.reader.head)):
             return 0
         slot = self.add(QUEUED)
         slot.op = GET
@@ -462,7 +466,7 @@ cdef class Connection(Listener):
 
     cdef int read_now(self, bytes key, uint8_t policy, Shape shape, tuple conditions,
                       tuple head) except -1:
-        """Puts the answer to `out` if this policy needs no waiting, also after the copy."""
+        """Write the response to `out` if the read is allowed both before and after copying it."""
         cdef HttpServer server = self.server
         cdef Out *out = &server.out
         cdef size_t before = out.size
@@ -472,9 +476,9 @@ cdef class Connection(Listener):
             return False
         item = server.core.kv.get(PyBytes_AS_STRING(key), <uint32_t>PyBytes_GET_SIZE(key))
         if unlikely(item != NULL and item.value_size > LARGE):
-            return False                    # in its turn: see `finish`
+            return False                    # streamed later; see `finish`
         if unlikely(conditions is not None) and item != NULL:
-            problem = put_unmet(out, shape, conditions, server.core.kv.revision, item)
+            problem = put_conditional(out, shape, conditions, server.core.kv.revision, item)
         if likely(problem == NONE):
             problem = put_outcome(out, shape, GET, MISSING if item == NULL else OK,
                                   server.core.kv.revision, item)
@@ -484,50 +488,50 @@ cdef class Connection(Listener):
         server.counts[<int>GET_KEY][problem] += 1
         count_at_once(&server.core.results.reads)
         if unlikely(head is not None):
-            self.ended(head, title(problem), 0)
+            self.record_trace(head, title(problem), 0)
         return True
 
-    cdef int hand_over(self) except -1:
-        """A handler answers the request being read, in its turn."""
+    cdef int queue_handler(self) except -1:
+        """Queue the current request for a Python handler."""
         cdef HttpServer server = self.server
-        cdef Reply reply = Reply.__new__(Reply)
+        cdef ResponseWriter writer = ResponseWriter.__new__(ResponseWriter)
         cdef Slot slot
-        reply.old = self.reader.parser.get_http_version() == "1.0"
-        if reply.old:
+        writer.is_http10 = self.reader.parser.get_http_version() == "1.0"
+        if writer.is_http10:
             self.reader.request.shape.persistence = CLOSE
             self.reader.phase = ENDED
-        reply.respond = self.reader.respond
-        reply.asker = self.reader.asker
-        reply.holder = EVERYBODY if server.guard is None else reply.asker.who()
-        reply.authorization = reply.asker.authorization
-        reply.records = reply.asker.records
-        reply.body = b"" if self.reader.body is None else bytes(self.reader.body)
-        slot = reply.slot = self.add(QUEUED)
-        slot.reply = reply
+        writer.respond = self.reader.respond
+        writer.auth = self.reader.auth
+        writer.caller = UNRESTRICTED if server.guard is None else writer.auth.current_caller()
+        writer.authorization = writer.auth.authorization
+        writer.records = writer.auth.records
+        writer.body = b"" if self.reader.body is None else bytes(self.reader.body)
+        slot = writer.slot = self.add(QUEUED)
+        slot.writer = writer
         slot.op = HANDLED
-        slot.command = reply.body
-        self.held += PyBytes_GET_SIZE(slot.command)
-        self.reader.arriving[0] += PyBytes_GET_SIZE(slot.command)
+        slot.command = writer.body
+        self.buffered += PyBytes_GET_SIZE(slot.command)
+        self.reader.pending_bytes[0] += PyBytes_GET_SIZE(slot.command)
         return 0
 
-    cdef int give_problem(self, int problem) except -1:
-        """Answers the request being read with a problem."""
+    cdef int queue_problem(self, int problem) except -1:
+        """Respond to the current request with a problem."""
         cdef HttpServer server = self.server
         cdef size_t before = server.out.size
-        server.put_refusal(self.reader.request.shape, problem, self.reader.detail)
+        server.put_error(self.reader.request.shape, problem, self.reader.detail)
         server.counts[self.reader.request.kind][problem] += 1
         if unlikely(self.reader.head is not None):
-            self.ended(self.reader.head, title(problem), 0)
+            self.record_trace(self.reader.head, title(problem), 0)
         if self.first is not None:
-            self.give(cut(&server.out, before))
+            self.queue_response(pop_since(&server.out, before))
         return 0
 
-    cdef int refuse(self, int problem) except -1:
-        """The last answer: what follows is not parsed."""
+    cdef int reject(self, int problem) except -1:
+        """Send a final error response and stop parsing."""
         self.reader.end(problem)
         self.lingers = True
         self.tail = None
-        return self.give_problem(problem)
+        return self.queue_problem(problem)
 
     # ------------------------------------------------------------------ the queue
     cdef Slot add(self, uint8_t state):
@@ -537,11 +541,11 @@ cdef class Connection(Listener):
         slot.shape = self.reader.request.shape
         slot.state = state
         if unlikely(self.server.guard is not None):
-            slot.authorization = self.reader.asker.authorization
-            slot.records = self.reader.asker.records
+            slot.authorization = self.reader.auth.authorization
+            slot.records = self.reader.auth.records
         if unlikely(self.reader.head is not None and state == QUEUED):
             slot.head = self.reader.head
-            self.look_at_origin()
+            self.record_origin()
         if self.last is None:
             self.first = slot
         else:
@@ -550,22 +554,22 @@ cdef class Connection(Listener):
         self.depth += 1
         return slot
 
-    cdef int give(self, bytes answer) except -1:
-        """An answer that is known already, after those before it."""
+    cdef int queue_response(self, bytes response) except -1:
+        """Queue a ready-made response behind the earlier ones."""
         if self.first is None:
-            return put(&self.server.out, PyBytes_AS_STRING(answer), PyBytes_GET_SIZE(answer))
-        self.add(DONE).answer = answer
-        self.held += PyBytes_GET_SIZE(answer)
+            return put(&self.server.out, PyBytes_AS_STRING(response), PyBytes_GET_SIZE(response))
+        self.add(DONE).response = response
+        self.buffered += PyBytes_GET_SIZE(response)
         return 0
 
     cdef int begin(self) except -1:
-        """Begins what may begin: the first, and the reads behind it."""
+        """Start the requests that ordering allows: the first, and any reads directly behind it."""
         cdef Slot slot = self.first
         while slot is not None and not self.paused:
             if slot.state == QUEUED:
-                if slot is not self.first and (slot.op != GET or self.held > HELD):
+                if slot is not self.first and (slot.op != GET or self.buffered > MAX_BUFFERED):
                     return 0
-                if likely(self.server.guard is None) or self.admits(slot):
+                if likely(self.server.guard is None) or self.may_start(slot):
                     self.start(slot)
             if slot.op != GET and slot.state != DONE:
                 return 0
@@ -577,18 +581,18 @@ cdef class Connection(Listener):
         cdef size_t before = server.out.size
         if slot.op == GET and self.read_now(
                 slot.key, slot.policy, slot.shape, slot.conditions, slot.head):
-            slot.answer = cut(&server.out, before)
+            slot.response = pop_since(&server.out, before)
             slot.state = DONE
-            self.held += PyBytes_GET_SIZE(slot.answer)
+            self.buffered += PyBytes_GET_SIZE(slot.response)
             return 0
         cdef uint64_t now = now_us()
         slot.begun_us = now
         slot.deadline_us = now + server.request_timeout_us
         slot.state = RUNNING
         if slot.op != GET:
-            self.reader.arriving[0] -= PyBytes_GET_SIZE(slot.command)
+            self.reader.pending_bytes[0] -= PyBytes_GET_SIZE(slot.command)
             if unlikely(slot.op == HANDLED):
-                return slot.reply.begin(server.loop)
+                return slot.writer.begin(server.loop)
             if PyBytes_AS_STRING(slot.command)[0] & KEYED:
                 slot.deadline_us = self.deadline(slot)
                 if unlikely(slot.deadline_us <= now):
@@ -596,164 +600,166 @@ cdef class Connection(Listener):
         try:
             server.turn.submit(slot)
         except Exception as error:
-            logger.error("a request was not taken: %s", error)
+            logger.error("could not submit a request: %s", error)
             self.finish(slot, STOPPED, 0)
         return 0
 
-    cdef bint admits(self, Slot slot) except -1:
+    cdef bint may_start(self, Slot slot) except -1:
         cdef int problem
-        if slot.op == HANDLED:                  # http/admission decides
+        if slot.op == HANDLED:                  # checked in _server/http/admission.py
             return True
-        if slot.op != GET and not self.server.guard.sure:
-            self.server.make_sure(self)
+        if slot.op != GET and not self.server.guard.is_current:
+            self.server.await_probe(self)
             return False
-        problem = self.fault_of(slot)
+        problem = self.reauthorize(slot)
         if problem:
             if slot.op != GET:
-                self.reader.arriving[0] -= PyBytes_GET_SIZE(slot.command)
+                self.reader.pending_bytes[0] -= PyBytes_GET_SIZE(slot.command)
             self.deny(slot, problem)
         return problem == NONE
 
-    cdef int fault_of(self, Slot slot) except -1:
-        """The tokens may have changed since the head of the request came."""
+    cdef int reauthorize(self, Slot slot) except -1:
+        """The tokens may have changed since the request's head was parsed."""
         cdef Guard guard = self.server.guard
-        cdef Holder holder
+        cdef Caller caller
         if slot.records is guard.turn.core.machine.tokens.records:
             return NONE
         slot.records = guard.turn.core.machine.tokens.records
-        holder = guard.ask(slot.authorization, self.reader.asker.certificate)
-        if not holder.name:
+        caller = guard.authenticate(slot.authorization, self.reader.auth.certificate)
+        if not caller.name:
             return NO_TOKEN
-        return NONE if holder.may(READ if slot.op == GET else WRITE, slot.key) else FORBIDDEN
+        return NONE if caller.may(READ if slot.op == GET else WRITE, slot.key) else FORBIDDEN
 
     cdef int deny(self, Slot slot, int problem) except -1:
         cdef Out *out = &self.server.out
         cdef size_t before = out.size
-        cdef Holder holder
+        cdef Caller caller
         if problem == FORBIDDEN:
-            holder = self.server.guard.ask(slot.authorization, self.reader.asker.certificate)
+            caller = self.server.guard.authenticate(slot.authorization,
+                                                    self.reader.auth.certificate)
             put_detailed(out, slot.shape, problem,
-                         holder.denial(READ if slot.op == GET else WRITE, slot.key, None, None))
+                         caller.denial(READ if slot.op == GET else WRITE, slot.key, None, None))
         else:
             put_problem(out, slot.shape, problem, 0)
-        return self.conclude(slot, problem, before)
+        return self.complete(slot, problem, before)
 
     cdef uint64_t deadline(self, Slot slot) noexcept:
-        """Of a write under an Idempotency-Key. It may be a copy that was given up long ago: it must
-        be proposed before the result of another one is forgotten (dengine/_server/http/idempotency.py)."""
+        """Return the deadline for a write with an Idempotency-Key. It may be an attempt that was
+        abandoned long ago, so it must be proposed while the result of any other attempt is still
+        retained (see dengine/_server/http/idempotency.py)."""
         cdef HttpServer server = self.server
         return min(slot.deadline_us,
-                   server.began_us + self.heard * server.sweep_us + server.late_us)
+                   server.began_us + self.sent_after * server.sweep_us + server.late_us)
 
-    cdef int wind_down(self) except -1:
-        """The node stops: the last answer says so, and a client with nothing under way has some
-        time for one more request."""
+    cdef int begin_shutdown(self) except -1:
+        """Prepare for shutdown: mark the last response with Connection: close. An idle client gets
+        a grace period for one more request."""
         if self.reader.phase == BODY:
             self.reader.request.shape.persistence = CLOSE
         elif (self.reader.phase == IDLE and self.tail is None and self.last is not None
-                and (self.last.state != DONE or self.last.large is not None
-                     and not self.last.large.begun)):
+              and (self.last.state != DONE or self.last.large is not None
+                   and not self.last.large.started)):
             self.last.shape.persistence = CLOSE
             self.reader.phase = ENDED
-        if self.first is not None and self.first.reply is not None:
-            self.first.reply.stop()
-        self.give_up()
-        return self.work()
+        if self.first is not None and self.first.writer is not None:
+            self.first.writer.stop()
+        self.fail_queued_writes()
+        return self.process()
 
-    cdef int give_up(self) except -1:
-        """Writes that were not begun never will be."""
+    cdef int fail_queued_writes(self) except -1:
+        """Fail the writes that have not started."""
         cdef Slot slot = self.first
         while slot is not None:
             if slot.state == QUEUED and slot.op != GET:
-                self.reader.arriving[0] -= PyBytes_GET_SIZE(slot.command)
-                if slot.reply is not None:
+                self.reader.pending_bytes[0] -= PyBytes_GET_SIZE(slot.command)
+                if slot.writer is not None:
                     abandon(slot)
                 self.finish(slot, STOPPED, 0)
             slot = slot.next
         return 0
 
-    cdef int answered(self, Slot slot, bytes last) except -1:
-        """A handler has done, but for these last bytes of its answer."""
-        slot.reply.slot = None
-        slot.reply = None
-        self.held += PyBytes_GET_SIZE(last) - PyBytes_GET_SIZE(slot.command)
+    cdef int handler_done(self, Slot slot, bytes last) except -1:
+        """Complete a handler's slot with the last bytes of its response."""
+        slot.writer.slot = None
+        slot.writer = None
+        self.buffered += PyBytes_GET_SIZE(last) - PyBytes_GET_SIZE(slot.command)
         slot.command = None
-        slot.answer = last
+        slot.response = last
         slot.state = DONE
-        return self.server.mark(self)
+        return self.server.mark_dirty(self)
 
     cdef int finish(self, Slot slot, int status, uint64_t revision) except -1:
-        """Builds the answer; or reads again later what would not be kept within HELD."""
+        """Build the response, or requeue a read whose response would exceed MAX_BUFFERED."""
         cdef HttpServer server = self.server
         cdef Out *out = &server.out
         cdef size_t before = out.size
         cdef const Item *item = NULL
         cdef int problem = NONE
         cdef str what
-        if slot.op == GET and slot is not self.first and self.held > HELD:
+        if slot.op == GET and slot is not self.first and self.buffered > MAX_BUFFERED:
             slot.state = QUEUED
             return 0
         if unlikely(server.guard is not None) and slot.op == GET and status == OK:
-            problem = self.fault_of(slot)
+            problem = self.reauthorize(slot)
             if problem:
                 return self.deny(slot, problem)
-        if slot.op == GET and status == OK:     # it may read now
+        if slot.op == GET and status == OK:     # the read is now allowed
             item = server.core.kv.get(PyBytes_AS_STRING(slot.key),
                                       <uint32_t>PyBytes_GET_SIZE(slot.key))
             status = MISSING if item == NULL else OK
             revision = server.core.kv.revision
         if unlikely(slot.conditions is not None) and item != NULL:
-            problem = put_unmet(out, slot.shape, slot.conditions, revision, item)
+            problem = put_conditional(out, slot.shape, slot.conditions, revision, item)
         if unlikely(problem):
             pass
-        elif unlikely(item != NULL and item.value_size > LARGE and not slot.shape.bare):
+        elif unlikely(item != NULL and item.value_size > LARGE and not slot.shape.head_only):
             slot.large = large(item, revision)
-            self.held += item.value_size
+            self.buffered += item.value_size
         elif unlikely(status == NOT_UPGRADED) and (what := server.core.words(status)):
-            problem = put_told(out, slot.shape, status, what)
+            problem = put_explained(out, slot.shape, status, what)
         else:
             problem = put_outcome(out, slot.shape, slot.op, status, revision, item)
-        return self.conclude(slot, problem, before)
+        return self.complete(slot, problem, before)
 
-    cdef int conclude(self, Slot slot, int problem, size_t before) except -1:
+    cdef int complete(self, Slot slot, int problem, size_t before) except -1:
         self.server.counts[slot.kind][problem] += 1
         if unlikely(slot.head is not None):
-            self.ended(slot.head, title(problem),
-                       now_us() - slot.begun_us if slot.op != GET and slot.begun_us else 0)
+            self.record_trace(slot.head, title(problem),
+                              now_us() - slot.begun_us if slot.op != GET and slot.begun_us else 0)
         if slot.command is not None:
-            self.held -= PyBytes_GET_SIZE(slot.command)
+            self.buffered -= PyBytes_GET_SIZE(slot.command)
             slot.command = None
-        slot.answer = cut(&self.server.out, before)
+        slot.response = pop_since(&self.server.out, before)
         slot.state = DONE
-        self.held += PyBytes_GET_SIZE(slot.answer)
+        self.buffered += PyBytes_GET_SIZE(slot.response)
         return 0
 
     cdef int flush(self) except -1:
-        """Writes the answers that are next, in one piece of about HELD; 0: there was none."""
+        """Write up to about MAX_BUFFERED of ready responses at once. Return 0 if none is ready."""
         cdef Out *out = &self.server.out
-        cdef bytes answer = None            # alone: not copied
+        cdef bytes response = None          # a single response is not copied
         cdef Slot slot
         while not self.paused and self.first is not None and self.first.state == DONE:
-            if answer is not None:
-                put(out, PyBytes_AS_STRING(answer), PyBytes_GET_SIZE(answer))
-                answer = None
-            if out.size > HELD:
+            if response is not None:
+                put(out, PyBytes_AS_STRING(response), PyBytes_GET_SIZE(response))
+                response = None
+            if out.size > MAX_BUFFERED:
                 break
             if unlikely(self.first.large is not None):
-                if self.pour(self.first):
+                if self.stream_large(self.first):
                     break
                 continue
             slot = self.drop_first()
-            answer = slot.answer
-            self.held -= PyBytes_GET_SIZE(answer)
+            response = slot.response
+            self.buffered -= PyBytes_GET_SIZE(response)
         if out.size:
-            if answer is not None:
-                put(out, PyBytes_AS_STRING(answer), PyBytes_GET_SIZE(answer))
-            answer = cut(out, 0)
-        if answer is None:
+            if response is not None:
+                put(out, PyBytes_AS_STRING(response), PyBytes_GET_SIZE(response))
+            response = pop_since(out, 0)
+        if response is None:
             return 0
         self.since = self.server.sweeps
-        self.transport.write(answer)
+        self.transport.write(response)
         return 1
 
     cdef Slot drop_first(self):
@@ -765,87 +771,88 @@ cdef class Connection(Listener):
             self.last = None
         return slot
 
-    cdef int pour(self, Slot slot) except -1:
-        """Puts the next piece of a large value to `out`; 1: there is more, now or later."""
+    cdef int stream_large(self, Slot slot) except -1:
+        """Write the next piece of a large value to `out`. Return 1 if more remains."""
         cdef HttpServer server = self.server
         cdef size_t before = server.out.size
         cdef bint more
-        if server.spent > TURN:
-            server.mark(self)               # others are served first
+        if server.spent > LOOP_BUDGET:
+            server.mark_dirty(self)             # yield to other connections
             return 1
-        if not slot.large.begun:
-            server.spent += slot.large.item.value_size // 4         # read once for its length
+        if not slot.large.started:
+            server.spent += slot.large.item.value_size // 4         # scanned once for its length
         more = slot.large.put_next(&server.out, slot.shape)
         server.spent += server.out.size - before
         if not more:
-            self.held -= slot.large.item.value_size
+            self.buffered -= slot.large.item.value_size
             self.drop_first()
         return more
 
     # ------------------------------------------------------------------ traces
-    cdef int look_at_origin(self) except -1:
-        """While there is a client: later nobody knows."""
+    cdef int record_origin(self) except -1:
+        """Record the peer's address while the transport is still available."""
         if self.origin is None:
             self.origin = (self.transport.get_extra_info("peername"),
                            self.transport.get_extra_info("ssl_object") is not None)
         return 0
 
-    cdef int ended(self, tuple head, tuple what, uint64_t waited_us) except -1:
-        """A request came to this (status, code). Whoever traces requests is told of it soon, when
-        the answer was sent."""
+    cdef int record_trace(self, tuple head, tuple what, uint64_t waited_us) except -1:
+        """Queue a completed request with its (status, code) for the tracer, which is called after
+        the response has been sent."""
         cdef HttpServer server = self.server
-        self.look_at_origin()
+        self.record_origin()
         if not server.traces:
-            server.loop.call_soon(server.tell_traces)
+            server.loop.call_soon(server.flush_traces)
         server.traces.append((*head, time_ns(), *what, waited_us, *self.origin))
         return 0
 
-    # ------------------------------------------------------------------ time
-    cdef size_t lacking(self) except? 0:
-        """Bytes written that the peer's kernel has not confirmed."""
+    # ------------------------------------------------------------------ timeouts
+    cdef size_t unacked_bytes(self) except? 0:
+        """Return the bytes written that the peer's kernel has not acknowledged."""
         cdef int queued = 0
         ioctl(self.transport.get_extra_info("socket").fileno(), SIOCOUTQ, &queued)
         return <size_t>self.transport.get_write_buffer_size() + queued
 
     cdef int sweep(self) except -1:
-        """Acts on what took too long. Nothing does while an answer is owed by the node."""
+        """Enforce timeouts. None applies while the node still owes a response."""
         cdef HttpServer server = self.server
         cdef uint64_t waited = server.sweeps - self.since
-        cdef bint soon = not self.paused and self.reader.phase in (HEAD, BODY, LEAVING)
+        cdef bint short_timeout = not self.paused and self.reader.phase in (HEAD, BODY, LEAVING)
         if unlikely(server.guard is not None and self.transport is not None
-                    and self.first is not None and self.first.reply is not None):
-            self.first.reply.look_at_rights()
+                    and self.first is not None and self.first.writer is not None):
+            self.first.writer.check_permissions()
         if self.transport is None or self.reader.phase == ENDED and not self.paused:
             return 0
-        if server.brief and self.reader.phase < ENDED:
-            if server.sweeps - self.heard > server.idle_sweeps:
+        if server.single_request and self.reader.phase < ENDED:
+            if server.sweeps - self.sent_after > server.idle_sweeps:
                 self.transport.abort()
             return 0
-        if waited <= (server.header_sweeps if soon else server.stalled_sweeps if self.paused
-                      else server.idle_sweeps):
+        if waited <= (server.header_sweeps if short_timeout
+                      else server.stalled_sweeps if self.paused else server.idle_sweeps):
             return 0
-        if self.paused and self.lacking() < self.unsent:
-            self.unsent = self.lacking()
-            self.since = server.sweeps      # slow, but it reads
+        if self.paused and self.unacked_bytes() < self.unsent:
+            self.unsent = self.unacked_bytes()
+            self.since = server.sweeps      # slow, but still reading
         elif self.paused or self.reader.phase == LEAVING:
             self.transport.abort()
         elif self.first is not None:
             return 0
         elif self.reader.phase == IDLE:
-            self.leave()
+            self.close_gracefully()
         else:
-            self.refuse(TIMED_OUT)
-            self.work()
+            self.reject(TIMED_OUT)
+            self.process()
         return 0
 
 
-cdef int put_unmet(Out *out, Shape shape, tuple conditions, uint64_t revision,
-                   const Item *item) except -1:
-    """The answer to a read whose conditions say that its key's value is not sent; returns the
-    Problem, NONE where it is sent."""
-    cdef int problem = weigh(conditions[0], conditions[1], item.mod_revision, shape.raw)
+cdef int put_conditional(Out *out, Shape shape, tuple conditions, uint64_t revision,
+                         const Item *item) except -1:
+    """Write the 304 or 412 for a conditional read and return its Problem. Return NONE if the value
+    should be sent."""
+    cdef int problem = check_preconditions(conditions[0], conditions[1], item.mod_revision,
+                                           shape.raw)
     if problem == NOT_CHANGED:
-        put_not_changed(out, shape, item, revision)
+        put_not_modified(out, shape, item, revision)
     elif problem == CONFLICTED:
         put_problem(out, shape, problem, item.mod_revision)
     return problem
@@ -855,7 +862,7 @@ cdef int put_unmet(Out *out, Shape shape, tuple conditions, uint64_t revision,
 @cython.final
 cdef class HttpServer:
     def __init__(
-            self, Turn turn, *, object find=None, bint brief=False, int default_policy=0,
+            self, Turn turn, *, object find=None, bint single_request=False, int default_policy=0,
             uint64_t request_timeout_us=5000000, uint64_t idle_timeout_ms=60000,
             uint64_t header_timeout_ms=10000, uint64_t stalled_timeout_ms=0,
             uint32_t max_connections=1024, uint32_t max_pipeline=64, uint32_t max_headers=64,
@@ -866,22 +873,22 @@ cdef class HttpServer:
             Guard guard=None, object trace=None):
         cdef uint64_t sweep_ms = max(
             <uint64_t>10, min(<uint64_t>1000, header_timeout_ms // 8, idle_timeout_ms // 8))
-        if guard is not None:                   # a token that is revoked ends its watches soon
+        if guard is not None:                   # end watches soon after a token is revoked
             sweep_ms = min(sweep_ms, <uint64_t>250)
         self.turn = turn
         self.core = None if turn is None else turn.core
         self.find = find
-        self.brief = brief
+        self.single_request = single_request
         self.handled = Counter()
         self.loop = asyncio.get_running_loop()
         self.open = {}
         self.dirty = []
-        self.doubtful = []
+        self.awaiting_probe = []
         self.limits = Limits(
             max_line_bytes, max_header_bytes, max_headers, max_body_bytes,
             max(waiting_bytes, max_body_bytes),
             min(max_key_bytes, <size_t>MAX_KEY), min(max_value_bytes, <size_t>MAX_VALUE),
-            default_policy, brief, turn is not None, trace is not None)
+            default_policy, single_request, turn is not None, trace is not None)
         self.trace = trace
         self.traces = []
         self.request_timeout_us = request_timeout_us
@@ -910,7 +917,7 @@ cdef class HttpServer:
     def sockets(self) -> list:
         cdef Connection connection
         return [connection.transport.get_extra_info("socket") for connection in self.open
-                if not connection.transport.is_closing()]      # else its number may be another's
+                if not connection.transport.is_closing()]       # else its fd may have been reused
 
     def requests(self) -> dict:
         found = Counter({("other", *what): count for what, count in self.handled.items()})
@@ -920,47 +927,47 @@ cdef class HttpServer:
                     found[(name, *title(problem))] += count
         return dict(found)
 
-    def tell_traces(self):
-        """To whoever traces requests."""
+    def flush_traces(self):
+        """Pass the pending batch to the tracer."""
         traces, self.traces = self.traces, []
         self.trace(traces)
 
     def drain(self):
         cdef Connection connection
-        if self.empty is None:
-            self.limits.last = True
-            self.empty = self.loop.create_future()
+        if self.drained is None:
+            self.limits.close_after = True
+            self.drained = self.loop.create_future()
             self.grace = self.loop.call_later(self.grace_s, self.end_grace)
             for connection in list(self.open):
-                connection.wind_down()
+                connection.begin_shutdown()
             if not self.open:
-                self.empty.set_result(None)
-        return self.empty
+                self.drained.set_result(None)
+        return self.drained
 
     def end_grace(self):
         cdef Connection connection
-        self.over = True
+        self.grace_over = True
         for connection in list(self.open):
-            connection.work()
+            connection.process()
 
     def close(self):
         cdef Connection connection
         self.drain()
         self.grace.cancel()
-        self.over = True
+        self.grace_over = True
         for connection in list(self.open):
             connection.transport.abort()
 
-    cdef int put_refusal(self, Shape shape, int problem, str detail) except -1:
-        """`detail`: None is that of the table of outcomes."""
-        if self.reword is not None:
-            return put_reworded(&self.out, shape, problem, detail, self.reword)
+    cdef int put_error(self, Shape shape, int problem, str detail) except -1:
+        """Write a problem. A `detail` of None selects the default from the outcome table."""
+        if self.translate is not None:
+            return put_translated(&self.out, shape, problem, detail, self.translate)
         if detail is not None:
             return put_detailed(&self.out, shape, problem, detail)
         return put_problem(&self.out, shape, problem, 0)
 
-    cdef int make_room(self) except -1:
-        """For a new connection, by dropping the oldest one that has asked nothing yet."""
+    cdef int evict_oldest(self) except -1:
+        """At the connection limit, drop the oldest connection without a complete request."""
         cdef Connection connection
         if len(self.open) > self.max_connections:
             for connection in self.open:
@@ -969,16 +976,16 @@ cdef class HttpServer:
                     break
         return 0
 
-    cdef int make_sure(self, Connection connection) except -1:
-        """By a linearizable read, for all who wait."""
+    cdef int await_probe(self, Connection connection) except -1:
+        """Make the connection wait for a shared linearizable read that refreshes the tokens."""
         cdef Probe probe
         if not connection.waits_for_probe:
             connection.waits_for_probe = True
-            self.doubtful.append(connection)
+            self.awaiting_probe.append(connection)
         if self.probe is None:
             probe = self.probe = Probe.__new__(Probe)
             probe.server = self
-            probe.doubts = self.guard.doubts
+            probe.epoch = self.guard.epoch
             probe.op = GET
             probe.policy = LINEARIZABLE
             probe.key = b"\0"
@@ -986,25 +993,25 @@ cdef class HttpServer:
             self.turn.submit(probe)
         return 0
 
-    cdef int proved(self, Probe probe, bint good) except -1:
+    cdef int probe_done(self, Probe probe, bint succeeded) except -1:
         cdef Connection connection
         cdef Slot slot
-        cdef list waiting = self.doubtful
-        self.doubtful = []
+        cdef list waiting = self.awaiting_probe
+        self.awaiting_probe = []
         self.probe = None
-        if good:
-            self.guard.confirm(probe.doubts)
+        if succeeded:
+            self.guard.confirm(probe.epoch)
         for connection in waiting:
             connection.waits_for_probe = False
             slot = connection.first
-            if not good and slot is not None and slot.state == QUEUED and slot.reply is None:
-                connection.reader.arriving[0] -= PyBytes_GET_SIZE(slot.command)
+            if not succeeded and slot is not None and slot.state == QUEUED and slot.writer is None:
+                connection.reader.pending_bytes[0] -= PyBytes_GET_SIZE(slot.command)
                 connection.finish(slot, NOT_PROPOSED, 0)
-            self.mark(connection)
+            self.mark_dirty(connection)
         return 0
 
-    cdef int mark(self, Connection connection) except -1:
-        """The connection has a new answer: all that have are worked on at once, soon."""
+    cdef int mark_dirty(self, Connection connection) except -1:
+        """Schedule the connection for the next flush, which handles all dirty connections."""
         if not connection.dirty:
             connection.dirty = True
             if not self.dirty:
@@ -1019,48 +1026,48 @@ cdef class HttpServer:
         self.dirty = []
         self.spent = 0
         for i in range(len(dirty)):
-            if unlikely(self.spent > TURN):
+            if unlikely(self.spent > LOOP_BUDGET):
                 if not self.dirty:
                     self.loop.call_soon(self.flush)
-                self.dirty = dirty[i:] + self.dirty         # those who had a piece come last
+                self.dirty = dirty[i:] + self.dirty         # those just served go last
                 return
             connection = dirty[i]
             connection.dirty = False
-            connection.work()
+            connection.process()
 
     cdef int forget(self, Connection connection) except -1:
         self.open.pop(connection, None)
-        if connection.lasts:
-            connection.lasts = False
-            self.lasting -= 1
-        if not self.open and self.empty is not None and not self.empty.done():
-            self.empty.set_result(None)
+        if connection.streaming:
+            connection.streaming = False
+            self.stream_count -= 1
+        if not self.open and self.drained is not None and not self.drained.done():
+            self.drained.set_result(None)
         return 0
 
     cdef int arm(self) except -1:
         if self.timer is None:
             refresh_date()
-            self.look_at_the_clock()
+            self.update_clock()
             self.timer = self.loop.call_later(self.sweep_us / 1e6, self.sweep)
         return 0
 
-    cdef size_t taken(self) except? 0:
-        return <size_t>len(self.open) - self.lasting
+    cdef size_t counted_connections(self) except? 0:
+        return <size_t>len(self.open) - self.stream_count
 
-    cdef int look_at_the_clock(self) noexcept:
-        """It may have stood still for longer than a sweep."""
+    cdef int update_clock(self) noexcept:
+        """Recompute `sweeps` from the clock, since the process may have been paused."""
         self.sweeps = (now_us() - self.began_us) // self.sweep_us
         return 0
 
     def sweep(self):
         cdef Connection connection
         self.timer = None
-        self.look_at_the_clock()
+        self.update_clock()
         for connection in list(self.open):
             try:
                 connection.sweep()
-            except Exception:                   # the others are looked at all the same
-                logger.exception("a fault of dengine's own on an HTTP connection: it is dropped")
+            except Exception:                   # keep sweeping the other connections
+                logger.exception("internal error on an HTTP connection; closing it")
                 connection.transport.abort()
         if self.open:
             self.arm()

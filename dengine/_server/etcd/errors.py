@@ -5,7 +5,7 @@ from http import HTTPStatus
 
 import msgspec
 
-from dengine._server.http.handler import Answer
+from dengine._server.http.handler import Response
 from dengine.errors import (
     AccessError,
     CompactedError,
@@ -20,13 +20,13 @@ from dengine.errors import (
 )
 
 UNKNOWN, INVALID, NOT_FOUND, DENIED, EXHAUSTED, PRECONDITION = 2, 3, 5, 7, 8, 9
-OUT_OF_RANGE, NOT_THERE, INTERNAL, UNAVAILABLE, UNAUTHENTICATED = 11, 12, 13, 14, 16
+OUT_OF_RANGE, UNIMPLEMENTED, INTERNAL, UNAVAILABLE, UNAUTHENTICATED = 11, 12, 13, 14, 16
 STATUS = {UNKNOWN: 500, INVALID: 400, NOT_FOUND: 404, DENIED: 403, EXHAUSTED: 429,
-          PRECONDITION: 400, OUT_OF_RANGE: 400, NOT_THERE: 501, INTERNAL: 500, UNAVAILABLE: 503,
+          PRECONDITION: 400, OUT_OF_RANGE: 400, UNIMPLEMENTED: 501, INTERNAL: 500, UNAVAILABLE: 503,
           UNAUTHENTICATED: 401}
 
 
-class Refused(Exception):
+class EtcdError(Exception):
     """An error with the gRPC code and message that etcd would return."""
 
     def __init__(self, code: int, message: str, detail: str = "") -> None:
@@ -35,13 +35,13 @@ class Refused(Exception):
         self.message = message
         self.detail = detail                    # information beyond etcd's fixed message
 
-    def answer(self) -> Answer:
-        return Answer(self.body(), status=STATUS[self.code], code=f"etcd_{self.code}")
+    def response(self) -> Response:
+        return Response(self.body(), status=STATUS[self.code], code=f"etcd_{self.code}")
 
     def body(self) -> bytes:
         """Return the JSON body. Some client versions read `error` and others `message`."""
-        said = {"error": self.message, "message": self.message, "code": self.code}
-        return msgspec.json.encode(said | {"detail": self.detail} if self.detail else said)
+        fields = {"error": self.message, "message": self.message, "code": self.code}
+        return msgspec.json.encode(fields | {"detail": self.detail} if self.detail else fields)
 
     def in_stream(self) -> bytes:
         """Return the error as a line of a streaming response that has already started."""
@@ -51,50 +51,51 @@ class Refused(Exception):
             "http_status": HTTPStatus(status).phrase}}) + b"\n"
 
 
-def reworded(status: int, detail: str) -> tuple[int, bytes]:
+def translate_problem(status: int, detail: str) -> tuple[int, bytes]:
     """Return the etcd-style status and body for a request that the HTTP server rejects."""
     code = {401: UNAUTHENTICATED, 403: DENIED, 408: UNAVAILABLE, 503: UNAVAILABLE}.get(
         status, INVALID)
     what = "request is too large: " if status == 413 else ""
-    return STATUS[code], Refused(code, f"etcdserver: {what}{detail[:1].lower()}{detail[1:]}").body()
+    message = f"etcdserver: {what}{detail[:1].lower()}{detail[1:]}"
+    return STATUS[code], EtcdError(code, message).body()
 
 
-def no_key() -> Refused:
-    return Refused(INVALID, "etcdserver: key is not provided")
+def no_key() -> EtcdError:
+    return EtcdError(INVALID, "etcdserver: key is not provided")
 
 
-def no_lease() -> Refused:
-    return Refused(NOT_FOUND, "etcdserver: requested lease not found")
+def no_lease() -> EtcdError:
+    return EtcdError(NOT_FOUND, "etcdserver: requested lease not found")
 
 
-def compacted() -> Refused:
-    return Refused(OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted")
+def compacted() -> EtcdError:
+    return EtcdError(OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted")
 
 
-def to_come() -> Refused:
-    return Refused(OUT_OF_RANGE, "etcdserver: mvcc: required revision is a future revision")
+def future_revision() -> EtcdError:
+    return EtcdError(OUT_OF_RANGE, "etcdserver: mvcc: required revision is a future revision")
 
 
-def refused(error: Error) -> Refused:
+def to_etcd_error(error: Error) -> EtcdError:
     """Convert a dengine error to the corresponding etcd error."""
     if isinstance(error, AccessError):
-        return Refused(DENIED, "etcdserver: permission denied", str(error))
+        return EtcdError(DENIED, "etcdserver: permission denied", str(error))
     if isinstance(error, LeaseLostError):
         return no_lease()
     if isinstance(error, CompactedError):
         return compacted()
     if isinstance(error, TooLargeError):
-        return Refused(INVALID, f"etcdserver: request is too large: {error}")
+        return EtcdError(INVALID, f"etcdserver: request is too large: {error}")
     if isinstance(error, NoSpaceError):
-        return Refused(EXHAUSTED, "etcdserver: mvcc: database space exceeded")
+        return EtcdError(EXHAUSTED, "etcdserver: mvcc: database space exceeded")
     if isinstance(error, OverloadedError):
-        return Refused(EXHAUSTED, "etcdserver: too many requests")
+        return EtcdError(EXHAUSTED, "etcdserver: too many requests")
     if isinstance(error, OutcomeUnknownError):
-        return Refused(UNAVAILABLE, "etcdserver: request timed out")
+        return EtcdError(UNAVAILABLE, "etcdserver: request timed out")
     if isinstance(error, (NotProposedError, UnavailableError)):
-        return Refused(UNAVAILABLE, "etcdserver: no leader")
+        return EtcdError(UNAVAILABLE, "etcdserver: no leader")
     if error.outcome == "NOT_UPGRADED":
-        return Refused(UNAVAILABLE, f"etcdserver: {error}")
+        return EtcdError(UNAVAILABLE, f"etcdserver: {error}")
     if error.outcome == "HAS_STOPPED" or not error.outcome:
-        return Refused(UNAVAILABLE, f"etcdserver: server stopped: {error}")
-    return Refused(INVALID, f"etcdserver: {error}")
+        return EtcdError(UNAVAILABLE, f"etcdserver: server stopped: {error}")
+    return EtcdError(INVALID, f"etcdserver: {error}")

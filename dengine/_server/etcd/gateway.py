@@ -22,37 +22,43 @@ from dengine._server.etcd.cluster import CLUSTER, SERVER, Members, Quorum
 from dengine._server.etcd.errors import (
     INTERNAL,
     INVALID,
-    NOT_THERE,
     PRECONDITION,
     UNAUTHENTICATED,
     UNAVAILABLE,
+    UNIMPLEMENTED,
     UNKNOWN,
-    Refused,
-    refused,
-    reworded,
+    EtcdError,
+    to_etcd_error,
+    translate_problem,
 )
 from dengine._server.etcd.kv import Keys, read_policy
 from dengine._server.etcd.leases import Leases
 from dengine._server.etcd.locks import Locks
-from dengine._server.etcd.messages import decoded, parted, pieces, read, written
-from dengine._server.etcd.permissions import permit_message, permit_watches
+from dengine._server.etcd.messages import (
+    decode_message,
+    encode_message,
+    pieces,
+    read,
+    split_documents,
+)
+from dengine._server.etcd.permissions import authorize_message, authorize_watches
 from dengine._server.etcd.watch import Watches
-from dengine._server.http.handler import Answer, Request, body_of, offload
+from dengine._server.http.handler import Request, Response, body_of, offload
 from dengine._server.http.routes import run
 from dengine.errors import Error
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Gate
-    from dengine._core.http.access import Holder
-    from dengine._core.http.server import Reply
+    from dengine._core.http.access import Caller
+    from dengine._core.http.server import ResponseWriter
     from dengine._server.http.admission import Admission
     from dengine._server.http.routes import Respond
     from dengine.config import Config
 
 TEXT = "text/plain; charset=utf-8"
 VERSIONS = ("/v3/", "/v3beta/")
-MANY = 1000                 # JSON documents read from one body
-WAITS = "/lock/lock"        # the path whose handler may block indefinitely
+MAX_DOCUMENTS = 1000                # JSON documents read from one body
+BLOCKING_PATH = "/lock/lock"        # the path whose handler may block indefinitely
 Handler = Callable[[Any], Awaitable[dict[str, Any]]]
 
 logger = logging.getLogger("dengine.http")
@@ -69,13 +75,13 @@ class Call(NamedTuple):
 class Gateway:
     """Finds request handlers for the gateway's HttpServer."""
 
-    reword = staticmethod(reworded)             # for the HttpServer
+    translate = staticmethod(translate_problem)             # for the HttpServer
 
-    def __init__(self, gate: Gate, node: Any, config: Config, most: int,
+    def __init__(self, gate: Gate, node: Any, config: Config, max_watches: int,
                  admission: Admission | None = None) -> None:
         self.gate = gate
         self.node = node
-        self.most = most
+        self.max_watches = max_watches
         self.admission = admission
         self.ids = int(node.status()["cluster_id"], 16), config.cluster.node_id
         quorum = Quorum(gate)
@@ -95,7 +101,7 @@ class Gateway:
             "lock/unlock": Call("Unlock", locks.unlock),
             "cluster/member/list": Call("MemberList", members.all),
             "maintenance/status": Call("Status", members.status),
-            **{f"{place}lease/{name}": call for place in ("", "kv/") for name, call in {
+            **{f"{route}lease/{name}": call for route in ("", "kv/") for name, call in {
                 "revoke": Call("LeaseRevoke", leases.revoke),
                 "timetolive": Call("LeaseTimeToLive", leases.time_to_live),
                 "leases": Call("LeaseLeases", leases.all)}.items()},
@@ -106,7 +112,7 @@ class Gateway:
         path, _, query = target.decode("latin-1").partition("?")
         respond = partial(run, self.handler(method.decode(), path), method.decode(), path, query,
                           fields)
-        return partial(while_asked, respond) if path.endswith(WAITS) else respond
+        return partial(while_connected, respond) if path.endswith(BLOCKING_PATH) else respond
 
     def handler(self, method: str, path: str) -> Callable[[Request], Any]:
         """Return the handler for this method and path."""
@@ -114,59 +120,61 @@ class Gateway:
             if method not in ("GET", "HEAD"):
                 return plain("Method Not Allowed", 405)
             return self.version if path == "/version" else self.health
-        place = next((path.removeprefix(each) for each in VERSIONS if path.startswith(each)), None)
-        if place is None:
+        route = next((path.removeprefix(each) for each in VERSIONS if path.startswith(each)), None)
+        if route is None:
             return plain("404 page not found", 404)
-        if place.startswith("auth/"):
-            call: Callable[[Request], Any] = partial(self.login, place.removeprefix("auth/"))
-        elif place == "watch":
-            call = self.known(self.watch)
-        elif place in self.calls:
-            call = self.known(partial(self.handle, self.calls[place]))
+        if route.startswith("auth/"):
+            call: Callable[[Request], Any] = partial(self.login, route.removeprefix("auth/"))
+        elif route == "watch":
+            call = self.authenticated(self.watch)
+        elif route in self.calls:
+            call = self.authenticated(partial(self.handle, self.calls[route]))
         else:
             return plain("Not Found", 404)
         return call if method == "POST" else plain("Method Not Allowed", 405)
 
     # ---------------------------------------------------------------------------- authentication
-    def known(self, call: Callable[[Request], Awaitable[Answer | Problem]],
-              ) -> Callable[[Request], Awaitable[Answer | Problem]]:
+    def authenticated(self, call: Callable[[Request], Awaitable[Response | Problem]],
+                      ) -> Callable[[Request], Awaitable[Response | Problem]]:
         """Wrap a handler so that it requires a known caller."""
-        async def admitted(request: Request) -> Answer | Problem:
+        async def admitted(request: Request) -> Response | Problem:
             if self.admission is None:
                 return await call(request)
-            holder = await self.admission.identify(
-                request, stale=not self.admission.guard.sure and await is_serializable(request))
-            if holder is None:
-                return Refused(UNAVAILABLE, "etcdserver: no leader").answer()
-            if holder.name:
-                return await call(replace(request, holder=holder))
+            stale = not self.admission.guard.is_current and await is_serializable(request)
+            caller = await self.admission.identify(request, stale=stale)
+            if caller is None:
+                return EtcdError(UNAVAILABLE, "etcdserver: no leader").response()
+            if caller.name:
+                return await call(replace(request, caller=caller))
             if "authorization" not in request.headers:
-                return Refused(INVALID, "etcdserver: user name is empty").answer()
-            return Refused(UNAUTHENTICATED, "etcdserver: invalid auth token").answer()
+                return EtcdError(INVALID, "etcdserver: user name is empty").response()
+            return EtcdError(UNAUTHENTICATED, "etcdserver: invalid auth token").response()
 
         return admitted
 
-    async def login(self, path: str, request: Request) -> Answer:
+    async def login(self, path: str, request: Request) -> Response:
         """Handle /v3/auth. Tokens are the same as on the other ports, and valid until revoked."""
         if self.admission is None:
             return no_access_control(request)
         if path != "authenticate":
-            return Refused(NOT_THERE, "etcdserver: the auth API is not supported; manage "
-                                      "permissions with `dengine token`").answer()
+            return EtcdError(UNIMPLEMENTED, "etcdserver: the auth API is not supported; manage "
+                             "permissions with `dengine token`").response()
         try:
-            asked = await offload(len(request.body), read, "AuthenticateRequest", request.body)
-        except Refused as refusal:
-            return refusal.answer()
+            message = await offload(len(request.body), read, "AuthenticateRequest", request.body)
+        except EtcdError as error:
+            return error.response()
         except Error as error:
-            return refused(error).answer()
-        token = asked.password if "." in asked.password else f"{asked.name}.{asked.password}"
-        said = token.encode(errors="replace")
-        if not self.admission.guard.ask(said, ()).name:
+            return to_etcd_error(error).response()
+        password = message.password
+        token = password if "." in password else f"{message.name}.{password}"
+        data = token.encode(errors="replace")
+        if not self.admission.guard.authenticate(data, ()).name:
             await self.admission.confirm()      # the token may not have replicated here yet
-        if not self.admission.guard.ask(said, ()).name:
-            return Refused(INVALID, "etcdserver: authentication failed, invalid user ID or password"
-                           ).answer()
-        return Answer(written("AuthenticateResponse", {"header": self.header(), "token": token}))
+        if not self.admission.guard.authenticate(data, ()).name:
+            return EtcdError(INVALID, "etcdserver: authentication failed, invalid user ID or "
+                             "password").response()
+        return Response(encode_message("AuthenticateResponse",
+                                       {"header": self.header(), "token": token}))
 
     def header(self, revision: int | None = None) -> dict[str, int]:
         """Return a response header. `revision` defaults to the store's current one."""
@@ -175,110 +183,112 @@ class Gateway:
                 "revision": (now if revision is None else revision) + 1, "raft_term": term}
 
     # ---------------------------------------------------------------------------------- handlers
-    async def handle(self, call: Call, request: Request) -> Answer:
+    async def handle(self, call: Call, request: Request) -> Response:
         try:
             if call.streams:
-                return Answer(await self.each(call, request))
-            asked = await offload(len(request.body), read, f"{call.message}Request", request.body)
-            return Answer(body_of(await self.one(call, asked, request.holder)))
-        except Refused as refusal:
-            return refusal.answer()
+                return Response(await self.call_streaming(call, request))
+            message = await offload(len(request.body), read, f"{call.message}Request", request.body)
+            return Response(body_of(await self.call_unary(call, message, request.caller)))
+        except EtcdError as error:
+            return error.response()
         except Error as error:
-            return refused(error).answer()
+            return to_etcd_error(error).response()
         except Exception:
             logger.exception("%s: the request handler failed", request.path)
-            return Refused(INTERNAL, "etcdserver: internal error, see the node's log; the request "
-                                     "may or may not have been applied").answer()
+            return EtcdError(INTERNAL, "etcdserver: internal error, see the node's log; the "
+                             "request may or may not have been applied").response()
 
-    async def one(self, call: Call, asked: Any, holder: Holder) -> Iterator[bytes]:
-        await permit_message(self.gate, holder, call.message, asked)
-        found = await call.handler(asked)
+    async def call_unary(self, call: Call, message: Any, caller: Caller) -> Iterator[bytes]:
+        await authorize_message(self.gate, caller, call.message, message)
+        found = await call.handler(message)
         found["header"] = self.header() | found.get("header", {})
         return pieces(f"{call.message}Response", found)
 
-    async def each(self, call: Call, request: Request) -> bytes:
+    async def call_streaming(self, call: Call, request: Request) -> bytes:
         """Return one response line per document in the body, stopping at the first invalid one."""
         lines: list[bytes] = []
-        for said in await understood(partial(parted, most=MANY), request):
+        for data in await parse_stream(partial(split_documents, limit=MAX_DOCUMENTS), request):
             try:
-                asked = decoded(f"{call.message}Request", said)
-            except Refused as refusal:
+                message = decode_message(f"{call.message}Request", data)
+            except EtcdError as error:
                 if not lines:
-                    raise Refused(UNKNOWN, refusal.message) from None
+                    raise EtcdError(UNKNOWN, error.message) from None
                 break
-            lines.append(b'{"result":%b}\n' % b"".join(await self.one(call, asked, request.holder)))
+            result = await self.call_unary(call, message, request.caller)
+            lines.append(b'{"result":%b}\n' % b"".join(result))
         return b"".join(lines)
 
-    async def watch(self, request: Request) -> Answer | Problem:
+    async def watch(self, request: Request) -> Response | Problem:
         try:
-            requests = await understood(lambda body: [decoded("WatchRequest", each)
-                                                      for each in parted(body, MANY)], request)
-            permit_watches(request.holder, requests)
+            requests = await parse_stream(
+                lambda body: [decode_message("WatchRequest", each)
+                              for each in split_documents(body, MAX_DOCUMENTS)], request)
+            authorize_watches(request.caller, requests)
             # A watch without a start revision must begin after every acknowledged write.
             await self.gate.pin(consistency="linearizable")
             wanted = max(1, sum(each.create_request is not None for each in requests))
-            if self.gate.turn.core.watchers.count + wanted > self.most:
+            if self.gate.turn.core.watchers.count + wanted > self.max_watches:
                 return Problem.TOO_MANY_WATCHES
             stream = self.watches.begin(requests)
-        except Refused as refusal:
-            return refusal.answer()
+        except EtcdError as error:
+            return error.response()
         except Error as error:
-            return refused(error).answer()
-        return Answer(stream, endless=True, headers={"X-Accel-Buffering": "no"})
+            return to_etcd_error(error).response()
+        return Response(stream, endless=True, headers={"X-Accel-Buffering": "no"})
 
-    async def version(self, _: Request) -> Answer:
-        return Answer(msgspec.json.encode({"etcdserver": SERVER, "etcdcluster": CLUSTER}))
+    async def version(self, _: Request) -> Response:
+        return Response(msgspec.json.encode({"etcdserver": SERVER, "etcdcluster": CLUSTER}))
 
-    async def health(self, request: Request) -> Answer:
+    async def health(self, request: Request) -> Response:
         """Report whether a linearizable read succeeds, or a local one with ?serializable=true."""
         local = parse_qs(request.query).get("serializable") == ["true"]
         try:
             await self.gate.pin(consistency="eventual" if local else "linearizable")
         except Error:
-            return Answer(b'{"health":"false"}', status=503, code="unhealthy")
-        return Answer(b'{"health":"true"}')
+            return Response(b'{"health":"false"}', status=503, code="unhealthy")
+        return Response(b'{"health":"true"}')
 
 
-async def while_asked(respond: Respond, reply: Reply) -> None:
+async def while_connected(respond: Respond, writer: ResponseWriter) -> None:
     """Run a handler, cancelling it if the client disconnects or the server stops."""
-    if not reply.ends_with_client():
-        reply.refuse(Problem.HAS_STOPPED)
+    if not writer.cancel_on_disconnect():
+        writer.send_problem(Problem.HAS_STOPPED)
         return
     try:
-        await respond(reply)
+        await respond(writer)
     except asyncio.CancelledError:
-        if not reply.stopping:
+        if not writer.stopping:
             raise
-        reply.refuse(Problem.HAS_STOPPED)
+        writer.send_problem(Problem.HAS_STOPPED)
 
 
 async def is_serializable(request: Request) -> bool:
     """Return whether the request is a serializable read, which needs no leader."""
-    with suppress(Refused, Error):
+    with suppress(EtcdError, Error):
         if request.path.endswith("/kv/range"):
-            asked = await offload(len(request.body), read, "RangeRequest", request.body)
-            return bool(asked.serializable)
+            message = await offload(len(request.body), read, "RangeRequest", request.body)
+            return bool(message.serializable)
         if request.path.endswith("/kv/txn"):
-            asked = await offload(len(request.body), read, "TxnRequest", request.body)
-            return read_policy(asked) == "eventual"
+            message = await offload(len(request.body), read, "TxnRequest", request.body)
+            return read_policy(message) == "eventual"
     return False
 
 
-async def understood(reading: Callable[[bytes], Any], request: Request) -> Any:
+async def parse_stream(parse: Callable[[bytes], Any], request: Request) -> Any:
     """Parse the body of a streaming call, for which etcd reports parse errors as UNKNOWN."""
     try:
-        return await offload(len(request.body), reading, request.body)
-    except Refused as refusal:
-        raise Refused(UNKNOWN, refusal.message) from None
+        return await offload(len(request.body), parse, request.body)
+    except EtcdError as error:
+        raise EtcdError(UNKNOWN, error.message) from None
 
 
-def plain(text: str, status: int) -> Callable[[Request], Answer]:
-    return lambda _: Answer(text.encode() + b"\n", TEXT, status, f"etcd_{status}")
+def plain(text: str, status: int) -> Callable[[Request], Response]:
+    return lambda _: Response(text.encode() + b"\n", TEXT, status, f"etcd_{status}")
 
 
-def no_access_control(request: Request) -> Answer:
+def no_access_control(request: Request) -> Response:
     """Respond as etcd does when authentication is disabled."""
     if request.path.endswith(("/enable", "/disable")):
-        return Refused(INVALID, "etcdserver: access control is off on this node and cannot be "
-                                "changed through this API").answer()
-    return Refused(PRECONDITION, "etcdserver: authentication is not enabled").answer()
+        return EtcdError(INVALID, "etcdserver: access control is off on this node and cannot be "
+                         "changed through this API").response()
+    return EtcdError(PRECONDITION, "etcdserver: authentication is not enabled").response()

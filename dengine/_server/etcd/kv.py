@@ -20,28 +20,28 @@ from dengine._model.outcomes import failure
 from dengine._recipes.locks import is_lock_key
 from dengine._server.etcd.errors import (
     INVALID,
-    NOT_THERE,
     UNAVAILABLE,
-    Refused,
+    UNIMPLEMENTED,
+    EtcdError,
+    compacted,
+    future_revision,
     no_key,
     no_lease,
-    refused,
-    to_come,
+    to_etcd_error,
 )
-from dengine._server.etcd.errors import compacted as was_compacted
 from dengine._server.etcd.leases import granted
-from dengine._server.etcd.messages import decoded
+from dengine._server.etcd.messages import decode_message
 from dengine._server.etcd.ranges import (
     BATCH,
     VALUE,
     Bounds,
-    arranged,
     bounds,
-    enough,
+    filter_and_sort,
+    key_value,
+    range_fields,
     read_range,
-    response,
+    rows_needed,
     select,
-    told,
 )
 from dengine._server.http.handler import offload
 from dengine.errors import RequestError
@@ -53,14 +53,14 @@ if TYPE_CHECKING:
 
     Read = Callable[["Results"], dict[str, Any]]
 
-MOST = 128                  # operations in each list of a transaction
+MAX_OPERATIONS = 128                # operations in each list of a transaction
 OPERATION_BYTES = 100       # one operation costs about as much work as this many bytes of JSON
 ATTEMPTS = 100              # for a put with ignore_value or ignore_lease that races with others
 EQUAL, GREATER, LESS, NOT_EQUAL = range(4)
 SIGNS = {EQUAL: "=", GREATER: ">", LESS: "<", NOT_EQUAL: "!="}
 BY_VERSION, BY_CREATE, BY_MOD, BY_VALUE, BY_LEASE = range(5)
 # Always fails, which rolls the transaction back: adding to a non-numeric value is an error.
-REFUSED_STEPS = ({"put": {"key": b"0", "value": b"word"}}, {"add": {"key": b"0"}})
+FAILING_STEPS = ({"put": {"key": b"0", "value": b"word"}}, {"add": {"key": b"0"}})
 NEVER = {"key": b"0", "version": {"<": 0}}
 
 
@@ -71,50 +71,51 @@ class Keys:
         self.gate = gate
         self.limits = limits
 
-    async def range(self, asked: Any) -> dict[str, Any]:
-        return await read_range(self.gate, asked)
+    async def range(self, request: Any) -> dict[str, Any]:
+        return await read_range(self.gate, request)
 
-    async def put(self, asked: Any) -> dict[str, Any]:
-        if asked.prev_kv or asked.ignore_value or asked.ignore_lease or not asked.key:
-            return await self.alone("put", asked)
-        if asked.lease < 0:
+    async def put(self, request: Any) -> dict[str, Any]:
+        if request.prev_kv or request.ignore_value or request.ignore_lease or not request.key:
+            return await self.run_single("put", request)
+        if request.lease < 0:
             raise no_lease()
-        check_put(len(asked.key), len(asked.value), self.limits.key_bytes, self.limits.value_bytes)
-        revision = await self.gate.put(asked.key, asked.value, lease=asked.lease or None)
+        check_put(len(request.key), len(request.value), self.limits.key_bytes,
+                  self.limits.value_bytes)
+        revision = await self.gate.put(request.key, request.value, lease=request.lease or None)
         return {"header": {"revision": revision + 1}}
 
-    async def delete(self, asked: Any) -> dict[str, Any]:
-        return await self.alone("delete_range", asked)
+    async def delete(self, request: Any) -> dict[str, Any]:
+        return await self.run_single("delete_range", request)
 
-    async def txn(self, asked: Any, *, single: bool = False) -> dict[str, Any]:
-        operations = list(flat(asked))
+    async def txn(self, request: Any, *, single: bool = False) -> dict[str, Any]:
+        operations = list(flatten(request))
         size = OPERATION_BYTES * sum(
             1 + (len(each.request_txn.compare) if each.request_txn else 0) for each in operations)
-        await offload(size, check, asked)
+        await offload(size, check, request)
         for _ in range(ATTEMPTS):
-            plan = Plan(self.gate, self.limits, read_policy(asked), single=single)
+            plan = Plan(self.gate, self.limits, read_policy(request), single=single)
             await plan.prepare(operations)
-            if (found := await plan.run(asked, size)) is not None:
+            if (found := await plan.run(request, size)) is not None:
                 return found
-        raise Refused(UNAVAILABLE, "etcdserver: a key with ignore_value or ignore_lease kept being "
-                                   "modified concurrently; nothing was changed, try again")
+        raise EtcdError(UNAVAILABLE, "etcdserver: a key with ignore_value or ignore_lease kept "
+                        "being modified concurrently; nothing was changed, try again")
 
-    async def compact(self, asked: Any) -> dict[str, Any]:
-        if asked.revision < 0:
-            raise was_compacted()
-        if why := await history.compact(self.gate, max(0, asked.revision - 1)):
-            raise was_compacted() if why == 1 else to_come()
+    async def compact(self, request: Any) -> dict[str, Any]:
+        if request.revision < 0:
+            raise compacted()
+        if why := await history.compact(self.gate, max(0, request.revision - 1)):
+            raise compacted() if why == 1 else future_revision()
         return {}
 
-    async def alone(self, kind: str, asked: Any) -> dict[str, Any]:
+    async def run_single(self, kind: str, request: Any) -> dict[str, Any]:
         """Run one operation as a transaction without comparisons."""
-        found = await self.txn(one(kind, asked), single=True)
+        found = await self.txn(single_txn(kind, request), single=True)
         return {**found["responses"][0][f"response_{kind}"], "header": found["header"]}
 
 
-def one(kind: str, asked: Any) -> Any:
-    operation, txn = decoded("RequestOp", None), decoded("TxnRequest", None)
-    setattr(operation, f"request_{kind}", asked)
+def single_txn(kind: str, request: Any) -> Any:
+    operation, txn = decode_message("RequestOp", None), decode_message("TxnRequest", None)
+    setattr(operation, f"request_{kind}", request)
     txn.success = [operation]
     return txn
 
@@ -131,13 +132,13 @@ def read_policy(txn: Any) -> Consistency | None:
 def check(txn: Any) -> None:
     """Raise EtcdError if the transaction is invalid regardless of the store's state."""
     check_size(txn)
-    written(txn.success)
-    written(txn.failure)
+    written_keys(txn.success)
+    written_keys(txn.failure)
 
 
 def check_size(txn: Any) -> None:
-    if max(len(txn.compare), len(txn.success), len(txn.failure)) > MOST:
-        raise Refused(INVALID, "etcdserver: too many operations in txn request")
+    if max(len(txn.compare), len(txn.success), len(txn.failure)) > MAX_OPERATIONS:
+        raise EtcdError(INVALID, "etcdserver: too many operations in txn request")
     for compare in txn.compare:
         if not compare.key:
             raise no_key()
@@ -147,58 +148,58 @@ def check_size(txn: Any) -> None:
 
 def check_operation(operation: Any) -> None:
     if sum(each is not None for each in vars(operation).values()) > 1:
-        raise Refused(INVALID, "etcdserver: an operation has more than one request")
+        raise EtcdError(INVALID, "etcdserver: an operation has more than one request")
     if operation.request_txn is not None:
         check_size(operation.request_txn)
         return
-    asked = operation.request_range or operation.request_put or operation.request_delete_range
-    if asked is None:
-        raise Refused(INVALID, "etcdserver: key not found")
-    if not asked.key:
+    request = operation.request_range or operation.request_put or operation.request_delete_range
+    if request is None:
+        raise EtcdError(INVALID, "etcdserver: key not found")
+    if not request.key:
         raise no_key()
     if put := operation.request_put:
         if put.ignore_value and put.value:
-            raise Refused(INVALID, "etcdserver: value is provided")
+            raise EtcdError(INVALID, "etcdserver: value is provided")
         if put.ignore_lease and put.lease:
-            raise Refused(INVALID, "etcdserver: lease is provided")
+            raise EtcdError(INVALID, "etcdserver: lease is provided")
 
 
-def written(operations: list[Any]) -> tuple[set[bytes], list[Bounds]]:
+def written_keys(operations: list[Any]) -> tuple[set[bytes], list[Bounds]]:
     """Return the keys put and the ranges deleted by these operations. Raise EtcdError if a key is
     put twice, or both put and deleted. The two branches of a nested transaction do not conflict
     with each other. As in etcd, an open-ended range is ignored."""
     puts: dict[bytes, int] = {}                 # key -> index of its operation
     deleted: list[tuple[Bounds, int]] = []      # with its index; conflicts with later puts
-    for place, each in enumerate(operations):
+    for index, each in enumerate(operations):
         keys = set()
-        if (asked := each.request_delete_range) is not None:
-            deleted.append((Bounds(asked.key, asked.range_end or asked.key + b"\0"), -1))
+        if (request := each.request_delete_range) is not None:
+            deleted.append((Bounds(request.key, request.range_end or request.key + b"\0"), -1))
         elif each.request_put is not None:
-            keys, place = {each.request_put.key}, len(operations)       # after all nested ones
+            keys, index = {each.request_put.key}, len(operations)       # after all nested ones
         elif each.request_txn is not None:
             for branch in (each.request_txn.success, each.request_txn.failure):
-                inner, ranges = written(branch)
+                inner, ranges = written_keys(branch)
                 keys |= inner
-                deleted += [(of, place) for of in ranges]
+                deleted += [(span, index) for span in ranges]
         if not puts.keys().isdisjoint(keys):
             raise duplicate()
-        puts |= dict.fromkeys(keys, place)
+        puts |= dict.fromkeys(keys, index)
     # Sweep over the sorted keys. The heap holds the open ranges, lowest operation index first.
     waiting = sorted(deleted, reverse=True)
-    begun: list[tuple[int, bytes]] = []
+    active: list[tuple[int, bytes]] = []
     for key in sorted(puts):
         while waiting and waiting[-1][0].low <= key:
-            of, place = waiting.pop()
-            heapq.heappush(begun, (place, of.high or b""))
-        while begun and begun[0][1] <= key:
-            heapq.heappop(begun)
-        if begun and begun[0][0] < puts[key]:
+            span, index = waiting.pop()
+            heapq.heappush(active, (index, span.high or b""))
+        while active and active[0][1] <= key:
+            heapq.heappop(active)
+        if active and active[0][0] < puts[key]:
             raise duplicate()
-    return set(puts), [of for of, _ in deleted]
+    return set(puts), [span for span, _ in deleted]
 
 
-def duplicate() -> Refused:
-    return Refused(INVALID, "etcdserver: duplicate key given in txn request")
+def duplicate() -> EtcdError:
+    return EtcdError(INVALID, "etcdserver: duplicate key given in txn request")
 
 
 # ----------------------------------------------------------------------------------- translation
@@ -211,13 +212,13 @@ class Results:
         self.changed = False
         self.headers: list[tuple[dict[str, int], bool]] = []
 
-    def answer(self, kind: str, body: dict[str, Any], *, changed: bool = False) -> dict[str, Any]:
+    def add(self, kind: str, body: dict[str, Any], *, changed: bool = False) -> dict[str, Any]:
         header: dict[str, int] = {}
         self.changed |= changed
         self.headers.append((header, self.changed))
         return {f"response_{kind}": {"header": header, **body}}
 
-    def date(self, revision: int) -> None:
+    def set_revision(self, revision: int) -> None:
         """Fill in the headers, given the store revision after the whole transaction."""
         for header, changed in self.headers:
             header["revision"] = revision + (0 if changed or not self.changed else -1) + 1
@@ -234,9 +235,9 @@ class Plan:
         self.single = single                    # a standalone operation, not a txn request
         self.kept: dict[bytes, Any] = {}        # rows for ignore_value and ignore_lease
         # Nested branches that fail if taken: (transaction, whether it is `success`, error).
-        self.inner: list[tuple[Any, bool, Refused]] = []
+        self.inner: list[tuple[Any, bool, EtcdError]] = []
         self.gone: set[int] = set()             # leases that do not exist
-        self.past: dict[int, dict[str, Any] | Refused] = {}     # historical reads, by id(request)
+        self.past: dict[int, dict[str, Any] | EtcdError] = {}   # historical reads, by id(request)
         self.past_keys = self.past_bytes = 0    # totals over those reads
 
     async def prepare(self, operations: list[Any]) -> None:
@@ -254,17 +255,17 @@ class Plan:
         for lease in {put.lease for put in puts}:       # a missing lease is reported first
             if lease > 0 and await granted(self.gate, lease) is None:
                 self.gone.add(lease)
-        for asked in ranges:
+        for request in ranges:
             try:
-                self.past[id(asked)] = await self.read_past(pin, asked)
-            except Refused as error:            # raised only if this branch is taken
-                self.past[id(asked)] = error
+                self.past[id(request)] = await self.read_past(pin, request)
+            except EtcdError as error:          # raised only if this branch is taken
+                self.past[id(request)] = error
 
-    async def read_past(self, pin: Pin, asked: Any) -> dict[str, Any]:
+    async def read_past(self, pin: Pin, request: Any) -> dict[str, Any]:
         """Read a range at an earlier revision, within a transaction's read limits."""
         self.count_read(0)
         await asyncio.sleep(0)
-        found = await select(self.gate, pin, bounds(asked.key, asked.range_end), asked)
+        found = await select(self.gate, pin, bounds(request.key, request.range_end), request)
         kvs = []
         for kv in found.get("kvs", ()):
             self.count_read(len(kv["key"]) + len(kv["value"]))
@@ -277,10 +278,10 @@ class Plan:
         self.past_keys += size > 0
         self.past_bytes += size
         if self.past_keys > MAX_READ_KEYS or self.past_bytes > MAX_READ_BYTES:
-            raise refused(failure("TOO_MUCH_AT_ONCE"))
+            raise to_etcd_error(failure("TOO_MUCH_AT_ONCE"))
 
     def command(self, txn: Any) -> tuple[bytes, list[Branch]]:
-        compare = compared(txn)
+        compare = comparisons(txn)
         branches = [self.branch(txn.success), self.branch(txn.failure)]
         script: Any = compare, branches[0].steps, branches[1].steps
         if self.kept:
@@ -297,10 +298,10 @@ class Plan:
         command, branches = await offload(size, self.command, txn)
         try:
             found: Told = (Told(*evaluate(self.gate.turn.core.kv, command)) if self.policy else
-                           await self.gate.commit(Write(command, lambda told: told)))
+                           await self.gate.commit(Write(command, lambda result: result)))
         except RequestError as error:
             if error.outcome == "NOT_A_NUMBER" and self.inner:
-                raise await self.refusal(txn) from None
+                raise await self.nested_error(txn) from None
             raise
         if found.results is None:               # a retry: the first attempt's reads are lost
             raise failure("OUTCOME_UNKNOWN")
@@ -310,26 +311,27 @@ class Plan:
                 return None
             held, given = given[0]
         taken = branches[not held]
-        if taken.refusal is not None:
-            raise taken.refusal
+        if taken.error is not None:
+            raise taken.error
         results = Results(given)
         responses = await offload(size, lambda: [read(results) for read in taken.reads])
-        results.date(found.revision)
+        results.set_revision(found.revision)
         return {"header": {"revision": found.revision + 1}, "succeeded": held,
                 "responses": responses}
 
-    async def refusal(self, txn: Any) -> Refused:
+    async def nested_error(self, txn: Any) -> EtcdError:
         """Return the error of the nested branch that was taken and failed."""
         if len(self.inner) > 1:
             nested = [[each.request_txn for each in operations if each.request_txn is not None]
                       for operations in (txn.success, txn.failure)]
-            found: Told = await self.gate.commit(Write(writes.txn(compared(txn), *(
-                [{"txn": {"compare": compared(each)}} for each in operations]
-                for operations in nested)).command, lambda told: told))
-            for asked, (held, _) in zip(nested[not found.held], found.results or (), strict=False):
-                for inner, success, refusal in self.inner:
-                    if inner is asked and success == held:
-                        return refusal
+            found: Told = await self.gate.commit(Write(writes.txn(comparisons(txn), *(
+                [{"txn": {"compare": comparisons(each)}} for each in operations]
+                for operations in nested)).command, lambda result: result))
+            for request, (held, _) in zip(nested[not found.held], found.results or (),
+                                          strict=False):
+                for inner, success, error in self.inner:
+                    if inner is request and success == held:
+                        return error
         return self.inner[-1][2]
 
     def branch(self, operations: list[Any]) -> Branch:
@@ -350,7 +352,7 @@ class Plan:
                     steps, read = self.nested(each.request_txn)
                 branch.steps.extend(steps)
                 branch.reads.append(read)
-        except Refused as error:
+        except EtcdError as error:
             return Branch([], [], error)
         return branch
 
@@ -361,63 +363,65 @@ class Plan:
         if gone and (self.single or not missing):
             raise no_lease()
         if missing:
-            raise Refused(INVALID, "etcdserver: key not found")
+            raise EtcdError(INVALID, "etcdserver: key not found")
 
-    def range(self, asked: Any) -> tuple[list[Any], Read]:
-        of = bounds(asked.key, asked.range_end)
-        if asked.revision > 0 or of.empty:
-            found = self.past.get(id(asked), {})
-            if isinstance(found, Refused):
+    def range(self, request: Any) -> tuple[list[Any], Read]:
+        span = bounds(request.key, request.range_end)
+        if request.revision > 0 or span.empty:
+            found = self.past.get(id(request), {})
+            if isinstance(found, EtcdError):
                 raise found
-            return [], lambda results: results.answer("range", found)
-        most = enough(asked)
-        if asked.count_only:
-            return [{"count": of.fields()}], lambda results: results.answer(
+            return [], lambda results: results.add("range", found)
+        limit = rows_needed(request)
+        if request.count_only:
+            return [{"count": span.fields()}], lambda results: results.add(
                 "range", {"count": next(results.given)})
-        if not asked.range_end and not asked.keys_only:
-            return [{"entry": {"key": asked.key}}], lambda results: results.answer(
-                "range", chosen(asked, [row] if (row := next(results.given)) else [], None))
-        name = "keys" if asked.keys_only and asked.sort_target != VALUE else "items"
-        steps: list[Any] = [{name: {**of.fields(), "limit": most}}]
-        if most is not None:
-            steps.append({"count": of.fields()})
+        if not request.range_end and not request.keys_only:
+            return [{"entry": {"key": request.key}}], lambda results: results.add(
+                "range", rows_response(request, [row] if (row := next(results.given)) else [],
+                                       None))
+        name = "keys" if request.keys_only and request.sort_target != VALUE else "items"
+        steps: list[Any] = [{name: {**span.fields(), "limit": limit}}]
+        if limit is not None:
+            steps.append({"count": span.fields()})
 
         def read(results: Results) -> dict[str, Any]:
             rows = next(results.given)
-            count = None if most is None else next(results.given)
-            return results.answer("range", chosen(asked, rows, count))
+            count = None if limit is None else next(results.given)
+            return results.add("range", rows_response(request, rows, count))
 
         return steps, read
 
-    def put(self, asked: Any) -> tuple[list[Any], Read]:
-        value, lease = asked.value, asked.lease
-        if asked.ignore_value or asked.ignore_lease:
-            row = self.kept[asked.key]
-            value = row[1] if asked.ignore_value else value
-            lease = row[5] if asked.ignore_lease else lease
-        steps: list[Any] = [{"put": {"key": asked.key, "value": value, "lease": lease or None}}]
-        if asked.prev_kv:
-            steps.insert(0, {"entry": {"key": asked.key}})
+    def put(self, request: Any) -> tuple[list[Any], Read]:
+        value, lease = request.value, request.lease
+        if request.ignore_value or request.ignore_lease:
+            row = self.kept[request.key]
+            value = row[1] if request.ignore_value else value
+            lease = row[5] if request.ignore_lease else lease
+        steps: list[Any] = [{"put": {"key": request.key, "value": value, "lease": lease or None}}]
+        if request.prev_kv:
+            steps.insert(0, {"entry": {"key": request.key}})
 
         def read(results: Results) -> dict[str, Any]:
-            before = next(results.given) if asked.prev_kv else None
+            before = next(results.given) if request.prev_kv else None
             next(results.given)
-            return results.answer("put", {"prev_kv": told(before)}, changed=True)
+            return results.add("put", {"prev_kv": key_value(before)}, changed=True)
 
         return steps, read
 
-    def nested(self, asked: Any) -> tuple[list[Any], Read]:
-        if any(each.request_txn is not None for each in [*asked.success, *asked.failure]):
-            raise Refused(NOT_THERE, "etcdserver: transactions can be nested only one level deep")
+    def nested(self, request: Any) -> tuple[list[Any], Read]:
+        if any(each.request_txn is not None for each in [*request.success, *request.failure]):
+            raise EtcdError(UNIMPLEMENTED,
+                            "etcdserver: transactions can be nested only one level deep")
         if self.kept:
-            raise Refused(NOT_THERE, "etcdserver: ignore_value and ignore_lease are not supported "
-                                     "together with a nested transaction")
-        branches = [self.branch(asked.success), self.branch(asked.failure)]
+            raise EtcdError(UNIMPLEMENTED, "etcdserver: ignore_value and ignore_lease are not "
+                            "supported together with a nested transaction")
+        branches = [self.branch(request.success), self.branch(request.failure)]
         for branch, success in zip(branches, (True, False), strict=True):
-            if branch.refusal is not None:
-                branch.steps.extend(REFUSED_STEPS)
-                self.inner.append((asked, success, branch.refusal))
-        compare = compared(asked)
+            if branch.error is not None:
+                branch.steps.extend(FAILING_STEPS)
+                self.inner.append((request, success, branch.error))
+        compare = comparisons(request)
 
         def read(results: Results) -> dict[str, Any]:
             held, inner = next(results.given)
@@ -433,60 +437,62 @@ class Plan:
 class Branch(NamedTuple):
     steps: list[Any]            # native operations
     reads: list[Read]           # one per etcd operation; builds its response from the results
-    refusal: Refused | None
+    error: EtcdError | None
 
 
-def flat(txn: Any) -> Iterator[Any]:
+def flatten(txn: Any) -> Iterator[Any]:
     """Yield all operations, including nested ones."""
     for each in [*txn.success, *txn.failure]:
         yield each
         if each.request_txn is not None:
-            yield from flat(each.request_txn)
+            yield from flatten(each.request_txn)
 
 
-def chosen(asked: Any, rows: list[Any], count: int | None) -> dict[str, Any]:
+def rows_response(request: Any, rows: list[Any], count: int | None) -> dict[str, Any]:
     """Return the fields of a RangeResponse. `count` is the range's size; None means len(rows)."""
-    found = arranged(asked, rows)
-    return response(asked, found, len(found), len(rows) if count is None else count)
+    found = filter_and_sort(request, rows)
+    return range_fields(request, found, len(found), len(rows) if count is None else count)
 
 
-def delete(asked: Any) -> tuple[list[Any], Read]:
-    of = bounds(asked.key, asked.range_end)
-    if of.empty:
-        return [], lambda results: results.answer("delete_range", {})
-    steps: list[Any] = ([{"items": of.fields()}, {"delete_range": of.fields()}] if asked.range_end
-                        else [{"entry": {"key": asked.key}}, {"delete": {"key": asked.key}}])
+def delete(request: Any) -> tuple[list[Any], Read]:
+    span = bounds(request.key, request.range_end)
+    if span.empty:
+        return [], lambda results: results.add("delete_range", {})
+    steps: list[Any] = ([{"items": span.fields()}, {"delete_range": span.fields()}]
+                        if request.range_end
+                        else [{"entry": {"key": request.key}}, {"delete": {"key": request.key}}])
 
     def read(results: Results) -> dict[str, Any]:
-        before = next(results.given) if asked.prev_kv else ()
-        if asked.prev_kv and not asked.range_end:
+        before = next(results.given) if request.prev_kv else ()
+        if request.prev_kv and not request.range_end:
             before = [before] if before else []
         deleted = int(next(results.given))
         if len(before) > deleted:               # lock keys are not deleted
             before = [row for row in before if not is_lock_key(row[0], row[5])]
-        return results.answer("delete_range", {
-            "deleted": deleted, "prev_kvs": map(told, before)}, changed=deleted > 0)
+        return results.add("delete_range", {
+            "deleted": deleted, "prev_kvs": map(key_value, before)}, changed=deleted > 0)
 
-    return steps if asked.prev_kv else steps[1:], read
+    return steps if request.prev_kv else steps[1:], read
 
 
 # ----------------------------------------------------------------------------------- comparisons
-def compared(txn: Any) -> list[dict[str, Any]]:
-    return [each for asked in txn.compare for each in comparison(asked)]
+def comparisons(txn: Any) -> list[dict[str, Any]]:
+    return [each for request in txn.compare for each in comparison(request)]
 
 
-def comparison(asked: Any) -> list[dict[str, Any]]:
+def comparison(request: Any) -> list[dict[str, Any]]:
     """Translate a comparison; the result is empty if it always holds. Native revisions are one
     lower than etcd's, but a missing key has revision 0 in both."""
-    of = bounds(asked.key, asked.range_end)
-    where: dict[str, Any] = of.fields() if asked.range_end else {"key": asked.key}
-    result = asked.result
-    if asked.target == BY_VALUE:
-        return [NEVER] if of.empty else [{**where, "value": {SIGNS[result]: asked.value}}]
+    span = bounds(request.key, request.range_end)
+    where: dict[str, Any] = span.fields() if request.range_end else {"key": request.key}
+    result = request.result
+    if request.target == BY_VALUE:
+        return [NEVER] if span.empty else [{**where, "value": {SIGNS[result]: request.value}}]
     name, number = {
-        BY_VERSION: ("version", asked.version), BY_CREATE: ("created", asked.create_revision),
-        BY_MOD: ("revision", asked.mod_revision), BY_LEASE: ("lease", asked.lease)}[asked.target]
-    if of.empty or number < 0:  # same result as for a missing key, whose fields are 0
+        BY_VERSION: ("version", request.version), BY_CREATE: ("created", request.create_revision),
+        BY_MOD: ("revision", request.mod_revision),
+        BY_LEASE: ("lease", request.lease)}[request.target]
+    if span.empty or number < 0:  # same result as for a missing key, whose fields are 0
         return [] if {EQUAL: number == 0, NOT_EQUAL: number != 0, GREATER: number < 0,
                       LESS: number > 0}[result] else [NEVER]
     if name in ("created", "revision") and number > 0:

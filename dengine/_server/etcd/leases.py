@@ -4,14 +4,14 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from dengine._core.calls import leases
-from dengine._server.etcd.errors import INVALID, OUT_OF_RANGE, PRECONDITION, Refused, no_lease
+from dengine._server.etcd.errors import INVALID, OUT_OF_RANGE, PRECONDITION, EtcdError, no_lease
 from dengine.errors import ConflictError
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Gate
 
-LEAST_S = 2                 # etcd's minimum TTL with its default settings
-MOST_S = 9_000_000_000
+MIN_TTL_S = 2               # etcd's minimum TTL with its default settings
+MAX_TTL_S = 9_000_000_000
 PAGE = 10_000
 
 
@@ -27,39 +27,39 @@ class Leases:
     def __init__(self, gate: Gate) -> None:
         self.gate = gate
 
-    async def grant(self, asked: Any) -> dict[str, Any]:
-        if asked.TTL > MOST_S:
-            raise Refused(OUT_OF_RANGE, "etcdserver: too large lease TTL")
-        if asked.ID < 0:
-            raise Refused(INVALID, "etcdserver: lease ID must not be negative")
-        ttl = max(LEAST_S, asked.TTL)
+    async def grant(self, request: Any) -> dict[str, Any]:
+        if request.TTL > MAX_TTL_S:
+            raise EtcdError(OUT_OF_RANGE, "etcdserver: too large lease TTL")
+        if request.ID < 0:
+            raise EtcdError(INVALID, "etcdserver: lease ID must not be negative")
+        ttl = max(MIN_TTL_S, request.TTL)
         try:
-            id = await leases.grant(self.gate, ttl * 1000, lease=asked.ID)
+            id = await leases.grant(self.gate, ttl * 1000, lease=request.ID)
         except ConflictError:
-            raise Refused(PRECONDITION, "etcdserver: lease already exists") from None
+            raise EtcdError(PRECONDITION, "etcdserver: lease already exists") from None
         return {"ID": id, "TTL": ttl}
 
-    async def revoke(self, asked: Any) -> dict[str, Any]:
-        if asked.ID <= 0 or not await leases.revoke(self.gate, asked.ID):
+    async def revoke(self, request: Any) -> dict[str, Any]:
+        if request.ID <= 0 or not await leases.revoke(self.gate, request.ID):
             raise no_lease()
         return {}
 
-    async def keep_alive(self, asked: Any) -> dict[str, Any]:
+    async def keep_alive(self, request: Any) -> dict[str, Any]:
         """Renew a lease. A response without a TTL means that the lease no longer exists."""
-        if asked.ID > 0 and not await leases.renew(self.gate, [asked.ID]):
-            ttl = await granted(self.gate, asked.ID)
-            return {"ID": asked.ID, "TTL": ttl}
-        return {"ID": asked.ID}
+        if request.ID > 0 and not await leases.renew(self.gate, [request.ID]):
+            ttl = await granted(self.gate, request.ID)
+            return {"ID": request.ID, "TTL": ttl}
+        return {"ID": request.ID}
 
-    async def time_to_live(self, asked: Any) -> dict[str, Any]:
+    async def time_to_live(self, request: Any) -> dict[str, Any]:
         found = None
-        if asked.ID > 0:
-            found = await leases.lease(self.gate, asked.ID, consistency="linearizable")
+        if request.ID > 0:
+            found = await leases.lease(self.gate, request.ID, consistency="linearizable")
         if found is None:
-            return {"ID": asked.ID, "TTL": -1}
+            return {"ID": request.ID, "TTL": -1}
         id, ttl, left, keys = found
         return {"ID": id, "TTL": left // 1000, "grantedTTL": ttl // 1000,
-                "keys": keys if asked.keys else []}
+                "keys": keys if request.keys else []}
 
     async def all(self, _: Any) -> dict[str, Any]:
         ids: list[int] = []

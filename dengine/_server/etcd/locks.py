@@ -36,36 +36,36 @@ class Locks:
         self.limits = limits
         self.queues: dict[bytes, Queue] = {}    # by prefix, while this node has waiters
 
-    async def lock(self, asked: Any) -> dict[str, Any]:
-        if not asked.name:
+    async def lock(self, request: Any) -> dict[str, Any]:
+        if not request.name:
             raise no_key()
-        if asked.lease < 0:
+        if request.lease < 0:
             raise no_lease()
-        lease = asked.lease or await leases.grant(self.gate, TTL_S * 1000)
-        key = b"%b/%x" % (asked.name, lease)
+        lease = request.lease or await leases.grant(self.gate, TTL_S * 1000)
+        key = b"%b/%x" % (request.name, lease)
         check_put(len(key), 0, self.limits.key_bytes, self.limits.value_bytes)
         # An earlier request with the same lease may have created the key and hold the lock with it.
-        remove = not asked.lease
+        remove = not request.lease
         try:
-            made = await self.gate.commit(writes.txn(
+            created_key = await self.gate.commit(writes.txn(
                 [{"key": key, "version": 0}], [{"put": {"key": key, "value": "", "lease": lease}}]))
-            remove |= made.succeeded
-            await self.wait_until_oldest(asked.name + b"/", key)
+            remove |= created_key.succeeded
+            await self.wait_until_oldest(request.name + b"/", key)
             remove = False
         except UnavailableError:
             # The client will retry on another node with the same lease. A delayed delete could then
             # take the lock away from it.
-            remove = not asked.lease
+            remove = not request.lease
             raise
         finally:
             if remove and self.gate.is_open:    # the client left, or the wait failed
                 self.gate.delete(key).add_done_callback(lambda done: done.exception())
         return {"key": key}
 
-    async def unlock(self, asked: Any) -> dict[str, Any]:
-        if not asked.key:
+    async def unlock(self, request: Any) -> dict[str, Any]:
+        if not request.key:
             raise no_key()
-        await self.gate.delete(asked.key)
+        await self.gate.delete(request.key)
         return {}
 
     async def wait_until_oldest(self, prefix: bytes, key: bytes) -> None:

@@ -15,10 +15,10 @@ from typing import Any
 
 import msgspec
 
-from dengine._server.etcd.errors import INVALID, Refused
+from dengine._server.etcd.errors import INVALID, EtcdError
 from dengine._server.http.handler import check_json_size, from_base64
 
-BYTES, TEXT, BOOL, INT, SMALL = "bytes", "text", "bool", "int", "small"    # SMALL: 32 bits
+BYTES, TEXT, BOOL, INT, SMALL = "bytes", "text", "bool", "int", "small"     # SMALL: 32 bits
 ZEROS: dict[str, Any] = {BYTES: b"", TEXT: "", BOOL: False, INT: 0, SMALL: 0}
 ENUMS: dict[str, tuple[str, ...]] = {
     "SortOrder": ("NONE", "ASCEND", "DESCEND"),
@@ -120,60 +120,61 @@ NAMES = {message: {spelled: name for name in fields for spelled in (camel(name),
 # --------------------------------------------------------------------------------------- requests
 def read(message: str, body: bytes) -> Any:
     """Decode the first JSON document in the body as the given message."""
-    documents = parted(body)
-    return decoded(message, documents[0] if documents else None)
+    documents = split_documents(body)
+    return decode_message(message, documents[0] if documents else None)
 
 
-def parted(body: bytes, most: int = 1) -> list[Any]:
+def split_documents(body: bytes, limit: int = 1) -> list[Any]:
     """Return up to `limit` JSON documents from the start of the body, ignoring the rest."""
     check_json_size(body)
     found: list[Any] = []
     text = body.decode("utf-8", "replace").lstrip("\ufeff \t\r\n")
     at = 0
-    while at < len(text) and len(found) < most:
+    while at < len(text) and len(found) < limit:
         try:
             value, end = DECODER.raw_decode(text, at)
         except (ValueError, RecursionError) as error:
             if found:
                 break
-            raise Refused(INVALID, f"the body is not valid JSON: {error}") from None
+            raise EtcdError(INVALID, f"the body is not valid JSON: {error}") from None
         found.append(value)
         at = space.end() if (space := SPACE.match(text, end)) else end
     return found
 
 
-def decoded(message: str, said: Any, depth: int = 0) -> Any:
+def decode_message(message: str, data: Any, depth: int = 0) -> Any:
     """Return an object with every field of the message. Absent sub-messages are None."""
     fields = MESSAGES[message]
     found: dict[str, Any] = {
         name: [] if isinstance(kind, list) else ZEROS.get(kind, 0 if kind in ENUMS else None)
         for name, kind in fields.items()}
-    if said is None:
+    if data is None:
         return SimpleNamespace(**found)
-    if not isinstance(said, dict):
-        raise Refused(INVALID, f"json: expected {message}, got {shown(said)}")
+    if not isinstance(data, dict):
+        raise EtcdError(INVALID, f"json: expected {message}, got {abbreviated(data)}")
     if depth > DEPTH:
-        raise Refused(INVALID, f"json: messages are nested more than {DEPTH} levels deep")
+        raise EtcdError(INVALID, f"json: messages are nested more than {DEPTH} levels deep")
     names = NAMES[message]
-    for spelled, value in said.items():
+    for spelled, value in data.items():
         name = names.get(spelled)
         if name is not None and value is not None:
             kind = fields[name]
             if not isinstance(kind, list):
-                found[name] = taken(kind, value, spelled, depth)
+                found[name] = decode_value(kind, value, spelled, depth)
             elif isinstance(value, list):
-                found[name] = [taken(kind[0], each, spelled, depth) for each in value]
+                found[name] = [decode_value(kind[0], each, spelled, depth) for each in value]
             else:
-                raise Refused(INVALID, f"json: {spelled}: expected list, got {shown(value)}")
+                raise EtcdError(INVALID,
+                                f"json: {spelled}: expected list, got {abbreviated(value)}")
     return SimpleNamespace(**found)
 
 
-def taken(kind: str, value: Any, name: str, depth: int) -> Any:
+def decode_value(kind: str, value: Any, name: str, depth: int) -> Any:
     """Decode one field value. Raise EtcdError if it has the wrong type."""
     if kind in MESSAGES:
         if value is None:
-            raise Refused(INVALID, f"json: {name} must not contain null")
-        return decoded(kind, value, depth + 1)
+            raise EtcdError(INVALID, f"json: {name} must not contain null")
+        return decode_message(kind, value, depth + 1)
     if kind in ENUMS:
         if value in ENUMS[kind]:
             return ENUMS[kind].index(value)
@@ -191,27 +192,27 @@ def taken(kind: str, value: Any, name: str, depth: int) -> Any:
             kind = "base64 (keys and values must be base64-encoded)"
     elif type(value) is (bool if kind == BOOL else str) and kind != BYTES:
         return value
-    raise Refused(INVALID, f"json: {name}: expected {kind}, got {shown(value)}")
+    raise EtcdError(INVALID, f"json: {name}: expected {kind}, got {abbreviated(value)}")
 
 
-def shown(value: Any) -> str:
+def abbreviated(value: Any) -> str:
     text = repr(value[:40]) if isinstance(value, str) else reprlib.repr(value)
     return text if len(text) <= 40 else f"{text[:40]}..."
 
 
 # -------------------------------------------------------------------------------------- responses
-def written(message: str, said: Mapping[str, Any]) -> bytes:
+def encode_message(message: str, data: Mapping[str, Any]) -> bytes:
     """Encode a message as JSON."""
-    return msgspec.json.encode(plain(message, said))
+    return msgspec.json.encode(plain(message, data))
 
 
-def pieces(message: str, said: Mapping[str, Any]) -> Iterator[bytes]:
+def pieces(message: str, data: Mapping[str, Any]) -> Iterator[bytes]:
     """Encode a message as JSON in pieces, each with at most one key and value."""
     if message not in LONG:
-        yield written(message, said)
+        yield encode_message(message, data)
         return
     mark = b"{"
-    for name, value in said.items():
+    for name, value in data.items():
         kind = MESSAGES[message][name]
         if isinstance(kind, list):
             before = b'%b"%b":[' % (mark, name.encode())
@@ -225,18 +226,18 @@ def pieces(message: str, said: Mapping[str, Any]) -> Iterator[bytes]:
             yield b'%b"%b":' % (mark, name.encode())
             yield from pieces(kind, value)
             mark = b","
-        elif field := written(message, {name: value})[1:-1]:
+        elif field := encode_message(message, {name: value})[1:-1]:
             yield mark + field
             mark = b","
     yield b"}" if mark == b"," else b"{}"
 
 
-def plain(message: str, said: Mapping[str, Any]) -> dict[str, Any]:
+def plain(message: str, data: Mapping[str, Any]) -> dict[str, Any]:
     """Convert a message to JSON-ready values. None, zero, false and empty values are omitted, but
     an empty sub-message is kept."""
     fields = MESSAGES[message]
     found = {}
-    for name, value in said.items():
+    for name, value in data.items():
         kind = fields[name]
         if isinstance(kind, list):
             if value:

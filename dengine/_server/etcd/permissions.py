@@ -7,87 +7,87 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from dengine._core.http.access import EVERYBODY, Holder, Right
+from dengine._core.http.access import UNRESTRICTED, Caller, Permission
 from dengine._server.etcd.ranges import bounds
 from dengine._server.http.admission import (
-    permit,
-    permit_keys,
-    permit_lease,
-    permit_lease_now,
-    permit_some,
+    require,
+    require_any,
+    require_keys,
+    require_lease,
+    require_lease_now,
 )
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Gate
 
-FREE = ("MemberList", "Status")  # allowed for any known caller
+ANY_CALLER = ("MemberList", "Status")  # allowed for any known caller
 
 
-async def permit_message(gate: Gate, holder: Holder, message: str, asked: Any) -> None:
+async def authorize_message(gate: Gate, caller: Caller, message: str, request: Any) -> None:
     """Raise AccessError unless the caller may send this message."""
-    if holder is EVERYBODY or message in FREE:
+    if caller is UNRESTRICTED or message in ANY_CALLER:
         return
     if message == "Range":
-        permit_range(holder, Right.READ, asked)
+        authorize_range(caller, Permission.READ, request)
     elif message == "Put":
-        permit_put(holder, asked)
+        authorize_put(caller, request)
     elif message == "DeleteRange":
-        permit_deletion(holder, asked)
+        authorize_delete(caller, request)
     elif message == "Txn":
-        permit_txn(holder, asked)
+        authorize_txn(caller, request)
     elif message == "Lock":
-        permit(holder, Right.WRITE, asked.name + b"/")
-        permit_lease(holder, Right.WRITE, asked.lease)
+        require(caller, Permission.WRITE, request.name + b"/")
+        require_lease(caller, Permission.WRITE, request.lease)
     elif message == "Unlock":
-        permit_keys(holder, Right.WRITE, [asked.key])
+        require_keys(caller, Permission.WRITE, [request.key])
     elif message == "LeaseGrant":
-        permit_some(holder, Right.WRITE)
+        require_any(caller, Permission.WRITE)
     elif message == "LeaseKeepAlive":
-        permit_lease(holder, Right.WRITE, asked.ID)
+        require_lease(caller, Permission.WRITE, request.ID)
     elif message in ("LeaseRevoke", "LeaseTimeToLive"):
-        right = Right.WRITE if message == "LeaseRevoke" else Right.READ
-        await permit_lease_now(gate, holder, right, asked.ID)
+        permission = Permission.WRITE if message == "LeaseRevoke" else Permission.READ
+        await require_lease_now(gate, caller, permission, request.ID)
     elif message == "LeaseLeases":
-        permit(holder, Right.READ)
+        require(caller, Permission.READ)
     else:  # compaction, and any message added later
-        permit(holder, Right.ADMIN)
+        require(caller, Permission.ADMIN)
 
 
-def permit_range(holder: Holder, right: int, asked: Any) -> None:
-    if asked.key or asked.range_end:  # otherwise validation rejects it
-        of = bounds(asked.key or b"\0", asked.range_end)
-        permit(holder, right, b"", of.low, of.high)
+def authorize_range(caller: Caller, permission: int, request: Any) -> None:
+    if request.key or request.range_end:  # otherwise validation rejects it
+        span = bounds(request.key or b"\0", request.range_end)
+        require(caller, permission, b"", span.low, span.high)
 
 
-def permit_put(holder: Holder, asked: Any) -> None:
-    permit_keys(holder, Right.WRITE, [asked.key])
-    permit_lease(holder, Right.WRITE, asked.lease)
-    if asked.prev_kv:
-        permit_keys(holder, Right.READ, [asked.key])
+def authorize_put(caller: Caller, request: Any) -> None:
+    require_keys(caller, Permission.WRITE, [request.key])
+    require_lease(caller, Permission.WRITE, request.lease)
+    if request.prev_kv:
+        require_keys(caller, Permission.READ, [request.key])
 
 
-def permit_deletion(holder: Holder, asked: Any) -> None:
-    permit_range(holder, Right.WRITE, asked)
-    if asked.prev_kv:
-        permit_range(holder, Right.READ, asked)
+def authorize_delete(caller: Caller, request: Any) -> None:
+    authorize_range(caller, Permission.WRITE, request)
+    if request.prev_kv:
+        authorize_range(caller, Permission.READ, request)
 
 
-def permit_txn(holder: Holder, asked: Any) -> None:
-    for compare in asked.compare:
-        permit_range(holder, Right.READ, compare)
-    for each in [*asked.success, *asked.failure]:
+def authorize_txn(caller: Caller, request: Any) -> None:
+    for compare in request.compare:
+        authorize_range(caller, Permission.READ, compare)
+    for each in [*request.success, *request.failure]:
         if each.request_range is not None:
-            permit_range(holder, Right.READ, each.request_range)
+            authorize_range(caller, Permission.READ, each.request_range)
         if each.request_put is not None:
-            permit_put(holder, each.request_put)
+            authorize_put(caller, each.request_put)
         if each.request_delete_range is not None:
-            permit_deletion(holder, each.request_delete_range)
+            authorize_delete(caller, each.request_delete_range)
         if each.request_txn is not None:
-            permit_txn(holder, each.request_txn)
+            authorize_txn(caller, each.request_txn)
 
 
-def permit_watches(holder: Holder, requests: list[Any]) -> None:
+def authorize_watches(caller: Caller, requests: list[Any]) -> None:
     for request in requests:
         if request.create_request is not None:
-            permit_range(holder, Right.WATCH, request.create_request)
+            authorize_range(caller, Permission.WATCH, request.create_request)
 

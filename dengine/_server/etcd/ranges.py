@@ -10,20 +10,20 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dengine._core.calls import history
 from dengine._core.store.scan import Part
-from dengine._server.etcd.errors import compacted, no_key, to_come
+from dengine._server.etcd.errors import compacted, future_revision, no_key
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Gate
     from dengine._core.calls.history import Row
     from dengine._core.store.kv import Pin
 
-MANY = 100_000              # keys; in a larger store, ranges are counted in a thread
+THREADED_COUNT = 100_000            # keys; in a larger store, ranges are counted in a thread
 BATCH, BATCH_BYTES = 1000, 1 << 20      # rows read without yielding to the loop
 MAX_KEY = 4096              # bytes
 KEY, VERSION, CREATE, MOD, VALUE = range(5)         # sort targets
 DESCEND = 2
 # Extracts each sort target from a row.
-PLACES: dict[int, Callable[[Any], Any]] = {
+SORT_KEYS: dict[int, Callable[[Any], Any]] = {
     KEY: itemgetter(0), VERSION: itemgetter(4), CREATE: itemgetter(3), MOD: itemgetter(2),
     VALUE: itemgetter(1)}
 
@@ -61,7 +61,7 @@ def bounds(key: bytes, range_end: bytes) -> Bounds:
     return Bounds(key, None if range_end == b"\0" else range_end)
 
 
-def told(row: Row | None, *, value: bool = True) -> dict[str, Any] | None:
+def key_value(row: Row | None, *, value: bool = True) -> dict[str, Any] | None:
     """Convert a row to the fields of a KeyValue."""
     if row is None:
         return None
@@ -70,62 +70,62 @@ def told(row: Row | None, *, value: bool = True) -> dict[str, Any] | None:
 
 
 # ------------------------------------------------------------------------------------- one range
-async def read_range(gate: Gate, asked: Any) -> dict[str, Any]:
+async def read_range(gate: Gate, request: Any) -> dict[str, Any]:
     """Handle a RangeRequest. The header carries the revision of the state that was read."""
-    of = bounds(asked.key, asked.range_end)
-    pin = await gate.pin(consistency="eventual" if asked.serializable else "linearizable")
-    return {"header": {"revision": pin.revision + 1}, **await select(gate, pin, of, asked)}
+    span = bounds(request.key, request.range_end)
+    pin = await gate.pin(consistency="eventual" if request.serializable else "linearizable")
+    return {"header": {"revision": pin.revision + 1}, **await select(gate, pin, span, request)}
 
 
-async def select(gate: Gate, pin: Pin, of: Bounds, asked: Any) -> dict[str, Any]:
+async def select(gate: Gate, pin: Pin, span: Bounds, request: Any) -> dict[str, Any]:
     """Return the fields of a RangeResponse. `kvs` reads the values lazily."""
     changed: dict[bytes, Row | None] = {}       # old rows of keys changed since that revision
-    if asked.revision > 0:
-        check_revision(gate, asked.revision, pin.revision)
-    if 0 < asked.revision <= pin.revision:
-        changed = history.undo(gate, asked.revision - 1, of.low, of.high)
-    if of.empty:
+    if request.revision > 0:
+        check_revision(gate, request.revision, pin.revision)
+    if 0 < request.revision <= pin.revision:
+        changed = history.undo(gate, request.revision - 1, span.low, span.high)
+    if span.empty:
         return {}
-    if len(changed) > BATCH or (len(pin) > MANY and asked.range_end):
-        count = await asyncio.to_thread(counted, pin, of, changed)
+    if len(changed) > BATCH or (len(pin) > THREADED_COUNT and request.range_end):
+        count = await asyncio.to_thread(count_range, pin, span, changed)
     else:
-        count = counted(pin, of, changed)
-    if asked.count_only:
+        count = count_range(pin, span, changed)
+    if request.count_only:
         return {"count": count}
-    if not (filtered(asked) or asked.sort_target != KEY or asked.sort_order == DESCEND):
-        return response(asked, chain.from_iterable(batches(pin, of, changed, enough(asked))),
-                        count, count)
+    if not (has_filters(request) or request.sort_target != KEY or request.sort_order == DESCEND):
+        in_order = chain.from_iterable(batches(pin, span, changed, rows_needed(request)))
+        return range_fields(request, in_order, count, count)
     runs = []                                   # sorted runs, without values where possible
-    for rows in batches(pin, of, changed, enough(asked)):
-        runs.append([row if asked.sort_target == VALUE else (row[0], b"", *row[2:])
-                     for row in arranged(asked, rows)])
+    for rows in batches(pin, span, changed, rows_needed(request)):
+        runs.append([row if request.sort_target == VALUE else (row[0], b"", *row[2:])
+                     for row in filter_and_sort(request, rows)])
         await asyncio.sleep(0)
-    merged: Iterable[Any] = heapq.merge(*runs, key=PLACES[asked.sort_target],
-                                        reverse=asked.sort_order == DESCEND)
-    if not asked.keys_only:
+    merged: Iterable[Any] = heapq.merge(*runs, key=SORT_KEYS[request.sort_target],
+                                        reverse=request.sort_order == DESCEND)
+    if not request.keys_only:
         merged = (changed.get(row[0]) or (*(pin.entry(row[0]) or ()), *row[3:]) for row in merged)
-    return response(asked, merged, sum(map(len, runs)), count)
+    return range_fields(request, merged, sum(map(len, runs)), count)
 
 
 def check_revision(gate: Gate, revision: int, newest: int) -> None:
     """Raise EtcdError if the revision, in etcd's numbering, is compacted or in the future."""
     if revision > newest + 1:
-        raise to_come()
+        raise future_revision()
     if revision < history.position(gate)[2]:
         raise compacted()
 
 
-def counted(pin: Pin, of: Bounds, changed: dict[bytes, Row | None]) -> int:
-    return pin.scan(b"", of.low, of.high, part=Part.KEYS).count() + sum(
+def count_range(pin: Pin, span: Bounds, changed: dict[bytes, Row | None]) -> int:
+    return pin.scan(b"", span.low, span.high, part=Part.KEYS).count() + sum(
         (row is not None) - (pin.entry(key) is not None) for key, row in changed.items())
 
 
-def batches(pin: Pin, of: Bounds, changed: dict[bytes, Row | None],
-            most: int | None) -> Iterator[list[Row]]:
+def batches(pin: Pin, span: Bounds, changed: dict[bytes, Row | None],
+            limit: int | None) -> Iterator[list[Row]]:
     """Yield the first `limit` rows in key order, with changed rows restored to their old state."""
-    scan = pin.scan(b"", of.low, of.high, part=Part.ROWS)
+    scan = pin.scan(b"", span.low, span.high, part=Part.ROWS)
     old = sorted((row for row in changed.values() if row is not None), reverse=True)
-    left = len(pin) + len(old) if most is None else most
+    left = len(pin) + len(old) if limit is None else limit
     while left > 0 and (old or not scan.ended):
         rows = scan.take(min(BATCH, left), BATCH_BYTES)
         if changed:
@@ -138,33 +138,34 @@ def batches(pin: Pin, of: Bounds, changed: dict[bytes, Row | None],
         left -= len(rows)
 
 
-def filtered(asked: Any) -> bool:
-    return bool(asked.min_mod_revision or asked.max_mod_revision
-                or asked.min_create_revision or asked.max_create_revision)
+def has_filters(request: Any) -> bool:
+    return bool(request.min_mod_revision or request.max_mod_revision
+                or request.min_create_revision or request.max_create_revision)
 
 
-def enough(asked: Any) -> int | None:
+def rows_needed(request: Any) -> int | None:
     """Return how many leading rows the response needs, apart from the count; None means all."""
-    if asked.limit <= 0 or asked.sort_order or filtered(asked):
+    if request.limit <= 0 or request.sort_order or has_filters(request):
         return None
-    return int(asked.limit) + 1
+    return int(request.limit) + 1
 
 
-def arranged(asked: Any, rows: list[Row]) -> list[Row]:
+def filter_and_sort(request: Any, rows: list[Row]) -> list[Row]:
     """Filter and sort rows that are in key order."""
-    for by, low, high in ((MOD, asked.min_mod_revision, asked.max_mod_revision),
-                          (CREATE, asked.min_create_revision, asked.max_create_revision)):
+    for by, low, high in ((MOD, request.min_mod_revision, request.max_mod_revision),
+                          (CREATE, request.min_create_revision, request.max_create_revision)):
         if low or high:
-            at = PLACES[by]
+            at = SORT_KEYS[by]
             rows = [row for row in rows
                     if (not low or at(row) + 1 >= low) and (not high or at(row) + 1 <= high)]
-    if asked.sort_order or asked.sort_target != KEY:
-        rows = sorted(rows, key=PLACES[asked.sort_target], reverse=asked.sort_order == DESCEND)
+    if request.sort_order or request.sort_target != KEY:
+        rows = sorted(rows, key=SORT_KEYS[request.sort_target],
+                      reverse=request.sort_order == DESCEND)
     return rows
 
 
-def response(asked: Any, rows: Iterable[Row], found: int, count: int) -> dict[str, Any]:
+def range_fields(request: Any, rows: Iterable[Row], found: int, count: int) -> dict[str, Any]:
     """Build the response fields. `found` of the range's `count` rows passed the filters."""
-    wanted = islice(rows, asked.limit if asked.limit > 0 else None)
-    return {"kvs": (told(row, value=not asked.keys_only) for row in wanted),
-            "more": 0 < asked.limit < found, "count": count}
+    wanted = islice(rows, request.limit if request.limit > 0 else None)
+    return {"kvs": (key_value(row, value=not request.keys_only) for row in wanted),
+            "more": 0 < request.limit < found, "count": count}

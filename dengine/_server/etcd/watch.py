@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any
 
 from dengine._core.calls import history
 from dengine._core.calls.watch import TaskWatcher
-from dengine._server.etcd.errors import Refused, no_key, refused
-from dengine._server.etcd.messages import written
-from dengine._server.etcd.ranges import bounds, told
+from dengine._server.etcd.errors import EtcdError, no_key, to_etcd_error
+from dengine._server.etcd.messages import encode_message
+from dengine._server.etcd.ranges import bounds, key_value
 from dengine.errors import ClosedError, CompactedError, Error
 
 if TYPE_CHECKING:
@@ -24,33 +24,33 @@ if TYPE_CHECKING:
     from dengine._server.etcd.cluster import Quorum
 
 ALL = 2                     # TaskWatcher mode that reports the rows before and after
-AT_ONCE = 1000              # revisions per message; a message also ends at this many events
+BATCH = 1000            # revisions per message; a message also ends at this many events
 PROGRESS_S = 600.0          # idle time before a progress notification, if requested
 EMPTY = {"created": True, "canceled": True, "cancel_reason": "mvcc: watcher range is empty"}
-TAKEN = {"created": True, "canceled": True,
-         "cancel_reason": "mvcc: duplicate watch ID provided on the WatchStream"}
+DUPLICATE_ID = {"created": True, "canceled": True,
+                "cancel_reason": "mvcc: duplicate watch ID provided on the WatchStream"}
 PUT, DELETE = 0, 1          # event types, and the filters that exclude them
 
 
 class Watch:
     """One watch and its position in the history."""
 
-    def __init__(self, gate: Gate, asked: Any, number: int) -> None:
-        self.asked, self.number = asked, number
+    def __init__(self, gate: Gate, create: Any, number: int) -> None:
+        self.request, self.number = create, number
         self.end: dict[str, Any] | None = None          # the cancellation message
         revision, _, compacted, base = history.position(gate)
-        of = bounds(asked.key or b"\0", asked.range_end)
-        since = revision if asked.start_revision <= 0 else asked.start_revision - 2
-        self.told = since = max(0, min(since, revision))
-        self.first = asked.start_revision               # may be a future revision
+        span = bounds(create.key or b"\0", create.range_end)
+        since = revision if create.start_revision <= 0 else create.start_revision - 2
+        self.sent = since = max(0, min(since, revision))
+        self.first = create.start_revision              # may be a future revision
         oldest = max(compacted, base + 2 if base else 0)
         self.watcher = None
-        if 0 < asked.start_revision < oldest:
+        if 0 < create.start_revision < oldest:
             self.end = {"canceled": True, "compact_revision": oldest}
         else:
-            self.watcher = (TaskWatcher(gate, None, None, of.low, of.high, since, ALL)
-                            if asked.range_end else
-                            TaskWatcher(gate, asked.key, None, None, None, since, ALL))
+            self.watcher = (TaskWatcher(gate, None, None, span.low, span.high, since, ALL)
+                            if create.range_end else
+                            TaskWatcher(gate, create.key, None, None, None, since, ALL))
 
     def step(self) -> dict[str, Any] | asyncio.Future[bool | None] | None:
         """Return the next message, a future to wait for, or None to be called again at once."""
@@ -62,14 +62,14 @@ class Watch:
             return asyncio.get_running_loop().create_future()       # never resolves
         events: list[dict[str, Any]] = []
         try:
-            for _ in range(AT_ONCE):
+            for _ in range(BATCH):
                 found = self.watcher.step()
                 if found is None or isinstance(found, asyncio.Future):
                     break
-                self.told = found.revision
+                self.sent = found.revision
                 if found.revision + 1 >= self.first:
                     events += self.events(found.changes)
-                if len(events) >= AT_ONCE:
+                if len(events) >= BATCH:
                     found = None
                     break
             else:
@@ -80,7 +80,7 @@ class Watch:
         if events:
             if isinstance(found, asyncio.Future):
                 self.watcher.forget(found)
-                self.told = self.complete
+                self.sent = self.complete
             return {"events": events}
         return found
 
@@ -91,19 +91,19 @@ class Watch:
         after: Row | None
         for key, before, after in changes:
             kind = PUT if after is not None else DELETE
-            if kind in self.asked.filters:
+            if kind in self.request.filters:
                 continue
-            kv = told(after) if after is not None else {"key": key, "mod_revision": self.told + 1}
+            kv = key_value(after) or {"key": key, "mod_revision": self.sent + 1}
             event: dict[str, Any] = {"type": kind, "kv": kv}
-            if self.asked.prev_kv and before is not None:
-                event["prev_kv"] = told(before)
+            if self.request.prev_kv and before is not None:
+                event["prev_kv"] = key_value(before)
             found.append(event)
         return found
 
     @property
     def complete(self) -> int:
         """The revision up to which all events have been sent."""
-        return self.told if self.watcher is None else max(self.told, self.watcher.revision)
+        return self.sent if self.watcher is None else max(self.sent, self.watcher.revision)
 
     def close(self) -> None:
         if self.watcher is not None:
@@ -136,40 +136,40 @@ class Watches:
         unused = (number for number in count() if number not in used)
         try:
             for request in requests:
-                if (asked := request.create_request) is not None:
-                    if not asked.key and not asked.range_end:
+                if (create := request.create_request) is not None:
+                    if not create.key and not create.range_end:
                         raise no_key()
-                    if bounds(asked.key or b"\0", asked.range_end).empty:
+                    if bounds(create.key or b"\0", create.range_end).empty:
                         yield self.message(-1, None, EMPTY)
                         continue
-                    if asked.watch_id and asked.watch_id in used:
-                        yield self.message(-1, None, TAKEN)
+                    if create.watch_id and create.watch_id in used:
+                        yield self.message(-1, None, DUPLICATE_ID)
                         continue
-                    number = asked.watch_id or next(unused)
+                    number = create.watch_id or next(unused)
                     used.add(number)
-                    watches.append(Watch(self.gate, asked, number))
+                    watches.append(Watch(self.gate, create, number))
                     yield self.message(number, None, {"created": True})
             waits: dict[asyncio.Future[bool | None], Watch] = {}
             ready = watches
-            asks = any(request.progress_request is not None for request in requests)
+            wants_progress = any(request.progress_request is not None for request in requests)
             while True:
                 for watch in ready:
                     async for piece in self.pending(watch, waits):
                         yield piece
-                if asks and watches:
-                    asks = False
+                if wants_progress and watches:
+                    wants_progress = False
                     yield self.message(-1, min(watch.complete for watch in watches), {})
                 ready = await self.next(waits)
                 if not ready:
                     for watch in watches:
-                        if watch.asked.progress_notify and watch.watcher is not None:
+                        if watch.request.progress_notify and watch.watcher is not None:
                             yield self.message(watch.number, watch.complete, {})
-        except Refused as refusal:
-            yield refusal.in_stream()
+        except EtcdError as error:
+            yield error.in_stream()
         except ClosedError:                     # the client will retry on another node
             return
         except Error as error:
-            yield refused(error).in_stream()
+            yield to_etcd_error(error).in_stream()
         finally:
             for watch in watches:
                 watch.close()
@@ -181,7 +181,7 @@ class Watches:
             if found is None:
                 await asyncio.sleep(0)
             else:
-                yield self.message(watch.number, watch.told, found)
+                yield self.message(watch.number, watch.sent, found)
         waits[found] = watch
 
     async def next(self, waits: dict[asyncio.Future[bool | None], Watch]) -> list[Watch]:
@@ -190,7 +190,7 @@ class Watches:
             await asyncio.get_running_loop().create_future()
         if len(waits) == 1:                     # fast path for the common case
             (only, watch), = waits.items()
-            if not watch.asked.progress_notify:
+            if not watch.request.progress_notify:
                 with self.quorum.required(only):
                     await only
                 del waits[only]
@@ -203,7 +203,7 @@ class Watches:
             lost.result()
         return [waits.pop(each) for each in done]
 
-    def message(self, number: int, revision: int | None, said: dict[str, Any]) -> bytes:
+    def message(self, number: int, revision: int | None, fields: dict[str, Any]) -> bytes:
         """Encode a WatchResponse that is complete up to `revision` (default: the store's)."""
-        response = {"header": self.header(revision), "watch_id": number, **said}
-        return b'{"result":%b}\n' % written("WatchResponse", response)
+        response = {"header": self.header(revision), "watch_id": number, **fields}
+        return b'{"result":%b}\n' % encode_message("WatchResponse", response)

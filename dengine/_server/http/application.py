@@ -18,7 +18,7 @@ from dengine._server.http.openapi import OPERATIONS, describe
 from dengine._server.http.ranges import Ranges
 from dengine._server.http.routes import Table
 from dengine._server.http.txn import Deletions, Transactions
-from dengine._server.http.watch import Watching
+from dengine._server.http.watch import WatchHandler
 
 if TYPE_CHECKING:
     from dengine._machines.async_runner import AsyncRunner
@@ -33,7 +33,7 @@ def routes(gate: Gate, config: Config, watches: int = 1024,
         "getRange": Ranges(gate),
         "deleteRange": Deletions(gate),
         "transact": Transactions(gate, config.limits),
-        "watch": Watching(gate, watches),
+        "watch": WatchHandler(gate, watches),
         "getItem": with_problems(leases.item, "bad_lease"),
         "listLeases": with_problems(leases.all, "bad_lease"),
         "grantLease": with_problems(leases.grant, "bad_lease"),

@@ -28,7 +28,7 @@ from urllib.parse import parse_qs
 
 import msgspec
 
-from dengine._core.http.access import EVERYBODY, Holder
+from dengine._core.http.access import UNRESTRICTED, Caller
 from dengine._core.http.response import REASONS, Problem
 from dengine._model.outcomes import OUTCOMES, sentence
 from dengine.errors import Error, RequestError, TooLargeError
@@ -47,8 +47,8 @@ class Request:
     query: str                      # as sent, without the question mark
     headers: Mapping[str, str]      # by lowercase name; repeated headers are joined with ", "
     body: bytes
-    holder: Holder = EVERYBODY      # as authenticated when the request arrived
-    who: Callable[[], Holder] = lambda: EVERYBODY       # authenticates again
+    caller: Caller = UNRESTRICTED       # as authenticated when the request arrived
+    current_caller: Callable[[], Caller] = lambda: UNRESTRICTED     # authenticates again
     peer: str = ""                  # the client's address
 
     def parameters(self, *names: str) -> dict[str, str]:
@@ -77,7 +77,7 @@ def raw(text: str) -> bytes:
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class Response:
     body: bytes | AsyncGenerator[bytes, None] = b""
     content_type: str = "application/json"
     status: int = 200
@@ -87,10 +87,10 @@ class Answer:
     endless: bool = False           # a stream that runs until the client leaves or the server stops
 
 
-Handler = Callable[[Request], Answer | Problem | Awaitable[Answer | Problem]]
+Handler = Callable[[Request], Response | Problem | Awaitable[Response | Problem]]
 
 
-def once(request: Request) -> bytes | None:
+def idempotency_key(request: Request) -> bytes | None:
     """Return the request's Idempotency-Key, if any. Raise RequestError if it is malformed."""
     key = request.headers.get("idempotency-key")
     if key is not None and not KEY.fullmatch(key):
@@ -105,7 +105,7 @@ def check_json_size(body: bytes) -> None:
         return
     if b"\\" in body:
         body = body.replace(b"\\\\", b"").replace(b'\\"', b"")
-    parts = body.split(b'"', 4 * MAX_JSON_VALUES)        # a field has up to two strings
+    parts = body.split(b'"', 4 * MAX_JSON_VALUES)       # a field has up to two strings
     structure = b"".join(parts[::2])
     if len(parts) > 4 * MAX_JSON_VALUES or sum(map(structure.count, b",[{")) > MAX_JSON_VALUES:
         raise TooLargeError(f"the JSON has more than {MAX_JSON_VALUES} values; split the request")
@@ -142,36 +142,37 @@ def body_of(pieces: Iterator[bytes]) -> bytes | AsyncGenerator[bytes, None]:
     return first if len(first) < INLINE_BYTES else chunks(first)
 
 
-def as_json(value: object, status: int = 200) -> Answer:
-    return Answer(msgspec.json.encode(value), status=status)
+def as_json(value: object, status: int = 200) -> Response:
+    return Response(msgspec.json.encode(value), status=status)
 
 
-def refusal(why: str, code: str, status: int, headers: Mapping[str, str] | None = None) -> Answer:
+def problem_response(why: str, code: str, status: int,
+                     headers: Mapping[str, str] | None = None) -> Response:
     """Return a problem response (RFC 9457) that is not in the outcome table."""
     body = {"type": f"urn:dengine:problem:{code}", "title": REASONS[status],
             "status": status, "code": code, "detail": why}
-    return Answer(msgspec.json.encode(body), "application/problem+json", status, code,
-                  headers or {})
+    return Response(msgspec.json.encode(body), "application/problem+json", status, code,
+                    headers or {})
 
 
-def refused(error: Error, code: str) -> Answer:
+def error_response(error: Error, code: str) -> Response:
     """Return the problem response for an error, from the outcome table. A RequestError without a
     row there becomes a 400 with the given `code`."""
     row = OUTCOMES.get(error.outcome)
     if row is None and isinstance(error, RequestError):
-        return refusal(f"{sentence(str(error))}.", code, 400)
+        return problem_response(f"{sentence(str(error))}.", code, 400)
     row = row or OUTCOMES["HAS_STOPPED"]
     why = row.detail() if str(error) == row.message() else sentence(str(error))
-    return refusal(f"{why}.", row.code, row.http,
-                   {"Retry-After": str(row.wait_s)} if row.wait_s else {})
+    return problem_response(f"{why}.", row.code, row.http,
+                            {"Retry-After": str(row.wait_s)} if row.wait_s else {})
 
 
-def with_problems(handler: Callable[[Request], Awaitable[Answer]], code: str) -> Handler:
+def with_problems(handler: Callable[[Request], Awaitable[Response]], code: str) -> Handler:
     """Wrap a handler so that the errors it raises become responses; see `error_response`."""
-    async def run(request: Request) -> Answer:
+    async def run(request: Request) -> Response:
         try:
             return await handler(request)
         except Error as error:
-            return refused(error, code)
+            return error_response(error, code)
 
     return run

@@ -12,14 +12,14 @@ from inspect import isawaitable
 from typing import Protocol
 
 from dengine._core.calls.engine import Gate, rise
-from dengine._core.http.access import Right
+from dengine._core.http.access import Permission
 from dengine._core.http.response import Problem, title
 from dengine._core.http.server import Connection, HttpServer
 from dengine._security.audit import Audit
-from dengine._security.tls import SOON_S
+from dengine._security.tls import EXPIRY_WARNING_S
 from dengine._security.tokens import redacted
 from dengine._server.http.admission import Admission
-from dengine._server.http.handler import Answer, Handler, Request, as_json, refusal
+from dengine._server.http.handler import Handler, Request, Response, as_json, problem_response
 from dengine._server.http.metrics import CONTENT_TYPE, Metrics, Requests, Status
 from dengine._server.http.page import Page
 from dengine._server.http.routes import Routes, Table
@@ -33,7 +33,7 @@ PIECE = 1 << 20             # bytes of a snapshot read at once
 STALLED_MS = 60_000         # for a client that stops reading a response
 PUBLIC = ("node_id", "role", "term", "leader", "commit", "applied", "formed", "ready", "recovering",
           "disk_full", "level", "version")
-CHANGES = ("add", "promote", "remove", "replace")         # membership changes
+CHANGES = ("add", "promote", "remove", "replace")       # membership changes
 
 
 class Node(Status, Protocol):
@@ -51,7 +51,7 @@ class Node(Status, Protocol):
 
     async def transfer(self, to: int = 0) -> int: ...
 
-    async def change_members(self, what: str, node: int, address: str = "", *,
+    async def change_members(self, action: str, node: int, address: str = "", *,
                              promote: bool = False) -> None: ...
 
     def overview(self) -> dict[str, object]: ...
@@ -67,14 +67,14 @@ class Health:
         self.cluster = cluster          # cluster name
         self.gate = gate or Gate()      # for routes that write
         self.audit = audit or Audit(0)
-        self.closed = admission is not None
+        self.access_required = admission is not None
         self.metrics = Metrics(node, http)
         self.stopping = False           # if set, of the checks only /health returns 200
         self.page = Page(self.overview, lambda: self.stopping)
         self.server = HttpServer(
-            None, find=Routes(self.routes(), Problem.NO_CHECK, admission, Right.ADMIN,
-                              self.noted).find,
-            guard=None if admission is None else admission.guard, brief=True, names=names,
+            None, find=Routes(self.routes(), Problem.NO_CHECK, admission, Permission.ADMIN,
+                              self.audited).find,
+            guard=None if admission is None else admission.guard, single_request=True, names=names,
             max_connections=CONNECTIONS, idle_timeout_ms=TIMEOUT_MS, header_timeout_ms=TIMEOUT_MS,
             stalled_timeout_ms=STALLED_MS, max_header_bytes=REQUEST_BYTES,
             # The limit on the whole request applies before any of these.
@@ -89,14 +89,14 @@ class Health:
     def routes(self) -> Table:
         node = self.node
         return {
-            "/": {"GET": self.page.show},
+            "/": {"GET": self.page.index},
             "/page/": {"GET": self.page.file},
-            "/page/live": {"GET": self.page.follow},
-            "/primary": {"GET": lambda _: self.verdict(node.is_primary)},
-            "/replica": {"GET": lambda _: self.verdict(node.is_replica)},
-            "/ready": {"GET": lambda _: self.verdict(node.is_ready)},
+            "/page/live": {"GET": self.page.stream},
+            "/primary": {"GET": lambda _: self.check_response(node.is_primary)},
+            "/replica": {"GET": lambda _: self.check_response(node.is_replica)},
+            "/ready": {"GET": lambda _: self.check_response(node.is_ready)},
             "/health": {"GET": lambda _: as_json(self.state("latency"))},
-            "/metrics": {"GET": lambda _: Answer(self.metrics.text(), CONTENT_TYPE)},
+            "/metrics": {"GET": lambda _: Response(self.metrics.text(), CONTENT_TYPE)},
             "/admin/members": {"GET": lambda _: as_json(node.overview()["members"])},
             "/admin/status": {"GET": lambda _: as_json(self.overview())},
             "/admin/snapshot": {"GET": self.send_snapshot, "POST": self.take_snapshot},
@@ -106,29 +106,30 @@ class Health:
             **Tokens(self.gate).routes(),
         }
 
-    def noted(self, method: str, path: str, handler: Handler) -> Handler:
+    def audited(self, method: str, path: str, handler: Handler) -> Handler:
         """Wrap a handler so that cluster changes and backups are written to the audit log, even if
         they are denied or the client disconnects."""
         if method in ("GET", "HEAD") and path != "/admin/snapshot":
             return handler
 
-        async def run(request: Request) -> Answer | Problem:
+        async def run(request: Request) -> Response | Problem:
             status = 0                          # outcome unknown
             try:
-                answer = handler(request)
-                answer = await answer if isawaitable(answer) else answer
-                status = answer.status if isinstance(answer, Answer) else title(answer)[0]
-                return answer
+                response = handler(request)
+                response = await response if isawaitable(response) else response
+                status = response.status if isinstance(response, Response) else title(response)[0]
+                return response
             finally:
-                what = redacted(f"{path}{request.query and f'?{request.query}'}")
-                await self.audit.note(request.who().name, request.peer, method, what, status)
+                action = redacted(f"{path}{request.query and f'?{request.query}'}")
+                await self.audit.record(request.current_caller().name, request.peer, method,
+                                        action, status)
 
         return run
 
     def overview(self) -> dict[str, object]:
         """Return the data for /admin/status and the status page."""
         return self.node.overview() | {"cluster_name": self.cluster, "tls": self.tls(),
-                                       "access_required": self.closed}
+                                       "access_required": self.access_required}
 
     def tls(self) -> dict[str, object] | None:
         """Return the TLS status, or None if TLS is off."""
@@ -138,9 +139,9 @@ class Health:
         left = {file: round(at - time.time()) for file, at in identity.now.expires.items()}
         return {"mixed": identity.mixed, "expires_in_s": min(left.values()),
                 "expiring": [{"file": file, "in_s": seconds} for file, seconds in left.items()
-                             if seconds < SOON_S]}
+                             if seconds < EXPIRY_WARNING_S]}
 
-    def verdict(self, is_ok: Callable[[], bool]) -> Answer:
+    def check_response(self, is_ok: Callable[[], bool]) -> Response:
         """Return 200 or 503, with the node's status as the body."""
         return as_json(self.state(), 200 if not self.stopping and is_ok() else 503)
 
@@ -148,23 +149,23 @@ class Health:
         """Return a short status for frequent polling; /admin/status has everything. With access
         control on, `public` responses contain only what a load balancer needs."""
         status = self.node.status()
-        if self.closed and public:
+        if self.access_required and public:
             return {name: status[name] for name in PUBLIC if name in status}
         return {name: value for name, value in status.items()
                 if name not in (without or ("counters", "latency"))}
 
-    async def transfer(self, request: Request) -> Answer:
+    async def transfer(self, request: Request) -> Response:
         """Transfer leadership to node ?to=ID, or the most up-to-date one. Return the new leader."""
         try:
             to = request.parameters("to").get("to")
-            leader = await self.node.transfer(0 if to is None else number_of("to", to))
+            leader = await self.node.transfer(0 if to is None else parse_node_id("to", to))
             return as_json({"leader": leader})
         except RequestError as error:
-            return refusal(str(error), "bad_transfer", 400)
+            return problem_response(str(error), "bad_transfer", 400)
         except Error as error:
-            return refusal(str(error), "not_transferred", 503)
+            return problem_response(str(error), "not_transferred", 503)
 
-    async def upgrade(self, request: Request) -> Answer | Problem:
+    async def upgrade(self, request: Request) -> Response | Problem:
         """Raise the cluster version to the highest one that all nodes support."""
         if request.query:
             return Problem.NO_CHECK
@@ -172,53 +173,53 @@ class Health:
             await rise(self.gate)
             return as_json(self.state(public=False))
         except RequestError as error:
-            return refusal(str(error), "not_upgraded", 501)
+            return problem_response(str(error), "not_upgraded", 501)
         except Error as error:
-            return refusal(f"{error}; it is safe to retry", "not_confirmed", 503)
+            return problem_response(f"{error}; it is safe to retry", "not_confirmed", 503)
 
-    async def change_members(self, request: Request) -> Answer | Problem:
+    async def change_members(self, request: Request) -> Response | Problem:
         """Change the membership. Takes id=ID, and for add also address=HOST:PORT and promote=1."""
-        what = request.path.rpartition("/")[2]
-        if what not in CHANGES:
+        action = request.path.rpartition("/")[2]
+        if action not in CHANGES:
             return Problem.NO_CHECK
         try:
             fields = request.parameters("id", "address", "promote")
-            await self.node.change_members(what, number_of("id", fields.get("id", "")),
+            await self.node.change_members(action, parse_node_id("id", fields.get("id", "")),
                                            fields.get("address", ""),
                                            promote=fields.get("promote") == "1")
             return as_json(self.node.overview()["members"])
         except RequestError as error:
-            return refusal(str(error), "bad_change", 400)
+            return problem_response(str(error), "bad_change", 400)
         except OutcomeUnknownError as error:
-            return refusal(str(error), "outcome_unknown", 504)
+            return problem_response(str(error), "outcome_unknown", 504)
         except Error as error:
-            return refusal(str(error), "not_changed", 503)
+            return problem_response(str(error), "not_changed", 503)
 
-    async def take_snapshot(self, request: Request) -> Answer | Problem:
+    async def take_snapshot(self, request: Request) -> Response | Problem:
         if request.query:
             return Problem.NO_CHECK
         try:
             await self.node.take_snapshot()
             return as_json(self.state(public=False))
         except (Error, OSError) as error:
-            return refusal(str(error), "no_snapshot", 503)
+            return problem_response(str(error), "no_snapshot", 503)
 
-    async def send_snapshot(self, request: Request) -> Answer | Problem:
+    async def send_snapshot(self, request: Request) -> Response | Problem:
         """Stream the latest snapshot file."""
         if request.query:
             return Problem.NO_CHECK
         path = self.node.newest_snapshot()
         if not path:
-            return refusal("this node has taken no snapshot yet: POST /admin/snapshot first",
-                           "no_snapshot", 503)
+            return problem_response("this node has no snapshot yet; POST /admin/snapshot first",
+                                    "no_snapshot", 503)
         try:
             size = os.stat(path).st_size
         except OSError as error:
-            return refusal(str(error), "no_snapshot", 503)
-        return Answer(pieces(path), "application/octet-stream", size=size)
+            return problem_response(str(error), "no_snapshot", 503)
+        return Response(pieces(path), "application/octet-stream", size=size)
 
 
-def number_of(name: str, text: str) -> int:
+def parse_node_id(name: str, text: str) -> int:
     """Parse a node ID. Raise RequestError if it is not a number."""
     if not re.fullmatch("[0-9]{1,9}", text):
         raise RequestError(f"{name}={text} is not a valid node ID; expected a number")

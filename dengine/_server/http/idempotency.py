@@ -32,13 +32,13 @@ HANDSHAKES = 1          # SYN-ACK retries, so that a half-open connection expire
 HANDSHAKE_MS = 3_000
 
 
-class Patience(NamedTuple):
+class Timeouts(NamedTuple):
     """A node's timeouts for client connections, in milliseconds."""
 
     idle: int           # until an idle connection is closed
     late: int           # from a client's last response until its next write must start
 
 
-def patience(idle_timeout_ms: int, retention_ms: int) -> Patience:
+def safe_timeouts(idle_timeout_ms: int, retention_ms: int) -> Timeouts:
     """Return timeouts that are safe for the given retention of results."""
-    return Patience(min(idle_timeout_ms, retention_ms * 28 // 100), retention_ms * 33 // 100)
+    return Timeouts(min(idle_timeout_ms, retention_ms * 28 // 100), retention_ms * 33 // 100)

@@ -10,21 +10,21 @@ import msgspec
 
 from dengine._core.calls import leases
 from dengine._core.calls.engine import Gate
-from dengine._core.http.access import Right
+from dengine._core.http.access import Permission
 from dengine._recipes.leases import check_ttl
 from dengine._server.http.admission import (
     forbidden_lease,
-    permit,
-    permit_keys,
-    permit_lease_now,
-    permit_some,
+    require,
+    require_any,
+    require_keys,
+    require_lease_now,
 )
-from dengine._server.http.handler import Answer, Request, once, refusal
-from dengine._server.http.ranges import consistency, number, shown, text_of
+from dengine._server.http.handler import Request, Response, idempotency_key, problem_response
+from dengine._server.http.ranges import abbreviated, consistency, number, text_of
 from dengine.errors import RequestError
 
 PAGE = 1000                 # leases per response if no limit is given
-MOST = 10_000
+MAX_PAGE = 10_000
 
 
 class LeaseInfo(msgspec.Struct):
@@ -71,17 +71,17 @@ class Leases:
     def __init__(self, gate: Gate) -> None:
         self.gate = gate
 
-    async def grant(self, request: Request) -> Answer:
+    async def grant(self, request: Request) -> Response:
         request.parameters()
-        permit_some(request.holder, Right.WRITE)
+        require_any(request.caller, Permission.WRITE)
         ttl = check_ttl(fields(request, "ttl")["ttl"])
-        id = await leases.grant(self.gate, round(ttl * 1000), once=once(request))
-        return self.told(LeaseInfo(id, ttl, ttl, []))
+        id = await leases.grant(self.gate, round(ttl * 1000), once=idempotency_key(request))
+        return self.respond(LeaseInfo(id, ttl, ttl, []))
 
-    async def renew(self, request: Request) -> Answer:
+    async def renew(self, request: Request) -> Response:
         """Renew leases. This is always safe to retry, so Idempotency-Key is ignored."""
         request.parameters()
-        permit_some(request.holder, Right.WRITE)
+        require_any(request.caller, Permission.WRITE)
         ids = fields(request, "ids")["ids"]
         if isinstance(ids, list):               # in JSON, 3.0 is the number 3
             ids = [int(id) if type(id) is float and id.is_integer() else id for id in ids]
@@ -90,67 +90,69 @@ class Leases:
             raise RequestError('ids must be a list of lease IDs; send {"ids": [N, …]} with the IDs '
                                "returned by POST /leases")
         # Clients renew all their leases at once, so one forbidden lease must not fail the others.
-        own = ids
-        foreign: list[int] = []
-        if not request.holder.may_all(Right.WRITE, b"", None):
-            own = []
+        allowed = ids
+        denied: list[int] = []
+        if not request.caller.may_all(Permission.WRITE, b"", None):
+            allowed = []
             for id in ids:
-                (own if request.holder.may_lease(Right.WRITE, id) else foreign).append(id)
-        if foreign and not own:
-            raise forbidden_lease(request.holder, Right.WRITE, foreign[0])
-        gone = await leases.renew(self.gate, own) + foreign
-        return self.told(Renewal(len(ids) - len(gone), gone))
+                (allowed if request.caller.may_lease(Permission.WRITE, id) else denied).append(id)
+        if denied and not allowed:
+            raise forbidden_lease(request.caller, Permission.WRITE, denied[0])
+        gone = await leases.renew(self.gate, allowed) + denied
+        return self.respond(Renewal(len(ids) - len(gone), gone))
 
-    async def get(self, request: Request) -> Answer:
-        said = request.raw_parameters("consistency")
-        permit_some(request.holder, Right.READ)
-        found = await leases.lease(self.gate, id_of(request), consistency=consistency(said))
+    async def get(self, request: Request) -> Response:
+        params = request.raw_parameters("consistency")
+        require_any(request.caller, Permission.READ)
+        found = await leases.lease(self.gate, id_of(request), consistency=consistency(params))
         if found is None:
             return missing("lease", self.gate)
         id, ttl, left, keys = found
-        if not all(request.holder.may(Right.READ, key) for key in keys):
-            raise forbidden_lease(request.holder, Right.READ, id)
-        return self.told(LeaseInfo(id, seconds(ttl), seconds(left), [text(key) for key in keys]))
+        if not all(request.caller.may(Permission.READ, key) for key in keys):
+            raise forbidden_lease(request.caller, Permission.READ, id)
+        return self.respond(LeaseInfo(id, seconds(ttl), seconds(left), [text(key) for key in keys]))
 
-    async def revoke(self, request: Request) -> Answer:
+    async def revoke(self, request: Request) -> Response:
         request.parameters()
-        await permit_lease_now(self.gate, request.holder, Right.WRITE, id_of(request))
-        ended = await leases.revoke(self.gate, id_of(request), once=once(request))
-        return self.told(Revocation(ended))
+        await require_lease_now(self.gate, request.caller, Permission.WRITE, id_of(request))
+        ended = await leases.revoke(self.gate, id_of(request), once=idempotency_key(request))
+        return self.respond(Revocation(ended))
 
-    async def all(self, request: Request) -> Answer:
-        said = {name: value for name, value in request.raw_parameters(
+    async def all(self, request: Request) -> Response:
+        params = {name: value for name, value in request.raw_parameters(
             "start", "limit", "consistency").items() if value}
-        permit(request.holder, Right.READ)
-        start = number("start", said, 2**63 - 1) or 1
-        limit = number("limit", said, MOST)
+        require(request.caller, Permission.READ)
+        start = number("start", params, 2**63 - 1) or 1
+        limit = number("limit", params, MAX_PAGE)
         limit = PAGE if limit is None else limit
-        found = await leases.leases(self.gate, start - 1, limit + 1, consistency=consistency(said))
-        return self.told(LeasePage(
+        found = await leases.leases(self.gate, start - 1, limit + 1,
+                                    consistency=consistency(params))
+        return self.respond(LeasePage(
             [LeaseSummary(id, seconds(ttl), seconds(left), count)
              for id, ttl, left, count in found[:limit]],
             found[limit][0] if len(found) > limit else None))
 
-    async def item(self, request: Request) -> Answer:
-        said = request.raw_parameters("consistency")
+    async def item(self, request: Request) -> Response:
+        params = request.raw_parameters("consistency")
         key = unquote_to_bytes(request.path.removeprefix("/item/"))
         if not key:
             raise RequestError("key must not be empty; use /item/KEY")
-        permit_keys(request.holder, Right.READ, [key])
-        found = await leases.item(self.gate, key, consistency=consistency(said))
+        require_keys(request.caller, Permission.READ, [key])
+        found = await leases.item(self.gate, key, consistency=consistency(params))
         if found is None:
             return missing("key", self.gate)
         value, created, changed, version, lease, left = found
-        return self.told({**text_of("key", key), **text_of("value", value), "revision": changed,
-                          "created": created, "version": version, "lease": lease,
-                          "remaining": None if left is None else seconds(left)})
+        return self.respond({**text_of("key", key), **text_of("value", value), "revision": changed,
+                             "created": created, "version": version, "lease": lease,
+                             "remaining": None if left is None else seconds(left)})
 
-    def told(self, value: object) -> Answer:
-        return Answer(msgspec.json.encode(value), headers=revision(self.gate))
+    def respond(self, value: object) -> Response:
+        return Response(msgspec.json.encode(value), headers=revision(self.gate))
 
 
-def only_post(_: Request) -> Answer:
-    return refusal("This path accepts only POST.", "method_not_allowed", 405, {"Allow": "POST"})
+def only_post(_: Request) -> Response:
+    return problem_response("This path accepts only POST.", "method_not_allowed", 405,
+                            {"Allow": "POST"})
 
 
 def revision(gate: Gate) -> dict[str, str]:
@@ -158,14 +160,14 @@ def revision(gate: Gate) -> dict[str, str]:
     return {"Dengine-Revision": str(gate.turn.core.kv.revision)}
 
 
-def missing(what: str, gate: Gate) -> Answer:
-    return refusal(f"There is no such {what}.", f"{what}_not_found", 404, revision(gate))
+def missing(what: str, gate: Gate) -> Response:
+    return problem_response(f"There is no such {what}.", f"{what}_not_found", 404, revision(gate))
 
 
 def id_of(request: Request) -> int:
     name = request.path.rpartition("/")[2]
     if not re.fullmatch("[0-9]{1,19}", name) or not 0 < int(name) < 2**63:
-        raise RequestError(f"invalid lease ID {shown(name.encode())}; use the ID returned by "
+        raise RequestError(f"invalid lease ID {abbreviated(name.encode())}; use the ID returned by "
                            "POST /leases")
     return int(name)
 

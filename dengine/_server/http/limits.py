@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from dengine._core.node import status
-from dengine._server.http.handler import Answer, Request
+from dengine._server.http.handler import Request, Response
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Gate
@@ -29,9 +29,9 @@ class Limits:
         self.gate = gate
         self.config = config
 
-    def __call__(self, request: Request) -> Answer:
+    def __call__(self, request: Request) -> Response:
         state = status.report(self.gate.turn)
         limits = NodeLimits(self.config.limits.key_bytes, self.config.limits.value_bytes,
                             self.config.http.max_body_bytes, state["level"])
-        return Answer(msgspec.json.encode(limits),
-                      headers={"Dengine-Revision": str(state["revision"])})
+        return Response(msgspec.json.encode(limits),
+                        headers={"Dengine-Revision": str(state["revision"])})

@@ -7,10 +7,10 @@ from urllib.parse import quote
 import msgspec
 
 from dengine._core.calls.leases import predecessor
-from dengine._core.http.access import Right
+from dengine._core.http.access import Permission
 from dengine._recipes.locks import WAITERS
-from dengine._server.http.admission import permit
-from dengine._server.http.handler import Answer, Request, refused
+from dengine._server.http.admission import require
+from dengine._server.http.handler import Request, Response, error_response
 from dengine._server.http.ranges import number
 from dengine.errors import Error, RequestError
 
@@ -33,7 +33,7 @@ class Waiters:
     def __init__(self, gate: Gate) -> None:
         self.gate = gate
 
-    async def __call__(self, request: Request) -> Answer:
+    async def __call__(self, request: Request) -> Response:
         try:
             fields = request.raw_parameters("key", "token")
             key, token = fields.get("key", b""), number("token", fields, 2**63 - 1)
@@ -41,11 +41,11 @@ class Waiters:
             if not (name and separator and token):
                 raise RequestError("key and token are required; send ?key=NAME/lock@ID&token=N")
             prefix = name + separator
-            permit(request.holder, Right.READ, prefix)
+            require(request.caller, Permission.READ, prefix)
             pin = await self.gate.pin(consistency="linearizable")
         except Error as error:
-            return refused(error, "bad_query")
+            return error_response(error, "bad_query")
         ahead, revision, orphan = predecessor(self.gate.turn, pin, prefix, key, token)
-        place = QueuePosition(ahead is not None, quote(ahead[len(prefix):]) if ahead else None,
-                              orphan)
-        return Answer(msgspec.json.encode(place), headers={"Dengine-Revision": str(revision)})
+        position = QueuePosition(ahead is not None, quote(ahead[len(prefix):]) if ahead else None,
+                                 orphan)
+        return Response(msgspec.json.encode(position), headers={"Dengine-Revision": str(revision)})

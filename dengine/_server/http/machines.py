@@ -11,9 +11,15 @@ from urllib.parse import unquote
 import msgspec
 
 from dengine._core.base.digest import hashed
-from dengine._core.http.access import Right
-from dengine._server.http.admission import permit
-from dengine._server.http.handler import Answer, Request, once, refusal, refused
+from dengine._core.http.access import Permission
+from dengine._server.http.admission import require
+from dengine._server.http.handler import (
+    Request,
+    Response,
+    error_response,
+    idempotency_key,
+    problem_response,
+)
 from dengine._server.http.leases import revision
 from dengine._server.http.ranges import consistency
 from dengine.client._commands.machines import MSGPACK
@@ -33,56 +39,57 @@ class Machines:
         self.gate = gate
         self.runner = runner
 
-    def all(self, _: Request) -> Answer:
+    def all(self, _: Request) -> Response:
         """List the machines with their methods and parameters."""
         found = {name: {each.name: {"takes": each.takes, "changes": each.changes}
                         for each in methods.values() if not each.retired}
                  for name, methods in self.runner.runner.methods.items()}
-        return Answer(msgspec.json.encode(found), headers=revision(self.gate))
+        return Response(msgspec.json.encode(found), headers=revision(self.gate))
 
     def changes(self, machine: str, name: str) -> bool:
         """Return whether the method is a command. Unknown ones count as such and fail later."""
         method = self.runner.runner.methods.get(machine, {}).get(name)
         return method is None or method.changes
 
-    async def call(self, request: Request) -> Answer:
+    async def call(self, request: Request) -> Response:
         machine, _, name = unquote(request.path.removeprefix(PREFIX)).partition("/")
         try:
             policy = consistency(request.raw_parameters("consistency"))
-            permit(request.holder, Right.WRITE if self.changes(machine, name) else Right.READ)
+            require(request.caller,
+                    Permission.WRITE if self.changes(machine, name) else Permission.READ)
             args, named = arguments(request.body, request.headers.get("content-type") == MSGPACK)
-            key = once(request)
-            copies = b"" if key is None else (
+            key = idempotency_key(request)
+            request_id = b"" if key is None else (
                 hashed(key, 16) + hashed(request.path.encode() + b" " + request.body, 8))
-            result = await self.runner.ask(machine, name, args, named, policy, copies)
+            result = await self.runner.ask(machine, name, args, named, policy, request_id)
         except Refused as error:
-            return refusal(str(error), "refused", 406, revision(self.gate))
+            return problem_response(str(error), "refused", 406, revision(self.gate))
         except Error as error:
-            summary = getattr(error, "summary", None)      # set for an exception in a query
-            return refused(error if summary is None else RequestError(summary), "bad_call")
+            summary = getattr(error, "summary", None)       # set for an exception in a query
+            return error_response(error if summary is None else RequestError(summary), "bad_call")
         if request.headers.get("accept") == MSGPACK:
-            return Answer(msgspec.msgpack.encode({"result": result}), MSGPACK,
-                          headers=revision(self.gate))
+            return Response(msgspec.msgpack.encode({"result": result}), MSGPACK,
+                            headers=revision(self.gate))
         try:
             body = msgspec.json.encode({"result": result})
         except (TypeError, ValueError, ArithmeticError) as error:       # such as a huge integer
-            return refusal("The call succeeded, but its result cannot be encoded as JSON: "
-                           f"{error}.", "no_json", 500)
-        return Answer(body, headers=revision(self.gate))
+            return problem_response("The call succeeded, but its result cannot be encoded as JSON: "
+                                    f"{error}.", "no_json", 500)
+        return Response(body, headers=revision(self.gate))
 
 
-def arguments(body: bytes, packed: bool) -> tuple[list[Any], dict[str, Any]]:
+def arguments(body: bytes, is_msgpack: bool) -> tuple[list[Any], dict[str, Any]]:
     try:
-        said = (msgspec.msgpack.decode(body) if packed else
-                msgspec.json.decode(body) if body.strip() else [])
+        decoded = (msgspec.msgpack.decode(body) if is_msgpack else
+                   msgspec.json.decode(body) if body.strip() else [])
     except (TypeError, ValueError, RecursionError) as error:
         raise RequestError(f"the body is not valid JSON: {error}; send the arguments as an object "
                            'such as {"amount": 5}, or as a list') from None
-    if isinstance(said, list):
-        return said, {}
-    if isinstance(said, dict) and all(isinstance(name, str) for name in said):
-        first = said.pop("*", [])               # positional arguments
+    if isinstance(decoded, list):
+        return decoded, {}
+    if isinstance(decoded, dict) and all(isinstance(name, str) for name in decoded):
+        first = decoded.pop("*", [])                # positional arguments
         if isinstance(first, list):
-            return first, said
+            return first, decoded
     raise RequestError("the body is neither an object nor a list; send the arguments as an object "
                        'such as {"amount": 5}, or as a list')

@@ -62,7 +62,7 @@ COUNTERS = {
     "watch_events": "Events delivered to watches.",
     "watches_compacted": "Watches that failed because the changes they needed were compacted.",
 }
-NOW = {
+CURRENT = {
     "longest_turn_us": "Longest step of the node's loop since startup, as CPU time plus time in "
                        "blocking system calls, in microseconds.",
     "longest_turn_wall_us": "Longest step of the node's loop since startup, as wall-clock time, in "
@@ -143,14 +143,14 @@ class Metrics(Collector):
         yield labelled("build_info", "1 for the running version.", {(VERSION,): 1}, "version")
         yield labelled("role", "1 for this node's current role.",
                        {(name,): status["role"] == name for name in ROLES}, "role")
-        for name, meaning in GAUGES.items():
-            yield GaugeMetricFamily(f"dengine_{name}", meaning, value=number(status[name]))
+        for name, help_text in GAUGES.items():
+            yield GaugeMetricFamily(f"dengine_{name}", help_text, value=number(status[name]))
         lag = number(status["commit"]) - number(status["applied"])
         yield GaugeMetricFamily("dengine_lag", "Entries committed but not yet applied.", value=lag)
         yield from members(status)
         for name, value in counters.items():
-            if name in NOW:
-                yield GaugeMetricFamily(f"dengine_{name}", NOW[name], value=value)
+            if name in CURRENT:
+                yield GaugeMetricFamily(f"dengine_{name}", CURRENT[name], value=value)
             else:
                 yield CounterMetricFamily(f"dengine_{name}", COUNTERS[name], value=value)
         yield from in_base_units({**status, **counters})
@@ -160,15 +160,15 @@ class Metrics(Collector):
                            "Expiry of the certificate in this file, as Unix time.",
                            {(file,): at for file, at in self.node.identity.now.expires.items()},
                            "file")
-        yield from self.answers()
+        yield from self.http_metrics()
 
-    def answers(self) -> Iterator[Metric]:
+    def http_metrics(self) -> Iterator[Metric]:
         if self.http is None:                   # no application port
             return
         requests = CounterMetricFamily(
             "dengine_http_requests", "HTTP requests served.", labels=["route", "status", "code"])
-        for (route, code, word), count in self.http.requests().items():
-            requests.add_metric([route, str(code), word], count)
+        for (route, code, label), count in self.http.requests().items():
+            requests.add_metric([route, str(code), label], count)
         yield requests
         yield GaugeMetricFamily(
             "dengine_http_connections", "Open HTTP connections.", value=self.http.connections)
@@ -187,25 +187,25 @@ def members(status: Mapping[str, object]) -> Iterator[Metric]:
 
 
 def in_base_units(values: Mapping[str, object]) -> Iterator[Metric]:
-    for name, (old, units, meaning) in BASE.items():
+    for name, (old, units, help_text) in BASE.items():
         kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
-        yield kind(f"dengine_{name}", meaning, value=number(values[old]) / units)
+        yield kind(f"dengine_{name}", help_text, value=number(values[old]) / units)
 
 
 def histograms(latency: object) -> Iterator[Metric]:
     """Yield the latency histograms, with the cumulative buckets that Prometheus expects."""
     assert isinstance(latency, dict)
-    for name, meaning in LATENCY.items():
+    for name, help_text in LATENCY.items():
         measured = latency[name]
         bounds = [*map(floatToGoString, measured["bounds_s"]), "+Inf"]
         yield HistogramMetricFamily(
-            f"dengine_{name}_duration_seconds", meaning, sum_value=measured["sum_s"],
+            f"dengine_{name}_duration_seconds", help_text, sum_value=measured["sum_s"],
             buckets=list(zip(bounds, accumulate(measured["counts"]), strict=True)))
 
 
-def labelled(name: str, meaning: str, values: Mapping[tuple[str, ...], float],
+def labelled(name: str, help_text: str, values: Mapping[tuple[str, ...], float],
              *labels: str) -> Metric:
-    metric = GaugeMetricFamily(f"dengine_{name}", meaning, labels=labels)
+    metric = GaugeMetricFamily(f"dengine_{name}", help_text, labels=labels)
     for named, value in values.items():
         metric.add_metric(named, value)
     return metric

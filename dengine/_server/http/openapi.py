@@ -17,7 +17,7 @@ import msgspec
 from dengine._core.http.body import Post
 from dengine._model.outcomes import OUTCOMES
 from dengine._server.http import leases, ranges, txn, watch
-from dengine._server.http.handler import Answer, Request
+from dengine._server.http.handler import Request, Response
 from dengine._server.http.limits import NodeLimits
 from dengine._server.http.locks import QueuePosition
 from dengine.version import VERSION
@@ -184,8 +184,8 @@ OPERATIONS = {
 }
 
 
-def describe(_: Request) -> Answer:
-    return Answer(description())
+def describe(_: Request) -> Response:
+    return Response(description())
 
 
 @cache
@@ -195,7 +195,7 @@ def description() -> bytes:
     for name, operation in OPERATIONS.items():
         method, path = operation.route.split()
         paths.setdefault(path, {})[method.lower()] = {"operationId": name, **render(operation)}
-    _, structs = msgspec.json.schema_components(STRUCTS, REF)
+    _, structs = msgspec.json.schema_components(STRUCTS, ref_template=REF)
     return msgspec.json.encode({
         "openapi": "3.1.0",
         "info": {"title": "dengine", "version": VERSION, "description": (

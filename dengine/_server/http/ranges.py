@@ -13,15 +13,15 @@ from typing import TYPE_CHECKING, cast
 import msgspec
 
 from dengine._core.calls.engine import Gate
-from dengine._core.http.access import Right
+from dengine._core.http.access import Permission
 from dengine._core.http.listing import listing
 from dengine._core.http.response import Problem
 from dengine._core.store.kv import Pin
 from dengine._core.store.scan import Part, Scan
 from dengine._local.ranges import Range
 from dengine._model.types import MOST_ITEMS, PAGE_BYTES, PAGE_ITEMS
-from dengine._server.http.admission import permit
-from dengine._server.http.handler import Answer, Request, refused
+from dengine._server.http.admission import require
+from dengine._server.http.handler import Request, Response, error_response
 from dengine.errors import Error, OverloadedError, RequestError, UnavailableError
 
 if TYPE_CHECKING:
@@ -30,13 +30,13 @@ if TYPE_CHECKING:
 LARGE = 1 << 20  # bytes: the largest value of version 0.2
 LINES = "application/x-ndjson"
 PIECE = 64 << 10            # bytes of lines generated at once
-KEPT_S = 60.0               # how long a read view stays pinned for a streaming client
-COUNTED = 1_000_000         # keys; in a larger store, counting runs in a thread
+PIN_S = 60.0                # how long a read view stays pinned for a streaming client
+THREADED_COUNT = 1_000_000          # keys; in a larger store, counting runs in a thread
 PARAMETERS = ("prefix", "start", "end", "limit", "reverse", "keys", "count", "consistency")
 
 
 @dataclass(frozen=True, slots=True)
-class Asked:
+class RangeQuery:
     range: Range
     keys: bool                  # omit the values
     count: bool
@@ -47,62 +47,62 @@ class Asked:
 class Ranges:
     """Handler for GET /kv. Tests override `pin_s`."""
 
-    def __init__(self, gate: Gate, kept_s: float = KEPT_S) -> None:
+    def __init__(self, gate: Gate, pin_s: float = PIN_S) -> None:
         self.gate = gate
-        self.kept_s = kept_s
+        self.pin_s = pin_s
 
-    async def __call__(self, request: Request) -> Answer | Problem:
+    async def __call__(self, request: Request) -> Response | Problem:
         try:
-            asked = read(request)
-            permit(request.holder, Right.READ, *asked.range[:3])
-            pin = await self.gate.pin(consistency=asked.consistency)
+            query = parse_query(request)
+            require(request.caller, Permission.READ, *query.range[:3])
+            pin = await self.gate.pin(consistency=query.consistency)
         except RequestError as error:
-            return refused(error, "bad_query")
+            return error_response(error, "bad_query")
         except Error as error:
             return problem_of(error)
         headers = {"Vary": "Accept", "Dengine-Revision": str(pin.revision)}
-        if asked.count:
-            return Answer(await counted(asked.range, pin), headers=headers)
-        scan = asked.range.scan(pin, Part.KEYS if asked.keys else Part.PAIRS)
-        if asked.lines:
+        if query.count:
+            return Response(await count_response(query.range, pin), headers=headers)
+        scan = query.range.scan(pin, Part.KEYS if query.keys else Part.PAIRS)
+        if query.lines:
             # A buffering proxy would hide how fast the client reads.
-            return Answer(self.stream(scan, pin.revision), LINES,
-                          headers={**headers, "X-Accel-Buffering": "no"})
-        return Answer(page(scan, pin.revision), headers=headers)
+            return Response(self.stream(scan, pin.revision), LINES,
+                            headers={**headers, "X-Accel-Buffering": "no"})
+        return Response(page(scan, pin.revision), headers=headers)
 
     async def stream(self, scan: Scan[object], revision: int) -> AsyncGenerator[bytes, None]:
         """Yield one line per item, then a last line with the revision and the next key, if any."""
-        kept = Kept(scan, self.kept_s)
+        pinned = PinnedScan(scan, self.pin_s)
         try:
-            while not (scan.ended or kept.over):
+            while not (scan.ended or pinned.released):
                 yield listing(scan, MOST_ITEMS, PIECE, lines=True)
-            kept.end()
-            last = {"revision": revision, **text_of("next", kept.rest)}
-            if kept.late:
+            pinned.end()
+            last = {"revision": revision, **text_of("next", pinned.rest)}
+            if pinned.timed_out:
                 last |= {"code": "too_slow", "detail": (
-                    f"The read exceeded this node's time limit of {self.kept_s:g} s. The items so "
+                    f"The read exceeded this node's time limit of {self.pin_s:g} s. The items so "
                     "far are complete. Continue from `next`, which will read a newer revision.")}
             yield msgspec.json.encode(last) + b"\n"
         finally:
-            kept.end()
+            pinned.end()
 
 
-class Kept:
+class PinnedScan:
     """Keeps a scan's read view until the range is read or a timeout expires. The timer also runs
     while the client is not reading."""
 
     def __init__(self, scan: Scan[object], seconds: float) -> None:
         self.scan = scan
-        self.over = False
-        self.late = False               # timed out before the end of the range
+        self.released = False
+        self.timed_out = False              # timed out before the end of the range
         self.rest: bytes | None = None  # first key not read
         self._timer = asyncio.get_running_loop().call_later(seconds, self.end)
 
     def end(self) -> None:
         """Release the read view in a thread, since freeing old versions may be slow."""
-        if not self.over:
-            self.over = True
-            self.late = not self.scan.ended
+        if not self.released:
+            self.released = True
+            self.timed_out = not self.scan.ended
             self.rest = self.scan.bound()
             self._timer.cancel()
             asyncio.get_running_loop().run_in_executor(None, self.scan.close)
@@ -114,8 +114,9 @@ def page(scan: Scan[object], revision: int) -> bytes:
     return b'{"items":[%b],%b' % (items, rest[1:])
 
 
-async def counted(of: Range, pin: Pin) -> bytes:
-    number = (await asyncio.to_thread(of.count, pin) if len(pin) > COUNTED else of.count(pin))
+async def count_response(key_range: Range, pin: Pin) -> bytes:
+    number = (await asyncio.to_thread(key_range.count, pin) if len(pin) > THREADED_COUNT
+              else key_range.count(pin))
     return msgspec.json.encode({"count": number, "revision": pin.revision})
 
 
@@ -137,7 +138,7 @@ def problem_of(error: Error) -> Problem:
 
 
 # ---------------------------------------------------------------------------------- the query
-def read(request: Request) -> Asked:
+def parse_query(request: Request) -> RangeQuery:
     """Parse the query, or raise RequestError. Empty parameters are ignored, and a flag without a
     value, as in `?reverse`, means 1."""
     fields = {name: value for name, value in request.raw_parameters(*PARAMETERS).items() if value}
@@ -151,7 +152,8 @@ def read(request: Request) -> Asked:
         limit = PAGE_ITEMS
     prefix, start, end = (fields.get(name, b"") for name in ("prefix", "start", "end"))
     check(prefix, start, end)
-    return Asked(Range(prefix, start, end, limit, reverse), keys, count, lines, consistency(fields))
+    return RangeQuery(Range(prefix, start, end, limit, reverse), keys, count, lines,
+                      consistency(fields))
 
 
 def check(prefix: bytes, start: bytes, end: bytes) -> None:
@@ -167,29 +169,29 @@ def check(prefix: bytes, start: bytes, end: bytes) -> None:
 def flag(name: str, fields: dict[str, bytes]) -> bool:
     value = fields.get(name, b"0")
     if value not in (b"0", b"1"):
-        raise RequestError(f"the parameter {name}={shown(value)} must be 1 or 0")
+        raise RequestError(f"the parameter {name}={abbreviated(value)} must be 1 or 0")
     return value == b"1"
 
 
-def number(name: str, fields: dict[str, bytes], most: int) -> int | None:
+def number(name: str, fields: dict[str, bytes], maximum: int) -> int | None:
     value = fields.get(name)
     if value is None:
         return None
-    if not re.fullmatch(b"[0-9]{1,19}", value) or int(value) > most:
+    if not re.fullmatch(b"[0-9]{1,19}", value) or int(value) > maximum:
         longer = f"; read a longer range in pages, or as a stream with Accept: {LINES}"
-        raise RequestError(f"the parameter {name}={shown(value)} must be a number from 0 to "
-                           f"{most}{longer * (most == MOST_ITEMS)}")
+        raise RequestError(f"the parameter {name}={abbreviated(value)} must be a number from 0 to "
+                           f"{maximum}{longer * (maximum == MOST_ITEMS)}")
     return int(value)
 
 
 def consistency(fields: dict[str, bytes]) -> Consistency | None:
     value = fields.get("consistency")
     if value not in (None, b"linearizable", b"lease", b"eventual"):
-        raise RequestError(f"the parameter consistency={shown(value)} must be "
+        raise RequestError(f"the parameter consistency={abbreviated(value)} must be "
                            "linearizable, lease or eventual")
     return None if value is None else cast("Consistency", value.decode())
 
 
-def shown(value: bytes) -> str:
+def abbreviated(value: bytes) -> str:
     text = value.decode(errors="replace")
     return text if len(text) < 40 else f"{text[:40]}…"

@@ -7,94 +7,95 @@ from email.utils import formatdate
 from inspect import isawaitable
 
 from dengine._core.http.response import REASONS, Problem
-from dengine._core.http.server import Reply
-from dengine._server.http.handler import Answer, Handler, Request, refusal
+from dengine._core.http.server import ResponseWriter
+from dengine._server.http.handler import Handler, Request, Response, problem_response
 
-FAULT = refusal("Internal error; see the node's log. The request may or may not have been applied.",
-                "internal_error", 500)
+INTERNAL_ERROR = problem_response("Internal error; see the node's log. The request may or may not "
+                                  "have been applied.", "internal_error", 500)
 
 logger = logging.getLogger("dengine.http")
 
 
-async def respond(handler: Handler, request: Request, reply: Reply) -> None:
+async def respond(handler: Handler, request: Request, writer: ResponseWriter) -> None:
     """Run the handler and send its response. If it raises, send a 500, or abort the connection if
     the response has already started."""
     try:
-        answer = handler(request)
-        if isawaitable(answer):
-            answer = await answer
-        if isinstance(answer, Problem):
-            reply.refuse(answer)
-        elif isinstance(answer.body, bytes):
-            finish(reply, answer)
+        response = handler(request)
+        if isawaitable(response):
+            response = await response
+        if isinstance(response, Problem):
+            writer.send_problem(response)
+        elif isinstance(response.body, bytes):
+            finish(writer, response)
         else:
-            async with aclosing(answer.body) as pieces:
-                await stream(reply, answer, pieces)
+            async with aclosing(response.body) as pieces:
+                await stream(writer, response, pieces)
     except Exception:
         logger.exception("%s %s: the request handler failed", request.method, request.path)
-        if reply.begun:
-            reply.drop()
+        if writer.started:
+            writer.abort()
         else:
-            finish(reply, FAULT)
+            finish(writer, INTERNAL_ERROR)
 
 
-def finish(reply: Reply, answer: Answer) -> None:
+def finish(writer: ResponseWriter, response: Response) -> None:
     """Write a complete response."""
-    assert isinstance(answer.body, bytes)
-    body = b"" if reply.bare else answer.body
-    reply.end(head(reply, answer, len(answer.body)) + body, answer.status, answer.code)
+    assert isinstance(response.body, bytes)
+    body = b"" if writer.head_only else response.body
+    writer.end(head(writer, response, len(response.body)) + body, response.status, response.code)
 
 
-async def stream(reply: Reply, answer: Answer, pieces: AsyncGenerator[bytes, None]) -> None:
+async def stream(writer: ResponseWriter, response: Response,
+                 pieces: AsyncGenerator[bytes, None]) -> None:
     """Write a streamed response until it ends or the server stops it."""
-    if reply.bare:
-        reply.end(head(reply, answer, answer.size), answer.status, answer.code)
+    if writer.head_only:
+        writer.end(head(writer, response, response.size), response.status, response.code)
         return
-    if answer.endless and not reply.lasts():
-        reply.refuse(Problem.HAS_STOPPED)
+    if response.endless and not writer.mark_endless():
+        writer.send_problem(Problem.HAS_STOPPED)
         return
-    start = head(reply, answer, answer.size)
-    chunked = answer.size is None and not reply.old
-    ends_by_close = answer.size is None and reply.old
+    start = head(writer, response, response.size)
+    chunked = response.size is None and not writer.is_http10
+    ends_by_close = response.size is None and writer.is_http10
     if ends_by_close:
-        reply.reset_if_lost(True)
+        writer.reset_on_close(True)
     try:
-        sent = await pour(reply, start, pieces, chunked)
-        if answer.size not in (None, sent):
-            raise ValueError(f"the handler produced {sent} bytes instead of {answer.size}")
+        sent = await write_pieces(writer, start, pieces, chunked)
+        if response.size not in (None, sent):
+            raise ValueError(f"the handler produced {sent} bytes instead of {response.size}")
     except asyncio.CancelledError:
-        if not reply.stopping:
+        if not writer.stopping:
             raise
     if ends_by_close:
-        reply.reset_if_lost(False)
+        writer.reset_on_close(False)
     last = b"0\r\n\r\n" if chunked else b""
-    reply.end(last if reply.begun else start + last, answer.status, answer.code)
+    writer.end(last if writer.started else start + last, response.status, response.code)
 
 
-async def pour(reply: Reply, start: bytes, pieces: AsyncGenerator[bytes, None],
-               chunked: bool) -> int:
+async def write_pieces(writer: ResponseWriter, start: bytes, pieces: AsyncGenerator[bytes, None],
+                       chunked: bool) -> int:
     """Write the pieces as the client reads them and return their total size. The head is sent with
     the first piece, so that an earlier failure can still produce an error response."""
     sent = 0
     async for piece in pieces:
         if piece:                       # an empty chunk would end the response
             data = b"%x\r\n%b\r\n" % (len(piece), piece) if chunked else piece
-            reply.write(data if reply.begun else start + data)
+            writer.write(data if writer.started else start + data)
             sent += len(piece)
-        await (reply.room() or asyncio.sleep(0))
+        await (writer.writable() or asyncio.sleep(0))
     return sent
 
 
-def head(reply: Reply, answer: Answer, size: int | None) -> bytes:
+def head(writer: ResponseWriter, response: Response, size: int | None) -> bytes:
     """Return the status line and headers. `size` is the body length, or None if unknown."""
-    fields = {"Date": formatdate(usegmt=True), "Content-Type": answer.content_type,
+    fields = {"Date": formatdate(usegmt=True), "Content-Type": response.content_type,
               "Cache-Control": "no-store"}
     if size is not None:
         fields["Content-Length"] = str(size)
-    elif not reply.old:
+    elif not writer.is_http10:
         fields["Transfer-Encoding"] = "chunked"
-    if reply.closes:
+    if writer.closes:
         fields["Connection"] = "close"
-    lines = [f"HTTP/1.1 {answer.status} {REASONS[answer.status]}",
-             *(f"{name}: {value}" for name, value in {**fields, **answer.headers}.items())]
+    lines = [f"HTTP/1.1 {response.status} {REASONS[response.status]}",
+             *(f"{name}: {value}" for name, value in {**fields, **response.headers}.items())]
     return "\r\n".join([*lines, "", ""]).encode("latin-1")

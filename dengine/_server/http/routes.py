@@ -3,16 +3,16 @@ from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
 
 from dengine._core.http.response import Problem
-from dengine._core.http.server import Reply
-from dengine._server.http.admission import KNOWN, Admission
-from dengine._server.http.handler import Answer, Handler, Request, refusal
+from dengine._core.http.server import ResponseWriter
+from dengine._server.http.admission import ANY_TOKEN, Admission
+from dengine._server.http.handler import Handler, Request, Response, problem_response
 from dengine._server.http.respond import respond
 
 # Handlers by path, then by method. The GET handler also serves HEAD. A path ending in a slash
 # matches everything below it that has no entry of its own. The method * matches all other methods;
 # without it, they get a 405 that lists the allowed ones.
 Table = Mapping[str, Mapping[str, Handler]]
-Respond = Callable[[Reply], Coroutine[None, None, None]]
+Respond = Callable[[ResponseWriter], Coroutine[None, None, None]]
 # Predefined 405 responses, by the methods that a path allows.
 WRONG_METHOD = {("GET",): Problem.METHOD_HEALTH, ("POST",): Problem.METHOD_ADMIN}
 
@@ -21,12 +21,12 @@ class Routes:
     """A port's routes. HttpServer calls `find` for requests that compiled code does not serve."""
 
     def __init__(self, table: Table, missing: Problem | None = None,
-                 admission: Admission | None = None, needed: int = KNOWN,
-                 noted: Callable[[str, str, Handler], Handler] | None = None) -> None:
+                 admission: Admission | None = None, required: int = ANY_TOKEN,
+                 audited: Callable[[str, str, Handler], Handler] | None = None) -> None:
         self.table = table
         self.admission = admission  # None if access control is off
-        self.needed = needed        # permission for paths without a rule of their own
-        self.noted = noted          # wraps a handler with audit logging
+        self.required = required        # permission for paths without a rule of their own
+        self.audited = audited          # wraps a handler with audit logging
         self.missing = missing      # for unknown paths; None leaves them to compiled code
 
     def find(self, method: bytes, target: bytes,
@@ -37,9 +37,9 @@ class Routes:
         if handler is None:
             return None
         if self.admission is not None:
-            handler = self.admission.before(path, handler, self.needed)
-        if self.noted is not None:
-            handler = self.noted(method.decode(), path, handler)
+            handler = self.admission.protect(path, handler, self.required)
+        if self.audited is not None:
+            handler = self.audited(method.decode(), path, handler)
         return partial(run, handler, method.decode(), path, query, fields)
 
     def handler(self, method: str, path: str) -> Handler | None:
@@ -48,30 +48,30 @@ class Routes:
             path = path[:path.rstrip("/").rfind("/") + 1]
             methods = self.table.get(path)
         if methods is None:
-            return None if self.missing is None else always(self.missing)
+            return None if self.missing is None else constant(self.missing)
         return (methods.get("GET" if method == "HEAD" else method) or methods.get("*")
-                or always(wrong_method(methods)))
+                or constant(wrong_method(methods)))
 
 
 async def run(handler: Handler, method: str, path: str, query: str,
-              fields: list[tuple[bytes, bytes]], reply: Reply) -> None:
+              fields: list[tuple[bytes, bytes]], writer: ResponseWriter) -> None:
     """Build the Request, now that its body has arrived, and respond to it."""
     headers: dict[str, str] = {}
     for name, value in fields:
         key, text = name.decode("latin-1").lower(), value.decode("latin-1").strip()
         headers[key] = f"{headers[key]}, {text}" if key in headers else text
-    await respond(handler, Request(method, path, query, headers, reply.body, reply.holder,
-                                   reply.who, reply.peer), reply)
+    await respond(handler, Request(method, path, query, headers, writer.body, writer.caller,
+                                   writer.current_caller, writer.peer), writer)
 
 
-def always(answer: Answer | Problem) -> Handler:
-    return lambda _: answer
+def constant(response: Response | Problem) -> Handler:
+    return lambda _: response
 
 
-def wrong_method(methods: Mapping[str, Handler]) -> Answer | Problem:
+def wrong_method(methods: Mapping[str, Handler]) -> Response | Problem:
     names = tuple(sorted(methods))
     if names in WRONG_METHOD:
         return WRONG_METHOD[names]
     allowed = ", ".join(sorted({*names, "HEAD"} if "GET" in names else names))
-    return refusal(f"This path accepts only {allowed}.", "method_not_allowed", 405,
-                   {"Allow": allowed})
+    return problem_response(f"This path accepts only {allowed}.", "method_not_allowed", 405,
+                            {"Allow": allowed})

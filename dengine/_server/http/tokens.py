@@ -13,17 +13,17 @@ from dengine._core.calls import tokens
 from dengine._core.calls.engine import rise
 from dengine._core.node.status import level
 from dengine._security.tokens import (
-    MOST,
-    OWN,
+    MAX_TOKENS,
+    OPERATOR_NAME,
     Record,
     check_name,
-    decoded,
+    decode_record,
+    new_record,
     new_token,
     owners,
-    record_of,
-    shown,
+    public_fields,
 )
-from dengine._server.http.handler import Answer, Request, as_json, refusal, with_problems
+from dengine._server.http.handler import Request, Response, as_json, problem_response, with_problems
 from dengine.errors import RequestError
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ ATTEMPTS = 8  # for an update that races with others
 EXAMPLE = '{"rights": ["read"], "prefixes": ["app/"]}'
 
 
-class Said(msgspec.Struct, forbid_unknown_fields=True):
+class TokenRequest(msgspec.Struct, forbid_unknown_fields=True):
     """The request body for creating or updating a token."""
 
     rights: tuple[str, ...] = ()
@@ -60,64 +60,65 @@ class Tokens:
         return {path: {method: with_problems(handler, "bad_token")
                        for method, handler in methods.items()} for path, methods in table.items()}
 
-    async def all(self, request: Request) -> Answer:
+    async def all(self, request: Request) -> Response:
         request.parameters()
         await self.gate.pin(consistency="linearizable")
-        return as_json({"tokens": [shown(name.decode(), record)
+        return as_json({"tokens": [public_fields(name.decode(), record)
                                    for name, record in sorted(self.records.items())]})
 
     @property
     def records(self) -> dict[bytes, bytes]:
         return tokens.records(self.gate.turn)
 
-    async def create(self, request: Request) -> Answer:
+    async def create(self, request: Request) -> Response:
         """Create a token. Unless a hash or certificate is given, generate it and return it once."""
-        name = name_in(request)
-        said = read(request)
-        token = "" if said.hash or said.certificate else new_token(name)
-        record = wanted(said, token)
-        if len(self.records) >= MOST:
-            raise RequestError(f"the limit of {MOST} tokens is reached; revoke some first")
+        name = token_name(request)
+        body = parse_body(request)
+        token = "" if body.hash or body.certificate else new_token(name)
+        record = build_record(body, token)
+        if len(self.records) >= MAX_TOKENS:
+            raise RequestError(f"the limit of {MAX_TOKENS} tokens is reached; revoke some first")
         if record.certificate:
             await self.gate.pin(consistency="linearizable")
-        if taken := self.other_owner(name, record.certificate):
-            return taken
+        if conflict := self.other_owner(name, record.certificate):
+            return conflict
         await self.prepare(record)
         if await tokens.make(self.gate, name.encode(), record.encode()):
-            return refusal(f"The token {name} already exists. Choose another name, or revoke it "
-                           "first.", "token_exists", 409)
-        return as_json({**shown(name, record.encode()), **({"token": token} if token else {})})
+            return problem_response(f"The token {name} already exists. Choose another name, or "
+                                    "revoke it first.", "token_exists", 409)
+        return as_json({**public_fields(name, record.encode()),
+                        **({"token": token} if token else {})})
 
-    async def change(self, request: Request) -> Answer:
+    async def change(self, request: Request) -> Response:
         """Replace a token's permissions. Keep its secret, and its prefixes unless given."""
-        name = name_in(request)
-        said = read(request)
+        name = token_name(request)
+        body = parse_body(request)
         for _ in range(ATTEMPTS):
             await self.gate.pin(consistency="linearizable")
             before = self.records.get(name.encode())
             if before is None:
                 return missing(name)
-            old = decoded(before)
-            if said.certificate != old.certificate and (
-                    taken := self.other_owner(name, said.certificate)):
-                return taken
+            old = decode_record(before)
+            if body.certificate != old.certificate and (
+                    conflict := self.other_owner(name, body.certificate)):
+                return conflict
             record = msgspec.structs.replace(
-                wanted(said, "", () if "admin" in said.rights else old.prefixes), hash=old.hash,
-                made=old.made, certificate=said.certificate or old.certificate)
+                build_record(body, "", () if "admin" in body.rights else old.prefixes),
+                hash=old.hash, made=old.made, certificate=body.certificate or old.certificate)
             await self.prepare(record)
             if level(self.gate.turn) >= NEW_LEVEL:
                 failed = await tokens.swap(self.gate, name.encode(), before, record.encode())
             else:
                 failed = await tokens.replace(self.gate, name.encode(), record.encode())
             if not failed:
-                return as_json(shown(name, record.encode()))
-        return refusal(f"The token {name} kept being modified concurrently. Nothing was changed. "
-                       "Try again.", "token_changed", 409)
+                return as_json(public_fields(name, record.encode()))
+        return problem_response(f"The token {name} kept being modified concurrently. Nothing was "
+                                "changed. Try again.", "token_changed", 409)
 
-    def other_owner(self, name: str, certificate: str) -> Answer | None:
+    def other_owner(self, name: str, certificate: str) -> Response | None:
         """Return an error response if the certificate is bound to another token."""
         owner = owners(self.records).get(certificate, name)
-        return None if owner == name else refusal(
+        return None if owner == name else problem_response(
             f"The certificate {certificate} is already bound to the token {owner}. Update or "
             "revoke that token.", "token_exists", 409)
 
@@ -126,47 +127,47 @@ class Tokens:
         if "backup" in record.rights and level(self.gate.turn) < NEW_LEVEL:
             await rise(self.gate)
 
-    async def revoke(self, request: Request) -> Answer:
-        name = name_in(request)
+    async def revoke(self, request: Request) -> Response:
+        name = token_name(request)
         if await tokens.replace(self.gate, name.encode(), b""):
             return missing(name)
         return as_json({"revoked": name})
 
 
-def missing(name: str) -> Answer:
-    return refusal(f"There is no token {name}.", "token_not_found", 404)
+def missing(name: str) -> Response:
+    return problem_response(f"There is no token {name}.", "token_not_found", 404)
 
 
-def name_in(request: Request) -> str:
+def token_name(request: Request) -> str:
     request.parameters()
     name = request.path.removeprefix(f"{PATH}/")
-    if name == OWN:
+    if name == OPERATOR_NAME:
         raise RequestError(f"the name {name} is reserved for the admin.token in each node's data "
                            "directory; choose another")
     return check_name(name)
 
 
-def read(request: Request) -> Said:
+def parse_body(request: Request) -> TokenRequest:
     """Parse the request body, or raise RequestError."""
     try:
-        return msgspec.json.decode(request.body or b"{}", type=Said)
+        return msgspec.json.decode(request.body or b"{}", type=TokenRequest)
     except ValueError as error:  # includes msgspec errors
         raise RequestError(f"invalid body: {str(error).replace('`', '')}; send an object such as "
                            f"{EXAMPLE}") from None
 
 
-def wanted(said: Said, token: str, kept: tuple[bytes, ...] = ()) -> Record:
+def build_record(body: TokenRequest, token: str, kept: tuple[bytes, ...] = ()) -> Record:
     """Build the record, or raise RequestError. `kept` are the prefixes to use if none are given."""
     try:
-        hash = bytes.fromhex(said.hash)
+        hash = bytes.fromhex(body.hash)
     except ValueError:
         hash = b"?"
     if len(hash) not in (0, HASH_BYTES):
         raise RequestError(f"hash must be the token's SHA-256 as {2 * HASH_BYTES} hexadecimal "
                            "digits")
-    prefixes = said.prefixes_base64 or kept
-    if said.prefixes is not msgspec.UNSET:
-        prefixes = (*(text.encode() for text in said.prefixes), *said.prefixes_base64)
-    record = record_of(said.rights, prefixes, token, said.certificate)
+    prefixes = body.prefixes_base64 or kept
+    if body.prefixes is not msgspec.UNSET:
+        prefixes = (*(text.encode() for text in body.prefixes), *body.prefixes_base64)
+    record = new_record(body.rights, prefixes, token, body.certificate)
     return msgspec.structs.replace(record, hash=hash or record.hash,
-                                   made=said.made or record.made)
+                                   made=body.made or record.made)

@@ -24,7 +24,7 @@ from dengine.version import VERSION
 CLOSE_S = 2.0
 METHODS = {"GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "PATCH", "TRACE"}
 # Span attributes taken from request headers.
-ASKED = {"host": "server.address", "user-agent": "user_agent.original"}
+HEADER_ATTRIBUTES = {"host": "server.address", "user-agent": "user_agent.original"}
 logger = logging.getLogger("dengine.http")
 Ended = tuple[int, bytes, bytes, list[tuple[bytes, bytes]], int, int, str, int, object, bool]
 
@@ -37,7 +37,7 @@ class Provider:
 
     def __init__(self, node: int) -> None:
         if isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider):
-            logging.getLogger("opentelemetry").addHandler(Complaints())
+            logging.getLogger("opentelemetry").addHandler(WarningForwarder())
             self.own = TracerProvider(shutdown_on_exit=False, resource=Resource.create({
                 "service.name": "dengine", "service.version": VERSION,
                 "service.instance.id": str(node), **OTELResourceDetector().detect().attributes}))
@@ -53,16 +53,16 @@ class Provider:
             last.join(CLOSE_S)
 
 
-class Complaints(logging.Handler):
+class WarningForwarder(logging.Handler):
     """Forwards OpenTelemetry's warnings to the node's non-blocking log. They are rate-limited,
     because the same warning repeats for every batch while the collector is down."""
 
     def __init__(self) -> None:
         super().__init__(logging.WARNING)
-        self.seldom = Seldom()
+        self.limiter = Seldom()
 
     def emit(self, record: logging.LogRecord) -> None:
-        times = self.seldom.due(record.msg)
+        times = self.limiter.due(record.msg)
         if times is not None:
             logger.warning("spans: %s", counted(record.getMessage(), times))
 
@@ -117,4 +117,5 @@ def attributes_of(method: str, path: str, query: str, route: str, headers: dict[
         found["http.route"] = route
     if isinstance(peer, tuple):
         found["network.peer.address"] = peer[0]
-    return found | {name: headers[header] for header, name in ASKED.items() if header in headers}
+    return found | {name: headers[header] for header, name in HEADER_ATTRIBUTES.items()
+                    if header in headers}

@@ -14,20 +14,20 @@ from msgspec.json import encode
 from dengine._core.calls import writes
 from dengine._core.calls.engine import Gate
 from dengine._core.calls.writes import Told, Write
-from dengine._core.http.access import Right
+from dengine._core.http.access import Permission
 from dengine._core.store.txn_builder import check_puts, under
 from dengine._model.outcomes import OUTCOMES, partly, sentence
-from dengine._server.http.admission import permit, permit_steps
+from dengine._server.http.admission import authorize_txn, require
 from dengine._server.http.handler import (
-    Answer,
     Request,
+    Response,
     body_of,
     check_json_size,
+    error_response,
     from_base64,
+    idempotency_key,
     offload,
-    once,
-    refusal,
-    refused,
+    problem_response,
 )
 from dengine._server.http.ranges import number, text_of
 from dengine.errors import Error, RequestError, TooLargeError
@@ -35,7 +35,7 @@ from dengine.errors import Error, RequestError, TooLargeError
 if TYPE_CHECKING:
     from dengine.config._schema import Limits
 
-MARKS = {b"\xef\xbb\xbf": "utf-8-sig", b"\xff\xfe": "utf-16", b"\xfe\xff": "utf-16"}
+BOMS = {b"\xef\xbb\xbf": "utf-8-sig", b"\xff\xfe": "utf-16", b"\xfe\xff": "utf-16"}
 EXAMPLE = '{"compare": [{"key": "a", "revision": 5}], "then": [{"delete": {"key": "a"}}]}'
 BOUNDS = ("prefix", "start", "end", "limit")
 DEPTH = 7                       # JSON nesting down to a comparison in a nested transaction
@@ -51,28 +51,28 @@ class Transactions:
         self.gate = gate
         self.limits = limits
 
-    async def __call__(self, request: Request) -> Answer:
+    async def __call__(self, request: Request) -> Response:
         try:
             check_conditions(request, "put the condition in `compare` instead")
             if parse_qs(request.query).keys() & {"lock", "token"}:
                 raise RequestError("a transaction does not accept lock and token in its query; "
                                    'compare {"prefix": "NAME/lock@", "oldest": TOKEN} instead')
             steps, write = await offload(len(request.body), self.parse, request)
-            told = await commit(self.gate, request, write)
+            result = await commit(self.gate, request, write)
         except Error as error:
             if (isinstance(error, TooLargeError) and error.outcome not in OUTCOMES
-                    and "empty" not in str(error)):     # an empty key is a TooLargeError too
-                return refusal(f"{sentence(str(error))}.", "transaction_too_large", 413)
-            return refused(error, "bad_json")
-        return Answer(body_of(encoded(steps, told)),
-                      headers={"Dengine-Revision": str(told.revision)})
+                and "empty" not in str(error)):     # an empty key is a TooLargeError too
+                return problem_response(f"{sentence(str(error))}.", "transaction_too_large", 413)
+            return error_response(error, "bad_json")
+        return Response(body_of(encode_response(steps, result)),
+                        headers={"Dengine-Revision": str(result.revision)})
 
     def parse(self, request: Request) -> tuple[list[Any], Write[Any]]:
         """Validate and authorize the transaction. Return its three lists and its write."""
-        said = read(request.body)
-        steps = [said.get(name) or () for name in ("compare", "then", "otherwise")]
+        data = parse_body(request.body)
+        steps = [data.get(name) or () for name in ("compare", "then", "otherwise")]
         write = writes.txn(*steps)
-        permit_steps(request.holder, *steps)
+        authorize_txn(request.caller, *steps)
         check_puts(write.command, self.limits.key_bytes, self.limits.value_bytes)
         return steps, write
 
@@ -83,23 +83,24 @@ class Deletions:
     def __init__(self, gate: Gate) -> None:
         self.gate = gate
 
-    async def __call__(self, request: Request) -> Answer:
+    async def __call__(self, request: Request) -> Response:
         revision = deleted = 0
         try:
             check_conditions(request, "use POST /txn to delete a range conditionally")
-            said = request.raw_parameters(*BOUNDS)
-            fields = {name: value for name, value in said.items() if value}
-            permit(request.holder, Right.WRITE, *(fields.get(name, b"") for name in BOUNDS[:3]))
-            for place, part in enumerate(writes.parts(number("limit", fields, 10**18))):
-                told = await commit(self.gate, request, writes.clear(
-                    fields.get("prefix"), fields.get("start"), fields.get("end"), part), place)
-                revision, deleted = told.revision, deleted + told.number
-                if told.number < part:
+            data = request.raw_parameters(*BOUNDS)
+            fields = {name: value for name, value in data.items() if value}
+            require(request.caller, Permission.WRITE,
+                    *(fields.get(name, b"") for name in BOUNDS[:3]))
+            for index, part in enumerate(writes.parts(number("limit", fields, 10**18))):
+                result = await commit(self.gate, request, writes.clear(
+                    fields.get("prefix"), fields.get("start"), fields.get("end"), part), index)
+                revision, deleted = result.revision, deleted + result.number
+                if result.number < part:
                     break
         except Error as error:
-            return refused(partly(deleted) if deleted else error, "bad_query")
-        return Answer(encode({"revision": revision, "deleted": deleted}),
-                      headers={"Dengine-Revision": str(revision)})
+            return error_response(partly(deleted) if deleted else error, "bad_query")
+        return Response(encode({"revision": revision, "deleted": deleted}),
+                        headers={"Dengine-Revision": str(revision)})
 
 
 def check_conditions(request: Request, instead: str) -> None:
@@ -109,43 +110,43 @@ def check_conditions(request: Request, instead: str) -> None:
             raise RequestError(f"{name} applies only to a single key; {instead}")
 
 
-async def commit(gate: Gate, request: Request, write: Write[Any], place: int = 0) -> Told:
+async def commit(gate: Gate, request: Request, write: Write[Any], index: int = 0) -> Told:
     """Commit the write with the request's Idempotency-Key, if any. `index` distinguishes the writes
     of one request, so that each gets its own key."""
-    key, command = once(request), write.command
+    key, command = idempotency_key(request), write.command
     if key is not None:
-        command = under(command, key + (b"\0%d" % place if place else b""))
-    return await gate.commit(Write(command, lambda told: told))
+        command = under(command, key + (b"\0%d" % index if index else b""))
+    return await gate.commit(Write(command, lambda result: result))
 
 
 # -------------------------------------------------------------------------------------------- JSON
-def read(body: bytes) -> dict[str, Any]:
+def parse_body(body: bytes) -> dict[str, Any]:
     """Parse the body of a transaction, or raise RequestError."""
-    for mark, name in MARKS.items():
+    for mark, name in BOMS.items():
         if body.startswith(mark):
             body = body.decode(name, "replace").encode()
     check_json_size(body)
     try:
-        said = msgspec.json.decode(body)
+        data = msgspec.json.decode(body)
     except (ValueError, RecursionError) as error:
         raise RequestError(f"the body is not valid JSON: {error}; send an object such as "
                            f"{EXAMPLE}") from None
-    if not isinstance(said, dict) or not {*said} <= {"compare", "then", "otherwise"}:
+    if not isinstance(data, dict) or not {*data} <= {"compare", "then", "otherwise"}:
         raise RequestError("the body must be an object with only compare, then and otherwise, "
                            f"such as {EXAMPLE}")
-    return {name: plain(value) for name, value in said.items()}
+    return {name: decode_base64_fields(value) for name, value in data.items()}
 
 
-def plain(said: Any, depth: int = 1) -> Any:
+def decode_base64_fields(data: Any, depth: int = 1) -> Any:
     """Replace NAME_base64 fields with decoded NAME fields. Excess nesting is rejected later."""
-    if depth > DEPTH or not isinstance(said, (list, dict)):
-        return said
-    if isinstance(said, list):
-        return [plain(each, depth + 1) for each in said]
+    if depth > DEPTH or not isinstance(data, (list, dict)):
+        return data
+    if isinstance(data, list):
+        return [decode_base64_fields(each, depth + 1) for each in data]
     found = {}
-    for name, value in said.items():
+    for name, value in data.items():
         short = name.removesuffix("_base64")
-        found[short] = plain(value, depth + 1)
+        found[short] = decode_base64_fields(value, depth + 1)
         if short != name:
             try:
                 found[short] = from_base64(value)
@@ -155,23 +156,23 @@ def plain(said: Any, depth: int = 1) -> Any:
     return found
 
 
-def encoded(steps: list[Any], told: Told) -> Iterator[bytes]:
+def encode_response(steps: list[Any], result: Told) -> Iterator[bytes]:
     """Yield the JSON response in pieces, each with at most one key and value."""
     yield b'{"succeeded":%b,"revision":%d,"number":%d,"results":' % (
-        encode(told.held), told.revision, writes.signed(told.number))
-    if told.results is None:
+        encode(result.held), result.revision, writes.signed(result.number))
+    if result.results is None:
         yield b"null"
     else:
-        yield from results(steps[2 - told.held], told.results, told.revision)
+        yield from results(steps[2 - result.held], result.results, result.revision)
     yield b"}"
 
 
 def results(steps: Any, given: list[Any], revision: int) -> Iterator[bytes]:
     """Yield the JSON list of the operations' results."""
     yield b"["
-    for place, (step, raw) in enumerate(zip(steps, given, strict=True)):
+    for index, (step, raw) in enumerate(zip(steps, given, strict=True)):
         (name, fields), = step.items()
-        if place:
+        if index:
             yield b","
         if name == "txn":
             yield b'{"succeeded":%b,"results":' % encode(raw[0])

@@ -10,25 +10,25 @@ import msgspec
 
 from dengine._core.base.interfaces import Event
 from dengine._core.calls.engine import Gate
-from dengine._core.http.access import Holder, Right
+from dengine._core.http.access import Caller, Permission
 from dengine._core.http.changes import event_text
 from dengine._core.http.response import Problem
 from dengine._local.watches import AsyncWatch
 from dengine._model.outcomes import sentence
-from dengine._server.http.admission import permit, permit_keys
-from dengine._server.http.handler import Answer, Request, refusal, refused
-from dengine._server.http.ranges import check, flag, number, problem_of, shown
+from dengine._server.http.admission import require, require_keys
+from dengine._server.http.handler import Request, Response, error_response, problem_response
+from dengine._server.http.ranges import abbreviated, check, flag, number, problem_of
 from dengine.errors import ClosedError, CompactedError, Error, RequestError, UnavailableError
 
 EVENTS = "text/event-stream"
 PIECE = 64 << 10            # bytes of an event written at once
-BEAT_S = 3.0                # idle streams report their revision this often, so proxies keep them
+HEARTBEAT_S = 3.0  # idle streams report their revision this often, so proxies keep them
 ROUNDS = 3                  # buckets that idle streams are woken in, per interval
-LAST = "last-event-id"
+LAST_EVENT_ID = "last-event-id"
 PARAMETERS = ("key", "prefix", "start", "end", "since", "previous")
 
 
-class Asked(TypedDict):
+class WatchQuery(TypedDict):
     """The arguments of a watch."""
 
     key: bytes | None
@@ -39,62 +39,63 @@ class Asked(TypedDict):
     previous: bool
 
 
-class Watching:
+class WatchHandler:
     """Handler for GET /watch."""
 
-    def __init__(self, gate: Gate, most: int, beat_s: float = BEAT_S) -> None:
+    def __init__(self, gate: Gate, limit: int, beat_s: float = HEARTBEAT_S) -> None:
         self.gate = gate
-        self.most = most
-        self.beats = Beats(beat_s)
+        self.limit = limit
+        self.heartbeats = Heartbeats(beat_s)
         # Hashes of the query and last ID of streams that ended with `compacted`. An EventSource
         # keeps reconnecting with both until it gets an error status.
-        self.ended: deque[int] = deque(maxlen=most)
-        self.last: tuple[Event | None, bool, bytes] = None, False, b""     # shared by streams
+        self.ended: deque[int] = deque(maxlen=limit)
+        self.last: tuple[Event | None, bool, bytes] = None, False, b""      # shared by streams
 
-    async def __call__(self, request: Request) -> Answer | Problem:
-        if hash((request.query, request.headers.get(LAST))) in self.ended:
-            return refusal("The changes that this watch needs have been compacted. Read the keys "
-                           "again, and watch from the revision of that read.", "compacted", 410)
+    async def __call__(self, request: Request) -> Response | Problem:
+        if hash((request.query, request.headers.get(LAST_EVENT_ID))) in self.ended:
+            return problem_response(
+                "The changes that this watch needs have been compacted. Read the keys "
+                "again, and watch from the revision of that read.", "compacted", 410)
         try:
-            asked = read(request)
-            permit_watch(request.holder, asked)
-            if self.gate.turn.core.watchers.count >= self.most:
+            query = parse_query(request)
+            authorize_watch(request.caller, query)
+            if self.gate.turn.core.watchers.count >= self.limit:
                 return Problem.TOO_MANY_WATCHES
             if self.gate.turn.is_cut_off():
                 return Problem.NO_LEADER
-            watch = await AsyncWatch(self.gate, **asked).begin()
+            watch = await AsyncWatch(self.gate, **query).begin()
         except RequestError as error:
-            return refused(error, "bad_query")
+            return error_response(error, "bad_query")
         except Error as error:
             return problem_of(error)
-        stream = self.stream(watch, asked["previous"], request.query)
-        return Answer(stream, EVENTS, endless=True, headers={
+        stream = self.stream(watch, query["previous"], request.query)
+        return Response(stream, EVENTS, endless=True, headers={
             "Dengine-Revision": str(watch.revision), "X-Accel-Buffering": "no"})
 
     async def stream(self, watch: AsyncWatch, previous: bool,
                      query: str) -> AsyncGenerator[bytes, None]:
         """Yield events as the client reads. A slow client costs only a position in the history."""
-        told, waits = watch.revision, False
+        sent, waits = watch.revision, False
         try:
-            yield b"id: %d\n\n" % told
+            yield b"id: %d\n\n" % sent
             while True:
                 found = watch.step()
                 if isinstance(found, Event):
-                    told, text = found.revision, self.text(found, previous)
+                    sent, text = found.revision, self.text(found, previous)
                     for at in range(0, len(text), PIECE):
                         yield text[at:at + PIECE]
                     continue
                 if found is None:
                     await asyncio.sleep(0)
                     continue
-                passed = not waits and watch.revision > told        # skipped unrelated changes
+                skipped = not waits and watch.revision > sent       # skipped unrelated changes
                 waits = True
-                if passed or await self.beats.wait(found):
+                if skipped or await self.heartbeats.wait(found):
                     watch.forget(found)
-                    told = watch.revision
-                    yield b"id: %d\n\n" % told      # advances Last-Event-ID without an event
+                    sent = watch.revision
+                    yield b"id: %d\n\n" % sent      # advances Last-Event-ID without an event
         except CompactedError as error:
-            self.ended.append(hash((query, str(told))))
+            self.ended.append(hash((query, str(sent))))
             yield b"event: compacted\ndata: %b\n\n" % msgspec.json.encode(
                 {"revision": error.revision, "detail": f"{sentence(str(error))}."})
         except (ClosedError, UnavailableError):             # the client will retry on another node
@@ -108,7 +109,7 @@ class Watching:
         return self.last[2]
 
 
-class Beats:
+class Heartbeats:
     """A shared timer that wakes streams after they have been idle for up to `seconds`."""
 
     def __init__(self, seconds: float) -> None:
@@ -134,14 +135,15 @@ class Beats:
 
 
 # ---------------------------------------------------------------------------------- the query
-def permit_watch(holder: Holder, asked: Asked) -> None:
-    if asked["key"]:
-        permit_keys(holder, Right.WATCH, [asked["key"]])
+def authorize_watch(caller: Caller, query: WatchQuery) -> None:
+    if query["key"]:
+        require_keys(caller, Permission.WATCH, [query["key"]])
     else:
-        permit(holder, Right.WATCH, asked["prefix"] or b"", asked["start"] or b"", asked["end"])
+        require(caller, Permission.WATCH, query["prefix"] or b"", query["start"] or b"",
+                query["end"])
 
 
-def read(request: Request) -> Asked:
+def parse_query(request: Request) -> WatchQuery:
     """Parse the query, or raise RequestError. Empty parameters are ignored, as in GET /kv."""
     fields = {name: value for name, value in request.raw_parameters(*PARAMETERS).items() if value}
     fields |= dict.fromkeys({"previous"} & {*request.query.split("&")}, b"1")
@@ -150,10 +152,10 @@ def read(request: Request) -> Asked:
         raise RequestError("key cannot be combined with prefix, start or end")
     check(prefix or b"", start or b"", end or b"")
     since = number("since", fields, 10**18)
-    if last := request.headers.get(LAST):       # the client is resuming
+    if last := request.headers.get(LAST_EVENT_ID):      # the client is resuming
         if not (last.isascii() and last.isdigit() and len(last) < 20):
-            raise RequestError(f"the header Last-Event-ID: {shown(last.encode())} is not a "
+            raise RequestError(f"the header Last-Event-ID: {abbreviated(last.encode())} is not a "
                                "revision; send the ID of the last event, or omit the header")
         since = int(last)
-    return Asked(key=key, prefix=prefix, start=start, end=end, since=since,
-                 previous=flag("previous", fields))
+    return WatchQuery(key=key, prefix=prefix, start=start, end=end, since=since,
+                      previous=flag("previous", fields))

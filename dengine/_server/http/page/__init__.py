@@ -14,9 +14,9 @@ from pathlib import Path
 import msgspec
 
 from dengine._core.http.response import Problem
-from dengine._server.http.handler import Answer, Request
-from dengine._server.http.page.template import filled
-from dengine._server.http.page.view import Past, Shown, State, shown
+from dengine._server.http.handler import Request, Response
+from dengine._server.http.page.template import render
+from dengine._server.http.page.view import History, State, View, build_view
 
 FILES = {"page.css": "text/css", "page.js": "text/javascript", "icon.svg": "image/svg+xml"}
 # The page loads nothing from other origins and runs no inline code, whatever data it displays.
@@ -25,9 +25,9 @@ HEADERS = {
                                "img-src 'self'; connect-src 'self'; base-uri 'none'; "
                                "form-action 'none'; frame-ancestors 'none'",
     "X-Content-Type-Options": "nosniff", "Referrer-Policy": "no-referrer"}
-MOST = 16                   # live pages at once; the other connections are left for health checks
+MAX_STREAMS = 16  # live pages at once; the other connections are left for health checks
 PERIOD_S = 1.0              # between updates
-RARELY_S = 5                # polling interval for pages beyond MAX_STREAMS
+POLL_S = 5              # polling interval for pages beyond MAX_STREAMS
 
 
 class Page:
@@ -36,32 +36,32 @@ class Page:
     def __init__(self, state: Callable[[], State], stopping: Callable[[], bool]) -> None:
         self.state = state
         self.stopping = stopping
-        self.past = Past()
+        self.history = History()
         self.open = 0                           # number of open streams
         self.newest = 0.0, b""                  # (creation time, event), shared by all streams
 
-    def shown(self) -> Shown:
-        return shown(self.state(), self.past, stopping=self.stopping())
+    def view(self) -> View:
+        return build_view(self.state(), self.history, stopping=self.stopping())
 
-    def show(self, _: Request) -> Answer:
+    def index(self, _: Request) -> Response:
         """Render the page with the current state."""
-        page = filled(read("page.html").decode(), self.shown())
-        return Answer(page.encode(), "text/html; charset=utf-8", headers=HEADERS)
+        page = render(read("page.html").decode(), self.view())
+        return Response(page.encode(), "text/html; charset=utf-8", headers=HEADERS)
 
-    def file(self, request: Request) -> Answer | Problem:
+    def file(self, request: Request) -> Response | Problem:
         """Serve one of the page's static files."""
         name = request.path.rpartition("/")[2]
         if name not in FILES or request.path != f"/page/{name}":
             return Problem.NO_CHECK
-        return Answer(read(name), f"{FILES[name]}; charset=utf-8", headers=HEADERS)
+        return Response(read(name), f"{FILES[name]}; charset=utf-8", headers=HEADERS)
 
-    def follow(self, _: Request) -> Answer:
+    def stream(self, _: Request) -> Response:
         """Stream the state every second as server-sent events. With too many viewers, send a single
         event and let the browser reconnect later."""
-        if self.open >= MOST:
-            return Answer(pace(RARELY_S) + self.event(), "text/event-stream")
-        return Answer(self.events(), "text/event-stream", endless=True,
-                      headers={"X-Accel-Buffering": "no"})
+        if self.open >= MAX_STREAMS:
+            return Response(pace(POLL_S) + self.event(), "text/event-stream")
+        return Response(self.events(), "text/event-stream", endless=True,
+                        headers={"X-Accel-Buffering": "no"})
 
     async def events(self) -> AsyncGenerator[bytes, None]:
         self.open += 1
@@ -75,9 +75,9 @@ class Page:
 
     def event(self) -> bytes:
         """Return the current state as an event, cached for half a period."""
-        made, event = self.newest
-        if time.monotonic() - made > PERIOD_S / 2:
-            event = b"data: %b\n\n" % msgspec.json.encode(self.shown())
+        created, event = self.newest
+        if time.monotonic() - created > PERIOD_S / 2:
+            event = b"data: %b\n\n" % msgspec.json.encode(self.view())
             self.newest = time.monotonic(), event
         return event
 

@@ -16,34 +16,34 @@ from html import escape
 from typing import Any
 
 TEMPLATE = re.compile(r'(<template data-each="(\w+)">(.*?)</template>)', re.DOTALL)
-PLACE = re.compile(r'<[a-z][^<>]* data-(?:text|mark|show|path)="[^<>]*>')
+PLACEHOLDER = re.compile(r'<[a-z][^<>]* data-(?:text|mark|show|path)="[^<>]*>')
 NAMED = re.compile(r'data-(text|mark|show|path)="(\w+)"')
 
 
-def filled(page: str, shown: dict[str, Any]) -> str:
-    return "".join(parts(page, shown))
+def render(page: str, view: dict[str, Any]) -> str:
+    return "".join(parts(page, view))
 
 
-def parts(page: str, shown: dict[str, Any]) -> Iterator[str]:
+def parts(page: str, view: dict[str, Any]) -> Iterator[str]:
     at = 0
     for template in TEMPLATE.finditer(page):
-        yield places(page[at:template.start()], shown)
+        yield fill_placeholders(page[at:template.start()], view)
         yield template[1]
-        yield from (places(template[3], row) for row in shown[template[2]])
+        yield from (fill_placeholders(template[3], row) for row in view[template[2]])
         at = template.end()
-    yield places(page[at:], shown)
+    yield fill_placeholders(page[at:], view)
 
 
-def places(part: str, shown: dict[str, Any]) -> str:
+def fill_placeholders(part: str, view: dict[str, Any]) -> str:
     """Fill in a fragment that contains no <template>."""
     def fill(found: re.Match[str]) -> str:
         tag, names = found[0], dict(NAMED.findall(found[0]))
         if "mark" in names:
-            tag = f'{tag[:-1]} data-is="{escape(shown[names["mark"]])}">'
+            tag = f'{tag[:-1]} data-is="{escape(view[names["mark"]])}">'
         if "path" in names:
-            tag = f'{tag[:-1]} d="{escape(shown[names["path"]])}">'
-        if "show" in names and not shown[names["show"]]:
+            tag = f'{tag[:-1]} d="{escape(view[names["path"]])}">'
+        if "show" in names and not view[names["show"]]:
             tag = f"{tag[:-1]} hidden>"
-        return tag + escape(shown[names["text"]]) if "text" in names else tag
+        return tag + escape(view[names["text"]]) if "text" in names else tag
 
-    return PLACE.sub(fill, part)
+    return PLACEHOLDER.sub(fill, part)

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 State = dict[str, Any]          # the result of Node.overview
 # The value of each placeholder by name: a text, a list of rows with their own placeholders, or an
 # SVG path.
-Shown = dict[str, Any]
+View = dict[str, Any]
 
 SAMPLE_S = 2.0          # between samples
 HISTORY_S = 300.0       # period covered by the charts and latencies
@@ -25,7 +25,7 @@ UNKNOWN = "–"
 LATENCIES = {"put": "write", "read": "read", "sync": "log fsync", "apply": "apply"}
 
 
-class Look(NamedTuple):
+class Sample(NamedTuple):
     """The parts of a state that later states are compared with."""
 
     at: float           # monotonic
@@ -34,43 +34,43 @@ class Look(NamedTuple):
     latency: dict[str, dict[str, Any]]
 
 
-class Past:
+class History:
     """The samples of the last HISTORY_S seconds, one every SAMPLE_S."""
 
     def __init__(self) -> None:
-        self.looks: deque[Look] = deque(maxlen=int(HISTORY_S / SAMPLE_S) + 1)
+        self.samples: deque[Sample] = deque(maxlen=int(HISTORY_S / SAMPLE_S) + 1)
 
     def add(self, state: State) -> None:
-        self.looks.append(look_at(state))
+        self.samples.append(take_sample(state))
 
-    def until(self, state: State) -> list[Look]:
+    def until(self, state: State) -> list[Sample]:
         """Return the samples to display, oldest first, ending with one of this state."""
-        now = look_at(state)
-        looks = [look for look in self.looks if 0 < now.at - look.at <= HISTORY_S]
-        if len(looks) > 1 and now.at - looks[-1].at < SAMPLE_S / 2:     # too short for a rate
-            looks.pop()
-        return [*looks, now]
+        now = take_sample(state)
+        samples = [sample for sample in self.samples if 0 < now.at - sample.at <= HISTORY_S]
+        if len(samples) > 1 and now.at - samples[-1].at < SAMPLE_S / 2:     # too short for a rate
+            samples.pop()
+        return [*samples, now]
 
 
-def look_at(state: State) -> Look:
-    return Look(time.monotonic(), state["commit"], state["counters"], state.get("latency", {}))
+def take_sample(state: State) -> Sample:
+    return Sample(time.monotonic(), state["commit"], state["counters"], state.get("latency", {}))
 
 
-def shown(state: State, past: Past, *, stopping: bool = False) -> Shown:
+def build_view(state: State, history: History, *, stopping: bool = False) -> View:
     """Return the values of all placeholders for this state."""
-    looks = past.until(state)
-    verdict, mark = verdict_of(state, stopping)
-    troubles = list(troubles_of(state))
+    samples = history.until(state)
+    verdict, mark = headline(state, stopping)
+    troubles = list(warnings_of(state))
     return {
         "title": f"{verdict} – node {state['node_id']} of {state['cluster_name']}",
         "name": state["cluster_name"], "security": security_of(state),
-        "node": f"node {state['node_id']}", "verdict": verdict, "standing": standing(state),
+        "node": f"node {state['node_id']}", "verdict": verdict, "standing": describe_role(state),
         "mark": "warn" if mark == "good" and troubles else mark,
         "troubles": [{"trouble": trouble} for trouble in troubles],
         "lag": number(state["commit"] - state["applied"]),
-        **throughput_of(looks),
-        **latencies_of(looks),
-        **disk_of(state, looks[-1], looks[0] if len(looks) > 1 else None),
+        **throughput_of(samples),
+        **latencies_of(samples),
+        **disk_of(state, samples[-1], samples[0] if len(samples) > 1 else None),
         **members_of(state),
         "facts": [{"name": name, "value": value} for name, value in facts_of(state)],
         "events": [{"time": clock(event["at"]), "what": event["what"]}
@@ -79,8 +79,8 @@ def shown(state: State, past: Past, *, stopping: bool = False) -> Shown:
     }
 
 
-# ----------------------------------------------------------------------------- headline and warnings
-def verdict_of(state: State, stopping: bool) -> tuple[str, str]:
+# ---------------------------------------------------------------------------- headline and warnings
+def headline(state: State, stopping: bool) -> tuple[str, str]:
     """Return the page's headline and its severity."""
     node, leader = state["node_id"], state["leader"]
     if stopping:
@@ -94,7 +94,7 @@ def verdict_of(state: State, stopping: bool) -> tuple[str, str]:
     return f"Node {leader} is the leader", "bad" if state["disk_full"] else "good"
 
 
-def standing(state: State) -> str:
+def describe_role(state: State) -> str:
     """Describe this node's role and connectivity."""
     node, term = f"This page is from node {state['node_id']}", state["term"]
     members = state["members"]
@@ -109,14 +109,15 @@ def standing(state: State) -> str:
         return (f"{node}, in term {term}. An election needs {len(voters) // 2 + 1} of the "
                 f"{len(voters)} voters, and this node reaches {reached}, including itself. Writes "
                 "are waiting for a leader.")
-    away = sum(not member["connected"] for member in members)
-    others = (f"All {len(members)} members are connected." if not away else
-              f"{away} of {len(members)} members {'is' if away == 1 else 'are'} not connected.")
-    is_what = "the leader of" if state["leader"] == state["node_id"] else "a follower in"
-    return f"{node}, {is_what} term {term}. {others}"
+    unreachable = sum(not member["connected"] for member in members)
+    others = (f"All {len(members)} members are connected." if not unreachable else
+              f"{unreachable} of {len(members)} members {'is' if unreachable == 1 else 'are'} not "
+              "connected.")
+    role = "the leader of" if state["leader"] == state["node_id"] else "a follower in"
+    return f"{node}, {role} term {term}. {others}"
 
 
-def troubles_of(state: State) -> Iterator[str]:
+def warnings_of(state: State) -> Iterator[str]:
     """Yield warnings for the operator, most severe first."""
     disk = state["disk"]
     if state["diverged"]:
@@ -152,15 +153,16 @@ def security_of(state: State) -> str:
     return f"TLS {'optional (tls.mixed)' if tls['mixed'] else 'on'}, {valid}, {tokens}"
 
 
-def members_of(state: State) -> Shown:
+def members_of(state: State) -> View:
     """Return the table of members."""
-    away = {other["id"]: other for other in state["unreached"]}
+    unreachable = {other["id"]: other for other in state["unreached"]}
     rows = []
     for member in state["members"]:
         node, own = member["id"], member["id"] == state["node_id"]
         role = "leader" if node == state["leader"] else member["role"]
         link = ("this node" if own else "connected" if member["connected"] else
-                f"unreachable for {span(away[node]['for_s'])}" if node in away else "not connected")
+                f"unreachable for {span(unreachable[node]['for_s'])}" if node in unreachable
+                else "not connected")
         behind = member["match"]
         rows.append({
             "id": str(node), "address": member["address"],
@@ -171,8 +173,8 @@ def members_of(state: State) -> Shown:
             else "Only the leader knows how far behind the other members are."}
 
 
-# --------------------------------------------------------------------------- disk, latency and store
-def disk_of(state: State, now: Look, before: Look | None) -> Shown:
+# -------------------------------------------------------------------------- disk, latency and store
+def disk_of(state: State, now: Sample, before: Sample | None) -> View:
     disk = state["disk"]
     syncs = 0 if before is None else now.counters["syncs"] - before.counters["syncs"]
     took = 0 if before is None else now.counters["sync_us"] - before.counters["sync_us"]
@@ -189,29 +191,30 @@ def disk_of(state: State, now: Look, before: Look | None) -> Shown:
             "disk": [{"name": name, "value": value} for name, value in rows]}
 
 
-def throughput_of(looks: list[Look]) -> Shown:
+def throughput_of(samples: list[Sample]) -> View:
     """Return the current commit rate and its chart."""
-    now = looks[-1]
-    rates = [rate(*pair) for pair in pairwise(looks)]
-    before = next((look for look in reversed(looks) if now.at - look.at >= WINDOW_S), looks[0])
+    now = samples[-1]
+    rates = [rate(*pair) for pair in pairwise(samples)]
+    before = next((sample for sample in reversed(samples) if now.at - sample.at >= WINDOW_S),
+                  samples[0])
     top = max(rates, default=0)
     return {"rate": number(rate(before, now)) if rates else UNKNOWN,
-            "rate_line": line(looks, rates, top), "rate_top": number(top)}
+            "rate_line": line(samples, rates, top), "rate_top": number(top)}
 
 
-def rate(before: Look, after: Look) -> float:
+def rate(before: Sample, after: Sample) -> float:
     return max(0, after.commit - before.commit) / (after.at - before.at)
 
 
-def latencies_of(looks: list[Look]) -> Shown:
+def latencies_of(samples: list[Sample]) -> View:
     """Return the median and 99th percentile of each measured operation. The chart shows writes, or
     log fsyncs on a node that receives no writes."""
-    first, now = looks[0], looks[-1]
+    first, now = samples[0], samples[-1]
     rows = {key: {"name": name, "median": quantile(*found, 0.5), "most": quantile(*found, 0.99)}
             for key, name in LATENCIES.items()
-            if key in now.latency and any((found := timed(first, now, key))[1])}
+            if key in now.latency and any((found := histogram_between(first, now, key))[1])}
     key = "sync" if "sync" in rows and "put" not in rows else "put"
-    steps = [timed(*pair, key) for pair in pairwise(looks)] if key in rows else []
+    steps = [histogram_between(*pair, key) for pair in pairwise(samples)] if key in rows else []
     medians, most = ([seconds_of(*step, part) for step in steps] for part in (0.5, 0.99))
     top = max(filter(None, most), default=0)
     row = rows.get(key, {})
@@ -219,11 +222,11 @@ def latencies_of(looks: list[Look]) -> Shown:
             "latency_of": "Write latency" if key == "put" else "Log fsync latency",
             "median": row.get("median", ""), "most": row.get("most", ""),
             "idle": "" if row else "no writes",
-            "median_line": line(looks, medians, top), "most_line": line(looks, most, top),
+            "median_line": line(samples, medians, top), "most_line": line(samples, most, top),
             "latency_top": duration(top) if top else ""}
 
 
-def timed(before: Look, after: Look, key: str) -> tuple[list[float], list[int]]:
+def histogram_between(before: Sample, after: Sample, key: str) -> tuple[list[float], list[int]]:
     """Return the bounds and counts of the latency histogram between two samples."""
     earlier, later = before.latency[key]["counts"], after.latency[key]["counts"]
     return after.latency[key]["bounds_s"], [b - a for a, b in zip(earlier, later, strict=True)]
@@ -250,14 +253,14 @@ def quantile(bounds: list[float], counts: list[int], part: float) -> str:
     return f"{'over ' * (part * sum(counts) > sum(counts[:-1]))}{duration(seconds)}"
 
 
-def line(looks: list[Look], values: Sequence[float | None], top: float) -> str:
+def line(samples: list[Sample], values: Sequence[float | None], top: float) -> str:
     """Return an SVG path with one value per pair of consecutive samples, and gaps for None. The
     right edge is now and the left edge is HISTORY_S ago."""
-    def x(look: Look) -> str:
-        return f"{WIDTH * (1 - (looks[-1].at - look.at) / HISTORY_S):.1f}"
+    def x(sample: Sample) -> str:
+        return f"{WIDTH * (1 - (samples[-1].at - sample.at) / HISTORY_S):.1f}"
 
     parts, drawing = [], False
-    for (before, after), value in zip(pairwise(looks), values, strict=False):
+    for (before, after), value in zip(pairwise(samples), values, strict=False):
         if value is not None:
             y = f"{HEIGHT - 1 - (HEIGHT - 2) * value / (top or 1):.1f}"
             parts.append(f"L{x(after)},{y}" if drawing else f"M{x(before)},{y}H{x(after)}")

@@ -1,0 +1,4 @@
+import msgspec
+
+Post: type[msgspec.Struct]
+"""The JSON body of POST /kv."""
