@@ -87,8 +87,8 @@ class Leases:
             ids = [int(id) if type(id) is float and id.is_integer() else id for id in ids]
         if not isinstance(ids, list) or not all(
                 type(id) is int and 0 < id < 2**63 for id in ids):
-            raise RequestError('ids must be a list of lease IDs; send {"ids": [N, …]} with the IDs '
-                               "returned by POST /leases")
+            raise RequestError('ids must be a list of lease IDs; send {"ids": [N, …]} with the '
+                               "IDs returned by POST /leases")
         # Clients renew all their leases at once, so one forbidden lease must not fail the others.
         allowed = ids
         denied: list[int] = []

@@ -22,7 +22,6 @@ from dengine._server.http.handler import (
 )
 from dengine._server.http.leases import revision
 from dengine._server.http.ranges import consistency
-from dengine.client._commands.machines import MSGPACK
 from dengine.errors import Error, Refused, RequestError
 
 if TYPE_CHECKING:
@@ -30,6 +29,7 @@ if TYPE_CHECKING:
     from dengine._machines.async_runner import AsyncRunner
 
 PREFIX = "/machines/"
+MSGPACK = "application/msgpack"
 
 
 class Machines:

@@ -129,11 +129,11 @@ def parse_body(body: bytes) -> dict[str, Any]:
     try:
         data = msgspec.json.decode(body)
     except (ValueError, RecursionError) as error:
-        raise RequestError(f"the body is not valid JSON: {error}; send an object such as "
-                           f"{EXAMPLE}") from None
+        raise RequestError(f"the body is not valid JSON: {error}; nothing was changed. Send an "
+                           f"object such as {EXAMPLE}") from None
     if not isinstance(data, dict) or not {*data} <= {"compare", "then", "otherwise"}:
-        raise RequestError("the body must be an object with only compare, then and otherwise, "
-                           f"such as {EXAMPLE}")
+        raise RequestError("the body must be an object with only compare, then and otherwise; "
+                           f"nothing was changed. Send an object such as {EXAMPLE}")
     return {name: decode_base64_fields(value) for name, value in data.items()}
 
 
@@ -151,8 +151,8 @@ def decode_base64_fields(data: Any, depth: int = 1) -> Any:
             try:
                 found[short] = from_base64(value)
             except (AttributeError, ValueError):
-                raise RequestError(f"{name[:60]} is not valid base64; encode it, or send "
-                                   f"{short[:60]} as text") from None
+                raise RequestError(f"{name[:60]} is not valid base64; nothing was changed. Encode "
+                                   f"it, or send {short[:60]} as text") from None
     return found
 
 
