@@ -2,7 +2,7 @@ import asyncio
 from collections.abc import Callable, Coroutine, Set
 from socket import socket
 
-from dengine._core.http.access import Guard, Caller
+from dengine._core.http.access import Caller, Guard
 from dengine._core.node.driver import Turn
 
 _Respond = Callable[["ResponseWriter"], Coroutine[None, None, None]]
