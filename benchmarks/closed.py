@@ -17,7 +17,7 @@ if not __package__:
     sys.path[0] = str(Path(__file__).resolve().parent.parent)
 from benchmarks.client import HOST, Load, lua, measured
 from benchmarks.common import Figure, arguments, console, cpu_s, machine, report, scratch, table
-from dengine._security.ca import Wanted, make
+from dengine._security.ca import CertSpec, write_certificates
 from tests.support.cluster import Cluster, request
 
 WAYS = ("open", "TLS between the nodes", "TLS on all ports", "TLS and a token")
@@ -79,7 +79,7 @@ def main() -> None:
         sys.exit("wrk is missing: apt install wrk")
     found: dict[tuple[str, str], list[tuple[Figure, float]]] = {}
     with scratch(options) as directory, ExitStack() as held:
-        make(directory / "certs", [Wanted(f"n{i}", (HOST,)) for i in (1, 2, 3)], 30)
+        write_certificates(directory / "certs", [CertSpec(f"n{i}", (HOST,)) for i in (1, 2, 3)], 30)
         sides = [Side(directory / str(i), way, directory / "certs") for i, way in enumerate(WAYS)]
         for side in sides:
             held.enter_context(side.cluster)

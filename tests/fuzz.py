@@ -32,7 +32,7 @@ from dengine._core.store.scan import Part
 from dengine._core.store.txn_builder import txn_script, under
 from dengine._server.etcd.gateway import Gateway
 from dengine._server.etcd.messages import ENUMS, MESSAGES
-from dengine._server.http.handler import Answer, Request
+from dengine._server.http.handler import Response, Request
 from dengine._server.http.txn import Transactions
 from dengine.config._schema import Limits
 
@@ -158,7 +158,7 @@ async def etcd(rng: random.Random, engine: Engine) -> bool:
     return True
 
 
-async def accepted(answer: Answer) -> bool:
+async def accepted(answer: Response) -> bool:
     if isinstance(answer.body, bytes):
         body = answer.body
     else:

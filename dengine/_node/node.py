@@ -211,7 +211,7 @@ class Node:
         """Looks whether the files of TLS were changed. The disk that has them may stand still."""
         while True:
             try:
-                await asyncio.to_thread(identity.look)
+                await asyncio.to_thread(identity.reload)
             except Exception:  # the next look may fare better
                 log.exception("the files of TLS could not be looked at")
             await asyncio.sleep(RENEW_S)

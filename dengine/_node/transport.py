@@ -194,7 +194,7 @@ async def dial(identity: Identity | None, host: str, port: int,
     Raises OSError, and UnicodeError for what is no name."""
     if identity is None:
         return await _begun(begin, await connect(host, port), {})
-    how = {"ssl": identity.now.dialling, "server_hostname": host}
+    how = {"ssl": identity.now.outgoing, "server_hostname": host}
     try:
         return await _begun(begin, await connect(host, port), how)
     except ssl.SSLError as error:

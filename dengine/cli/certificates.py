@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from dengine._security.ca import AUTHORITY, AUTHORITY_DAYS, Wanted, files, make
+from dengine._security.ca import AUTHORITY, AUTHORITY_DAYS, CertSpec, files, write_certificates
 from dengine.config._schema import is_host
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
@@ -38,7 +38,7 @@ def certificates(nodes: tuple[str, ...], clients: tuple[str, ...], servers: tupl
     if not nodes and not clients and not servers:
         raise click.UsageError("Name the nodes: dengine certificates n1 n2 n3")
     wanted = [*(with_hosts(text, peer=True) for text in nodes),
-              *(with_hosts(text, peer=False) for text in servers), *map(Wanted, clients)]
+              *(with_hosts(text, peer=False) for text in servers), *map(CertSpec, clients)]
     names = [each.name for each in wanted]
     for name in names:
         if not NAME.fullmatch(name):
@@ -51,7 +51,7 @@ def certificates(nodes: tuple[str, ...], clients: tuple[str, ...], servers: tupl
     if out is None:
         out = Path() if has_authority(Path()) and not has_authority(FOLDER) else FOLDER
     known = has_authority(out)
-    for path in make(out, wanted, days, force=force):
+    for path in write_certificates(out, wanted, days, force=force):
         click.echo(path)
     authority, secret = files(out, AUTHORITY)
     click.echo(f"\nSigned by {authority}." if known else
@@ -68,14 +68,14 @@ def certificates(nodes: tuple[str, ...], clients: tuple[str, ...], servers: tupl
     click.echo(f"\nKeep {secret} where no node is: whoever has it can be any of them.", err=True)
 
 
-def with_hosts(text: str, *, peer: bool) -> Wanted:
+def with_hosts(text: str, *, peer: bool) -> CertSpec:
     name, _, listed = text.partition("=")
     hosts = tuple(re.sub(r"^\[(.+)\]$", r"\1", host) for host in (listed or name).split(","))
     for host in hosts:
         if not is_host(host.removeprefix("*.")):
             raise click.UsageError(f"{host!r} is no name of a host. Write NODE, or NODE=HOST,HOST "
                                    "with names or addresses, without ports.")
-    return Wanted(name, hosts, peer)
+    return CertSpec(name, hosts, peer)
 
 
 def has_authority(folder: Path) -> bool:

@@ -146,15 +146,15 @@ def listed(text: str) -> tuple[str, ...]:
 
 def certificates(plan: Plan, made: list[Way]) -> dict[str, str]:
     """The files to write. The folder's authority stays, and so does each certificate that fits."""
-    from dengine._security.ca import Wanted, is_usable, issue  # few need them
+    from dengine._security.ca import CertSpec, is_usable, issue  # few need them
 
     hosts: dict[str, tuple[str, ...]] = {}
     for way in made:
         for name, own in way.hosts.items():
             hosts[name] = hosts.get(name, ()) + own
-    wanted = [Wanted(name, own + plan.names) for name, own in hosts.items()]
+    wanted = [CertSpec(name, own + plan.names) for name, own in hosts.items()]
     if plan.proxies:
-        wanted.append(Wanted("proxy", plan.proxy_hosts, peer=False))
+        wanted.append(CertSpec("proxy", plan.proxy_hosts, peer=False))
     missing = [each for each in wanted if not is_usable(Path(plan.folder), each)]
     return issue(Path(plan.folder), missing, CERTIFICATE_DAYS) if missing else {}
 

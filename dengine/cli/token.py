@@ -15,7 +15,7 @@ import click
 from rich.table import Column, Table
 
 from dengine import errors
-from dengine._security.tokens import OWN, RIGHTS, check_name, hashed, new_token
+from dengine._security.tokens import OPERATOR_NAME, PERMISSIONS, check_name, hashed, new_token
 from dengine.cli.admin import opened, url_of
 from dengine.cli.arguments import SECONDS, Group, bytes_of
 from dengine.cli.output import console
@@ -45,7 +45,7 @@ def rights(command: Callable[..., None]) -> Callable[..., None]:
              "backup": "It may take backups, which hold all keys."}
     command = click.option("--prefix", "prefixes", multiple=True, metavar="TEXT",
                            help="For keys that begin so, only. Several may be given.")(command)
-    for name in reversed(RIGHTS):
+    for name in reversed(PERMISSIONS):
         command = click.option(f"--{name}", is_flag=True, help=helps[name])(command)
     return command
 
@@ -141,7 +141,7 @@ def as_word(text: str) -> str:
 
 
 def wanted(prefixes: tuple[str, ...], chosen: dict[str, bool]) -> dict[str, Any]:
-    return {"rights": [name for name in RIGHTS if chosen[name]],
+    return {"rights": [name for name in PERMISSIONS if chosen[name]],
             "prefixes_base64": [b64encode(bytes_of(prefix)).decode() for prefix in prefixes]}
 
 
@@ -159,7 +159,7 @@ def ask(method: str, path: str, health: str, timeout: float, said: Any = None) -
         except errors.UnavailableError as error:
             lost = lost or error
         except errors.AccessError as error:
-            if not login().token.startswith(f"{OWN}."):  # else it may be that of the next node
+            if not login().token.startswith(f"{OPERATOR_NAME}."):  # else it may be that of the next node
                 raise
             lost = lost or error
     raise lost or errors.ConfigError("--health names no node: nothing was changed")

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
     from dengine._node.ports import Port
-    from dengine._server.health_port import Checks
+    from dengine._server.health_port import HealthPort
     from dengine._system.dirlock import Patience
     from dengine.config import Config
 
@@ -59,7 +59,7 @@ class Home:
         self._from_directory = from_directory
         self._patience = patience
         self._health_port = health_port
-        self._checks: Checks | None = None
+        self._checks: HealthPort | None = None
         self.machines: Machines | None = None
         self._opened = weakly(opened)
         self._changed = weakly(changed)
@@ -114,7 +114,7 @@ class Home:
                 finally:
                     try:
                         if self._checks is not None:
-                            self._checks.refuse()
+                            self._checks.mark_stopping()
                         if not node.failed.done():
                             await node.hand_over()
                     finally:  # cancelled with its loop, too
@@ -144,10 +144,10 @@ class Home:
         node.failed.add_done_callback(lambda _: self._no_more())
         self._opened(node)
         if self._health_port is not None and port is not None:
-            from dengine._server.health_port import Checks  # few engines have that port
+            from dengine._server.health_port import HealthPort  # few engines have that port
 
             ports.ready(port)
-            self._checks = Checks(node, self._config, host=self._health_port.host)
+            self._checks = HealthPort(node, self._config, host=self._health_port.host)
             await self._checks.listen(port)
         _keep(self._ready, None)
         if not self.closed:  # else nobody knew this loop when it was asked to stop

@@ -48,7 +48,7 @@ def test_a_hangup_that_ends_no_terminal_stops_no_node(node: Node) -> None:
     """logrotate and `kill -HUP` mean a log file that is to be opened again."""
     with started(node) as process:
         process.send_signal(signal.SIGHUP)
-        eventually("it says so", lambda: "SIGHUP: the node goes on" in node.log.read_text(), WAIT_S)
+        eventually("it says so", lambda: "SIGHUP ignored" in node.log.read_text(), WAIT_S)
         assert request(node.http, "PUT", "/kv/k", b"v").status == 200
         process.terminate()
         assert process.wait(WAIT_S) == 0
@@ -65,7 +65,7 @@ def test_the_end_of_its_terminal_stops_a_node_gracefully(node: Node) -> None:
         os.close(ours)
         assert process.wait(WAIT_S) == 0
     said = node.log.read_text()
-    assert "SIGHUP: the node stops" in said
+    assert "SIGHUP: shutting down" in said
     assert "closed" in said
 
 

@@ -25,7 +25,7 @@ def seconds(config: str, name: str) -> float:
 
 
 def test_results_outlive_all_copies() -> None:
-    idle, late = idempotency.patience(HTTP.idle_timeout_ms, HTTP.idempotency_retention_ms)
+    idle, late = idempotency.safe_timeouts(HTTP.idle_timeout_ms, HTTP.idempotency_retention_ms)
     sent = idempotency.CLIENT_MS + idempotency.PROXY_MS
     assert (sent + idempotency.HANDSHAKE_MS + late + idempotency.LINK_MS < HTTP.idempotency_retention_ms)
     assert idle == HTTP.idle_timeout_ms, "as configured"
@@ -35,7 +35,7 @@ def test_results_outlive_all_copies() -> None:
 
 @pytest.mark.parametrize("retention", [20_000, 30_000, 3_600_000])
 def test_a_configured_time_is_kept_as_far_as_it_is_safe(retention: int) -> None:
-    idle, late = idempotency.patience(75_000, retention)
+    idle, late = idempotency.safe_timeouts(75_000, retention)
     assert idle <= 75_000
     assert idle < late < retention / 2
 

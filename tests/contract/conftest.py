@@ -4,7 +4,7 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 import dengine
-from dengine._security.ca import Wanted, make
+from dengine._security.ca import CertSpec, write_certificates
 from tests.contract.bank import Bank
 from tests.contract.blocking import Blocking, loop_in_thread, run
 from tests.deploy.test_proxies import running
@@ -40,7 +40,7 @@ def nginx(cluster, tmp_path_factory):
 def secure(tmp_path_factory):
     """TLS, and a token without the right admin."""
     folder = tmp_path_factory.mktemp("secure")
-    make(folder / "certs", [Wanted("n1", ("127.0.0.1",))], 30)
+    write_certificates(folder / "certs", [CertSpec("n1", ("127.0.0.1",))], 30)
     nodes = Cluster(folder, 1, settings=MACHINES)
     nodes.encrypt(folder / "certs", access__required=True)
     with nodes:

@@ -24,7 +24,7 @@ import yaml
 
 import dengine
 from dengine._deploy import plan
-from dengine._security.ca import Wanted, is_usable, make
+from dengine._security.ca import CertSpec, is_usable, write_certificates
 from tests.deploy.test_init import SBIN, WAIT_S, commands, elsewhere, running, written
 from tests.support.cluster import CONTEXTS, ROOT, eventually, free_ports, request
 
@@ -89,7 +89,7 @@ def services(folder: Path, _: str, ports: list[list[int]]) -> tuple[list[Contain
     script, found = copier["command"][0], []
     mounts = dict(mount.split(":")[:2] for mount in copier["volumes"])
     for number, (name, service) in enumerate(project["services"].items(), 1):
-        assert is_usable(folder, Wanted(name, (service["hostname"],)))
+        assert is_usable(folder, CertSpec(name, (service["hostname"],)))
         assert "certificates" in service["depends_on"]
         assert f"{name}-tls:/etc/dengine-tls:ro" in service["volumes"]
         assert f"{name}-tls" in project["volumes"]
@@ -116,7 +116,7 @@ def pods(folder: Path, said: str, ports: list[list[int]]) -> tuple[list[Containe
     (mount,) = (m["mountPath"] for m in container["volumeMounts"] if m["name"] == secret["name"])
     (create,) = (c for c in commands(said) if f"generic {secret['secret']['secretName']} " in c)
     hosts = re.findall(r'address = "([\w.-]+):', settings["data"]["node.toml"])
-    assert is_usable(folder, Wanted("node", ("dengine", *hosts)))
+    assert is_usable(folder, CertSpec("node", ("dengine", *hosts)))
     for number, host in enumerate(hosts, 1):
         found.append(Container(folder / host, number, ports, settings["data"]["node.toml"]))
         found[-1].set(HOSTNAME=host, **{each["name"]: each["value"] for each in container["env"]})
@@ -210,7 +210,7 @@ def test_a_proxy_before_a_secured_node(kind: str, secured: tuple[Path, dict[str,
 def test_a_proxy_verifies_the_nodes(kind: str, secured: tuple[Path, dict[str, Any]],
                                     tmp_path: Path) -> None:
     folder, (port, etcd) = secured[0], secured[1][kind]
-    make(tmp_path, [], 1)                       # another authority
+    write_certificates(tmp_path, [], 1)                       # another authority
     for name in ("nginx.conf", "haproxy.cfg", "proxy.crt", "proxy.key"):
         shutil.copy(folder / name, tmp_path)
     (tmp_path / "logs").mkdir()

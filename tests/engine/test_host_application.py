@@ -148,5 +148,5 @@ def test_a_python_that_was_built_with_old_headers(monkeypatch: pytest.MonkeyPatc
     """Those of conda do not name each option of sockets that Linux has had for long."""
     monkeypatch.delattr(socket, "TCP_NOTSENT_LOWAT")
     with socket.socket() as port:
-        service.patient(port, 1000)
+        service.set_client_timeouts(port, 1000)
         assert port.getsockopt(socket.IPPROTO_TCP, service.TCP_NOTSENT_LOWAT) == service.UNSENT

@@ -179,7 +179,7 @@ def test_a_request_that_fails_takes_no_lock_from_an_earlier_one(
             locks, asked = locks_of(engine), SimpleNamespace(name=b"n", lease=0)
             asked.lease = await leases.grant(engine, 60_000)
             held = await locks.lock(asked)
-            monkeypatch.setattr(locks, "turn", no_leader)
+            monkeypatch.setattr(locks, "wait_until_oldest", no_leader)
             for lease in (asked.lease, 0):
                 with pytest.raises(UnavailableError):
                     await locks.lock(SimpleNamespace(name=b"n", lease=lease))

@@ -20,11 +20,11 @@ import pytest
 from dengine import Engine
 from dengine._core.calls import leases
 from dengine._server.etcd import gateway as gateways
-from dengine._server.etcd.errors import Refused
+from dengine._server.etcd.errors import EtcdError
 from dengine._server.etcd.kv import check
-from dengine._server.etcd.messages import decoded
+from dengine._server.etcd.messages import decode_message
 from dengine._server.http.handler import INLINE_BYTES, Request
-from dengine._server.service import patient
+from dengine._server.service import set_client_timeouts
 from dengine.config._schema import Limits
 from tests.etcd.clients.gateways import Gateways
 from tests.etcd.test_gateway import WITHIN_S, Stream, ask, b64, locks_of
@@ -183,8 +183,8 @@ def test_a_large_transaction_does_not_hold_up_the_loop(tmp_path: Path, end: str)
 def test_a_put_may_not_follow_a_deletion_of_its_key() -> None:
     def is_refused(*operations: Any) -> bool:
         try:
-            check(decoded("TxnRequest", {"success": list(operations)}))
-        except Refused:
+            check(decode_message("TxnRequest", {"success": list(operations)}))
+        except EtcdError:
             return True
         return False
 
@@ -288,7 +288,7 @@ def test_only_serializable_reads_skip_the_check_for_revoked_tokens(path: str, fi
 
 def test_accepted_connections_have_tcp_keep_alive() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
-        patient(server, 60_000)
+        set_client_timeouts(server, 60_000)
         with socket.create_connection(server.getsockname()), server.accept()[0] as accepted:
             assert accepted.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
             assert accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) <= 30

@@ -35,9 +35,9 @@ import sys
 from msgspec.structs import replace
 from dengine import config
 from dengine._server import service as server
-from dengine._server.http.idempotency import Patience
+from dengine._server.http.idempotency import Timeouts
 if sys.argv[2] == "bare":
-    server.patience = lambda *_: Patience(75_000, 75_000)
+    server.safe_timeouts = lambda *_: Timeouts(75_000, 75_000)
     server.HANDSHAKES = 5
 c = config.load(sys.argv[1])
 server.run(replace(c, http=replace(c.http, idempotency_retention_ms={RETENTION_MS})), "info")

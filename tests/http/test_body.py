@@ -25,9 +25,9 @@ def test_a_byte_order_mark(body: bytes) -> None:
     (b'{"key":"k","value":5}', ["value", "a number, not a string", "quotation marks"]),
     (b'{"key":"k","value":null}', ["value", "null, not a string"]),
     (b'{"key":"k","value":{"a":1}}', ["an object, not a string"]),
-    (b'{"key":true,"value":"v"}', ["key", "true or false, not a string"]),
-    (b'{"key":"k","value":"v"', ["cut off", "22 bytes", "brace"]),
-    (b'{"key":"k","value":"v', ["cut off"]),
+    (b'{"key":true,"value":"v"}', ["key", "a boolean, not a string"]),
+    (b'{"key":"k","value":"v"', ["truncated", "22 bytes", "brace"]),
+    (b'{"key":"k","value":"v', ["truncated"]),
     (b'{"key":"k"}', ['no "value"']), (b'{"value":"k"}', ['no "key"']),
     (b'{"key":"k","value":"v","expires":1}', ['unknown field "expires"']),
     (b'{"key":"k" "value":"v"}', ["line 1, column 12", "expected ','"]),
@@ -38,7 +38,7 @@ def test_a_byte_order_mark(body: bytes) -> None:
     (b'["k","v"]', ["a list, not an object"]), (b'"v"', ["a string, not an object"]),
     (b'{"key":"k","value":"\xe4"}', ["UTF-8", "PUT /kv/KEY"]),
     (codecs.BOM_UTF8 + b'{"key":"k"}', ['no "value"']),
-    (codecs.BOM_UTF16_LE + b"{", ["cut off"]),
+    (codecs.BOM_UTF16_LE + b"{", ["truncated"]),
     (b'{"key":"k","value":"v","ttl":' + b"[" * 4000, ["ttl in the JSON is a list, not"]),
     (b'{"key":"k","value":"v","lease":"3"}', ["lease in the JSON is a string", "without quot"])])
 def test_a_refusal_says_what_is_wrong(body: bytes, said: list[str]) -> None:
@@ -49,6 +49,6 @@ def test_a_refusal_says_what_is_wrong(body: bytes, said: list[str]) -> None:
             for words in [*said, "Nothing was changed."]:
                 assert words in answer.json["detail"], answer.json["detail"]
             again = await client.ask(request(b"POST", b"/kv", body=b'{"key":"k"'))
-            assert "cut off" in again.json["detail"]
+            assert "truncated" in again.json["detail"]
 
     serving(test)

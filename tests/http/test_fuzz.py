@@ -5,7 +5,7 @@ import re
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from dengine._server.http.handler import Answer, Request
+from dengine._server.http.handler import Response, Request
 from tests.http.harness import Server, serving
 from tests.http.test_vectors import LIMITS, VECTORS
 
@@ -21,8 +21,8 @@ PIECES = st.one_of(
                      b"\x00", b":"]))
 
 
-async def echo(asked: Request) -> Answer:
-    return Answer(asked.body, "text/plain")
+async def echo(asked: Request) -> Response:
+    return Response(asked.body, "text/plain")
 
 
 @settings(max_examples=300, deadline=None, suppress_health_check=[HealthCheck.too_slow])

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from dengine._core.http.response import Problem
-from dengine._server.http.handler import Answer, Request, as_json, refusal
+from dengine._server.http.handler import Response, Request, as_json, problem_response
 from dengine._system import logs
 from tests.http.harness import PATIENCE_S, Client, Server, get, request, serving
 
@@ -25,9 +25,9 @@ class Stream:
         self.taken = 0
         self.ended: asyncio.Future[str] = asyncio.get_running_loop().create_future()
 
-    def __call__(self, _: Request) -> Answer:
+    def __call__(self, _: Request) -> Response:
         self.asked = True
-        return Answer(self.give(), **self.answer)
+        return Response(self.give(), **self.answer)
 
     async def give(self) -> AsyncGenerator[bytes, None]:
         how = "cancelled"
@@ -61,13 +61,13 @@ async def head(client: Client) -> bytes:
 
 
 def test_a_handler_gets_the_whole_request_and_gives_a_whole_answer() -> None:
-    async def echo(asked: Request) -> Answer:
+    async def echo(asked: Request) -> Response:
         await asyncio.sleep(0)
         return as_json([asked.method, asked.path, asked.parameters("a", "b"),
                         asked.headers["x-one"], asked.headers["x-two"], asked.body.decode()])
 
     async def test(server: Server) -> None:
-        server.table["/echo/"] = {"POST": echo, "GET": lambda _: refusal("no", "full", 503)}
+        server.table["/echo/"] = {"POST": echo, "GET": lambda _: problem_response("no", "full", 503)}
         server.table["/kv"] = {"DELETE": echo, "GET": lambda _: Problem.NO_LEADER}
         async with server.client() as client:
             lines = b"X-One: 1", b"x-two: a", b"X-TWO:  b ", b"Transfer-Encoding: chunked"
@@ -263,7 +263,7 @@ def test_head() -> None:
 
 
 def test_a_fault_of_a_handler(caplog: pytest.LogCaptureFixture) -> None:
-    def fail(_: Request) -> Answer:
+    def fail(_: Request) -> Response:
         raise ValueError("planted")
 
     async def test(server: Server) -> None:
@@ -285,7 +285,7 @@ def test_a_fault_of_a_handler(caplog: pytest.LogCaptureFixture) -> None:
             client.send(get(b"/short"))
             assert (await client.rest()).endswith(b"\r\n\r\nx")
         await logs.delivered()
-        assert caplog.text.count("the handler of this request failed") == 4
+        assert caplog.text.count("the request handler failed") == 4
 
     serving(test)
 

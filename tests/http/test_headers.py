@@ -1,7 +1,7 @@
 """What headers ask for: which representation, on which condition, and whether a web page may."""
 import pytest
 
-from dengine._core.http.access import refused
+from dengine._core.http.access import is_cross_site
 from tests.http.harness import Server, get, request, serving
 
 RAW, JSON = "application/octet-stream", "application/json"
@@ -100,7 +100,7 @@ PAGES = {   # Host, Origin, Sec-Fetch-Site: may it ask?
 @pytest.mark.parametrize("name", PAGES)
 def test_web_pages(name: str) -> None:
     (host, origin, site), may_ask = PAGES[name]
-    assert refused(host, origin, site, OWN) is not may_ask
+    assert is_cross_site(host, origin, site, OWN) is not may_ask
 
 
 def test_the_port_refuses_web_pages() -> None:

@@ -16,7 +16,7 @@ from dengine._node import ports
 from dengine._server import service as serving_module
 from dengine._server.http import health as health_module
 from dengine._server.http.health import Health
-from dengine._server.http.metrics import COUNTERS, LATENCY, NOW
+from dengine._server.http.metrics import COUNTERS, LATENCY, CURRENT
 from dengine.errors import RequestError, StorageError
 from tests.http.harness import Client, Server, get, request, serving
 from tests.sim.fake_driver import FakeTurn
@@ -71,7 +71,7 @@ class FakeNode:
             "revision": 5, "keys": 4, "diverged": False, "lease_ms": 400, "level": 1,
             "level_kept_by": [{"id": 3, "why": "is not connected"}],
             "connected": [2], "unreached": [{"id": 3, "why": "Connection refused"}],
-            "counters": dict.fromkeys([*COUNTERS, *NOW], 0) | {"turns": 3, "sync_us": 1_500_000},
+            "counters": dict.fromkeys([*COUNTERS, *CURRENT], 0) | {"turns": 3, "sync_us": 1_500_000},
             "latency": {name: {"bounds_s": [0.5, 1.0], "counts": [2, 1, 4], "sum_s": 9.25}
                         for name in LATENCY}}
 
@@ -198,7 +198,7 @@ def test_who_may_ask_is_one_rule_for_both_ports(data: bytes, code: str) -> None:
 def test_no_more_connections_than_leave_files(monkeypatch: pytest.MonkeyPatch, files: int,
                                               taken: int) -> None:
     monkeypatch.setattr(serving_module.resource, "getrlimit", lambda _: (files, files))
-    assert serving_module.connections(1024) == taken
+    assert serving_module.connection_limit(1024) == taken
 
 
 def test_paths() -> None:
@@ -233,12 +233,12 @@ def test_paths() -> None:
         assert (await ask(get(b"/admin/transfer"))).status == 405
         refused = await ask(request(b"POST", b"/admin/transfer?node=2"))
         assert (refused.status, refused.json["title"]) == (400, "Bad Request")
-        assert "no parameter node" in refused.json["detail"]
+        assert "unknown parameter node" in refused.json["detail"]
         for to in (b"", b"?to=7"):
             refused = await ask(request(b"POST", b"/admin/transfer" + to))
             assert (refused.status, refused.json["code"]) == (400, "bad_transfer")
         for target in (b"/admin/transfer?to=x", b"/admin/transfer?to=-1"):
-            assert "names no node" in (await ask(request(b"POST", target))).json["detail"]
+            assert "is not a valid node ID" in (await ask(request(b"POST", target))).json["detail"]
         assert (await ask(request(b"POST", b"/admin/transfers"))).status == 404
         assert "dengine_lag 1.0" in metrics
         assert "dengine_turns_total 3.0" in metrics

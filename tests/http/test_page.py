@@ -18,7 +18,7 @@ import pytest
 from dengine import Engine
 from dengine._server.http import page
 from dengine._server.http.health import CONNECTIONS
-from dengine._server.http.page.view import HISTORY_S, SAMPLE_S, Past, quantile, shown
+from dengine._server.http.page.view import HISTORY_S, SAMPLE_S, History, quantile, build_view
 from tests.page.browser import PROGRAM, Browser
 from tests.support.cluster import Answer, free_ports, request
 from tests.support.engines import run, until
@@ -40,13 +40,13 @@ TLS = {"mixed": False, "expires_in_s": 90 * 86400, "expiring": []}
 
 
 def says(**changes: object) -> dict[str, Any]:
-    return shown({**STATE, **changes}, Past())
+    return build_view({**STATE, **changes}, History())
 
 
 # ------------------------------------------------------------------------------- what it says
 def test_a_follower_names_the_leader() -> None:
     said = says()
-    assert (said["verdict"], said["mark"], said["troubles"]) == ("Node 1 leads", "good", [])
+    assert (said["verdict"], said["mark"], said["troubles"]) == ("Node 1 is the leader", "good", [])
     assert said["standing"] == ("This page is from node 2, a follower in term 7. All 3 members are "
                                 "connected.")
     assert (said["lag"], said["rate"], said["free"]) == ("10", "–", "5 GiB")
@@ -54,17 +54,17 @@ def test_a_follower_names_the_leader() -> None:
 
 
 @pytest.mark.parametrize(("changes", "verdict", "mark", "trouble"), [
-    ({"unreached": [AWAY]}, "Node 1 leads", "warn", "Node 3 at 10.0.0.3:9081 has not been reached "
+    ({"unreached": [AWAY]}, "Node 1 is the leader", "warn", "Node 3 at 10.0.0.3:9081 has been unreachable "
      "for 12 s: Connection refused."),
-    ({"disk_full": True}, "Node 1 leads", "bad", "The disk is full"),
-    ({"recovering": True}, "Node 1 leads", "warn", "its vote does not count"),
-    ({"disk": {**STATE["disk"], "busy_s": 3.0}}, "Node 1 leads", "warn", "takes 3 s so far"),
-    ({"diverged": True}, "Node 2 has to be replaced", "bad", "does not vote"),
-    ({"tls": {**TLS, "expiring": [{"file": "n2.crt", "in_s": 86400}]}}, "Node 1 leads", "warn",
+    ({"disk_full": True}, "Node 1 is the leader", "bad", "The disk is full"),
+    ({"recovering": True}, "Node 1 is the leader", "warn", "its vote does not count"),
+    ({"disk": {**STATE["disk"], "busy_s": 3.0}}, "Node 1 is the leader", "warn", "has taken 3 s so far"),
+    ({"diverged": True}, "Node 2 must be replaced", "bad", "does not vote"),
+    ({"tls": {**TLS, "expiring": [{"file": "n2.crt", "in_s": 86400}]}}, "Node 1 is the leader", "warn",
      "The certificate in n2.crt expires in 24 h."),
-    ({"tls": {**TLS, "expiring": [{"file": "ca.crt", "in_s": -5}]}}, "Node 1 leads", "warn",
+    ({"tls": {**TLS, "expiring": [{"file": "ca.crt", "in_s": -5}]}}, "Node 1 is the leader", "warn",
      "The certificate in ca.crt has expired."),
-    ({"level": 1, "level_kept_by": [{"id": 3, "why": "runs an older version"}]}, "Node 1 leads",
+    ({"level": 1, "level_kept_by": [{"id": 3, "why": "runs an older version"}]}, "Node 1 is the leader",
      "warn", "stays at level 1: node 3 runs an older version."),
 ])
 def test_a_trouble_is_said(changes: dict[str, Any], verdict: str, mark: str, trouble: str) -> None:
@@ -77,15 +77,15 @@ def test_without_a_leader_it_says_what_an_election_takes() -> None:
     members = [{**member, "connected": member["id"] == 2} for member in STATE["members"]]
     said = says(leader=0, members=members)
     assert (said["verdict"], said["mark"]) == ("No leader is known", "bad")
-    assert "takes 2 of the 3 voters, and this node reaches 1" in said["standing"]
+    assert "needs 2 of the 3 voters, and this node reaches 1" in said["standing"]
     assert [row["link"] for row in said["members"]] == ["not connected", "this node",
                                                         "not connected"]
 
 
 def test_before_the_cluster_begins_and_while_the_node_stops() -> None:
     said = says(formed=False, leader=0)
-    assert (said["verdict"], said["mark"]) == ("The cluster has not begun yet", "warn")
-    assert shown(STATE, Past(), stopping=True)["verdict"] == "Node 2 is stopping"
+    assert (said["verdict"], said["mark"]) == ("The cluster has not formed yet", "warn")
+    assert build_view(STATE, History(), stopping=True)["verdict"] == "Node 2 is stopping"
 
 
 def test_it_names_the_cluster_and_its_security() -> None:
@@ -98,7 +98,7 @@ def test_it_names_the_cluster_and_its_security() -> None:
 def test_the_first_look_has_the_last_five_minutes(monkeypatch: pytest.MonkeyPatch) -> None:
     now = 100.0
     monkeypatch.setattr("time.monotonic", lambda: now)
-    past = Past()
+    past = History()
 
     def state(writes: int, key: str = "put") -> dict[str, Any]:
         times = {key: {"bounds_s": [0.001, 0.002], "counts": [50, writes, 9], "sum_s": 1.0}}
@@ -108,27 +108,27 @@ def test_the_first_look_has_the_last_five_minutes(monkeypatch: pytest.MonkeyPatc
     for step in range(1000):
         past.add(state(800 * step))
         now += SAMPLE_S
-    assert len(past.looks) <= HISTORY_S / SAMPLE_S + 1
-    said = shown(state(800_000), past)
+    assert len(past.samples) <= HISTORY_S / SAMPLE_S + 1
+    said = build_view(state(800_000), past)
     assert (said["rate"], said["rate_top"], said["median"]) == ("400", "400", "1.5 ms")
-    assert {"name": "syncs", "value": "10 a second"} in said["disk"]
-    assert {"name": "mean of a sync", "value": "2 ms"} in said["disk"]
+    assert {"name": "fsyncs", "value": "10 per second"} in said["disk"]
+    assert {"name": "mean fsync", "value": "2 ms"} in said["disk"]
     for name in ("rate_line", "median_line", "most_line"):
         assert re.fullmatch(r"M0\.0,[^M]*L300\.0,[0-9.]+", said[name]), name
     for writes in (800_000, 800_000, 800_000, 800_800):         # a pause is a gap
         past.add(state(writes))
         now += SAMPLE_S
-    said = shown(state(800_800), past)
+    said = build_view(state(800_800), past)
     assert (said["median_line"].count("M"), said["rate_line"].count("M")) == (2, 1)
     for _ in range(200):
         past.add(state(800_800))
         now += SAMPLE_S
-    said = shown(state(800_800), past)
+    said = build_view(state(800_800), past)
     assert (said["rate"], said["latencies"], said["idle"]) == ("0", [], "no writes")
-    past = Past()
+    past = History()
     past.add(state(0, "sync"))
     now += SAMPLE_S
-    assert shown(state(40, "sync"), past)["latency_of"] == "Log sync latency"
+    assert build_view(state(40, "sync"), past)["latency_of"] == "Log fsync latency"
 
 
 def test_a_quantile() -> None:
@@ -160,7 +160,7 @@ def test_the_first_state_is_in_the_page_and_nothing_else_runs_in_it(tmp_path: Pa
         async with served(tmp_path) as (_, port):
             answer = await get(port, "/")
             text = answer.body.decode()
-            assert '<h1 id="verdict" data-text="verdict">Node 1 leads</h1>' in text
+            assert '<h1 id="verdict" data-text="verdict">Node 1 is the leader</h1>' in text
             assert len(re.findall(r'<path [^>]* d="M[0-9]', text)) == 3
             assert "TLS off, no tokens required" in text
             assert "&lt;script&gt;alert(1)&lt;/script&gt; &amp; &lt;b data-text=&#x27;x" in text
@@ -186,14 +186,14 @@ async def stream(port: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]
 def test_who_looks_keeps_no_check_out_and_costs_nothing_afterwards(tmp_path: Path) -> None:
     async def main() -> None:
         async with served(tmp_path) as (engine, port):
-            looks = [await stream(port) for _ in range(page.MOST)]
+            looks = [await stream(port) for _ in range(page.MAX_STREAMS)]
             for reader, _ in looks:
-                assert await reader.readuntil(b'"verdict":"Node 1 leads"')
+                assert await reader.readuntil(b'"verdict":"Node 1 is the leader"')
             one_more = await get(port, "/page/live")        # it ends, and says when to ask again
             assert one_more.body.startswith(b"retry: 5000\nevent: pace\ndata: 5\n\ndata: {")
             idle = [await asyncio.open_connection("127.0.0.1", port) for _ in range(CONNECTIONS)]
             assert (await get(port, "/ready")).status == 200
-            assert await looks[0][0].readuntil(b'"verdict":"Node 1 leads"')     # a second later
+            assert await looks[0][0].readuntil(b'"verdict":"Node 1 is the leader"')     # a second later
             for _, writer in (*idle, *looks):
                 writer.close()
             checks = engine._home._checks
@@ -225,7 +225,7 @@ DRAWN = "[...document.querySelectorAll('.plot path')].every((path) => path.getTo
 def test_a_page_is_live_until_the_node_is_gone_and_again_when_it_is_back(tmp_path: Path) -> None:
     def look(port: int) -> Any:
         still = browser.open(f"http://127.0.0.1:{port}/", script=False)
-        assert "Without JavaScript this page shows one moment." in still.run(TEXT)
+        assert "Without JavaScript this page does not update." in still.run(TEXT)
         assert re.search(r"keys\s+1\b", still.run(TEXT))
         assert still.run(DRAWN)
         tab = browser.open(f"http://127.0.0.1:{port}/", width=390)
@@ -247,7 +247,7 @@ def test_a_page_is_live_until_the_node_is_gone_and_again_when_it_is_back(tmp_pat
             await engine.put("one", "more")
             await asyncio.to_thread(tab.until, f"/keys\\s+2/.test({TEXT})")
         await asyncio.to_thread(tab.until, f"{LINK} == 'Connection lost'")
-        assert "last heard" in tab.run("document.getElementById('heard').textContent")
+        assert "last update" in tab.run("document.getElementById('heard').textContent")
         async with served(tmp_path, port):
             await asyncio.to_thread(tab.until, f"{LINK} == 'Live'")
 

@@ -141,19 +141,19 @@ def test_what_an_answer_looks_like() -> None:
 
 # ----------------------------------------------------------------------------------- errors
 BAD = {
-    "none=1": "There is no parameter none: nothing was changed; use prefix, start, end, limit,",
-    "prefix=a&prefix=b": "The parameter prefix comes 2 times",
-    "prefix=%zz": "%zz in the query is no escape",
-    "start=b&end=a": "End is below start: end is the upper bound also with reverse=1",
+    "none=1": "Unknown parameter none; this route accepts prefix, start, end, limit,",
+    "prefix=a&prefix=b": "The parameter prefix is given 2 times",
+    "prefix=%zz": "Invalid escape %zz in the query",
+    "start=b&end=a": "End is below start; end is the exclusive upper bound, even with reverse=1",
     "prefix=b&end=a": "End is below prefix",
     "prefix=a&start=b": "Start is above all keys that begin with prefix",
-    "limit=-1": "The parameter limit=-1 is no number from 0 to 10000",
-    "limit=10001": "The parameter limit=10001 is no number from 0 to 10000: use one, and read",
-    "limit=1e3": "The parameter limit=1e3 is no number",
-    "reverse=yes": "The parameter reverse=yes is neither 1 nor 0",
-    "keys=1&count=1": "Keys=1 and count=1 are two questions",
-    "consistency=some": "The parameter consistency=some is none that there is",
-    "keys=%ff": "The parameter keys=\ufffd is neither",
+    "limit=-1": "The parameter limit=-1 must be a number from 0 to 10000",
+    "limit=10001": "The parameter limit=10001 must be a number from 0 to 10000; read",
+    "limit=1e3": "The parameter limit=1e3 must be a number",
+    "reverse=yes": "The parameter reverse=yes must be 1 or 0",
+    "keys=1&count=1": "Keys=1 and count=1 cannot be combined",
+    "consistency=some": "The parameter consistency=some must be linearizable",
+    "keys=%ff": "The parameter keys=\ufffd must be",
 }
 
 
@@ -253,7 +253,7 @@ def test_one_state_is_not_kept_for_ever() -> None:
         keys = [b"%05d" % i for i in range(3000)]
         for key in keys:
             server.turn.put(key, b"v" * 100)
-        server.table["/kv"] = {"GET": ranges.Ranges(server.gate, kept_s=0)}
+        server.table["/kv"] = {"GET": ranges.Ranges(server.gate, pin_s=0)}
         found, parts, start = [], 0, "0"
         while start:
             async with server.client() as client:
@@ -271,9 +271,9 @@ def test_one_state_is_not_kept_for_ever() -> None:
 def test_a_reader_who_takes_nothing_keeps_nothing() -> None:
     async def test(server: Server) -> None:
         scan = (await server.gate.pin()).scan()
-        kept = ranges.Kept(scan, 0)
-        await server.eventually(lambda: kept.over)
-        assert (kept.late, kept.rest) == (True, b"a")
+        kept = ranges.PinnedScan(scan, 0)
+        await server.eventually(lambda: kept.released)
+        assert (kept.timed_out, kept.rest) == (True, b"a")
         await server.eventually(lambda: scan.ended)
 
     serving(test)

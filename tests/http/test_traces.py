@@ -8,7 +8,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from opentelemetry.trace import SpanKind, StatusCode
 
 from dengine._model.names import ROUTES, WHOLE, route_of
-from dengine._server.http.handler import Answer
+from dengine._server.http.handler import Response
 from dengine._server.http.tracing import Spans
 from tests.http.harness import Server, get, request, serving
 
@@ -97,10 +97,10 @@ def test_what_a_node_cannot_do_is_an_error_and_so_is_a_client_that_left() -> Non
     async def test(server: Server) -> None:
         asked = asyncio.Event()
 
-        async def never(_: object) -> Answer:
+        async def never(_: object) -> Response:
             asked.set()
             await asyncio.Event().wait()
-            return Answer()
+            return Response()
 
         server.table["/txn"] = {"POST": never}
         server.turn.hold = True

@@ -115,8 +115,8 @@ def test_a_trace_goes_through_the_client_and_the_node(collector: Collector, tmp_
 
 @pytest.mark.parametrize(("module", "propagators", "says"), [
     ("opentelemetry", "baggage",
-     r"tracing.enabled = true: there is no module .*; pip install 'dengine\[tracing\]'"),
-    ("unrelated", "pigeon", "an environment variable OTEL_.* names what is not there: .*pigeon")])
+     r"tracing.enabled = true: no module named .*; pip install 'dengine\[tracing\]'"),
+    ("unrelated", "pigeon", "an OTEL_.* environment variable names an unknown component: .*pigeon")])
 def test_what_tracing_needs_is_named(tmp_path: Path, module: str, propagators: str,
                                      says: str) -> None:
     code = f"""if True:
@@ -124,7 +124,7 @@ def test_what_tracing_needs_is_named(tmp_path: Path, module: str, propagators: s
         sys.modules[{module!r}] = None
         from dengine import config
         from dengine._server import service as server
-        server.spans_of(config.single("."), contextlib.ExitStack())"""
+        server.start_tracing(config.single("."), contextlib.ExitStack())"""
     done = subprocess.run([sys.executable, "-c", code], text=True, capture_output=True,
                           env={**os.environ, "OTEL_PROPAGATORS": propagators, "PYTHONPATH":
                                str(ROOT)}, cwd=tmp_path)

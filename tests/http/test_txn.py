@@ -41,11 +41,11 @@ def test_what_an_answer_looks_like() -> None:
 
 
 BAD: dict[bytes, str] = {
-    b"": "The body is no JSON",
-    b"{": "The body is no JSON",
-    b"[]": "The body is no object with compare, then and otherwise",
-    b'{"if": []}': "The body is no object with compare, then and otherwise",
-    b"[" * 5000: "The body is no JSON",
+    b"": "The body is not valid JSON",
+    b"{": "The body is not valid JSON",
+    b"[]": "The body must be an object with only compare, then and otherwise",
+    b'{"if": []}': "The body must be an object with only compare, then and otherwise",
+    b"[" * 5000: "The body is not valid JSON",
     b'{"then": {"put": {}}}': "Then is {'put': {}}: nothing was changed; give a list",
     b'{"compare": [3]}': "In compare[0]: 3 is no comparison",
     b'{"compare": [{"key": "a"}]}': "In compare[0]: nothing is compared: add one of value",
@@ -71,7 +71,7 @@ BAD: dict[bytes, str] = {
     b'{"then": [{"delete_range": {}}]}': "In then[0]: a range without bounds has all keys",
     b'{"then": [{"items": {"start": "b", "end": "a"}}]}': "In then[0]: the range ends before",
     b'{"then": [{"items": {"limit": 0}}]}': "In then[0]: limit is 0",
-    b'{"then": [{"put": {"key_base64": "=", "value": "a"}}]}': "Key_base64 is not in base64",
+    b'{"then": [{"put": {"key_base64": "=", "value": "a"}}]}': "Key_base64 is not valid base64",
     b'{"otherwise": [{}, {}]}': "In otherwise[0]: {} is no step",
     b'{"then": [{"txn": {"then": [{"txn": {}}]}}]}': "In then[0].then[0]: a transaction within one",
     b'{"then": [{"txn": {"compare": [{}]}}]}': "In then[0].compare[0]: nothing is compared",
@@ -132,7 +132,7 @@ def test_a_range_is_deleted() -> None:
             assert (await ask(client, b"DELETE", b"/kv?prefix=r/")).json["deleted"] == 5
             for query, said in {
                     b"": "A range without bounds", b"?prefix=": "A range without bounds",
-                    b"?limit=3": "A range without bounds", b"?prefx=a": "There is no parameter",
+                    b"?limit=3": "A range without bounds", b"?prefx=a": "Unknown parameter",
                     b"?prefix=a&limit=x": "The parameter limit=x", b"?start=b&end=a": "The range",
             }.items():
                 answer = await ask(client, b"DELETE", b"/kv" + query)
@@ -140,9 +140,9 @@ def test_a_range_is_deleted() -> None:
                 assert answer.json["detail"].startswith(said), answer.json["detail"]
             for condition in (b'If-Match: "1"', b"If-None-Match: *"):
                 answer = await ask(client, b"DELETE", b"/kv?prefix=a", condition)
-                assert "is a condition of a single key" in answer.json["detail"]
+                assert "applies only to a single key" in answer.json["detail"]
                 answer = await client.ask(txn({}, condition))
-                assert "is a condition of a single key" in answer.json["detail"]
+                assert "applies only to a single key" in answer.json["detail"]
             assert (await client.ask(get(b"/kv/a"))).status == 200
 
     serving(test)
@@ -150,12 +150,12 @@ def test_a_range_is_deleted() -> None:
 
 QUERIES: dict[bytes, str] = {
     b"ttl=": "Ttl is ''", b"ttl=x": "Ttl is 'x'", b"ttl=0": "Ttl is 0.0", b"ttl=-1": "Ttl is -1.0",
-    b"ttl=nan": "Ttl is nan", b"ttl=inf": "Ttl is inf", b"ttl=1&ttl=2": "Ttl=2 is no part",
+    b"ttl=nan": "Ttl is nan", b"ttl=inf": "Ttl is inf", b"ttl=1&ttl=2": "Invalid parameter ttl=2",
     b"lease=x": "Lease is 'x'", b"lease=0": "Lease is 0", b"ttl=1&lease=2": "Ttl and lease both",
-    b"lock=a": "Lock and token belong together", b"token=3": "Lock and token belong together",
+    b"lock=a": "Lock and token must be given together", b"token=3": "Lock and token must be given together",
     b"lock=a&token=x": "Token is 'x'", b"lock=a&token=-1": "Token is -1",
-    b"lock=%zz&token=1": "Lock=%zz is no part", b"tll=3": "Tll=3 is no part of this write",
-    b"consistency=lease": "Consistency=lease is no part of this write",
+    b"lock=%zz&token=1": "Invalid parameter lock=%zz", b"tll=3": "Invalid parameter tll=3: this write",
+    b"consistency=lease": "Invalid parameter consistency=lease: this write",
 }
 
 

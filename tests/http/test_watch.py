@@ -15,7 +15,7 @@ from dengine import Engine
 from dengine._core.http.server import HttpServer
 from dengine._core.node import status
 from dengine._server.http.routes import Routes
-from dengine._server.http.watch import Watching
+from dengine._server.http.watch import WatchHandler
 from tests.http.harness import PATIENCE_S, Client, Server, get, request
 
 MOST = 3                    # watches at once
@@ -26,7 +26,7 @@ class Node(Server):
 
     def __init__(self, engine: Engine, beat_s: float, **limits: int) -> None:
         self.engine = engine
-        self.watching = Watching(engine, MOST, beat_s)
+        self.watching = WatchHandler(engine, MOST, beat_s)
         self.http = HttpServer(engine.turn, find=Routes({"/watch": {"GET": self.watching}}).find,
                                default_policy=2, **limits)
         self.transports = []
@@ -167,11 +167,11 @@ def test_a_reader_that_is_slow_costs_its_position(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("query", "says"), [
-    (b"key=a&prefix=a", "give either"), (b"since=-1", "no number from 0"),
-    (b"since=1e9", "no number from 0"), (b"previous=2", "neither 1 nor 0"),
-    (b"since=1&since=2", "comes 2 times"), (b"keys=1", "there is no parameter keys"),
+    (b"key=a&prefix=a", "cannot be combined"), (b"since=-1", "a number from 0"),
+    (b"since=1e9", "a number from 0"), (b"previous=2", "must be 1 or 0"),
+    (b"since=1&since=2", "given 2 times"), (b"keys=1", "unknown parameter keys"),
     (b"start=b&end=a", "end is below start"), (b"prefix=a&start=b", "start is above all keys"),
-    (b"since=7", "revision 7 is still to come, the store is at 0"), (b"key=%zz", "is no escape")])
+    (b"since=7", "revision 7 is still to come, the store is at 0"), (b"key=%zz", "invalid escape")])
 def test_what_is_refused(query: bytes, says: str, tmp_path: Path) -> None:
     async def test(node: Node) -> None:
         async with node.client() as client:
@@ -180,7 +180,7 @@ def test_what_is_refused(query: bytes, says: str, tmp_path: Path) -> None:
                 assert (answer.status, answer.code) == (400, "bad_query")
                 assert says.lower() in answer.json["detail"].lower()
             answer = await client.ask(get(b"/watch", b"Last-Event-ID: x"))
-            assert "Last-Event-ID: x is no revision" in answer.json["detail"]
+            assert "Last-Event-ID: x is not a revision" in answer.json["detail"]
             assert (await client.ask(request(b"POST", b"/watch", body=b""))).status == 405
 
     serving(tmp_path, test)

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from dengine import Client, errors
-from dengine._security.ca import Wanted, make
+from dengine._security.ca import CertSpec, write_certificates
 from tests.support import evidence
 from tests.support.cluster import CONTEXTS, Cluster, request
 
@@ -93,7 +93,7 @@ def refused_after(port: int, token: str, begun: threading.Event) -> float:
 
 
 def campaign(root: Path, writers: int, revoked: int) -> dict[str, Any]:
-    make(root / "certs", [Wanted(f"n{i}", (HOST,)) for i in (1, 2, 3)], 30)
+    write_certificates(root / "certs", [CertSpec(f"n{i}", (HOST,)) for i in (1, 2, 3)], 30)
     took: list[float] = []
     with Cluster(root / "nodes") as cluster:
         load = Load(cluster, writers)

@@ -14,7 +14,7 @@ import pytest
 import dengine
 from dengine import Engine, errors
 from dengine._machines.runner import Runner, lost
-from dengine._server.http.handler import refused
+from dengine._server.http.handler import error_response
 from tests.machines.ledger import Ledger
 from tests.support.cluster import eventually
 from tests.support.engines import run
@@ -216,7 +216,7 @@ def test_ctrl_c_in_a_command(tmp_path: Path) -> None:
 
 
 def test_a_lost_result_is_no_promise_that_nothing_happened() -> None:
-    answer = refused(lost("was done"), "bad_call")
+    answer = error_response(lost("was done"), "bad_call")
     assert (answer.status, answer.code) == (504, "outcome_unknown")
 
 

@@ -65,7 +65,7 @@ def test_a_copy_of_a_command_that_is_still_running_waits_for_it(port: int) -> No
     ("ledger/pay_in", {"account": "a", "amount": "5"}, "Expected `int`"),
     ("ledger/pay_out", ["a", 5], "has no command 'pay_out'"),
     ("book/pay_in", ["a", 5], "'book' has no command"),
-    ("ledger/balance?consistency=none", ["a"], "none that there is"),
+    ("ledger/balance?consistency=none", ["a"], "must be linearizable"),
 ])
 def test_a_wrong_request_is_refused(port: int, name: str, said: Any, what: str) -> None:
     answer = call(port, name, said)

@@ -13,7 +13,7 @@ import pytest
 import dengine
 from dengine import Store
 from dengine._core.node import status
-from dengine._server.http.metrics import COUNTERS, NOW, Metrics
+from dengine._server.http.metrics import COUNTERS, CURRENT, Metrics
 from tests.chaos import report
 from tests.chaos.run import Verdict, take_metrics
 from tests.support.cluster import ROOT
@@ -52,9 +52,9 @@ def text_of(store: Store) -> str:
 def test_every_counter_has_a_name_a_meaning_and_a_line_in_the_manual(tmp_path: Path) -> None:
     manual = (ROOT / "docs" / "run.md").read_text()
     with dengine.open(tmp_path / "s") as store:
-        assert {*counters(store)} == {*COUNTERS, *NOW}
+        assert {*counters(store)} == {*COUNTERS, *CURRENT}
         text = text_of(store)
-    for name, meaning in (COUNTERS | NOW).items():
+    for name, meaning in (COUNTERS | CURRENT).items():
         full = f"{name}_total" if name in COUNTERS else name
         assert re.search(rf"^dengine_{full} [\d.e+]+$", text, re.MULTILINE), full
         assert f"# HELP dengine_{full} {meaning}\n" in text

@@ -2,7 +2,7 @@
 
     with Browser() as browser:
         tab = browser.open("http://127.0.0.1:10001/", width=390, dark=True)
-        assert tab.run("document.title") == "Node 1 leads"
+        assert tab.run("document.title") == "Node 1 is the leader"
         assert not tab.errors()
 
 Decides how the browser is started, asked and ended. Every wait has a deadline.

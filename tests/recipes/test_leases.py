@@ -263,16 +263,16 @@ def test_a_lease_that_is_granted_too_late_is_lost() -> None:
 
 # --------------------------------------------------------------------------------------- HTTP
 BAD = {
-    ("POST", "/leases", b""): "The body is no JSON",
+    ("POST", "/leases", b""): "The body is not valid JSON",
     ("POST", "/leases", b'{"ttl": 0}'): "A time to live of 0 s",
     ("POST", "/leases", b'{"ttl": "10"}'): "A time to live of '10' s",
-    ("POST", "/leases", b'{"ttl": 10, "id": 5}'): "The body is not",
-    ("POST", "/leases?ttl=10", b'{"ttl": 10}'): "There is no parameter ttl",
-    ("POST", "/leases/renew", b'{"ids": 5}'): "Ids is no list",
-    ("POST", "/leases/renew", b'{"ids": [0]}'): "Ids is no list",
-    ("GET", "/leases/first", b""): "First is no id of a lease",
-    ("GET", "/leases?limit=x", b""): "limit=x is no number",
-    ("GET", "/item/", b""): "The key is empty",
+    ("POST", "/leases", b'{"ttl": 10, "id": 5}'): "The body must be",
+    ("POST", "/leases?ttl=10", b'{"ttl": 10}'): "Unknown parameter ttl",
+    ("POST", "/leases/renew", b'{"ids": 5}'): "Ids must be a list",
+    ("POST", "/leases/renew", b'{"ids": [0]}'): "Ids must be a list",
+    ("GET", "/leases/first", b""): "Invalid lease ID first",
+    ("GET", "/leases?limit=x", b""): "limit=x must be a number",
+    ("GET", "/item/", b""): "Key must not be empty",
 }
 
 

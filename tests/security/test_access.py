@@ -18,7 +18,7 @@ from dengine import Engine
 from dengine._machines.async_runner import AsyncRunner
 from dengine._server.etcd.gateway import Gateway
 from dengine._server.http import application
-from dengine._server.http.admission import NEEDS
+from dengine._server.http.admission import REQUIRED
 from dengine._server.http.health import Health
 from dengine._server.http.openapi import description
 from examples.ledger import Ledger
@@ -182,7 +182,7 @@ def test_the_table_has_every_route(tmp_path: Path) -> None:
             assert {f"/v3/{path}" for path in gateway.calls} <= {plain(line) for line in lines()}
 
     asyncio.run(main())
-    assert {*NEEDS} <= {plain(line) for line in lines()}
+    assert {*REQUIRED} <= {plain(line) for line in lines()}
 
 
 def plain(line: Line) -> str:

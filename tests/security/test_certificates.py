@@ -17,8 +17,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from dengine import Client, config, errors
 from dengine import open as open_store
 from dengine._security import ca
-from dengine._security.ca import Signer, Wanted, make
-from dengine._security.tls import Identity, peer_refusal
+from dengine._security.ca import Signer, CertSpec, write_certificates
+from dengine._security.tls import Identity, peer_rejection
 from dengine._system.tls_errors import meant
 from dengine.cli import root
 from dengine.client._auth import Login
@@ -38,8 +38,8 @@ def dengine(*words: str) -> Result:
 
 
 def authority(name: str, days: float, by: Signer | None = None) -> Signer:
-    key, subject = ec.generate_private_key(ec.SECP256R1()), ca.named(name)
-    begun = ca.begun(subject, by.certificate.subject if by else subject,
+    key, subject = ec.generate_private_key(ec.SECP256R1()), ca.common_name(name)
+    begun = ca.new_builder(subject, by.certificate.subject if by else subject,
                                key.public_key(), days)
     return Signer(begun.add_extension(x509.BasicConstraints(True, None), True).add_extension(
         ca.usage(signs=True), True).sign(by.key if by else key, hashes.SHA256()), key)
@@ -52,7 +52,7 @@ def pem(*signers: Signer) -> bytes:
 def sign_with(signer: Signer) -> None:
     for name, text in ca.encoded("ca", *signer).items():
         Path(name).write_text(text)
-    make(Path(), [Wanted("n1", (HOST,))], 90)
+    write_certificates(Path(), [CertSpec("n1", (HOST,))], 90)
 
 
 def days_left(identity: Identity) -> dict[str, int]:
@@ -62,8 +62,8 @@ def days_left(identity: Identity) -> dict[str, int]:
 def test_an_intermediate_is_trusted_without_its_root() -> None:
     sign_with(authority("team", 100, authority("company", 100)))
     contexts = Identity(config.Tls(**OWN), HOST).now
-    assert peer_refusal(contexts, HOST) == ""
-    assert peer_refusal(contexts._replace(dialling=Login(
+    assert peer_rejection(contexts, HOST) == ""
+    assert peer_rejection(contexts._replace(outgoing=Login(
         ca="ca.crt", certificate="n1.crt", key="n1.key").context()), HOST) == ""
 
 
@@ -81,32 +81,32 @@ def test_only_authorities_in_use_count_for_expiry() -> None:
 def test_the_authority_is_replaced_without_a_restart() -> None:
     """Both have the same name, as all of `dengine certificates` do."""
     for folder in ("old", "new"):
-        make(Path(folder), [Wanted("n1", (HOST,))], 30)
+        write_certificates(Path(folder), [CertSpec("n1", (HOST,))], 30)
     old, new = (Identity(config.Tls(**{key: f"{folder}/{file}" for key, file in OWN.items()}), HOST)
                 for folder in ("old", "new"))
-    assert peer_refusal(old.now._replace(dialling=new.now.dialling), HOST)
+    assert peer_rejection(old.now._replace(outgoing=new.now.outgoing), HOST)
     both = Path("old/ca.crt").read_bytes() + Path("new/ca.crt").read_bytes()
     for identity in (old, new):
         Path(identity.settings.authority).write_bytes(both)
-        identity.look()
+        identity.reload()
     for one, other in ((old, new), (new, old)):
-        assert peer_refusal(one.now._replace(dialling=other.now.dialling), HOST) == ""
+        assert peer_rejection(one.now._replace(outgoing=other.now.outgoing), HOST) == ""
 
 
 def test_a_certificate_for_servers_only() -> None:
-    make(Path(), [Wanted("n1", (HOST,), peer=False), Wanted("web")], 30)
+    write_certificates(Path(), [CertSpec("n1", (HOST,), peer=False), CertSpec("web")], 30)
     Identity(config.Tls(**OWN))
     with pytest.raises(errors.ConfigError, match=r"set tls\.peer_certificate"):
         Identity(config.Tls(**OWN), HOST)
-    with pytest.raises(errors.ConfigError, match=r"web\.crt: it is not for servers"):
+    with pytest.raises(errors.ConfigError, match=r"web\.crt: not a server certificate"):
         Identity(config.Tls(**OWN, peer_certificate="web.crt", peer_key="web.key"), HOST)
 
 
 def test_the_peer_certificate_is_reloaded_and_watched(caplog: pytest.LogCaptureFixture) -> None:
-    make(Path(), [Wanted("n1", (HOST,)), Wanted("peer", (HOST,))], 30)
+    write_certificates(Path(), [CertSpec("n1", (HOST,)), CertSpec("peer", (HOST,))], 30)
     identity = Identity(config.Tls(**OWN, peer_certificate="peer.crt", peer_key="peer.key"), HOST)
-    make(Path(), [Wanted("peer", (HOST,))], 2, force=True)
-    identity.look()
+    write_certificates(Path(), [CertSpec("peer", (HOST,))], 2, force=True)
+    identity.reload()
     assert days_left(identity) == {"n1.crt": 30, "peer.crt": 2, "ca.crt": 3650}
     assert "peer.crt expires in 2.0 days" in caplog.text
 
@@ -145,7 +145,7 @@ def test_clients_and_peers_see_different_certificates(tmp_path: Path) -> None:
 @pytest.mark.parametrize("wrong", ["ca", "certificate", "key"])
 @pytest.mark.parametrize("file", ["missing", "junk"])
 def test_a_client_names_the_file_at_fault(wrong: str, file: str) -> None:
-    make(Path(), [Wanted("web")], 30)
+    write_certificates(Path(), [CertSpec("web")], 30)
     Path("junk").write_text("junk")
     with pytest.raises(errors.ConfigError, match=file) as refused:
         Login(**{"ca": "ca.crt", "certificate": "web.crt", "key": "web.key", wrong: file}).context()
@@ -153,7 +153,7 @@ def test_a_client_names_the_file_at_fault(wrong: str, file: str) -> None:
 
 
 def test_a_key_with_a_password(monkeypatch: pytest.MonkeyPatch) -> None:
-    make(Path(), [Wanted("web")], 30)
+    write_certificates(Path(), [CertSpec("web")], 30)
     Path("web.key").write_bytes(
         serialization.load_pem_private_key(Path("web.key").read_bytes(), None).private_bytes(
             serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8,

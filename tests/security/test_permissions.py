@@ -13,7 +13,7 @@ from click.testing import CliRunner
 
 from dengine import Client, Engine
 from dengine._core.calls import tokens
-from dengine._security.tokens import decoded, hashed, holder_of, new_token, record_of, redacted
+from dengine._security.tokens import decode_record, hashed, find_caller, new_token, new_record, redacted
 from dengine._server.http.handler import Request
 from dengine._server.http.tokens import Tokens
 from dengine.cli import root
@@ -168,13 +168,13 @@ def test_a_change_does_not_revive_a_revoked_secret(tmp_path: Path,
                 monkeypatch.undo()
                 await asyncio.gather(
                     tokens.replace(engine, b"web", b""),
-                    tokens.make(engine, b"web", record_of(["write"], [b"b"], new).encode()))
+                    tokens.make(engine, b"web", new_record(["write"], [b"b"], new).encode()))
 
-            await tokens.make(engine, b"web", record_of(["write"], [b"a"], old).encode())
+            await tokens.make(engine, b"web", new_record(["write"], [b"a"], old).encode())
             monkeypatch.setattr(Tokens, "prepare", overtaken)
             answer = await Tokens(engine).change(
                 Request("POST", "/admin/tokens/web", "", {}, b'{"rights": ["read"]}'))
-            record = decoded(tokens.records(engine.turn)[b"web"])
+            record = decode_record(tokens.records(engine.turn)[b"web"])
             assert (answer.status, record.hash, record.rights, record.prefixes) == (
                 200, hashed(new), ("read",), (b"b",))
 
@@ -188,8 +188,8 @@ def test_a_certificate_has_one_token(node: Side) -> None:
 
     assert [said("PUT", "one"), said("PUT", "one"), said("POST", "one")] == [200] * 3
     assert [said("PUT", "two"), said("POST", "none")] == [409] * 2
-    record = record_of([], [], certificate="shop").encode()     # as version 0.2 let them be made
-    assert {holder_of(dict.fromkeys(names, record), None, ("shop",)).name
+    record = new_record([], [], certificate="shop").encode()     # as version 0.2 let them be made
+    assert {find_caller(dict.fromkeys(names, record), None, ("shop",)).name
             for names in ((b"a", b"b"), (b"b", b"a"))} == {"b"}
 
 

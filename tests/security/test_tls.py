@@ -13,7 +13,7 @@ from click.testing import CliRunner
 
 from dengine import Client, config, errors
 from dengine._security import ca as certificates
-from dengine._security.ca import Wanted, make
+from dengine._security.ca import CertSpec, write_certificates
 from dengine._security.tls import Identity, is_for
 from dengine.cli import root
 from tests.support.cluster import CONTEXTS, Cluster, eventually, request
@@ -25,13 +25,13 @@ HOST = "127.0.0.1"
 def certs(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Of three nodes and one client; `foreign` has those of another authority."""
     folder = tmp_path_factory.mktemp("certs")
-    make(folder, [*(Wanted(f"n{i}", (HOST,)) for i in (1, 2, 3)), Wanted("web")], 30)
-    make(folder / "foreign", [Wanted("n1", (HOST,)), Wanted("web")], 30)
+    write_certificates(folder, [*(CertSpec(f"n{i}", (HOST,)) for i in (1, 2, 3)), CertSpec("web")], 30)
+    write_certificates(folder / "foreign", [CertSpec("n1", (HOST,)), CertSpec("web")], 30)
     for name, days in (("old", -2), ("new", 2)):
         then = certificates.now() + datetime.timedelta(days=days)
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(certificates, "now", lambda then=then: then)
-            make(folder, [Wanted(name, (HOST,))], 1)
+            write_certificates(folder, [CertSpec(name, (HOST,))], 1)
     return folder
 
 
@@ -130,24 +130,24 @@ def settings(folder: Path, name: str = "n1", **more: str) -> config.Tls:
 
 def test_files_that_change_are_taken_when_they_are_whole(
         tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    make(tmp_path, [Wanted("n1", (HOST,))], 30)
+    write_certificates(tmp_path, [CertSpec("n1", (HOST,))], 30)
     identity = Identity(settings(tmp_path))
     before = identity.now
     certificate, key = pair(tmp_path, "n1")
     old = certificate.read_bytes()
-    make(tmp_path, [Wanted("n1", (HOST,))], 60, force=True)
+    write_certificates(tmp_path, [CertSpec("n1", (HOST,))], 60, force=True)
     new = certificate.read_bytes()
     for half in (old, new[:100], b""):      # the key is new already
         certificate.write_bytes(half)
-        identity.look()
+        identity.reload()
         assert identity.now is before
     assert "cannot be used" in caplog.text
     certificate.write_bytes(new)
-    identity.look()
+    identity.reload()
     assert identity.now.expires[str(certificate)] > before.expires[str(certificate)]
     key.unlink()
     later = identity.now
-    identity.look()
+    identity.reload()
     assert identity.now is later
 
 
@@ -165,8 +165,8 @@ def test_files_that_cannot_be_used_are_named(certs: Path, more: dict[str, str], 
 
 
 def test_an_end_that_is_near_is_said(certs: Path, caplog: pytest.LogCaptureFixture) -> None:
-    Identity(settings(certs, "old")).look()
-    assert "old.crt has expired: renew it" in caplog.text
+    Identity(settings(certs, "old")).reload()
+    assert "old.crt has expired; renew it" in caplog.text
 
 
 @pytest.mark.parametrize(("known", "host", "good"), [
@@ -187,8 +187,8 @@ def test_nodes_take_only_nodes(tmp_path: Path, certs: Path) -> None:
     third = three.nodes[3]
     good = third.config.read_text()
     with pytest.MonkeyPatch.context() as patch:     # without the hosts of this machine
-        patch.setattr(certificates, "HERE", ())
-        make(certs, [Wanted("far", ("10.1.1.1",))], 30, force=True)
+        patch.setattr(certificates, "LOOPBACK", ())
+        write_certificates(certs, [CertSpec("far", ("10.1.1.1",))], 30, force=True)
     bad = good.replace("n3.crt", "far.crt").replace("n3.key", "far.key")
     three.start(1, 2, 3)
     try:
@@ -218,7 +218,7 @@ def test_nodes_take_only_nodes(tmp_path: Path, certs: Path) -> None:
 
 def test_a_node_that_was_away_takes_one_that_joined(tmp_path: Path, certs: Path) -> None:
     """It knows no address yet by which it could look at the certificate, and that one leads."""
-    make(certs, [Wanted("n4", (HOST,))], 30, force=True)
+    write_certificates(certs, [CertSpec("n4", (HOST,))], 30, force=True)
     nodes = Cluster(tmp_path, n=3)
     nodes.encrypt(certs)
     nodes.start(1, 2, 3)

@@ -16,8 +16,8 @@ from click.testing import CliRunner
 
 from dengine import Client, Engine, errors
 from dengine._core.calls import tokens
-from dengine._core.http.access import Right, behind
-from dengine._security.tokens import NOBODY, fault_in, holder_of, new_token, record_of
+from dengine._core.http.access import Permission, prefix_end
+from dengine._security.tokens import ANONYMOUS, token_error, find_caller, new_token, new_record
 from dengine.cli import root
 from dengine.errors import RequestError
 from tests.support.cluster import Answer, Cluster, eventually, request
@@ -165,7 +165,7 @@ def test_a_name_is_given_once(closed: Closed) -> None:
 
 
 def test_a_backup_has_the_tokens(tmp_path: Path) -> None:
-    record = record_of(["read"], [b"app/"], new_token("web")).encode()
+    record = new_record(["read"], [b"app/"], new_token("web")).encode()
 
     async def write() -> None:
         async with Engine.open(tmp_path / "old") as engine:
@@ -203,30 +203,30 @@ def test_what_a_token_may_be(closed: Closed, said: Any, status: int) -> None:
 
 def test_a_token_that_was_damaged_is_recognised() -> None:
     token = new_token("web")
-    assert fault_in(token) == ""
+    assert token_error(token) == ""
     for bad in (token[:-1], token[:20], token.replace(".", ""), token.swapcase(), f"{token}x", ""):
-        assert fault_in(bad)
+        assert token_error(bad)
     with pytest.raises(RequestError, match="a prefix is empty"):
-        record_of(["read"], [b""])
+        new_record(["read"], [b""])
 
 
 def test_certificates_are_known_by_their_names() -> None:
-    records = {b"secret": record_of(["admin"], [], new_token("secret")).encode(),
-               b"web": record_of(["read"], [b"app/"], certificate="web.example").encode(),
+    records = {b"secret": new_record(["admin"], [], new_token("secret")).encode(),
+               b"web": new_record(["read"], [b"app/"], certificate="web.example").encode(),
                b"newer": b'{"rights": 5}'}
-    assert holder_of(records, None, ("web.example",)).name == "web"
+    assert find_caller(records, None, ("web.example",)).name == "web"
     for names in ((), ("",), ("secret",), ("newer",)):
-        assert holder_of(records, None, names) is NOBODY
-    assert holder_of(records, b"Bearer newer.x", ()) is NOBODY
+        assert find_caller(records, None, names) is ANONYMOUS
+    assert find_caller(records, b"Bearer newer.x", ()) is ANONYMOUS
 
 
 def test_a_range_lies_within_a_prefix() -> None:
-    holder = holder_of({b"w": record_of(["read"], [b"a\xff", b"b"], certificate="w").encode()},
+    holder = find_caller({b"w": new_record(["read"], [b"a\xff", b"b"], certificate="w").encode()},
                        None, ("w",))
-    assert holder.may_all(Right.READ, b"a\xff", b"b")
-    assert holder.may_all(Right.READ, b"b1", b"c")
-    assert not holder.may_all(Right.READ, b"b", b"c\0")
-    assert not holder.may_all(Right.READ, b"b", None)
-    assert not holder.may_all(Right.READ, b"", b"b")
-    assert not holder.may_all(Right.WRITE, b"b", b"c")
-    assert (behind(b"a\xff"), behind(b"\xff\xff"), behind(b"")) == (b"b", None, None)
+    assert holder.may_all(Permission.READ, b"a\xff", b"b")
+    assert holder.may_all(Permission.READ, b"b1", b"c")
+    assert not holder.may_all(Permission.READ, b"b", b"c\0")
+    assert not holder.may_all(Permission.READ, b"b", None)
+    assert not holder.may_all(Permission.READ, b"", b"b")
+    assert not holder.may_all(Permission.WRITE, b"b", b"c")
+    assert (prefix_end(b"a\xff"), prefix_end(b"\xff\xff"), prefix_end(b"")) == (b"b", None, None)

@@ -9,7 +9,7 @@ from dengine._core.base.interfaces cimport (CONFLICT, EVENTUAL, MISSING, NOT_PRO
 from dengine._core.disk.record cimport ENTRY_TICK
 from dengine._core.disk.segments cimport offset_of
 from dengine._core.disk.preallocation cimport Segment
-from dengine._core.http.request cimport under
+from dengine._core.http.request cimport with_idempotency_key
 from dengine._core.node cimport inbound as frames
 from dengine._core.node.driver cimport Turn
 from dengine._core.raft.members cimport slot_in
@@ -197,7 +197,7 @@ cdef class Session:
         if x.kind != GET and <int>c.draw(100) < c.keyed_percent:
             c.keys_used += 1
             x.keyed = True
-            x.command = under(b"%d" % c.keys_used, x.command)
+            x.command = with_idempotency_key(b"%d" % c.keys_used, x.command)
         self.current = x
         x.session = self
         c.submit(x)
@@ -333,7 +333,7 @@ cdef class Cluster(Operated):
         c.value = value
         c.command = encode_put(key, value)
         if idempotency is not None:
-            c.command = under(idempotency, c.command)
+            c.command = with_idempotency_key(idempotency, c.command)
             c.keyed = True
         c.repeated = repeated
         return self.submit(c)

@@ -10,7 +10,7 @@ from dengine._core.base.histogram cimport Histogram, count, count_at_once, count
 from dengine._core.base.kernel cimport kernel
 from dengine._core.disk.record cimport record_check, record_encode
 from dengine._core.disk.worker cimport Worker
-from dengine._core.http.request cimport under
+from dengine._core.http.request cimport with_idempotency_key
 from dengine._core.raft.members cimport Members, encode_members, fill_member, members_decode
 from dengine._core.raft.messages cimport Message
 from dengine._core.raft.quorum cimport Config, quorum_has, quorum_value
@@ -109,7 +109,7 @@ def idempotency_of(bytes data not None):
 
 def keyed(bytes command not None, bytes key not None):
     """The command under this Idempotency-Key, as HTTP makes it."""
-    return under(key, command)
+    return with_idempotency_key(key, command)
 
 
 def encode_record(uint64_t term, uint64_t index, uint8_t kind, bytes payload not None,

@@ -11,7 +11,7 @@ from dengine._core.base.interfaces cimport CONFLICT, OK, RENEWAL, Item, Outcome
 from dengine._core.calls.engine cimport Failure, Gate, Task, policy_of
 from dengine._core.calls.future cimport answered
 from dengine._core.calls.store cimport Call, LocalStore
-from dengine._core.http.request cimport under
+from dengine._core.http.request cimport with_idempotency_key
 from dengine._core.node.core cimport Core
 from dengine._core.node.driver cimport Turn
 from dengine._core.store.command cimport (DELETE, GET, GRANT, encode_grant, encode_revoke, text)
@@ -183,14 +183,14 @@ def grant(Gate gate not None, uint64_t ttl_ms, *, uint64_t lease=0, bytes once=N
     cdef bytes command = encode_grant(lease, ttl_ms)
     task.op = GRANT
     task.lease = lease
-    task.command = command if once is None else under(once, command)
+    task.command = command if once is None else with_idempotency_key(once, command)
     return gate.begin(task, timeout)
 
 
 def revoke(Gate gate not None, uint64_t lease, *, bytes once=None, timeout=None):
     """Ends a lease, and deletes its keys. A future of whether there was one."""
     cdef bytes command = encode_revoke(lease)
-    return gate.write(DELETE, command if once is None else under(once, command), timeout)
+    return gate.write(DELETE, command if once is None else with_idempotency_key(once, command), timeout)
 
 
 def renew(Gate gate not None, ids, *, timeout=None):
