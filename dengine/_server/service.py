@@ -1,7 +1,6 @@
-"""`dengine serve`: one node, its HTTP port and its health port, from start to stop.
+"""`dengine serve`: runs one node with its HTTP and health ports.
 
-It decides the order of starting and stopping and what a signal means. It does not know how a node
-works or what is asked over HTTP.
+Handles the order of startup and shutdown, and signals.
 """
 import asyncio
 import contextlib
@@ -24,9 +23,16 @@ from dengine._node.join import cluster_to_join
 from dengine._node.node import Node
 from dengine._node.transport import open_door
 from dengine._security.tls import identity_of
-from dengine._server.health_port import BACKLOG, POLICIES, Checks, admission_to, gate_to, host_names
+from dengine._server.health_port import (
+    BACKLOG,
+    POLICIES,
+    HealthPort,
+    create_admission,
+    create_gate,
+    host_names,
+)
 from dengine._server.http.application import routes
-from dengine._server.http.idempotency import HANDSHAKES, patience
+from dengine._server.http.idempotency import HANDSHAKES, safe_timeouts
 from dengine._server.http.routes import Routes
 from dengine._system import logs
 from dengine._system.dirlock import Patience
@@ -40,25 +46,25 @@ if TYPE_CHECKING:
     from dengine._node.transport import Door
     from dengine._server.http.tracing import Spans
 
-KEEPALIVE_S = 15            # of silence before a client is probed, and between probes
-ETCD_S = 2.0                # without a leader; clients of etcd then ask another node
-DRAIN_S = 1.0               # beyond the longest request: for its answer to reach the client
-CLOSE_S = 10.0              # for the node to flush what it has; its log survives less
-UNSENT = 128 << 10          # bytes in the kernel, of a client that does not take its answers
-TCP_NOTSENT_LOWAT = 25      # in Linux; a Python that was built with old headers does not name it
-GARBAGE = 100_000           # new objects, until cycles among them are looked for: one change may
-                            # wake 10,000 watches, and each of them makes some
-OTHER_FILES = 512           # that a node has open beside its clients' connections
+KEEPALIVE_S = 15            # idle time before the first TCP keep-alive probe, and between probes
+ETCD_S = 2.0                # wait for a leader this long; etcd clients then try another node
+DRAIN_S = 1.0               # added to the request timeout, for the last response to arrive
+CLOSE_S = 10.0              # for the node to flush; the log is safe even if this is exceeded
+UNSENT = 128 << 10          # unsent bytes that the kernel buffers for a slow client
+TCP_NOTSENT_LOWAT = 25      # Linux value; missing from Pythons built with old headers
+GC_THRESHOLD = 100_000          # GC threshold; one change may wake 10,000 watches, each of
+                            # which allocates a few objects
+OTHER_FILES = 512           # file descriptors reserved for other uses than client connections
 
 logger = logging.getLogger("dengine.server")
 
 
 def run(config: Config, log_level: str) -> int:
-    """Serves until a signal or a fatal error; returns the exit status."""
+    """Serve until a signal or a fatal error. Return the exit status."""
     logs.setup(log_level, config.cluster.node_id)
     allow_files()
-    gc.freeze()                                 # modules are no garbage
-    gc.set_threshold(GARBAGE, 10, 10)
+    gc.freeze()                                 # exclude imported modules from collection
+    gc.set_threshold(GC_THRESHOLD, 10, 10)
     return uvloop.run(serve(config))
 
 
@@ -66,7 +72,7 @@ async def serve(config: Config) -> int:
     try:
         await Service(config).run()
     except RemovedError as error:
-        logger.warning("%s", error)             # as its operator wanted: no supervisor restarts
+        logger.warning("%s", error)             # intentional, so exit 0 to avoid a restart
     except (Error, OSError) as error:
         logger.error("%s", error)
         final = isinstance(error, ConfigError) and not isinstance(error, ports.NoAddressError)
@@ -77,22 +83,22 @@ async def serve(config: Config) -> int:
 
 
 def check(config: Config) -> None:
-    """Loads all that the configuration names, as a start does. Raises ConfigError."""
-    with contextlib.ExitStack() as held:
+    """Load everything that the configuration refers to, as on startup. Raise ConfigError."""
+    with contextlib.ExitStack() as stack:
         if config.tracing.enabled:
-            spans_of(config, held)
+            start_tracing(config, stack)
         if config.machines:
-            runner_of(config, held)
+            load_machines(config, stack)
         if identity := identity_of(config):
-            identity.look()
+            identity.reload()
 
 
 class Service:
-    """A node that serves, until it is stopped or fails."""
+    """Runs a node and its listeners until it is stopped or fails."""
 
     node: Node
-    runner: "AsyncRunner | None" = None         # of its state machines
-    spans: "Spans | None" = None                # of requests, where they are traced
+    runner: "AsyncRunner | None" = None         # runs the state machines, if any
+    spans: "Spans | None" = None                # set if tracing is enabled
 
     def __init__(self, config: Config) -> None:
         self.config = config
@@ -103,13 +109,13 @@ class Service:
         self.stop_now: asyncio.Future[None] = self.loop.create_future()     # the second
         for number in (signal.SIGTERM, signal.SIGINT):
             self.loop.add_signal_handler(number, self.on_signal, number)
-        if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:               # as nohup leaves it
+        if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:               # respect nohup
             self.loop.add_signal_handler(signal.SIGHUP, self.on_hangup, has_terminal())
 
     def on_signal(self, number: signal.Signals) -> None:
-        for future, how in ((self.stop, "the node stops"), (self.stop_now, "the node stops now")):
+        for future, message in ((self.stop, "shutting down"), (self.stop_now, "shutting down now")):
             if not future.done():
-                logger.info("%s: %s", number.name, how)
+                logger.info("%s: %s", number.name, message)
                 future.set_result(None)
                 self.systemd.stops()
                 return
@@ -118,49 +124,49 @@ class Service:
         if on_terminal:
             self.on_signal(signal.SIGHUP)
         else:
-            logger.info("SIGHUP: the node goes on: it has no log file to open again, and reads its "
-                        "configuration at its start only; SIGTERM stops it")
+            logger.info("SIGHUP ignored: there is no log file to reopen, and the configuration is "
+                        "read only at startup; use SIGTERM to stop the node")
 
     async def run(self) -> None:
-        """Returns after a graceful stop; raises what made the node fail."""
-        with contextlib.ExitStack() as held:
-            held.callback(self.systemd.close)
+        """Return after a graceful shutdown, or raise the error that made the node fail."""
+        with contextlib.ExitStack() as stack:
+            stack.callback(self.systemd.close)
             if self.config.tracing.enabled:
-                self.spans = spans_of(self.config, held)
+                self.spans = start_tracing(self.config, stack)
             if self.config.machines:
-                self.runner = runner_of(self.config, held)
-            opening = self.loop.create_task(self.open(held))
-            await first(opening, self.stop)
+                self.runner = load_machines(self.config, stack)
+            opening = self.loop.create_task(self.open(stack))
+            await wait_first(opening, self.stop)
             if not opening.done():
                 opening.cancel()
-                logger.info("stopped before it began: it waited for other nodes, or for a name")
+                logger.info("stopped during startup, while waiting for other nodes or for DNS")
                 return
             serving = opening.result()
             starting = self.loop.create_task(self.node.start())
-            await first(starting, self.stop)
+            await wait_first(starting, self.stop)
             try:
                 if starting.done():
                     starting.result()
                     ports.ready(*serving)
-                    await self.answer(*serving)
+                    await self.serve_clients(*serving)
             finally:
                 starting.cancel()
                 closing = self.loop.create_task(self.node.close())
-                await first(closing, self.stop_now, within_s=CLOSE_S)
+                await wait_first(closing, self.stop_now, timeout_s=CLOSE_S)
             if not closing.done():
                 closing.cancel()
-                logger.warning("stopped before the node was closed: nothing that was acknowledged "
-                               "is lost; the next start reads its log")
+                logger.warning("exiting before the node finished closing; no acknowledged write "
+                               "is lost, and the next start replays the log")
             elif closing.exception():
                 closing.result()
 
-    async def open(self, held: contextlib.ExitStack) -> list[socket.socket]:
-        """All ports of the node, then its directory. Returns those of HTTP: see `http_ports`."""
+    async def open(self, stack: contextlib.ExitStack) -> list[socket.socket]:
+        """Bind all ports, then open the data directory. Return the HTTP sockets (`http_ports`)."""
         raft: list[socket.socket] = []
-        serving = [held.enter_context((await ports.hold(port, one=True))[0])
+        serving = [stack.enter_context((await ports.hold(port, one=True))[0])
                    for port in ports.http_ports(self.config)]
         if self.config.cluster.peers:
-            raft = [held.enter_context(each)
+            raft = [stack.enter_context(each)
                     for each in await ports.hold(ports.raft_port(self.config))]
         to_join = await cluster_to_join(self.config)
         patience = Patience(self.config.cluster.lock_timeout_ms / 1000)
@@ -172,146 +178,148 @@ class Service:
             except LockedError as error:
                 await asyncio.sleep(patience.again(error))
 
-    async def answer(self, business: socket.socket, health: socket.socket,
-                     *etcd: socket.socket) -> None:
-        """`etcd`: one or none."""
-        gate = gate_to(self.node, self.config)
-        most = connections(self.config.http.max_connections)
-        many = watches(self.config.watch.max_connections, most)
+    async def serve_clients(self, application: socket.socket, health: socket.socket,
+                            *etcd: socket.socket) -> None:
+        """Serve until shutdown, then drain the connections. `etcd` is at most one socket."""
+        gate = create_gate(self.node, self.config)
+        limit = connection_limit(self.config.http.max_connections)
+        max_watches = watch_limit(self.config.watch.max_connections, limit)
         if self.runner is not None:
             self.runner.start(gate, self.config.cluster.node_id)
-        admission = admission_to(gate, self.node, self.config)
+        admission = create_admission(gate, self.node, self.config)
         guard = None if admission is None else admission.guard
         gate.turn.requests.value_bytes = self.config.limits.value_bytes
-        find = Routes(routes(gate, self.config, many, self.runner), admission=admission).find
-        http = http_server(self.config, most, find, gate.turn, guard, self.spans)
+        find = Routes(routes(gate, self.config, max_watches, self.runner), admission=admission).find
+        http = http_server(self.config, limit, find, gate.turn, guard, self.spans)
         servers = [http]
-        checks = Checks(self.node, self.config, http, gate, admission)
-        for each in (business, *etcd):
-            patient(each, self.config.http.idle_timeout_ms)
+        health_port = HealthPort(self.node, self.config, http, gate, admission)
+        for each in (application, *etcd):
+            set_client_timeouts(each, self.config.http.idle_timeout_ms)
         listeners: list[Door | asyncio.Server] = []
         try:
-            listeners.append(await open_door(business, http, self.node.identity, backlog=BACKLOG))
-            await checks.listen(health)
+            listeners.append(await open_door(application, http, self.node.identity,
+                                             backlog=BACKLOG))
+            await health_port.listen(health)
             for each in etcd:
-                from dengine._server.etcd.gateway import Gateway  # few nodes have one
+                from dengine._server.etcd.gateway import Gateway  # rarely needed
 
-                gateway = Gateway(gate_to(self.node, self.config, ETCD_S), self.node, self.config,
-                                  many, admission)
-                servers.append(http_server(self.config, most, gateway.find, guard=guard))
-                servers[-1].reword = gateway.reword
+                gateway = Gateway(create_gate(self.node, self.config, ETCD_S), self.node,
+                                  self.config, max_watches, admission)
+                servers.append(http_server(self.config, limit, gateway.find, guard=guard))
+                servers[-1].translate = gateway.translate
                 listeners.append(await open_door(each, servers[-1], self.node.identity,
                                                  backlog=BACKLOG))
-                logger.info("serving clients of etcd on port %d", each.getsockname()[1])
-            self.tell_ports(business, health)
-            await first(self.node.failed, self.stop)
+                logger.info("serving the etcd gateway on port %d", each.getsockname()[1])
+            self.announce_ports(application, health)
+            await wait_first(self.node.failed, self.stop)
             if not self.node.failed.done():
-                logger.info("stopping: requests under way are answered")
-                checks.refuse()
-                await first(self.loop.create_task(self.node.hand_over()), self.stop_now)
+                logger.info("stopping: finishing requests in progress")
+                health_port.mark_stopping()
+                await wait_first(self.loop.create_task(self.node.hand_over()), self.stop_now)
                 for listener in listeners:
                     listener.close()
-                await first(asyncio.gather(*(server.drain() for server in servers)),
-                            self.node.failed, self.stop_now,
-                            within_s=self.config.http.request_timeout_ms / 1000 + DRAIN_S)
+                await wait_first(asyncio.gather(*(server.drain() for server in servers)),
+                                 self.node.failed, self.stop_now,
+                                 timeout_s=self.config.http.request_timeout_ms / 1000 + DRAIN_S)
         finally:
             for listener in listeners:
                 listener.close()
             for server in servers:
                 server.close()
-            checks.close()
+            health_port.close()
         if self.node.failed.done():
             self.node.failed.result()
 
-    def tell_ports(self, business: socket.socket, health: socket.socket) -> None:
+    def announce_ports(self, application: socket.socket, health: socket.socket) -> None:
         host = self.config.http.host
         logger.info("serving on %s://%s:%d, health on port %d",
                     "http" if self.node.identity is None else "https",
                     f"[{host}]" if ":" in host else host,
-                    business.getsockname()[1], health.getsockname()[1])
-        self.node.on_role.append(self.tell_role)
-        self.tell_role()
+                    application.getsockname()[1], health.getsockname()[1])
+        self.node.on_role.append(self.report_role)
+        self.report_role()
         self.systemd.serves()
 
-    def tell_role(self) -> None:
-        """To `systemctl status`."""
+    def report_role(self) -> None:
+        """Report the node's role for `systemctl status`."""
         state = self.node.status()
         role, leader = state["role"], state["leader"]
         self.systemd.is_now(role if role == "leader" else f"{role}, node {leader} leads" if leader
                             else f"{role}, no leader known")
 
 
-async def first(*futures: "asyncio.Future[Any]", within_s: float | None = None) -> None:
-    """Waits until one of them is done, or the time is over."""
-    await asyncio.wait(futures, timeout=within_s, return_when=asyncio.FIRST_COMPLETED)
+async def wait_first(*futures: "asyncio.Future[Any]", timeout_s: float | None = None) -> None:
+    """Wait until one of the futures is done or the timeout expires."""
+    await asyncio.wait(futures, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
 
 
-def connections(most: int) -> int:
-    """As many of them as leave files for the log, for peers and for checks."""
-    return fitting(most, 0, "connections", "http.max_connections")
+def connection_limit(limit: int) -> int:
+    """Cap the connection limit so that descriptors remain for the log, peers and health checks."""
+    return fit_to_file_limit(limit, 0, "connections", "http.max_connections")
 
 
-def watches(most: int, others: int) -> int:
-    """The same for watches, beside so many other connections."""
-    return fitting(most, others, "watches", "watch.max_connections")
+def watch_limit(limit: int, others: int) -> int:
+    """Cap the watch limit likewise, given `others` regular connections."""
+    return fit_to_file_limit(limit, others, "watches", "watch.max_connections")
 
 
-def fitting(most: int, others: int, what: str, key: str) -> int:
+def fit_to_file_limit(limit: int, others: int, what: str, key: str) -> int:
     files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if files == resource.RLIM_INFINITY or most + others + OTHER_FILES <= files:
-        return most
-    fewer = min(most, max(files - others - OTHER_FILES, files // (16 if others else 4)))
-    logger.warning("this process may open %d files: it takes %d %s, not %s = %d; raise its limit "
-                   "(ulimit -n, LimitNOFILE=)", files, fewer, what, key, most)
+    if files == resource.RLIM_INFINITY or limit + others + OTHER_FILES <= files:
+        return limit
+    fewer = min(limit, max(files - others - OTHER_FILES, files // (16 if others else 4)))
+    logger.warning("the open file limit is %d: allowing %d %s instead of %s = %d; raise the limit "
+                   "(ulimit -n, LimitNOFILE=)", files, fewer, what, key, limit)
     return fewer
 
 
-def patient(port: socket.socket, idle_timeout_ms: int) -> None:
-    """For clients that are slow, or gone."""
-    with contextlib.suppress(OSError):          # a sandbox may have no such options
+def set_client_timeouts(port: socket.socket, idle_timeout_ms: int) -> None:
+    """Set the socket options that deal with slow and dead clients."""
+    with contextlib.suppress(OSError):          # a sandbox may not support these options
         port.setsockopt(socket.IPPROTO_TCP, socket.TCP_SYNCNT, HANDSHAKES)
         port.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, UNSENT)
-        # Else a watch of a machine that is gone lasts until the kernel notices: 15 minutes.
+        # Otherwise a watch from a dead machine lingers for 15 minutes.
         port.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 2 * idle_timeout_ms)
-        # That only counts while something is sent, and a watch of etcd may be silent for days.
+        # That applies only while data is being sent, and an etcd watch may be silent for days.
         port.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for option in (socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL):
             port.setsockopt(socket.IPPROTO_TCP, option, KEEPALIVE_S)
 
 
-def runner_of(config: Config, held: contextlib.ExitStack) -> "AsyncRunner":
-    """Raises ConfigError."""
-    from dengine._machines.worker import Workshop, named  # few nodes have one
+def load_machines(config: Config, stack: contextlib.ExitStack) -> "AsyncRunner":
+    """Load the configured state machines. Raise ConfigError on failure."""
+    from dengine._machines.worker import Workshop, named  # rarely needed
 
     workshop = Workshop(named(config.machines))
-    held.callback(workshop.close)
+    stack.callback(workshop.close)
     return workshop.runner
 
 
-def spans_of(config: Config, held: contextlib.ExitStack) -> "Spans":
-    """Raises ConfigError."""
+def start_tracing(config: Config, stack: contextlib.ExitStack) -> "Spans":
+    """Set up OpenTelemetry tracing. Raise ConfigError on failure."""
     try:
-        from dengine._server.http.tracing import Provider, Spans  # few nodes have it
+        from dengine._server.http.tracing import Provider, Spans  # optional dependency
 
         provider = Provider(config.cluster.node_id)
     except ModuleNotFoundError as error:
-        raise ConfigError(f"tracing.enabled = true: there is no module {error.name}; pip install "
+        raise ConfigError(f"tracing.enabled = true: no module named {error.name}; pip install "
                           "'dengine[tracing]', or set it to false") from None
     except (ValueError, StopIteration) as error:
-        raise ConfigError(f"an environment variable OTEL_... names what is not there: {error!r}; "
-                          "correct it, or install that") from None
-    held.callback(provider.close)
+        raise ConfigError(f"an OTEL_... environment variable names an unknown component: {error!r};"
+                          " correct it, or install the component") from None
+    stack.callback(provider.close)
     return Spans(provider.tracer)
 
 
-def http_server(config: Config, most: int, find: Any, turn: Turn | None = None,
+def http_server(config: Config, limit: int, find: Any, turn: Turn | None = None,
                 guard: Guard | None = None, spans: "Spans | None" = None) -> HttpServer:
-    """`most` connections; `find` what answers a request. With a `turn` it has the keys, too."""
+    """Build an HttpServer from the configuration. With a driver it also serves single keys."""
     http, limits = config.http, config.limits
-    idle, late = patience(http.idle_timeout_ms, http.idempotency_retention_ms)
+    idle, late = safe_timeouts(http.idle_timeout_ms, http.idempotency_retention_ms)
     if idle < http.idle_timeout_ms:
-        logger.info("idle connections are closed after %d ms, not http.idle_timeout_ms = %d: with "
-                    "http.idempotency_retention_ms = %d a longer time could bring old values back",
+        logger.info("closing idle connections after %d ms instead of http.idle_timeout_ms = %d: "
+                    "with http.idempotency_retention_ms = %d, a longer timeout could let a "
+                    "delayed write be applied twice",
                     idle, http.idle_timeout_ms, http.idempotency_retention_ms)
     return HttpServer(
         turn,
@@ -321,7 +329,7 @@ def http_server(config: Config, most: int, find: Any, turn: Turn | None = None,
         idle_timeout_ms=idle,
         late_ms=late,
         header_timeout_ms=http.header_timeout_ms,
-        max_connections=most,
+        max_connections=limit,
         max_pipeline=http.max_pipeline,
         max_line_bytes=http.max_line_bytes,
         max_header_bytes=http.max_header_bytes,

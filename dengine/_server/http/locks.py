@@ -1,4 +1,4 @@
-"""GET /waiter: where a key is in the queue of its lock, so that no waiter reads the whole queue."""
+"""GET /waiter: a key's position in a lock's queue, so that waiters need not read all of it."""
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
@@ -7,10 +7,10 @@ from urllib.parse import quote
 import msgspec
 
 from dengine._core.calls.leases import predecessor
-from dengine._core.http.access import Right
+from dengine._core.http.access import Permission
 from dengine._recipes.locks import WAITERS
-from dengine._server.http.admission import permit
-from dengine._server.http.handler import Answer, Request, refused
+from dengine._server.http.admission import require
+from dengine._server.http.handler import Request, Response, error_response
 from dengine._server.http.ranges import number
 from dengine.errors import Error, RequestError
 
@@ -18,26 +18,34 @@ if TYPE_CHECKING:
     from dengine._core.calls.engine import Gate
 
 
+class QueuePosition(msgspec.Struct):
+    """Whether the key is queued, the key ahead of it (percent-encoded, without the lock's prefix;
+    null if there is none), and whether that key has no lease and so will never expire."""
+
+    queued: bool
+    ahead: str | None
+    orphan: bool
+
+
 class Waiters:
-    """The handler."""
+    """Handler for GET /waiter."""
 
     def __init__(self, gate: Gate) -> None:
         self.gate = gate
 
-    async def __call__(self, request: Request) -> Answer:
+    async def __call__(self, request: Request) -> Response:
         try:
             fields = request.raw_parameters("key", "token")
             key, token = fields.get("key", b""), number("token", fields, 2**63 - 1)
             name, separator, _ = key.partition(WAITERS)
             if not (name and separator and token):
-                raise RequestError("a waiter is named by its key and its token: send "
-                                   "?key=NAME/lock@ID&token=N")
+                raise RequestError("key and token are required; send ?key=NAME/lock@ID&token=N")
             prefix = name + separator
-            permit(request.holder, Right.READ, prefix)
+            require(request.caller, Permission.READ, prefix)
             pin = await self.gate.pin(consistency="linearizable")
         except Error as error:
-            return refused(error, "bad_query")
+            return error_response(error, "bad_query")
         ahead, revision, orphan = predecessor(self.gate.turn, pin, prefix, key, token)
-        place = {"queued": ahead is not None,
-                 "ahead": quote(ahead[len(prefix):]) if ahead else None, "orphan": orphan}
-        return Answer(msgspec.json.encode(place), headers={"Dengine-Revision": str(revision)})
+        position = QueuePosition(ahead is not None, quote(ahead[len(prefix):]) if ahead else None,
+                                 orphan)
+        return Response(msgspec.json.encode(position), headers={"Dengine-Revision": str(revision)})

@@ -1,12 +1,11 @@
-"""/admin/tokens: to make, change, see and revoke tokens, on the health port of any node.
+"""/admin/tokens: create, update, list and revoke tokens through any node's health port.
 
-It decides what the JSON says. The secret of a token is known to whoever made it, and to no node: a
-program may send the hash only, as `dengine token` does.
+Nodes never store a token's secret. A client may send only the hash, as `dengine token` does, so
+that they never see it either.
 """
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated
 
 import msgspec
 
@@ -14,18 +13,18 @@ from dengine._core.calls import tokens
 from dengine._core.calls.engine import rise
 from dengine._core.node.status import level
 from dengine._security.tokens import (
-    MOST,
-    OWN,
+    MAX_TOKENS,
+    OPERATOR_NAME,
     Record,
     check_name,
-    decoded,
+    decode_record,
+    new_record,
     new_token,
     owners,
-    record_of,
-    shown,
+    public_fields,
 )
-from dengine._server.http.handler import Answer, Request, as_json, refusal, refused
-from dengine.errors import Error, RequestError
+from dengine._server.http.handler import Request, Response, as_json, problem_response, with_problems
+from dengine.errors import RequestError
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Gate
@@ -33,13 +32,13 @@ if TYPE_CHECKING:
 
 PATH = "/admin/tokens"
 HASH_BYTES = 32
-NEW_LEVEL = 3  # has the right backup, and changes that compare the record which they replace
-ATTEMPTS = 8  # of a change that others overtake
+NEW_LEVEL = 3  # cluster version with the backup permission and compare-and-swap of records
+ATTEMPTS = 8  # for an update that races with others
 EXAMPLE = '{"rights": ["read"], "prefixes": ["app/"]}'
 
 
-class Said(msgspec.Struct, forbid_unknown_fields=True):
-    """What a request may say of a token."""
+class TokenRequest(msgspec.Struct, forbid_unknown_fields=True):
+    """The request body for creating or updating a token."""
 
     rights: tuple[str, ...] = ()
     prefixes: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
@@ -50,134 +49,125 @@ class Said(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class Tokens:
-    """The handlers. `gate` has the writes of the node."""
+    """Handlers for /admin/tokens."""
 
     def __init__(self, gate: Gate) -> None:
         self.gate = gate
 
     def routes(self) -> Table:
-        return {PATH: {"GET": answered(self.all)},
-                f"{PATH}/": {"PUT": answered(self.make), "POST": answered(self.change),
-                             "DELETE": answered(self.revoke)}}
+        table = {PATH: {"GET": self.all},
+                 f"{PATH}/": {"PUT": self.create, "POST": self.change, "DELETE": self.revoke}}
+        return {path: {method: with_problems(handler, "bad_token")
+                       for method, handler in methods.items()} for path, methods in table.items()}
 
-    async def all(self, request: Request) -> Answer:
+    async def all(self, request: Request) -> Response:
         request.parameters()
         await self.gate.pin(consistency="linearizable")
-        return as_json({"tokens": [shown(name.decode(), record)
+        return as_json({"tokens": [public_fields(name.decode(), record)
                                    for name, record in sorted(self.records.items())]})
 
     @property
     def records(self) -> dict[bytes, bytes]:
         return tokens.records(self.gate.turn)
 
-    async def make(self, request: Request) -> Answer:
-        """Without a hash and without a certificate the answer has the new token, once."""
-        name = name_in(request)
-        said = read(request)
-        token = "" if said.hash or said.certificate else new_token(name)
-        record = wanted(said, token)
-        if len(self.records) >= MOST:
-            raise RequestError(f"there are {MOST} tokens: nothing was changed; revoke some")
+    async def create(self, request: Request) -> Response:
+        """Create a token. Unless a hash or certificate is given, generate it and return it once."""
+        name = token_name(request)
+        body = parse_body(request)
+        token = "" if body.hash or body.certificate else new_token(name)
+        record = build_record(body, token)
+        if len(self.records) >= MAX_TOKENS:
+            raise RequestError(f"the limit of {MAX_TOKENS} tokens is reached; revoke some first")
         if record.certificate:
             await self.gate.pin(consistency="linearizable")
-        if taken := self.other_owner(name, record.certificate):
-            return taken
+        if conflict := self.other_owner(name, record.certificate):
+            return conflict
         await self.prepare(record)
         if await tokens.make(self.gate, name.encode(), record.encode()):
-            return refusal(f"There is a token {name} already. Nothing was changed. Choose another "
-                           "name, or revoke that one.", "token_exists", 409)
-        return as_json({**shown(name, record.encode()), **({"token": token} if token else {})})
+            return problem_response(f"The token {name} already exists. Choose another name, or "
+                                    "revoke it first.", "token_exists", 409)
+        return as_json({**public_fields(name, record.encode()),
+                        **({"token": token} if token else {})})
 
-    async def change(self, request: Request) -> Answer:
-        """Sets its rights. The secret stays, and so do the prefixes unless others are given."""
-        name = name_in(request)
-        said = read(request)
+    async def change(self, request: Request) -> Response:
+        """Replace a token's permissions. Keep its secret, and its prefixes unless given."""
+        name = token_name(request)
+        body = parse_body(request)
         for _ in range(ATTEMPTS):
             await self.gate.pin(consistency="linearizable")
             before = self.records.get(name.encode())
             if before is None:
                 return missing(name)
-            old = decoded(before)
-            if said.certificate != old.certificate and (
-                    taken := self.other_owner(name, said.certificate)):
-                return taken
+            old = decode_record(before)
+            if body.certificate != old.certificate and (
+                    conflict := self.other_owner(name, body.certificate)):
+                return conflict
             record = msgspec.structs.replace(
-                wanted(said, "", () if "admin" in said.rights else old.prefixes), hash=old.hash,
-                made=old.made, certificate=said.certificate or old.certificate)
+                build_record(body, "", () if "admin" in body.rights else old.prefixes),
+                hash=old.hash, made=old.made, certificate=body.certificate or old.certificate)
             await self.prepare(record)
             if level(self.gate.turn) >= NEW_LEVEL:
                 failed = await tokens.swap(self.gate, name.encode(), before, record.encode())
             else:
                 failed = await tokens.replace(self.gate, name.encode(), record.encode())
             if not failed:
-                return as_json(shown(name, record.encode()))
-        return refusal(f"Others keep changing the token {name}. Nothing was changed. Try again.",
-                       "token_changed", 409)
+                return as_json(public_fields(name, record.encode()))
+        return problem_response(f"The token {name} kept being modified concurrently. Nothing was "
+                                "changed. Try again.", "token_changed", 409)
 
-    def other_owner(self, name: str, certificate: str) -> Answer | None:
-        """Returns the refusal if the certificate belongs to another token."""
+    def other_owner(self, name: str, certificate: str) -> Response | None:
+        """Return an error response if the certificate is bound to another token."""
         owner = owners(self.records).get(certificate, name)
-        return None if owner == name else refusal(
-            f"The certificate {certificate} has the token {owner} already. Nothing was changed. "
-            "Change that token, or revoke it.", "token_exists", 409)
+        return None if owner == name else problem_response(
+            f"The certificate {certificate} is already bound to the token {owner}. Update or "
+            "revoke that token.", "token_exists", 409)
 
     async def prepare(self, record: Record) -> None:
-        """Raises the cluster level if nodes of an older version would not honour the record."""
+        """Raise the cluster version if older nodes would not honor the record."""
         if "backup" in record.rights and level(self.gate.turn) < NEW_LEVEL:
             await rise(self.gate)
 
-    async def revoke(self, request: Request) -> Answer:
-        name = name_in(request)
+    async def revoke(self, request: Request) -> Response:
+        name = token_name(request)
         if await tokens.replace(self.gate, name.encode(), b""):
             return missing(name)
         return as_json({"revoked": name})
 
 
-def answered(handle: Callable[[Request], Awaitable[Answer]]) -> Callable[[Request], Any]:
-    """With the problem that each error is."""
-    async def run(request: Request) -> Answer:
-        try:
-            return await handle(request)
-        except Error as error:
-            return refused(error, "bad_token")
-
-    return run
+def missing(name: str) -> Response:
+    return problem_response(f"There is no token {name}.", "token_not_found", 404)
 
 
-def missing(name: str) -> Answer:
-    return refusal(f"There is no token {name}.", "token_not_found", 404)
-
-
-def name_in(request: Request) -> str:
+def token_name(request: Request) -> str:
     request.parameters()
     name = request.path.removeprefix(f"{PATH}/")
-    if name == OWN:
-        raise RequestError(f"the name {name} belongs to the token in the directory of each node: "
-                           "nothing was changed; choose another")
+    if name == OPERATOR_NAME:
+        raise RequestError(f"the name {name} is reserved for the admin.token in each node's data "
+                           "directory; choose another")
     return check_name(name)
 
 
-def read(request: Request) -> Said:
-    """What the body says. Raises RequestError."""
+def parse_body(request: Request) -> TokenRequest:
+    """Parse the request body, or raise RequestError."""
     try:
-        return msgspec.json.decode(request.body or b"{}", type=Said)
-    except ValueError as error:  # of msgspec too
-        raise RequestError(f"the body says no rights, {str(error).replace('`', '')}: nothing was "
-                           f"changed; send an object such as {EXAMPLE}") from None
+        return msgspec.json.decode(request.body or b"{}", type=TokenRequest)
+    except ValueError as error:  # includes msgspec errors
+        raise RequestError(f"invalid body: {str(error).replace('`', '')}; send an object such as "
+                           f"{EXAMPLE}") from None
 
 
-def wanted(said: Said, token: str, kept: tuple[bytes, ...] = ()) -> Record:
-    """`kept`: the prefixes if the request names none. Raises RequestError."""
+def build_record(body: TokenRequest, token: str, kept: tuple[bytes, ...] = ()) -> Record:
+    """Build the record, or raise RequestError. `kept` are the prefixes to use if none are given."""
     try:
-        hash = bytes.fromhex(said.hash)
+        hash = bytes.fromhex(body.hash)
     except ValueError:
         hash = b"?"
     if len(hash) not in (0, HASH_BYTES):
-        raise RequestError(f"hash is not {2 * HASH_BYTES} hexadecimal digits: nothing was changed; "
-                           "send the SHA-256 of the token")
-    prefixes = said.prefixes_base64 or kept
-    if said.prefixes is not msgspec.UNSET:
-        prefixes = (*(text.encode() for text in said.prefixes), *said.prefixes_base64)
-    record = record_of(said.rights, prefixes, token, said.certificate)
+        raise RequestError(f"hash must be the token's SHA-256 as {2 * HASH_BYTES} hexadecimal "
+                           "digits")
+    prefixes = body.prefixes_base64 or kept
+    if body.prefixes is not msgspec.UNSET:
+        prefixes = (*(text.encode() for text in body.prefixes), *body.prefixes_base64)
+    record = new_record(body.rights, prefixes, token, body.certificate)
     return msgspec.structs.replace(record, hash=hash or record.hash,
-                                   made=said.made or record.made)
+                                   made=body.made or record.made)
