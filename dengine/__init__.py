@@ -1,26 +1,43 @@
 """dengine: a strongly consistent key-value store inside your Python process, or as three nodes.
 
-    with dengine.open("./data") as s:               # one node, blocking
+    with dengine.open("./data") as s:               # single-node store, blocking
         s[b"k"] = b"v"
 
-    async with dengine.Engine.open("config/n1.toml") as e:      # one of three nodes
+    async with dengine.Engine.open("config/n1.toml") as e:      # a cluster node in this process
         await e.put(b"k", b"v")
 
-    async with dengine.AsyncClient("http://127.0.0.1:8081") as c:   # their user; Client blocks
+    async with dengine.AsyncClient("http://127.0.0.1:8081") as c:   # or the blocking Client
         await c.put(b"k", b"v")
 
-What it offers is loaded when it is first used: a program that is only a client has no engine.
+Exports are imported on first use, so a program that only uses a client never loads the engine.
 """
 
 from typing import TYPE_CHECKING
 
 from dengine import errors
+from dengine._model import compat as _compat
 from dengine.version import VERSION
 
 if TYPE_CHECKING:
     from dengine._core.base.interfaces import Change, Entry, Event
     from dengine._machines.base import Machine, command, query
-    from dengine._model.types import Page
+    from dengine._model.outcomes import Outcome
+    from dengine._model.types import Consistency, Item, Page
+    from dengine._recipes.async_leases import AsyncLease
+    from dengine._recipes.async_locks import AsyncLock
+    from dengine._recipes.interfaces import (
+        AsyncBatch,
+        AsyncRangeIterator,
+        AsyncWatch,
+        Batch,
+        MachineProxy,
+        RangeIterator,
+        Watch,
+    )
+    from dengine._recipes.leases import Lease
+    from dengine._recipes.locks import Lock
+    from dengine._recipes.mirrors import AsyncMirror, Mirror
+    from dengine._recipes.transact import AsyncTransaction, Transaction
     from dengine.client import Client
     from dengine.client._async import AsyncClient
     from dengine.engine import Engine, Leadership
@@ -28,24 +45,36 @@ if TYPE_CHECKING:
     from dengine.store import Store
     from dengine.store import open_store as open
 else:
-    _PLACES = {"Engine": ("engine", "Engine"), "Leadership": ("engine", "Leadership"),
-               "Store": ("store", "Store"), "open": ("store", "open_store"),
-               "Client": ("client", "Client"), "AsyncClient": ("client._async", "AsyncClient"),
-               "Entry": ("_core.base.interfaces", "Entry"),
-               "Event": ("_core.base.interfaces", "Event"), "Change": ("_core.base.interfaces", "Change"),
-               "Page": ("_model.types", "Page"), "Refused": ("errors", "Refused"),
-               "Machine": ("_machines.base", "Machine"), "command": ("_machines.base", "command"),
-               "query": ("_machines.base", "query")}
-    # Modules that have to be there after `import dengine`, as if those above were loaded.
-    _MODULES = {"_core", "config", "engine", "store"}
+    _EXPORTS = {
+        "_core.base.interfaces": ("Change", "Entry", "Event"),
+        "_machines.base": ("Machine", "command", "query"),
+        "_recipes.interfaces": ("AsyncBatch", "AsyncRangeIterator", "AsyncWatch", "Batch",
+                              "MachineProxy", "RangeIterator", "Watch"),
+        "_model.outcomes": ("Outcome",),
+        "_model.types": ("Consistency", "Item", "Page"),
+        "_recipes.async_leases": ("AsyncLease",),
+        "_recipes.async_locks": ("AsyncLock",),
+        "_recipes.leases": ("Lease",),
+        "_recipes.locks": ("Lock",),
+        "_recipes.mirrors": ("AsyncMirror", "Mirror"),
+        "_recipes.transact": ("AsyncTransaction", "Transaction"),
+        "client": ("Client",),
+        "client._async": ("AsyncClient",),
+        "engine": ("Engine", "Leadership"),
+        "errors": ("Refused",),
+        "store": ("Store", "open"),
+    }
+    _MODULE_OF = {name: module for module, names in _EXPORTS.items() for name in names}
+    # Submodules that are available as attributes after a plain `import dengine`.
+    _SUBMODULES = {"_core", "config", "engine", "store"}
 
     def __getattr__(name):
         from importlib import import_module
 
-        if name in _PLACES:
-            module, inner = _PLACES[name]
-            found = getattr(import_module(f"dengine.{module}"), inner)
-        elif name in _MODULES:
+        if name in _MODULE_OF:
+            found = getattr(import_module(f"dengine.{_MODULE_OF[name]}"),
+                            "open_store" if name == "open" else name)
+        elif name in _SUBMODULES:
             found = import_module(f"dengine.{name}")
         else:
             raise AttributeError(f"module 'dengine' has no attribute {name!r}")
@@ -55,6 +84,11 @@ else:
     def __dir__():
         return sorted({*globals(), *__all__})
 
+_compat.alias_pickled_modules()
+
 __version__ = VERSION
-__all__ = ["AsyncClient", "Change", "Client", "Engine", "Entry", "Event", "Leadership",
-           "Machine", "Page", "Refused", "Store", "command", "errors", "open", "query"]
+__all__ = ["AsyncBatch", "AsyncClient", "AsyncLease", "AsyncLock", "AsyncMirror",
+           "AsyncRangeIterator", "AsyncTransaction", "AsyncWatch", "Batch", "Change", "Client",
+           "Consistency", "Engine", "Entry", "Event", "Item", "Leadership", "Lease", "Lock",
+           "Machine", "MachineProxy", "Mirror", "Outcome", "Page", "RangeIterator", "Refused",
+           "Store", "Transaction", "Watch", "command", "errors", "open", "query"]

@@ -1,33 +1,33 @@
-"""What dengine raises. Each message says what happened, what it means for the data, and what to do.
+"""The exceptions that dengine raises.
 
     Error
-    ├── ConfigError           a configuration is wrong: file, key, value, fix; nothing was opened
-    ├── RequestError          this request was refused; the node and all other data are untouched
-    │   ├── ArgumentError     an argument is out of range; a ValueError, too
-    │   │   └── RevisionError    a revision is; an OverflowError, too
-    │   ├── TooLargeError     a key or value is over its limit
-    │   │   └── BatchFullError   a batch takes no more: write it, and begin another
-    │   ├── NoSpaceError      the disk is full: make room, no restart is needed
-    │   ├── ConflictError     a compare failed; `revision` is the key's, 0 where it does not exist
-    │   ├── LeaseLostError    a lease has ended, and with it what it held: a key, a lock, the lead
-    │   ├── AccessError       whoever asked is not known, or has not the right
-    │   ├── Refused           a state machine refused a command, for a reason of its own
-    │   └── CompactedError    a watch missed changes; `revision`: nothing after it is missing
+    ├── ConfigError           invalid configuration; nothing was opened
+    ├── RequestError          the request was rejected; nothing was changed
+    │   ├── ArgumentError     an argument is out of range (also a ValueError)
+    │   │   └── RevisionError    a revision is out of range (also an OverflowError)
+    │   ├── TooLargeError     a key or value exceeds its size limit
+    │   │   └── BatchFullError   the batch is full; commit it and start another
+    │   ├── NoSpaceError      the disk is full; free some space, no restart is needed
+    │   ├── ConflictError     a revision check failed
+    │   ├── LeaseLostError    a lease has ended, along with its keys, lock or leadership
+    │   ├── AccessError       authentication failed or permission was denied
+    │   ├── Refused           a state machine rejected a command
+    │   └── CompactedError    the history that a watch needs has been compacted
     ├── UnavailableError      no leader was reached before the deadline
-    │   ├── NotProposedError  a write reached no leader: nothing was changed, safe to repeat
-    │   │   └── OverloadedError  the node had too much to do: the same, a little later
-    │   │       └── NoMemoryError   its process has no memory left; a MemoryError, too
-    │   └── OutcomeUnknownError  a write may or may not be applied: read before repeating it
-    ├── ClosedError           the node or store was closed, by its owner or a fatal error
+    │   ├── NotProposedError  the write reached no leader; safe to retry
+    │   │   └── OverloadedError  the node is overloaded; retry after a delay
+    │   │       └── NoMemoryError   the node is low on memory (also a MemoryError)
+    │   └── OutcomeUnknownError  the write may or may not be applied; read before retrying
+    ├── ClosedError           the node or store was closed, by its owner or by a fatal error
     │   └── ForkedError       used in a child of the process that opened it
-    └── FatalError            the node has stopped; every later call raises this again
-        ├── StorageError      the disk failed a call: nothing acknowledged depends on what failed
-        │   ├── LockedError   another process has the directory open
-        │   ├── FormatError   a file of a newer format, another node or another cluster
-        │   └── CorruptionError  bytes that a completed sync proved are not what was written
-        ├── OutOfMemoryError  its data needs more memory than its process may have
-        ├── RemovedError      the node was removed from its cluster: its directory counts no more
-        └── InvariantError    dengine found itself in a state that must not be: please report it
+    └── FatalError            the node has stopped; every later call raises the same error
+        ├── StorageError      a disk operation failed; acknowledged writes are unaffected
+        │   ├── LockedError   another process has the data directory open
+        │   ├── FormatError   a file has a newer format or belongs to another node or cluster
+        │   └── CorruptionError  data that was synced to disk is corrupt
+        ├── OutOfMemoryError  the data does not fit in the memory of the process
+        ├── RemovedError      the node was removed from its cluster
+        └── InvariantError    an internal invariant was violated; please report it
 """
 from typing import Self
 
@@ -35,12 +35,12 @@ CLOSED = "the engine is closed: nothing was changed; open it again"
 
 
 class Error(Exception):
-    """Base of all errors of dengine."""
+    """Base class of all dengine exceptions."""
 
-    outcome = ""  # the row of the table in dengine/_model/outcomes.py that it comes from, if from any
+    outcome = ""  # name of the row in dengine/_model/outcomes.py that produced it, if any
 
     def again(self) -> Self:
-        """A copy to raise: one exception that is raised often would keep the frames of all."""
+        """Return a copy to raise. Re-raising one instance would accumulate traceback frames."""
         copy = type(self)(*self.args)
         copy.outcome = self.outcome
         copy.__cause__ = self.__cause__
@@ -48,15 +48,15 @@ class Error(Exception):
 
 
 class ConfigError(Error):
-    """A configuration is unknown, contradictory or does not fit the data directory."""
+    """A setting is unknown, invalid, contradictory, or does not match the data directory."""
 
 
 class RequestError(Error):
-    """This request was refused; nothing was changed."""
+    """The request was rejected. Nothing was changed."""
 
 
 class ArgumentError(RequestError, ValueError):
-    """An argument has a value that no request can have."""
+    """An argument has an invalid value."""
 
 
 class RevisionError(ArgumentError, OverflowError):
@@ -64,20 +64,25 @@ class RevisionError(ArgumentError, OverflowError):
 
 
 class TooLargeError(RequestError):
-    """A key or value is over its limit."""
+    """A key, value or request exceeds its size limit."""
 
 
 class BatchFullError(TooLargeError):
-    """The batch has as much as one write takes. What it has stays in it."""
+    """The batch is full. The change was not added, and earlier changes stay in the batch."""
 
 
 class NoSpaceError(RequestError):
-    """The disks of a majority (of a node alone: its own) are full. Writes are taken again as soon
-    as there is room."""
+    """The disk is full on a majority of nodes, or on the only node.
+
+    Writes are accepted again as soon as there is free space.
+    """
 
 
 class ConflictError(RequestError):
-    """A compare failed; nothing was changed. `revision` is the key's, 0 where it does not exist."""
+    """A revision check failed. Nothing was changed.
+
+    `revision` is the key's current revision, or 0 if the key does not exist.
+    """
 
     def __init__(self, message: str, revision: int = 0) -> None:
         super().__init__(message)
@@ -85,20 +90,25 @@ class ConflictError(RequestError):
 
 
 class LeaseLostError(RequestError):
-    """The lease has ended, and with it the keys, the lock or the lead that hung on it."""
+    """The lease has expired or was revoked, and its keys, lock or leadership are lost."""
 
 
 class AccessError(RequestError):
-    """The nodes do not know whoever asked, or he has not the right: see `dengine token`."""
+    """Authentication failed, or the caller lacks a permission. See `dengine token`."""
 
 
 class Refused(RequestError):
-    """Raised by a command of a state machine: its caller gets it, and nothing was changed."""
+    """Raise this in a state machine command to reject it.
+
+    The caller of the command receives the exception, and nothing is changed.
+    """
 
 
 class CompactedError(RequestError):
-    """Changes that a watch has not seen are not kept any more. `revision` is the oldest one after
-    which nothing is missing: `since=error.revision` goes on from there."""
+    """Changes that the watch has not delivered yet have been compacted.
+
+    `revision` is the oldest revision from which a watch can resume: `since=error.revision`.
+    """
 
     def __init__(self, message: str, revision: int = 0) -> None:
         super().__init__(message)
@@ -110,20 +120,22 @@ class UnavailableError(Error):
 
 
 class NotProposedError(UnavailableError):
-    """The write reached no leader before its deadline: nothing was changed, safe to repeat."""
+    """The write reached no leader before its deadline. Nothing was changed; retrying is safe."""
 
 
 class OverloadedError(NotProposedError):
-    """The node has as much to do as its limits let it take: nothing was changed."""
+    """The node has reached its limit of pending requests. Nothing was changed; retry later."""
 
 
 class NoMemoryError(OverloadedError, MemoryError):
-    """This process has no memory left for more data: nothing was changed, reads and deletes go on.
-    """
+    """The process has no memory for more data. Nothing was changed; reads and deletes work."""
 
 
 class OutcomeUnknownError(UnavailableError):
-    """The write was sent to a leader but not confirmed before its deadline: it may be applied."""
+    """The write was sent to a leader but not confirmed before its deadline.
+
+    It may be applied, now or later. Read the key before retrying.
+    """
 
 
 class ClosedError(Error):
@@ -131,19 +143,19 @@ class ClosedError(Error):
 
 
 class ForkedError(ClosedError):
-    """Used in a child process of the one that opened it; open it again in the child."""
+    """The object was opened in the parent process. Open it again in the child."""
 
 
 class FatalError(Error):
-    """The node has stopped; every later call raises this again."""
+    """The node has stopped. Every later call raises the same error."""
 
 
 class StorageError(FatalError):
-    """The disk failed a call. Nothing was acknowledged that depends on what failed."""
+    """A disk operation failed. No acknowledged write depends on the failed operation."""
 
 
 class LockedError(StorageError):
-    """Another process has the data directory open; or this one, if `here`."""
+    """The data directory is open in another process, or in this one if `here` is true."""
 
     def __init__(self, message: str, here: bool = False) -> None:
         super().__init__(message)
@@ -151,43 +163,42 @@ class LockedError(StorageError):
 
 
 class FormatError(StorageError):
-    """A file of a newer format, another node or another cluster."""
+    """A file has a newer format, or belongs to another node or another cluster."""
 
 
 class CorruptionError(StorageError):
-    """Bytes that a completed sync proved are not what was written."""
+    """Data that was synced to disk no longer matches what was written."""
 
 
 class OutOfMemoryError(FatalError, MemoryError):
-    """The process has no memory for what its node has to hold. Nothing acknowledged is lost."""
+    """The node's data does not fit in the process's memory. No acknowledged write is lost."""
 
 
 class RemovedError(FatalError):
-    """The node was removed from its cluster, or replaced: what it holds counts nowhere any more."""
+    """The node was removed from its cluster or replaced. Its data directory is obsolete."""
 
 
 class InvariantError(FatalError):
-    """dengine found itself in a state that must not be. Please report it with the log."""
+    """An internal invariant was violated. This is a bug; please report it with the log."""
 
 
-# ------------------------------------------------------------------------------ their words
+# ---------------------------------------------------------------------------- shared messages
 def out_of_memory() -> OutOfMemoryError:
-    """For a node whose data, as its log or its snapshot has it, needs more memory than there is."""
+    """Return the error for a node whose log or snapshot does not fit in memory."""
     return OutOfMemoryError(
-        "this process has no memory left for the data of its node, which stops: what was "
-        "acknowledged is on the disk; let the process have more memory (ulimit -v, the limit of "
-        "its container) and open it again")
+        "out of memory: the node's data does not fit in this process, so the node stopped; "
+        "acknowledged writes are safe on disk; raise the memory limit (ulimit -v, or the "
+        "container's limit) and open it again")
 
 
 def forked(what: str) -> ForkedError:
-    """For a store or an engine that is used in a child of the process that opened it."""
-    return ForkedError(f"the {what} was opened in the parent of this process: nothing was changed; "
-                       "processes that share data, such as the workers of a web server, need a "
-                       "Client of `dengine serve`")
+    """Return the error for a store or engine that is used in a forked child."""
+    return ForkedError(f"the {what} was opened in the parent process: nothing was changed; to "
+                       "share data between processes, such as web server workers, run "
+                       "`dengine serve` and use a Client")
 
 
 def without_machines(directory: str) -> FormatError:
-    """For a program that opens data of state machines, and has none."""
-    return FormatError(f"{directory} has data of state machines, and this program has none: nothing"
-                       " was changed; start it with the program that has the machines of its "
-                       "cluster")
+    """Return the error for opening state machine data without any state machines."""
+    return FormatError(f"{directory} contains state machine data, but this program has none "
+                       "registered; open it with the program that defines the cluster's machines")

@@ -1,3 +1,3 @@
-"""The version of this package: setup and nodes take it from here."""
+"""The package version, read by the build and reported by nodes."""
 
 VERSION = "0.3.0"

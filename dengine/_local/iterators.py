@@ -1,15 +1,13 @@
-"""What `items`, `keys` and `values` of an Engine give: a range of one state of the store.
-
-`async for` takes it in bounded memory, `await` as a list.
-"""
+"""The iterator that `items`, `keys` and `values` of an Engine return."""
 from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Generator
+from collections.abc import Awaitable, Generator
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from dengine._model.types import PAGE_BYTES, PAGE_ITEMS
+from dengine._recipes.interfaces import AsyncRangeIterator
 
 if TYPE_CHECKING:
     from dengine._core.store.kv import Pin
@@ -19,47 +17,44 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class Walk(AsyncIterator[T], Awaitable[list[T]]):
-    """An iterator, used up once. Whatever is written meanwhile, it gives one state of the store.
-
-    It copies some items at a time, and lets other tasks run before it copies more.
-    """
+class EngineRangeIterator(AsyncRangeIterator[T]):
+    """Iterates over a pinned revision. Copies a page at a time and yields to the loop between."""
 
     def __init__(self, of: Range, part: int, pinned: Awaitable[Pin]) -> None:
-        self._pinned: Awaitable[Pin] | None = pinned  # None: it was taken
+        self._pinned: Awaitable[Pin] | None = pinned  # None once it has been awaited
         self._range, self._part = of, part
         self._scan: Scan[T] | None = None
-        self._copied: deque[T] = deque()  # and not given yet
+        self._buffer: deque[T] = deque()  # not returned yet
 
     async def __anext__(self) -> T:
-        while not self._copied:
-            if not await self._copy():
+        while not self._buffer:
+            if not await self._fill():
                 raise StopAsyncIteration
-        return self._copied.popleft()
+        return self._buffer.popleft()
 
     def __await__(self) -> Generator[Any, None, list[T]]:
-        return self._rest().__await__()
+        return self._to_list().__await__()
 
-    async def _rest(self) -> list[T]:
-        """All that were not given yet."""
-        while await self._copy():
+    async def _to_list(self) -> list[T]:
+        """Return all remaining items."""
+        while await self._fill():
             pass
-        found = list(self._copied)
-        self._copied.clear()
+        found = list(self._buffer)
+        self._buffer.clear()
         return found
 
-    async def _copy(self) -> bool:
-        """Copies some more items, if there are any."""
+    async def _fill(self) -> bool:
+        """Buffer the next page, and return whether it had any items."""
         if self._pinned is not None:
             pin = await self._pinned
-            if self._scan is None:  # no other task was faster
+            if self._scan is None:  # another task may have started the scan meanwhile
                 self._scan = self._range.scan(pin, self._part)
             self._pinned = None
         elif self._scan is not None and not self._scan.ended:
             await asyncio.sleep(0)
         assert self._scan is not None
         some = self._scan.take(PAGE_ITEMS, PAGE_BYTES)
-        self._copied.extend(some)
+        self._buffer.extend(some)
         if self._scan.ended:
             self._scan.close()
         return len(some) > 0

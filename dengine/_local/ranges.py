@@ -1,16 +1,12 @@
-"""What a user asks for who reads more than one key: which keys, how many, in which order.
-
-`range_of` checks it at the call. What it means is alike for a Store and an Engine, which differ in
-when they have the pin that it is read from.
-"""
+"""Range reads on a pinned revision of the store, shared by Store and Engine."""
 from __future__ import annotations
 
 import sys
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from dengine._core.calls.store import as_bytes
 from dengine._core.store.scan import Part
-from dengine._model.types import PAGE_BYTES, PAGE_ITEMS, Page, check_limit
+from dengine._model.arguments import check_range
+from dengine._model.types import PAGE_BYTES, PAGE_ITEMS, Page
 
 if TYPE_CHECKING:
     from dengine._core.store.batch import _Bytes as Bytes
@@ -19,8 +15,7 @@ if TYPE_CHECKING:
 
 
 class Range(NamedTuple):
-    """The keys that begin with `prefix`, are not below `start` and are below `end`: at most `limit`
-    of them, from the first one on or, in `reverse`, from the last. An empty bound is none."""
+    """Up to `limit` keys that have `prefix` and lie in [start, end). Empty bounds are open."""
 
     prefix: bytes = b""
     start: bytes = b""
@@ -38,14 +33,12 @@ class Range(NamedTuple):
         return len(pin) if self.limit is None else min(len(pin), self.limit)
 
     def page(self, pin: Pin) -> Page:
-        scan = self._replace(limit=None).scan(pin)  # with a limit it would not see what is next
+        scan = self._replace(limit=None).scan(pin)  # a limited scan cannot report the next key
         items = scan.take(PAGE_ITEMS if self.limit is None else self.limit, PAGE_BYTES)
         return Page(items, pin.revision, scan.bound())
 
 
 def range_of(prefix: Bytes, start: Bytes, end: Bytes | None, limit: int | None, reverse: bool,
-             most: int = sys.maxsize) -> Range:
-    """Raises TypeError, and ValueError for a limit below 0 or above `most`."""
-    check_limit(limit, most)
-    return Range(as_bytes(prefix), as_bytes(start), b"" if end is None else as_bytes(end), limit,
-                 bool(reverse))
+             max_limit: int = sys.maxsize) -> Range:
+    """Validate the arguments of a range read and return its Range."""
+    return Range(*check_range(prefix, start, end, limit, reverse, max_limit))

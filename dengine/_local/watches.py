@@ -1,65 +1,60 @@
-"""What `watch` of a Store and of an Engine gives: the changes of keys, one revision after another.
-
-Decides how a user waits for them, and how a watch ends.
-"""
+"""The watches of Store and Engine, on top of the core's watchers."""
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Coroutine, Iterator
+from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Self
 
 from dengine._core.base.interfaces import Event
 from dengine._core.calls.watch import TaskWatcher, ThreadWatcher
+from dengine._recipes.interfaces import AsyncWatch, Watch
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Gate
     from dengine._core.store.batch import _Bytes as Bytes
 
 
-class Watch(ThreadWatcher, Iterator[Event]):
-    """An iterator, for any thread; see Store.watch. Closed by `close`, `with`, or when nobody
-    refers to it; then it ends."""
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
+class StoreWatch(ThreadWatcher, Watch):
+    """The watch that `Store.watch` returns."""
 
 
-class AsyncWatch(TaskWatcher, AsyncIterator[Event]):
-    """The same for tasks; see Engine.watch. `async with` waits until the node has reached the
-    revision at which it begins, as the first event does otherwise. Without `since`, `async with
-    engine.watch(...)` begins after every write that was acknowledged before it."""
+class EngineWatch(TaskWatcher, AsyncWatch):
+    """The watch that `Engine.watch` returns.
+
+    `async with`, or else the first iteration, waits until the node has reached the start revision.
+    Without `since`, `async with engine.watch(...)` starts after every write acknowledged before it.
+    """
 
     def __init__(self, gate: Gate, key: Bytes | None, prefix: Bytes | None, start: Bytes | None,
                  end: Bytes | None, since: int | None, previous: bool,
                  timeout: float | None = None) -> None:
         super().__init__(gate, key, prefix, start, end, since, previous)
         self._gate, self._timeout = gate, timeout
-        self._begun = since is None
-        # Until its task awaits something, it cannot have made a write that the watch must give.
+        self._started = since is None
+        # Until the creating task yields, it cannot have made a write that the watch must deliver.
         self._fresh: list[bool] = []
         if since is None and (loop := asyncio._get_running_loop()) is not None:
             self._fresh.append(True)
             loop.call_soon(self._fresh.clear)
 
     async def begin(self) -> Self:
-        """Raises RequestError for a revision that is still to come, and what a read raises."""
+        """Wait for the start revision. Raise RequestError if it is in the future."""
         if self._fresh:
             self.skip_to((await self._gate.pin(consistency="linearizable")).revision)
-        if not self._begun and self.to_come():
+        if not self._started and self.to_come():
             await self._gate.pin(consistency="linearizable")
             if self.to_come():
                 raise self.refused()
-        self._begun = True
+        self._started = True
         return self
 
     def __anext__(self) -> Coroutine[None, None, Event]:
-        return self._next() if self._begun and self._timeout is None else self._in_time()
+        if self._started and self._timeout is None:
+            return self._next()
+        return self._next_with_timeout()
 
-    async def _in_time(self) -> Event:
-        if not self._begun:
+    async def _next_with_timeout(self) -> Event:
+        if not self._started:
             await self.begin()
         async with asyncio.timeout(self._timeout):
             return await self._next()
@@ -83,6 +78,3 @@ class AsyncWatch(TaskWatcher, AsyncIterator[Event]):
 
     async def __aenter__(self) -> Self:
         return await self.begin()
-
-    async def __aexit__(self, *_: object) -> None:
-        self.close()

@@ -1,21 +1,108 @@
-"""What a watch may be asked for. Clients have watches too, so this loads only the errors."""
+"""Argument validation shared by Store, Engine, Client and AsyncClient.
+
+Only the compiled hot paths (single-key reads and writes, transactions) do their own checks.
+"""
 from __future__ import annotations
 
 from operator import index
+from reprlib import repr as shortened
+from typing import Any, get_args
 
-from dengine.errors import ArgumentError, RevisionError
+from dengine._model.types import Bytes, Consistency
+from dengine.errors import ArgumentError, RequestError, RevisionError, TooLargeError
+
+CONSISTENCIES = get_args(Consistency)
+MIN_TTL_S, MAX_TTL_S = 1.0, 1e9  # of a lease that is kept alive
+
+
+def as_bytes(data: Bytes) -> bytes:
+    """Return a key or value as bytes. Raise TypeError if it is neither bytes-like nor str."""
+    if isinstance(data, str):
+        return data.encode()
+    if isinstance(data, (bytes, bytearray, memoryview)):
+        return bytes(data)
+    raise TypeError(f"keys and values must be bytes or str, not {type(data).__name__}; convert it "
+                    "with str() or json.dumps()")
+
+
+def check_key(key: Bytes) -> bytes:
+    """Return a key as bytes. Raise TooLargeError if it is empty, as the core does."""
+    name = as_bytes(key)
+    if not name:
+        raise TooLargeError("key must not be empty")
+    return name
+
+
+def check_consistency(consistency: str | None) -> None:
+    """Raise ArgumentError for an unknown consistency."""
+    if consistency and consistency not in CONSISTENCIES:
+        raise ArgumentError(f"consistency must be one of {', '.join(CONSISTENCIES)}, not "
+                            f"{consistency!r}")
+
+
+def check_timeout(timeout: float) -> float:
+    """Return the timeout of a request. Raise ArgumentError if it is NaN."""
+    if timeout != timeout:
+        raise ArgumentError(f"timeout must be a number of seconds, not {timeout}")
+    return timeout
+
+
+def check_ttl(ttl: float) -> float:
+    """Return the TTL of a lease. Raise RequestError if it is not a number in the allowed range."""
+    if (isinstance(ttl, bool) or not isinstance(ttl, (int, float))
+            or not MIN_TTL_S <= ttl <= MAX_TTL_S):
+        raise RequestError(f"the ttl must be a number of seconds from {MIN_TTL_S:g} to "
+                           f"{MAX_TTL_S:.0f}, not {ttl!r}")
+    return ttl
+
+
+def check_revision(if_revision: int) -> int:
+    """Return the revision of a condition as an int. Raise RevisionError if it is out of range."""
+    revision = int(if_revision)
+    if not 0 <= revision < 1 << 63:
+        raise RevisionError(f"revision {revision} is out of range; pass the key's mod_revision, or "
+                            "0 if the key must not exist")
+    return revision
+
+
+def check_fence(fence: Any) -> tuple[bytes, int]:
+    """Return the lock name and fencing token of a `fence` argument, or raise RequestError."""
+    match getattr(fence, "fence", fence):
+        case name, int(token) if token > 0 and not isinstance(token, bool):
+            return as_bytes(name), token
+    raise RequestError(f"fence must be a held lock or a (name, token) pair, not {fence!r:.60}")
+
+
+def check_range(prefix: Bytes, start: Bytes, end: Bytes | None, limit: int | None, reverse: bool,
+                max_limit: int) -> tuple[bytes, bytes, bytes, int | None, bool]:
+    """Return the normalized arguments of a range read, or raise TypeError or ArgumentError."""
+    if limit is not None and not 0 <= index(limit) <= max_limit:
+        raise ArgumentError(f"limit must be None or a number from 0 to {max_limit}, not {limit}")
+    return (as_bytes(prefix), as_bytes(start), b"" if end is None else as_bytes(end), limit,
+            bool(reverse))
+
+
+def check_delete_limit(limit: int | None) -> None:
+    """Raise RequestError unless the limit of a range deletion is None or a count."""
+    if limit is not None and (not isinstance(limit, int) or limit < 0):
+        raise RequestError(f"limit must be a non-negative integer, not {shortened(limit)}")
+
+
+def is_empty_range(prefix: bytes, start: bytes, end: bytes) -> bool:
+    """Return whether no key can satisfy these bounds. Empty bounds are open."""
+    return (start > prefix and not start.startswith(prefix)) or (
+        b"" < end <= max(prefix, start))
 
 
 def check_watch(key: object, prefix: object, start: object, end: object, since: int | None,
                 timeout: float | None) -> None:
-    """Raises ArgumentError, and TypeError for a `since` or `timeout` that is no number."""
+    """Raise ArgumentError or TypeError for invalid arguments of `watch`."""
     if key is not None and (prefix, start, end) != (None, None, None):
-        raise ArgumentError("a watch is for one key, or for a range of prefix, start and end: give "
-                            "either")
+        raise ArgumentError("watch either a key or a range (prefix, start, end), not both")
     if key is not None and not key:
-        raise ArgumentError("the key is empty: a key has 1 byte or more; without one, all are "
-                            "watched")
+        raise ArgumentError("key must not be empty; omit it to watch all keys")
     if since is not None and not 0 <= index(since) < 1 << 64:
-        raise RevisionError(f"since is a revision, 0 or more, not {since}")
+        raise RevisionError(f"since must be a revision, 0 or greater, not {since}")
     if timeout is not None and not timeout >= 0:
-        raise ArgumentError(f"timeout is a number of seconds, 0 or more, or None, not {timeout!r}")
+        raise ArgumentError("timeout must be None or a number of seconds, 0 or greater, not "
+                            f"{timeout!r}")

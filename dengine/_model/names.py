@@ -1,22 +1,25 @@
-"""Names of files and routes that both clients and servers use."""
+"""File names, routes and media types that both clients and servers use."""
 
-OWN_FILE = "admin.token"  # of the operator of a node, in the directory of its data
+ADMIN_TOKEN_FILE = "admin.token"  # the operator's access token, in the node's data directory
+MSGPACK = "application/msgpack"
 
-# What stands for all paths below; any other path stands for itself.
+# Path prefix -> route template. The paths in FIXED_ROUTES are their own templates.
 ROUTES = {
     "/kv/": "/kv/{key}",
     "/item/": "/item/{key}",
     "/leases/": "/leases/{id}",
     "/machines/": "/machines/{machine}/{name}",
 }
-WHOLE = frozenset({"/kv", "/txn", "/watch", "/leases", "/leases/renew", "/machines",
+FIXED_ROUTES = frozenset({"/kv", "/txn", "/watch", "/leases", "/leases/renew", "/machines",
                    "/limits", "/waiter", "/openapi.json"})
 
 
 def route_of(path: str) -> str:
-    """Without keys and numbers, of which there are too many to group by; "": there is no such
-    path. What follows a question mark does not matter."""
+    """Return the route template of a path, or "" if it is unknown. The query string is ignored.
+
+    Templates leave out keys and ids, which have too many values to group traces by.
+    """
     path = path.partition("?")[0]
-    if path in WHOLE:
+    if path in FIXED_ROUTES:
         return path
     return ROUTES.get(path[:path.find("/", 1) + 1], "")

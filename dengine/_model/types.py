@@ -1,36 +1,28 @@
-"""Types that the embedded store and the clients share. Loads nothing of the core."""
-from __future__ import annotations
-
+"""Value types shared by the embedded store and the clients. Imports nothing from the core."""
 from collections.abc import Awaitable
-from operator import index
-from typing import Any, NamedTuple
+from typing import Literal, NamedTuple, TypeVar
 
-from dengine import errors
-from dengine.errors import ArgumentError
+Bytes = bytes | bytearray | memoryview | str  # a key or a value; str is encoded as UTF-8
+Consistency = Literal["linearizable", "lease", "eventual"]
+PAGE_ITEMS = 1000  # default number of items in a page
+MAX_PAGE_ITEMS = 10_000
+PAGE_BYTES = 1 << 20  # a page ends with the item that brings its keys and values to this size
 
-Bytes = bytes | bytearray | memoryview | str  # a key or a value; text is taken as UTF-8
-PAGE_ITEMS = 1000  # items of a page, where no limit is given
-MOST_ITEMS = 10_000  # items of any page
-PAGE_BYTES = 1 << 20  # of keys and values: a page ends with the item that reaches them
-
-
-def check_limit(limit: int | None, most: int) -> None:
-    """Raises TypeError, and ArgumentError for one below 0 or above `most`."""
-    if limit is not None and not 0 <= index(limit) <= most:
-        raise ArgumentError(f"limit is None or a number from 0 to {most}, not {limit}")
+C = TypeVar("C", bound=type)
 
 
-def are_apart(prefix: bytes, start: bytes, end: bytes) -> bool:
-    """Can no key lie between these bounds? An empty one is none."""
-    return (start > prefix and not start.startswith(prefix)) or (
-        b"" < end <= max(prefix, start))
+def public(cls: C) -> C:
+    """Make an exported class appear as `dengine.Name` in reprs, tracebacks and pickles."""
+    cls.__module__ = "dengine"
+    return cls
 
 
+@public
 class Page(NamedTuple):
-    """Some items of a range in their order, all of one state of the store.
+    """One page of a range, as returned by `scan`.
 
-    `revision` is that of the store. `next` is where the rest begins: the `start` of the next page
-    or, in reverse, its `end`. It is None where nothing is left.
+    `items` are (key, value) pairs, all read at the store revision `revision`. Pass `next` as the
+    `start` of the next page, or as its `end` when scanning in reverse. It is None on the last page.
     """
 
     items: list[tuple[bytes, bytes]]
@@ -38,10 +30,14 @@ class Page(NamedTuple):
     next: bytes | None
 
 
+@public
 class Item(NamedTuple):
-    """A key's value; the revisions that made it and that changed it last; how often it was written
-    since it was made; the lease that it ends with, and for how many seconds that is left: both None
-    where the key stays."""
+    """A key's value and metadata, as returned by `item`.
+
+    `create_revision` and `mod_revision` are the revisions that created and last modified the key.
+    `version` counts the writes since its creation. `lease` is the id of its lease and `remaining`
+    the seconds until it expires; both are None for a key that does not expire.
+    """
 
     value: bytes
     create_revision: int
@@ -51,35 +47,16 @@ class Item(NamedTuple):
     remaining: float | None
 
 
-Found = tuple[bytes, int, int, int, int | None, int | None]
+RawItem = tuple[bytes, int, int, int, int | None, int | None]
 
 
-def item_of(found: Found | None) -> Item | None:
-    """As the core tells it, in ms."""
-    if found is None:
+def item_of(raw: RawItem | None) -> Item | None:
+    """Convert the core's tuple, whose remaining time is in milliseconds, to an Item."""
+    if raw is None:
         return None
-    ms = found[-1]
-    return Item(*found[:5], None if ms is None else ms / 1000)
+    ms = raw[-1]
+    return Item(*raw[:5], None if ms is None else ms / 1000)
 
 
-async def awaited_item(found: Awaitable[Found | None]) -> Item | None:
-    return item_of(await found)
-
-
-def as_bytes(text: Bytes) -> bytes:
-    """Raises TypeError for all that is neither."""
-    if isinstance(text, str):
-        return text.encode()
-    if isinstance(text, (bytes, bytearray, memoryview)):
-        return bytes(text)
-    raise TypeError(f"keys and values are bytes or str, not {type(text).__name__}: nothing was "
-                    "changed; make text of it with str() or json.dumps()")
-
-
-def fence_of(fence: Any) -> tuple[bytes, int]:
-    """The name of a lock and the token of its holder. Raises RequestError."""
-    match getattr(fence, "fence", fence):
-        case name, int(token) if token > 0 and not isinstance(token, bool):
-            return as_bytes(name), token
-    raise errors.RequestError(f"fence is {fence!r:.60}: nothing was changed; give a lock that is "
-                              "held, or its name and token")
+async def awaited_item(raw: Awaitable[RawItem | None]) -> Item | None:
+    return item_of(await raw)

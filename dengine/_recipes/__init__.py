@@ -1,1 +1,1 @@
-"""Leases, locks, leader election, mirrors and `transact`, on top of any store or client."""
+"""Objects that work on any store or client: leases, locks, leader election, mirrors, `transact`."""

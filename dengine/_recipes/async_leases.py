@@ -1,6 +1,4 @@
-"""Leases for asyncio: what `dengine.leases` has, awaited. The body of an `async with` whose lease
-is lost is cancelled.
-"""
+"""Leases for asyncio. The logic that they share with blocking leases is in leases.py."""
 from __future__ import annotations
 
 import asyncio
@@ -10,31 +8,33 @@ from collections.abc import Awaitable, Collection, Coroutine
 from types import TracebackType
 from typing import Any, Protocol, Self
 
+from dengine._model.types import public
 from dengine._recipes.leases import (
+    ALREADY_USED,
     ENDED,
-    EXTRA_S,
-    LAST_S,
-    LOOK_S,
-    RENEWED,
-    Held,
+    RECHECK_S,
+    RENEW_FRACTION,
+    REVOKE_TIMEOUT_S,
+    SIDE_TIMEOUT_S,
+    BaseLease,
     Renewals,
     log,
     now,
-    time_for,
+    renewal_timeout,
     to_verify,
 )
 from dengine.errors import ClosedError, Error
 
 
 class AsyncHolder(Protocol):
-    """An engine or a client: what it asks of the nodes. `timeout`: None: its own."""
+    """What a lease needs from an Engine or AsyncClient. A `timeout` of None means the default."""
 
     _renewers: dict[asyncio.AbstractEventLoop, AsyncRenewer]
 
     def _grant(self, ttl: float, timeout: float | None) -> Awaitable[int]: ...
 
     def _renew(self, ids: Collection[int], timeout: float) -> Awaitable[Collection[int]]:
-        """Those that have ended."""
+        """Renew the leases, and return the ids of those that no longer exist."""
 
     def _revoke(self, id: int, timeout: float | None) -> Awaitable[bool]: ...
 
@@ -43,95 +43,97 @@ class AsyncHolder(Protocol):
     def _lock_entry(self, key: bytes, timeout: float) -> Awaitable[Any]: ...
 
 
-class AsyncLease(Held):
-    """Keys that go when this task does: `async with client.lease(10) as lease: await
-    client.put(key, value, lease=lease)`.
+@public
+class AsyncLease(BaseLease):
+    """A lease whose keys are deleted when its holder exits or dies. Returned by `lease`.
 
-    It renews itself, and ends with the `async with`: then its keys are deleted. If that was not
-    possible in time the body is cancelled, and LeaseLostError raised in its place.
+        async with client.lease(10) as lease:
+            await client.put(key, value, lease=lease)
+
+    A background task renews it. Leaving the block revokes it and deletes its keys. If it cannot be
+    renewed in time, the block is cancelled and LeaseLostError is raised instead of CancelledError.
     """
 
     def __init__(self, holder: AsyncHolder, ttl: float, timeout: float | None) -> None:
         super().__init__(ttl)
         self._holder, self._timeout = holder, timeout
-        self._cancelled = False  # the body, from here
-        self._over = False  # the body: nothing is left to be cancelled
+        self._cancelled = False  # this lease has cancelled the block
+        self._exited = False  # the block has ended, so there is nothing to cancel
 
     async def __aenter__(self) -> Self:
         if self._id:
-            raise RuntimeError("a lease is held once: make a new one")
+            raise RuntimeError(ALREADY_USED)
         task = asyncio.current_task()
         assert task is not None
         self._task, self._loop = task, asyncio.get_running_loop()
-        self._cancelling = task.cancelling()  # by others, before
+        self._cancelling = task.cancelling()  # cancellations that were already pending
         sent = now()
-        self.begin(await self._holder._grant(self.ttl, self._timeout), sent)
+        self._begin(await self._holder._grant(self.ttl, self._timeout), sent)
         self._renewer = self._current_renewer()
         self._renewer.hold(self._id, self)
-        self._timer = self._loop.call_soon(self._look)  # it may be too late already
+        self._timer = self._loop.call_soon(self._check_lost)  # it may already be lost
         return self
 
     def _current_renewer(self) -> AsyncRenewer:
         return self._holder._renewers.get(self._loop) or AsyncRenewer(self._holder._renewers,
                                                                       self._loop)
 
-    def _look(self) -> None:
-        """Cancels the body once the lease is lost."""
+    def _check_lost(self) -> None:
+        """Cancel the block if the lease is lost; otherwise schedule the next check."""
         left = self.remaining
         if left:
-            self._timer = self._loop.call_later(min(left, LOOK_S), self._look)
-        elif self._why != ENDED and not (self._over or self._cancelled):
+            self._timer = self._loop.call_later(min(left, RECHECK_S), self._check_lost)
+        elif self._why != ENDED and not (self._exited or self._cancelled):
             self._cancelled = True
             self._task.cancel()
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None,
                         trace: TracebackType | None) -> None:
-        self._over = self.leaving = True
+        self._exited = self._exiting = True
         self._timer.cancel()
         if self._process != os.getpid():
             return
         lost = self.lost and self._why != ENDED
         if self._cancelled and self._task.uncancel() > self._cancelling:
-            lost = False  # somebody else cancelled it too
+            lost = False  # the task was also cancelled from outside
         if self._why != ENDED:
-            await _to_its_end(self._give_up(lost))
+            await _shielded(self._release(lost))
         if lost and (kind is None or (self._cancelled and kind is asyncio.CancelledError)):
-            raise self.error() from error
-        self.lose(ENDED)
+            raise self._lost_error() from error
+        self._lose(ENDED)
 
-    async def _give_up(self, lost: bool) -> None:
+    async def _release(self, lost: bool) -> None:
         await self._renewer.drop(self._id)
         try:
-            await self._holder._revoke(self._id, LAST_S if lost else self._timeout)
+            await self._holder._revoke(self._id, REVOKE_TIMEOUT_S if lost else self._timeout)
         except Error as error:
             if not lost:
                 await self._current_renewer().release_later(self._id, self, error)
 
     async def keys(self) -> list[bytes]:
-        """The keys that are on it."""
+        """Return the keys that are attached to the lease."""
         return await self._holder._keys_of(self.id, self._timeout)
 
     async def revoke(self) -> None:
-        """Ends it now, and deletes its keys."""
+        """End the lease now and delete its keys."""
         id = self.id
         await self._renewer.drop(id)
         await self._holder._revoke(id, self._timeout)
-        self.lose(ENDED)
+        self._lose(ENDED)
 
 
-async def _to_its_end(work: Coroutine[None, None, None]) -> None:
-    """Also if this task is cancelled meanwhile: others wait for what is given up here."""
+async def _shielded(work: Coroutine[None, None, None]) -> None:
+    """Finish `work` even if this task is cancelled, since others may be waiting for the release."""
     task = asyncio.ensure_future(work)
     try:
         await asyncio.shield(task)
     except asyncio.CancelledError:
-        await asyncio.wait([task], timeout=LAST_S)
+        await asyncio.wait([task], timeout=REVOKE_TIMEOUT_S)
         raise
 
 
 class AsyncRenewer:
-    """Renews the leases that an engine or a client holds in one loop, in a task that is there while
-    one is held."""
+    """Renews one holder's leases in one event loop, in a task that runs while any is held."""
 
     def __init__(self, all: dict[asyncio.AbstractEventLoop, AsyncRenewer],
                  loop: asyncio.AbstractEventLoop) -> None:
@@ -144,11 +146,11 @@ class AsyncRenewer:
 
     def hold(self, id: int, lease: AsyncLease) -> None:
         self._renewals.add(id, lease)
-        if lease.sent + RENEWED * lease.ttl < self._wakes_at:
+        if lease._sent + RENEW_FRACTION * lease.ttl < self._wakes_at:
             self._changed.set()
 
     async def drop(self, id: int) -> None:
-        """With the last one the task ends."""
+        """Stop renewing a lease. The task ends with the last one."""
         self._renewals.discard(id)
         if not self._renewals and self._all.get(self._loop) is self:
             del self._all[self._loop]
@@ -164,12 +166,12 @@ class AsyncRenewer:
         try:
             while (wait := self._renewals.wait()) is not None:
                 self._changed.clear()
-                self._wakes_at = now() + min(wait, LOOK_S)
+                self._wakes_at = now() + min(wait, RECHECK_S)
                 if wait == 0:
                     await self._renew()
                 else:
                     with contextlib.suppress(TimeoutError):
-                        async with asyncio.timeout(min(wait, LOOK_S)):
+                        async with asyncio.timeout(min(wait, RECHECK_S)):
                             await self._changed.wait()
         finally:
             if self._all.get(self._loop) is self:
@@ -181,35 +183,35 @@ class AsyncRenewer:
             return
         id, lease = found
         try:
-            await lease._holder._revoke(id, EXTRA_S)
+            await lease._holder._revoke(id, SIDE_TIMEOUT_S)
         except Exception as error:
             self._renewals.released(id, error)
         else:
             self._renewals.released(id, None)
 
     async def _renew(self) -> None:
-        asked: dict[int, Any] = self._renewals.due()
-        if not asked:
+        due: dict[int, Any] = self._renewals.due()
+        if not due:
             await self._release()
             return
         sent = now()
-        holder = next(iter(asked.values()))._holder
+        holder = next(iter(due.values()))._holder
         try:
-            gone = await holder._renew(asked.keys(), time_for(asked.values()))
+            gone = await holder._renew(due.keys(), renewal_timeout(due.values()))
         except ClosedError as error:
-            for lease in asked.values():
-                lease.lose(str(error))
+            for lease in due.values():
+                lease._lose(str(error))
             self._renewals.failed()
-        except Exception as error:  # the next attempt may fare better
-            log.warning("%d leases were not renewed: %s", len(asked), error)
+        except Exception as error:  # the next attempt may succeed
+            log.warning("failed to renew %d leases: %s", len(due), error)
             self._renewals.failed()
         else:
-            self._renewals.confirm(asked, gone, sent)
+            self._renewals.confirm(due, gone, sent)
             with contextlib.suppress(Error):
-                for lease in to_verify(asked.values()):
+                for lease in to_verify(due.values()):
                     if self._renewals.wait() == 0:  # renewals come first
                         break
-                    lease.verify(await holder._lock_entry(lease.lock[0], EXTRA_S))
-        for lease in asked.values():
+                    lease._verify(await holder._lock_entry(lease._lock[0], SIDE_TIMEOUT_S))
+        for lease in due.values():
             if lease.lost:
-                lease._look()
+                lease._check_lost()

@@ -1,7 +1,7 @@
-"""Leases that renew themselves: for how long one is surely held, and when it is renewed.
+"""Self-renewing leases: how long one is safely held, and when it is renewed.
 
-All leases of a store, an engine or a client are renewed together, a third of their time after they
-were renewed last. How a thread waits for that stands here, how a task does in async_leases.py.
+The leases of one store, engine or client are renewed together, a third of their TTL after the last
+renewal. This module has the shared logic and the threaded renewer; async_leases.py has asyncio's.
 """
 from __future__ import annotations
 
@@ -16,172 +16,167 @@ from collections.abc import Collection, Iterable
 from types import TracebackType
 from typing import Any, Protocol, Self
 
+from dengine._model.arguments import check_ttl
+from dengine._model.types import public
 from dengine.errors import (
     ClosedError,
     Error,
     FatalError,
     LeaseLostError,
     NoSpaceError,
-    RequestError,
     UnavailableError,
 )
 
 log = logging.getLogger("dengine.leases")
 
-HELD = 0.8  # of its time: the clocks of leaders may run faster, and whoever is told needs a while
-RENEWED = 1 / 3  # of its time after the last renewal
-TOGETHER = 1 / 5  # or with another one, from here on
-AGAIN_S = 0.5  # after a renewal that failed
-LOOK_S = 1.0  # a thread wakes so often: its timers stand still while the machine sleeps
-LAST_S = 1.0  # for a node to hear that a lease is not needed any more
-EXTRA_S = 0.3  # for a request of the renewer that is no renewal
-VERIFIED = 16  # keys of locks that are read with one renewal
-SHORTEST_S, LONGEST_S = 1.0, 1e9  # of a lease that somebody holds
-ENDED = "it was ended here"
-NOT_BEGUN = "the lease is not held: use `with`"
+# Fractions of the TTL, counted from when the last confirmed renewal was sent.
+SAFE_FRACTION = 0.8  # leaves a margin for a leader's faster clock and for the holder to react
+RENEW_FRACTION = 1 / 3  # a renewal is due
+BATCH_FRACTION = 1 / 5  # the lease joins the renewal of another one
+
+RETRY_DELAY_S = 0.5  # delay after a failed renewal
+RECHECK_S = 1.0  # longest sleep: timers do not advance while the machine is suspended
+REVOKE_TIMEOUT_S = 1.0  # timeout for revoking a lease that is lost, or whose task was cancelled
+SIDE_TIMEOUT_S = 0.3  # timeout for the renewer's requests other than renewals
+MAX_VERIFIED = 16  # lock keys that are checked after one renewal
+ENDED = "it was released by its holder"
+ALREADY_USED = "a lease can be entered only once; create a new one"
 
 
 def now() -> float:
-    """Goes on while the machine sleeps."""
+    """Return a monotonic time that keeps advancing while the machine is suspended."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
-def check_ttl(ttl: float) -> float:
-    """Raises RequestError."""
-    if (isinstance(ttl, bool) or not isinstance(ttl, (int, float))
-            or not SHORTEST_S <= ttl <= LONGEST_S):
-        raise RequestError(f"a time to live of {ttl!r} s: nothing was changed; give a number from "
-                           f"{SHORTEST_S:g} to {LONGEST_S:.0f}")
-    return ttl
+class BaseLease:
+    """The holder's view of a lease.
 
-
-class Held:
-    """A lease as its holder knows it.
-
-    The node may have counted from any moment after the request was sent. So it is held from then
-    on, and only for a part of its time. Once it is lost it stays so.
+    The leader may start the TTL at any moment after the request was sent. The holder therefore
+    counts from the time of sending, and trusts only part of the TTL. A lost lease stays lost.
     """
 
     def __init__(self, ttl: float) -> None:
         self.ttl = check_ttl(ttl)
-        self.sent = 0.0  # when the last renewal was sent that was confirmed
+        self._sent = 0.0  # when the last confirmed renewal was sent
         self._id = 0
-        self._why = ""  # it is lost; empty: it is not
+        self._why = ""  # why it was lost; empty while it is held
         self._process = 0
-        self.leaving = False  # its `with` is over: it is not renewed, whatever interrupts the rest
-        self.lock: tuple[bytes, int] | None = None  # key and token of the lock that it holds
-        self.verified = 0.0  # when that key was last read
+        self._exiting = False  # its block has ended: never renew, even if cleanup is interrupted
+        self._lock: tuple[bytes, int] | None = None  # key and token of the lock that it holds
+        self._verified = 0.0  # when that key was last read
 
-    def begin(self, id: int, sent: float) -> None:
-        self._id, self.sent, self._why, self._process = id, sent, "", os.getpid()
+    def _begin(self, id: int, sent: float) -> None:
+        self._id, self._sent, self._why, self._process = id, sent, "", os.getpid()
 
-    def confirm(self, sent: float) -> None:
-        self.sent = max(self.sent, sent)
+    def _confirm(self, sent: float) -> None:
+        self._sent = max(self._sent, sent)
 
-    def verify(self, entry: Any) -> None:
-        """Takes the entry of its lock's key. Below cluster level 3 any write can remove that."""
-        self.verified = now()
-        if self.lock is not None and not self.leaving and (
-                entry is None or entry.mod_revision != self.lock[1]):
-            self.lose("its key was deleted or overwritten")
+    def _verify(self, entry: Any) -> None:
+        """Check the entry of the lock's key, which any write can remove below cluster level 3."""
+        self._verified = now()
+        if self._lock is not None and not self._exiting and (
+                entry is None or entry.mod_revision != self._lock[1]):
+            self._lose("its key was deleted or overwritten")
 
-    def lose(self, why: str) -> None:
+    def _lose(self, why: str) -> None:
         self._why = self._why or why
 
     @property
     def id(self) -> int:
-        """Its number, which puts take. Raises LeaseLostError."""
+        """The lease's id, accepted by `lease=`. Raises LeaseLostError if the lease is lost."""
         self.check()
         return self._id
 
     @property
     def remaining(self) -> float:
-        """For how many seconds it is surely held; 0: it is lost."""
+        """The seconds for which the lease is certain to be held, or 0 if it is lost."""
         if self._id == 0 or self._why:
             return 0.0
-        left = self.sent + HELD * self.ttl - now()
+        left = self._sent + SAFE_FRACTION * self.ttl - now()
         if left <= 0:
-            self.lose(f"it was not renewed for {HELD * self.ttl:g} s")
+            self._lose(f"it was not renewed for {SAFE_FRACTION * self.ttl:g} s")
         elif self._process != os.getpid():
-            self.lose("it belongs to the parent of this process")
+            self._lose("it belongs to the parent process")
         return 0.0 if self._why else left
 
     @property
     def why(self) -> str:
-        """It is lost; empty: it is not."""
+        """The reason why the lease was lost, or an empty string."""
         return self._why
 
     @property
     def lost(self) -> bool:
+        """Whether the lease has ended or may have expired."""
         return self.remaining == 0
 
     def check(self) -> None:
-        """Raises LeaseLostError."""
+        """Raise LeaseLostError if the lease is lost, or RuntimeError if it was never entered."""
         if self._id == 0:
-            raise RuntimeError(NOT_BEGUN)
+            raise RuntimeError("the lease is not held; use `with`")
         if self.lost:
-            raise self.error()
+            raise self._lost_error()
 
-    def error(self) -> LeaseLostError:
-        return LeaseLostError(f"lease {self._id} is lost, {self._why}: its keys go, or are gone; "
-                              "stop what relies on them, and take a new lease")
+    def _lost_error(self) -> LeaseLostError:
+        return LeaseLostError(f"lease {self._id} was lost because {self._why}; its keys are or "
+                              "will be deleted, so stop relying on them and create a new lease")
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._id}, {self.remaining:.1f} of {self.ttl:g} s left>"
 
 
 class Renewals:
-    """Which of the leases that are held are renewed next. All that are not new go together."""
+    """Schedules the renewals of held leases, in batches, and the retries of failed releases."""
 
     def __init__(self) -> None:
-        self._held: dict[int, Held] = {}
-        self._unreleased: dict[int, Held] = {}  # whose release has failed
-        self._again = 0.0  # not before
+        self._held: dict[int, BaseLease] = {}
+        self._unreleased: dict[int, BaseLease] = {}  # leases whose release failed
+        self._retry_at = 0.0  # earliest time of the next attempt
 
     def __bool__(self) -> bool:
         return bool(self._held or self._unreleased)
 
-    def add(self, id: int, lease: Held) -> None:
+    def add(self, id: int, lease: BaseLease) -> None:
         self._held[id] = lease
 
     def discard(self, id: int) -> None:
         self._held.pop(id, None)
 
     def wait(self) -> float | None:
-        """For how many seconds nothing is to be done; None: nothing is held."""
-        times = [lease.sent + RENEWED * lease.ttl for lease in list(self._held.values())]
+        """Return the seconds until there is work to do, or None if there are no leases."""
+        times = [lease._sent + RENEW_FRACTION * lease.ttl for lease in list(self._held.values())]
         times += [0.0] if self._unreleased else []
-        return max(0.0, max(min(times), self._again) - now()) if times else None
+        return max(0.0, max(min(times), self._retry_at) - now()) if times else None
 
-    def due(self) -> dict[int, Held]:
+    def due(self) -> dict[int, BaseLease]:
         at = now()
         return {id: lease for id, lease in list(self._held.items())
-                if at >= lease.sent + TOGETHER * lease.ttl and not (lease.lost or lease.leaving)}
+                if at >= lease._sent + BATCH_FRACTION * lease.ttl
+                and not (lease.lost or lease._exiting)}
 
-    def confirm(self, asked: dict[int, Held], gone: Collection[int], sent: float) -> None:
+    def confirm(self, due: dict[int, BaseLease], gone: Collection[int], sent: float) -> None:
         gone = set(gone)
-        for id, lease in asked.items():
-            if id not in self._held:  # given up meanwhile: that it is gone is no loss
+        for id, lease in due.items():
+            if id not in self._held:  # released meanwhile, so not a loss
                 continue
             if id in gone:
-                lease.lose("its time was over, or somebody ended it")
+                lease._lose("it expired or was revoked")
             else:
-                lease.confirm(sent)
+                lease._confirm(sent)
         self._forget_lost()
 
     def failed(self) -> None:
-        self._again = now() + AGAIN_S
+        self._retry_at = now() + RETRY_DELAY_S
         self._forget_lost()
 
     def _forget_lost(self) -> None:
         for id in [id for id, lease in list(self._held.items()) if lease.lost]:
             self.discard(id)
 
-    def release_later(self, id: int, lease: Held, error: Error) -> bool:
-        """Notes a release that has failed. Returns whether it will be retried."""
-        if isinstance(error, (ClosedError, FatalError)) or now() > lease.sent + lease.ttl:
+    def release_later(self, id: int, lease: BaseLease, error: Error) -> bool:
+        """Record a failed release, and return whether it will be retried."""
+        if isinstance(error, (ClosedError, FatalError)) or now() > lease._sent + lease.ttl:
             return False
-        log.warning("lease %d could not be released; this is retried, and it expires within %g s: "
+        log.warning("lease %d could not be released; retrying, and it expires within %g s anyway: "
                     "%s", id, lease.ttl, error)
         self._unreleased[id] = lease
         return True
@@ -193,31 +188,31 @@ class Renewals:
         lease = self._unreleased.pop(id, None)
         if lease is not None and isinstance(error, (UnavailableError, NoSpaceError)):
             self.failed()
-            if now() < lease.sent + 2 * lease.ttl:  # leases do not age while there is no leader
+            if now() < lease._sent + 2 * lease.ttl:  # leases do not age while there is no leader
                 self._unreleased[id] = lease
 
 
 def to_verify(leases: Iterable[Any]) -> list[Any]:
-    """Returns the leases of locks whose keys are read next."""
-    return sorted((each for each in leases if each.lock is not None and not each.lost),
-                  key=lambda each: each.verified)[:VERIFIED]
+    """Return the leases whose lock keys should be checked next."""
+    return sorted((each for each in leases if each._lock is not None and not each.lost),
+                  key=lambda each: each._verified)[:MAX_VERIFIED]
 
 
-def time_for(asked: Iterable[Held]) -> float:
-    """For a request that renews these: no longer than one of them is held."""
-    return max(0.1, min(lease.remaining for lease in asked))
+def renewal_timeout(due: Iterable[BaseLease]) -> float:
+    """Return the timeout for renewing these leases: until the first of them would be lost."""
+    return max(0.1, min(lease.remaining for lease in due))
 
 
 # -------------------------------------------------------------------------------------- threads
 class Holder(Protocol):
-    """A store or a client: what it asks of the nodes. `timeout`: None: its own."""
+    """What a lease needs from a Store or Client. A `timeout` of None means the default."""
 
     _renewer: Renewer
 
     def _grant(self, ttl: float, timeout: float | None) -> int: ...
 
     def _renew(self, ids: Collection[int], timeout: float) -> Collection[int]:
-        """Those that have ended."""
+        """Renew the leases, and return the ids of those that no longer exist."""
 
     def _revoke(self, id: int, timeout: float | None) -> bool: ...
 
@@ -226,12 +221,16 @@ class Holder(Protocol):
     def _lock_entry(self, key: bytes, timeout: float) -> Any: ...
 
 
-class Lease(Held):
-    """Keys that go when this process does: `with store.lease(10) as lease: store.put(key, value,
-    lease=lease)`.
+@public
+class Lease(BaseLease):
+    """A lease whose keys are deleted when its holder exits or dies. Returned by `lease`.
 
-    It renews itself, and ends with the `with`: then its keys are deleted. If that was not possible
-    in time it is `lost`, and raises LeaseLostError at its next use, the end of the `with` included.
+        with store.lease(10) as lease:
+            store.put(key, value, lease=lease)
+
+    A background thread renews it. Leaving the `with` block revokes it and deletes its keys. If it
+    cannot be renewed in time, `lost` becomes true and every later use raises LeaseLostError,
+    including leaving the block. `ttl` is its time to live in seconds.
     """
 
     def __init__(self, holder: Holder, ttl: float, timeout: float | None) -> None:
@@ -240,44 +239,47 @@ class Lease(Held):
 
     def __enter__(self) -> Self:
         if self._id:
-            raise RuntimeError("a lease is held once: make a new one")
+            raise RuntimeError(ALREADY_USED)
         sent = now()
-        self.begin(self._holder._grant(self.ttl, self._timeout), sent)
+        self._begin(self._holder._grant(self.ttl, self._timeout), sent)
         self._holder._renewer.hold(self._id, self)
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None,
                  trace: TracebackType | None) -> None:
-        self.leaving = True
+        self._exiting = True
         if self._process != os.getpid() or self._why == ENDED:
             return
         renewer = self._holder._renewer
         renewer.drop(self._id)
         lost = self.lost
         try:
-            self._holder._revoke(self._id, LAST_S if lost else self._timeout)
+            self._holder._revoke(self._id, REVOKE_TIMEOUT_S if lost else self._timeout)
         except Error as failure:
             if not lost and renewer.renewals.release_later(self._id, self, failure):
                 renewer.wake()
         if lost and kind is None:
-            raise self.error()
-        self.lose(ENDED)
+            raise self._lost_error()
+        self._lose(ENDED)
 
     def keys(self) -> list[bytes]:
-        """The keys that are on it."""
+        """Return the keys that are attached to the lease."""
         return self._holder._keys_of(self.id, self._timeout)
 
     def revoke(self) -> None:
-        """Ends it now, and deletes its keys."""
+        """End the lease now and delete its keys."""
         id = self.id
         self._holder._renewer.drop(id)
         self._holder._revoke(id, self._timeout)
-        self.lose(ENDED)
+        self._lose(ENDED)
 
 
 class Renewer:
-    """Renews the leases of a store or a client, in a thread that is there while one is held. It
-    refers to their holder through them only. It takes no locks, which Ctrl-C could leave held."""
+    """Renews the leases of a Store or Client, in a thread that runs while any lease is held.
+
+    It refers to the holder only through the leases, and takes no locks, which a KeyboardInterrupt
+    could leave held.
+    """
 
     def __init__(self) -> None:
         self._begin()
@@ -285,17 +287,17 @@ class Renewer:
 
     def _begin(self) -> None:
         self.renewals = Renewals()
-        self._inbox: queue.SimpleQueue[None] | None = None  # of the thread that is in charge
+        self._inbox: queue.SimpleQueue[None] | None = None  # of the active thread
         self._wakes_at = 0.0
 
     def drop(self, id: int) -> None:
         self.renewals.discard(id)
         if not self.renewals and (inbox := self._inbox) is not None:
-            inbox.put(None)  # the thread ends
+            inbox.put(None)  # lets the thread exit
 
     def hold(self, id: int, lease: Lease) -> None:
         self.renewals.add(id, lease)
-        if self._inbox is None or lease.sent + RENEWED * lease.ttl < self._wakes_at:
+        if self._inbox is None or lease._sent + RENEW_FRACTION * lease.ttl < self._wakes_at:
             self.wake()
 
     def wake(self) -> None:
@@ -307,43 +309,43 @@ class Renewer:
     def _run(self) -> None:
         inbox: queue.SimpleQueue[None] = queue.SimpleQueue()
         self._inbox = inbox
-        while self._inbox is inbox:  # else two were started at once, and the other one goes on
+        while self._inbox is inbox:  # if two threads started at once, only the later one continues
             self._wakes_at = float("inf")
             wait = self.renewals.wait()
             if wait is None:
                 self._inbox = None
-                if self.renewals:  # one was added before its thread could see that
+                if self.renewals:  # a lease was added by a thread that still saw this inbox
                     self._inbox = inbox
             elif wait:
-                self._wakes_at = now() + min(wait, LOOK_S)
+                self._wakes_at = now() + min(wait, RECHECK_S)
                 with contextlib.suppress(queue.Empty):
-                    inbox.get(timeout=min(wait, LOOK_S))
+                    inbox.get(timeout=min(wait, RECHECK_S))
             else:
                 self._renew()
 
     def _renew(self) -> None:
-        asked: dict[int, Any] = self.renewals.due()
-        if not asked:
+        due: dict[int, Any] = self.renewals.due()
+        if not due:
             self._release()
             return
         sent = now()
-        holder = next(iter(asked.values()))._holder
+        holder = next(iter(due.values()))._holder
         try:
-            self.renewals.confirm(asked, holder._renew(asked.keys(), time_for(asked.values())),
+            self.renewals.confirm(due, holder._renew(due.keys(), renewal_timeout(due.values())),
                                   sent)
         except ClosedError as error:
-            for lease in asked.values():
-                lease.lose(str(error))
+            for lease in due.values():
+                lease._lose(str(error))
             self.renewals.failed()
-        except Exception as error:  # the next attempt may fare better
-            log.warning("%d leases were not renewed: %s", len(asked), error)
+        except Exception as error:  # the next attempt may succeed
+            log.warning("failed to renew %d leases: %s", len(due), error)
             self.renewals.failed()
         else:
             with contextlib.suppress(Error):
-                for lease in to_verify(asked.values()):
+                for lease in to_verify(due.values()):
                     if self.renewals.wait() == 0:  # renewals come first
                         break
-                    lease.verify(holder._lock_entry(lease.lock[0], EXTRA_S))
+                    lease._verify(holder._lock_entry(lease._lock[0], SIDE_TIMEOUT_S))
 
     def _release(self) -> None:
         if (found := self.renewals.next_release()) is None:
@@ -351,7 +353,7 @@ class Renewer:
             return
         id, lease = found
         try:
-            lease._holder._revoke(id, EXTRA_S)
+            lease._holder._revoke(id, SIDE_TIMEOUT_S)
         except Exception as error:
             self.renewals.released(id, error)
         else:
@@ -362,7 +364,7 @@ _renewers: weakref.WeakSet[Renewer] = weakref.WeakSet()
 
 
 def _after_fork() -> None:
-    """The leases are the parent's, and so is the thread."""
+    """Forget the parent's leases and renewal threads."""
     for renewer in list(_renewers):
         renewer._begin()
 

@@ -1,10 +1,11 @@
-"""Locks that one of many processes holds, in the order in which they asked.
+"""Fair distributed locks with fencing tokens, and leader election on top of them.
 
-Each who asks has a key, made of the name of the lock and the id of a lease of its own, on which the
-key hangs. Whose key was made first holds the lock; the revision at which it was made is the token,
-which grows with each holder. A waiter watches only the key before its own, and of the waiters in
-one process only the first does that, so a hand-over wakes one of them. This module is for threads,
-and async_locks.py is for tasks.
+Each contender creates a key from the lock's name and the id of its own lease, and attaches the key
+to that lease. The oldest key holds the lock. Its revision is the fencing token, which therefore
+grows with each holder. A waiter watches only the key just ahead of its own, and within a process
+only the first waiter watches at all, so a release wakes a single waiter.
+
+BaseLock has the protocol. Lock adds waiting for threads, and async_locks.py for asyncio tasks.
 """
 from __future__ import annotations
 
@@ -13,6 +14,7 @@ import os
 import socket
 import threading
 import time
+from abc import ABC, abstractmethod
 from bisect import insort
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
@@ -20,10 +22,13 @@ from inspect import Parameter, isasyncgenfunction, iscoroutine, iscoroutinefunct
 from types import TracebackType
 from typing import Any, NamedTuple, Protocol, Self, TypeVar, cast
 
-from dengine._model.outcomes import OUTCOMES, Outcome, Steps, unfenced
-from dengine._model.types import Bytes, as_bytes, fence_of
+from dengine._model.arguments import as_bytes, check_fence
+from dengine._model.outcomes import OUTCOMES, Outcome, Operations, fence_error
+from dengine._model.types import Bytes, public
+from dengine._recipes.blocking import resolve, run_blocking
+from dengine._recipes.interfaces import Watch
 from dengine._recipes.leases import Lease
-from dengine._recipes.transact import Seen
+from dengine._recipes.transact import KeyValue
 from dengine.errors import (
     ConflictError,
     Error,
@@ -36,54 +41,48 @@ from dengine.errors import (
 log = logging.getLogger("dengine.locks")
 T = TypeVar("T")
 
-# Between the name of a lock and the id of a lease. No name has it, so that no key of one lock is
-# under another lock: neither those of "a/b" under "a", nor any other key of the store.
+# Separates a lock's name from the lease id in a key. Names must not contain it, so the prefix of
+# lock "a" covers neither the keys of lock "a/b" nor ordinary keys.
 WAITERS = b"/lock@"
-MOST_NAME = 4096 - len(WAITERS) - 16  # bytes: the id has 16 digits
-AGAIN_S = 0.5  # after something failed that may succeed the next time
-LOOK_S = 60.0  # who waits looks again so often, should it have missed a change
-ORPHAN = "deleting %r, which blocks a lock and is on no lease; was it copied?"
-IN_USE = ("this lock is in use: each thread, task and process needs one of its own, made by "
-          "lock(name)")
+MAX_NAME_BYTES = 4096 - len(WAITERS) - 16  # the lease id takes 16 hex digits
+RETRY_DELAY_S = 0.5  # delay after a transient failure
+RECHECK_S = 60.0  # a waiter rechecks its position this often, in case it missed an event
+IN_USE = "this lock object is already in use; call lock(name) in each thread, task and process"
+LEADERSHIP_LOST = "lost leadership, campaigning again: %s"
 
 
-class Place(NamedTuple):
-    """Where a waiter is in the queue of a lock."""
+class QueuePosition(NamedTuple):
+    """A waiter's position in the queue of a lock."""
 
-    ahead: bytes | None  # the key before its own; empty: it is the first; None: its key is gone
-    revision: int  # at which that was so
-    orphan: bool = False  # `ahead` is on no lease, so nobody holds it and it would never go
-
-
-class Watched(Protocol):
-    def __iter__(self) -> Iterator[Any]: ...
-    def __next__(self) -> Any: ...
-    def close(self) -> None: ...
+    ahead: bytes | None  # the key just ahead; empty if the waiter is first; None if its key is gone
+    revision: int  # the revision at which this was read
+    orphan: bool = False  # `ahead` has no lease, so it has no holder and would never expire
 
 
 class Holder(Protocol):
-    """A store or a client."""
+    """What a lock needs from a Store or Client."""
 
     def lease(self, ttl: float = 10) -> Lease: ...
     def put(self, key: Bytes, value: Bytes, *, if_revision: int | None = None,
             lease: Any = None) -> int: ...
     def delete(self, key: Bytes) -> bool: ...
-    def _place(self, prefix: bytes, key: bytes, token: int, timeout: float) -> Place: ...
-    def _watch_key(self, key: bytes, since: int, timeout: float) -> Watched: ...
+    def _lock_position(self, prefix: bytes, key: bytes, token: int,
+                       timeout: float) -> QueuePosition: ...
+    def _watch_key(self, key: bytes, since: int, timeout: float) -> Watch: ...
 
 
 class Name:
-    """Of a lock. Raises RequestError for one that no lock can have."""
+    """A validated lock name. Raises RequestError for an invalid one."""
 
     def __init__(self, name: Bytes) -> None:
         self.raw = as_bytes(name)
-        self.waiters = self.raw + WAITERS  # what the keys of all who ask begin with
-        if not 1 <= len(self.raw) <= MOST_NAME:
-            raise RequestError(f"the name of the lock has {len(self.raw)} bytes: nothing was "
-                               f"changed; give one of 1 to {MOST_NAME}")
+        self.waiters = self.raw + WAITERS  # prefix of the keys of the holder and all waiters
+        if not 1 <= len(self.raw) <= MAX_NAME_BYTES:
+            raise RequestError(f"lock name must be 1 to {MAX_NAME_BYTES} bytes long, not "
+                               f"{len(self.raw)}")
         if WAITERS in self.raw:
-            raise RequestError(f"the name of the lock has {WAITERS.decode()!r} in it, which "
-                               "separates names from holders: nothing was changed; give another")
+            raise RequestError(f"lock name must not contain {WAITERS.decode()!r}, which separates "
+                               "the name from the holder in its keys")
 
     def key(self, lease: int) -> bytes:
         return self.waiters + b"%016x" % lease
@@ -91,45 +90,47 @@ class Name:
     def __str__(self) -> str:
         return repr(self.raw.decode("utf-8", "backslashreplace"))
 
-    def late(self) -> TimeoutError:
-        return TimeoutError(f"another holds the lock {self}, or asked before: nothing was changed; "
-                            "ask again, or wait longer")
+    def timeout_error(self) -> TimeoutError:
+        return TimeoutError(f"timed out waiting for the lock {self}, which has another holder or "
+                            "an earlier waiter; retry, or use a longer timeout")
 
-    def lost(self, why: str) -> LeaseLostError:
-        return LeaseLostError(f"the lock {self} is lost, {why}: somebody else may hold it; stop "
-                              "what needs it, then ask again")
+    def lost_error(self, why: str) -> LeaseLostError:
+        return LeaseLostError(f"the lock {self} was lost because {why}; it may have a new holder, "
+                              "so stop the work that it protects and acquire it again")
 
 
 def is_lock_key(key: bytes, lease: int | None) -> bool:
-    """Returns whether a key that is on this lease holds a lock or waits for it."""
+    """Return whether `key`, which is attached to `lease`, holds or waits for a lock."""
     return bool(lease) and key.endswith(b"%b%016x" % (WAITERS, lease or 0))
 
 
 def owner() -> str:
-    """The value of the key: who that is."""
+    """Return the value of a lock's key: the host name and process id of the contender."""
     return f"{socket.gethostname()} {os.getpid()}"
 
 
-def ahead_in(waiting: Iterable[Seen], key: bytes, token: int) -> bytes | None:
-    """Returns `Place.ahead` from all keys of a lock, for nodes that cannot tell it."""
+def key_ahead(waiting: Iterable[KeyValue], key: bytes, token: int) -> bytes | None:
+    """Compute `QueuePosition.ahead` from all keys of a lock, for nodes that cannot report it."""
     found = {each.revision: each.key for each in waiting if each.revision <= token}
     return found.get(max(found, default=0), b"") if found.pop(token, None) == key else None
 
 
-Queue = list[tuple[int, int, Any]]  # token, id and Event of each waiter, in that order
+Queue = list[tuple[int, int, Any]]  # (token, id(event), event) of each waiter, sorted
 _queues: dict[object, Queue] = {}
 os.register_at_fork(after_in_child=_queues.clear)
 
 
 @contextmanager
-def queued(name: object, token: int, turn: Any) -> Iterator[None]:
-    """Puts a waiter into the queue of this process, and sets the event `turn` when it is the first.
-    The queue only saves requests: who holds the lock is always decided by the cluster."""
-    waiters, entry = _queues.setdefault(name, []), (token, id(turn), turn)
+def queued(name: object, token: int, event: Any) -> Iterator[None]:
+    """Join this process's queue for a lock, and set `event` on reaching the front.
+
+    The local queue only saves requests. The cluster alone decides who holds the lock.
+    """
+    waiters, entry = _queues.setdefault(name, []), (token, id(event), event)
     try:
         insort(waiters, entry)
         if waiters[0] is entry:
-            turn.set()
+            event.set()
         yield
     finally:
         with suppress(ValueError):
@@ -140,244 +141,295 @@ def queued(name: object, token: int, turn: Any) -> Iterator[None]:
             _queues.pop(name, None)
 
 
-class Lock:
-    """`with store.lock("name") as lock: store.put(key, value, fence=lock)`.
+class BaseLock(ABC):
+    """The locking protocol. Its coroutines suspend only in AsyncLock; see blocking.py."""
 
-    `token` grows with each holder. Once its lease is not renewed in time it is `lost`: somebody
-    else may hold it. From then on `check()`, `fence=lock` and the end of the `with` raise
-    LeaseLostError.
-    """
-
-    def __init__(self, holder: Holder, name: Bytes, ttl: float, timeout: float | None) -> None:
+    def __init__(self, holder: Any, name: Bytes, ttl: float, timeout: float | None) -> None:
         self._holder, self._name, self._timeout = holder, Name(name), timeout
         self._lease = holder.lease(ttl)
-        self._used = threading.Lock()
-        self.patient = False  # it waits for nodes, too, as long as it has to
+        self._retry_unavailable = False  # keep waiting while the cluster is unavailable
         self.token = 0
-
-    def __enter__(self) -> Self:
-        if not self._used.acquire(blocking=False):
-            raise RuntimeError(IN_USE)
-        end = time.monotonic() + (float("inf") if self._timeout is None else self._timeout)
-        try:
-            while not self._is_taken(end):
-                pass
-        except BaseException:
-            self._used.release()
-            raise
-        return self
-
-    def _is_taken(self, end: float) -> bool:
-        """Waits with one lease. False: it has lost its place, and asks again."""
-        self._lease = lease = self._holder.lease(self._lease.ttl)
-        try:
-            try:
-                lease.__enter__()
-                self._wait(end)
-            except BaseException as error:
-                lease.__exit__(type(error), error, error.__traceback__)
-                raise
-        except LeaseLostError as error:
-            log.warning("a place among those who wait for the lock %s is lost: %s", self._name,
-                        error)
-        except UnavailableError as error:
-            if not self.patient:
-                raise
-            log.warning("nobody can be asked for the lock %s: %s", self._name, error)
-        else:
-            return True
-        time.sleep(AGAIN_S)
-        return False
-
-    def _wait(self, end: float) -> None:
-        """Returns when it is its turn."""
-        key = self._name.key(self._lease.id)
-        self.token = self._retrying(lambda: self._ask(key), end)
-        turn = threading.Event()
-        with queued((id(self._holder), self._name.raw), self.token, turn):
-            while not turn.wait(max(0.0, min(end - time.monotonic(), self._lease.remaining))):
-                self._lease.check()
-                if time.monotonic() >= end:
-                    raise self._name.late()
-            while (place := self._retrying(self._look, end)).ahead:
-                if place.orphan:
-                    log.warning(ORPHAN, place.ahead)
-                    self._holder.delete(place.ahead)
-                else:
-                    self._follow(place.ahead, place.revision, end)
-        self._lease.check()  # this process may have stood still
-        self._lease.lock = key, self.token
-
-    def _retrying(self, request: Callable[[], T], end: float) -> T:
-        while True:
-            try:
-                return request()
-            except UnavailableError:
-                if self._lease.lost or time.monotonic() > end:
-                    raise
-                time.sleep(AGAIN_S)
-
-    def _look(self) -> Place:
-        """Raises LeaseLostError. After the end of its lease an answer is worth nothing."""
-        place = self._holder._place(self._name.waiters, self._name.key(self._lease.id), self.token,
-                                    max(0.1, self._lease.remaining))
-        if place.ahead is None:
-            raise LeaseLostError("its lease ended")
-        return place
-
-    def _ask(self, key: bytes) -> int:
-        """The revision at which its key was made."""
-        try:
-            return self._holder.put(key, owner(), if_revision=0, lease=self._lease.id)
-        except ConflictError as made:  # by an earlier attempt, whose outcome was unknown
-            return made.revision
-
-    def _follow(self, key: bytes, since: int, end: float) -> None:
-        """Returns when the key was changed, or after a while."""
-        left = min(end - time.monotonic(), LOOK_S, self._lease.remaining)
-        if left <= 0:
-            self._lease.check()
-            raise self._name.late()
-        try:
-            watch = self._holder._watch_key(key, since, left)
-            try:
-                with suppress(TimeoutError):
-                    next(watch, None)
-            finally:
-                watch.close()
-        except RequestError:  # the node keeps no changes
-            time.sleep(min(left, AGAIN_S))
-        except UnavailableError:  # or has no watch to spare: the caller polls instead
-            pass
-
-    def _is_first(self) -> bool:
-        """Does the cluster say so?"""
-        with suppress(Error):
-            return not self._look().ahead
-        return False
-
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None,
-                 trace: TracebackType | None) -> None:
-        self._lease.leaving = True
-        try:
-            self._lease.__exit__(kind, error, trace)
-        except LeaseLostError:
-            raise self._name.lost(self._lease.why) from error
-        finally:
-            self._used.release()
 
     @property
     def name(self) -> bytes:
+        """The name of the lock."""
         return self._name.raw
 
     @property
     def lost(self) -> bool:
-        """May somebody else hold it?"""
-        return self._lease.lost
+        """Whether the lock is no longer safely held, so that it may have another holder."""
+        return bool(self._lease.lost)
+
+    @property
+    def fence(self) -> tuple[bytes, int]:
+        """The (name, fencing token) pair, which `fence=` accepts even in another process.
+
+        Raises LeaseLostError if the lock is lost.
+        """
+        self.check()
+        return self.name, self.token
+
+    def check(self) -> None:
+        """Raise LeaseLostError if the lock is lost, or RuntimeError if it was never acquired."""
+        if self.token == 0:
+            raise RuntimeError(f"the lock is not held; use `{self._statement}`")
+        if self.lost:
+            raise self._name.lost_error(self._lease.why)
+
+    def __repr__(self) -> str:
+        return f"<dengine.{type(self).__name__} {self._name}, token {self.token}, {self._lease!r}>"
+
+    async def _acquire(self) -> None:
+        """Wait for the lock. If the lease is lost meanwhile, queue again with a new one."""
+        end = time.monotonic() + (float("inf") if self._timeout is None else self._timeout)
+        while True:
+            self._lease = self._holder.lease(self._lease.ttl)
+            try:
+                return await self._wait_with_lease(end)
+            except LeaseLostError as error:
+                log.warning("lost our place in the queue for the lock %s: %s", self._name, error)
+            except UnavailableError as error:
+                if not self._retry_unavailable:
+                    raise
+                log.warning("cluster unavailable, still waiting for the lock %s: %s", self._name,
+                            error)
+            await self._sleep(RETRY_DELAY_S)
+
+    async def _wait(self, end: float, event: Any, loop: object = None) -> None:
+        """Join the queue and return once we hold the lock. `event` is a thread's or a task's."""
+        key = self._name.key(self._lease.id)
+        self.token = await self._retry(lambda: self._enqueue(key), end)
+        with queued((id(self._holder), self._name.raw, loop), self.token, event):
+            await self._wait_for_event(event, end)
+            while (position := await self._retry(self._position, end)).ahead:
+                if position.orphan:
+                    log.warning("deleting %r, which blocks a lock and has no lease (it may be a "
+                                "copied key)", position.ahead)
+                    await resolve(self._holder.delete(position.ahead))
+                else:
+                    await self._wait_for_change(position.ahead, position.revision, end)
+        self._lease.check()  # the process may have been paused
+        self._lease._lock = key, self.token
+
+    async def _retry(self, request: Callable[[], Any], end: float) -> Any:
+        while True:
+            try:
+                return await request()
+            except UnavailableError:
+                if self._lease.lost or time.monotonic() > end:
+                    raise
+                await self._sleep(RETRY_DELAY_S)
+
+    async def _enqueue(self, key: bytes) -> Any:
+        """Create our key and return its revision, the fencing token."""
+        try:
+            return await resolve(
+                self._holder.put(key, owner(), if_revision=0, lease=self._lease.id))
+        except ConflictError as conflict:  # an earlier attempt with an unknown outcome created it
+            return conflict.revision
+
+    async def _position(self) -> QueuePosition:
+        """Read our position, waiting no longer than the lease lasts. Raise LeaseLostError."""
+        position: QueuePosition = await resolve(self._holder._lock_position(
+            self._name.waiters, self._name.key(self._lease.id), self.token,
+            max(0.1, self._lease.remaining)))
+        if position.ahead is None:
+            raise LeaseLostError("its lease ended")
+        return position
+
+    async def _wait_for_change(self, key: bytes, since: int, end: float) -> None:
+        """Return when `key` changes, or when it is time to check the position anyway."""
+        left = self._watch_time(min(end - time.monotonic(), RECHECK_S))
+        if left <= 0:
+            raise self._name.timeout_error()
+        try:
+            await self._next_event(self._holder._watch_key(key, since, left))
+        except RequestError:  # the node keeps no history, so poll
+            await self._sleep(min(left, RETRY_DELAY_S))
+        except UnavailableError:  # no watch is available; the caller polls instead
+            pass
+
+    async def _is_first(self) -> bool:
+        """Return whether the cluster still lists us as the holder."""
+        with suppress(Error):
+            return not (await self._position()).ahead
+        return False
+
+    # Waiting and cancellation differ between threads and tasks.
+    _statement: str  # the statement that acquires the lock, for messages
+
+    @abstractmethod
+    async def _wait_with_lease(self, end: float) -> None:
+        """Enter the lease and call `_wait`. Release the lease if that fails."""
+
+    @abstractmethod
+    async def _wait_for_event(self, event: Any, end: float) -> None:
+        """Wait until we are first in this process's queue. Raise TimeoutError at `end`."""
+
+    @abstractmethod
+    async def _next_event(self, watch: Any) -> None:
+        """Wait for one event or for the watch's timeout, then close the watch."""
+
+    @abstractmethod
+    async def _sleep(self, seconds: float) -> None: ...
+
+    def _watch_time(self, seconds: float) -> float:
+        """Return how much of `seconds` one watch may take."""
+        return seconds
+
+
+@public
+class Lock(BaseLock):
+    """A fair distributed lock, held for the duration of a `with` block. Returned by `lock`.
+
+        with store.lock("name") as lock:
+            store.put(key, value, fence=lock)
+
+    `token` is the fencing token, which grows with each holder. If the lock's lease cannot be
+    renewed in time, `lost` becomes true and another holder may take over. From then on `check()`,
+    writes with `fence=lock` and leaving the block raise LeaseLostError.
+    """
+
+    _statement = "with"
+    _lease: Lease
+
+    def __init__(self, holder: Holder, name: Bytes, ttl: float, timeout: float | None) -> None:
+        super().__init__(holder, name, ttl, timeout)
+        self._in_use = threading.Lock()
+
+    def __enter__(self) -> Self:
+        if not self._in_use.acquire(blocking=False):
+            raise RuntimeError(IN_USE)
+        try:
+            run_blocking(self._acquire())
+        except BaseException:
+            self._in_use.release()
+            raise
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None,
+                 trace: TracebackType | None) -> None:
+        self._lease._exiting = True
+        try:
+            self._lease.__exit__(kind, error, trace)
+        except LeaseLostError:
+            raise self._name.lost_error(self._lease.why) from error
+        finally:
+            self._in_use.release()
 
     @property
     def renewed(self) -> float:
-        """When the last renewal was sent that was confirmed, by CLOCK_BOOTTIME."""
-        return self._lease.sent
-
-    def check(self) -> None:
-        """Raises LeaseLostError."""
-        if self.token == 0:
-            raise RuntimeError("the lock is not held: use `with`")
-        if self.lost:
-            raise self._name.lost(self._lease.why)
+        """The time, on CLOCK_BOOTTIME, at which the last confirmed renewal was sent."""
+        return self._lease._sent
 
     def wait_lost(self, timeout: float | None = None) -> bool:
-        """Returns when the lock is lost, or after so many seconds; whether it is."""
+        """Block until the lock is lost or `timeout` seconds pass, and return whether it is lost."""
         end = time.monotonic() + (float("inf") if timeout is None else timeout)
         while (left := self._lease.remaining) and time.monotonic() < end:
             time.sleep(min(left, 0.1, max(0.0, end - time.monotonic())))
         return left == 0
 
-    @property
-    def fence(self) -> tuple[bytes, int]:
-        """Its name and its token: what `fence=` takes, also in another process. Raises
-        LeaseLostError."""
-        self.check()
-        return self.name, self.token
-
-    def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self._name}, token {self.token}, {self._lease!r}>"
-
-
-def fenced(make: Callable[[Steps, Steps, Steps], T], compare: Steps, then: Steps, otherwise: Steps,
-           fence: Any) -> T:
-    """A transaction that does something only while that lock is held. `make` gives what is sent,
-    with the function `result`, which then raises LeaseLostError."""
-    if fence is None or not isinstance(compare, (list, tuple)):  # which `make` refuses
-        return make(compare, then, otherwise)
-    name, token = fence_of(fence)
-    held = {"prefix": name + WAITERS, "oldest": token}
-    made: Any = make([held, *compare], then, [{"txn": {"compare": [held], "then": otherwise}}])
-
-    def result(answer: Any) -> Outcome:
-        told = made.result(answer)
-        if told.succeeded:
-            return cast("Outcome", told)
-        if told.results is None:  # of a copy: which comparison failed is not known any more
-            if otherwise:
-                row = OUTCOMES["OUTCOME_UNKNOWN"]
-                raise OutcomeUnknownError(row.message(
-                    "a node had applied this transaction before, and the answer was lost that said "
-                    "whether the lock was still held"))
-            return cast("Outcome", told)
-        if not told.results[0].succeeded:
-            raise unfenced(name, token)
-        return Outcome(False, told.revision, told.results[0].results)
-
-    return cast("T", made._replace(result=result))
-
-
-def lead(lock: Callable[[], Lock], main: Callable[..., T]) -> T:
-    """Runs main(lock), or main(), while this process has the lead, and gives what it returns. When
-    the lead is lost `lock.lost` is true, and main has to return: then this asks for the lead again.
-    """
-    if iscoroutinefunction(main) or isasyncgenfunction(main):
-        raise not_blocking()
-    while True:
-        leads = False
-        asked = lock()
-        asked.patient = True
+    async def _wait_with_lease(self, end: float) -> None:
         try:
-            with asked as held:
+            self._lease.__enter__()  # inside the try: KeyboardInterrupt can arrive at any point
+            await self._wait(end, threading.Event())
+        except BaseException as error:
+            self._lease.__exit__(type(error), error, error.__traceback__)
+            raise
+
+    async def _wait_for_event(self, event: threading.Event, end: float) -> None:
+        while not event.wait(max(0.0, min(end - time.monotonic(), self._lease.remaining))):
+            self._lease.check()
+            if time.monotonic() >= end:
+                raise self._name.timeout_error()
+
+    async def _next_event(self, watch: Watch) -> None:
+        with watch, suppress(TimeoutError):
+            next(watch, None)
+
+    async def _sleep(self, seconds: float) -> None:
+        time.sleep(seconds)  # noqa: ASYNC251 - runs in run_blocking, not in an event loop
+
+    def _watch_time(self, seconds: float) -> float:
+        """A thread cannot be cancelled when its lease is lost, so it must wake up by then."""
+        left = min(seconds, self._lease.remaining)
+        if left <= 0:
+            self._lease.check()
+        return left
+
+
+def fenced(build: Callable[[Operations, Operations, Operations], T], compare: Operations,
+           then: Operations, otherwise: Operations, fence: Any) -> T:
+    """Build a transaction that runs only while the lock `fence` is held.
+
+    `build` returns a request with a `result` function, which is wrapped to raise LeaseLostError.
+    """
+    if fence is None or not isinstance(compare, (list, tuple)):  # `build` rejects other types
+        return build(compare, then, otherwise)
+    name, token = check_fence(fence)
+    held = {"prefix": name + WAITERS, "oldest": token}
+    request: Any = build([held, *compare], then, [{"txn": {"compare": [held], "then": otherwise}}])
+
+    def result(response: Any) -> Outcome:
+        outcome: Outcome = request.result(response)
+        if outcome.succeeded:
+            return outcome
+        if outcome.results is None:  # a deduplicated retry does not say which comparison failed
+            if otherwise:
+                raise OutcomeUnknownError(OUTCOMES["OUTCOME_UNKNOWN"].message(
+                    "an earlier attempt ran this transaction, but its response was lost, so it is "
+                    "unknown whether the lock was still held"))
+            return outcome
+        if not outcome.results[0].succeeded:
+            raise fence_error(name, token)
+        return Outcome(False, outcome.revision, outcome.results[0].results)
+
+    return cast("T", request._replace(result=result))
+
+
+def lead(new_lock: Callable[[], Lock], main: Callable[..., T]) -> T:
+    """Run `main` while holding the lock, and campaign again if it is lost. See `Store.lead`."""
+    if iscoroutinefunction(main) or isasyncgenfunction(main):
+        raise async_main_error()
+    while True:
+        still_leader = False
+        lock = new_lock()
+        lock._retry_unavailable = True
+        try:
+            with lock:
                 try:
-                    result = called(main, held)
+                    result = call_main(main, lock)
                 except Exception as error:
-                    leads = is_loss(error) and held._is_first()
+                    still_leader = is_loss(error) and run_blocking(lock._is_first())
                     raise
                 if iscoroutine(result):
                     result.close()
-                    raise not_blocking()
+                    raise async_main_error()
                 return result
         except Exception as error:
-            if leads or not is_loss(error):  # it was another lease, which is main's business
+            if still_leader or not is_loss(error):  # losing some other lease is main's own error
                 raise
-            log.warning("the lead is lost, and asked for again: %s", error)
-            time.sleep(AGAIN_S)
+            log.warning(LEADERSHIP_LOST, error)
+            time.sleep(RETRY_DELAY_S)
 
 
-def not_blocking() -> RequestError:
-    return RequestError("main is async, so it would run after the lead was given up: it was not "
-                        "run; use lead of an Engine or an AsyncClient")
+def async_main_error() -> RequestError:
+    return RequestError("main is async, so a blocking lead() cannot run it; use Engine.lead or "
+                        "AsyncClient.lead")
 
 
 def is_loss(error: BaseException) -> bool:
-    """Returns whether it is a LeaseLostError, or a group of nothing else."""
+    """Return whether `error` is a LeaseLostError, or a group that contains nothing else."""
     if isinstance(error, BaseExceptionGroup):
         return all(map(is_loss, error.exceptions))
     return isinstance(error, LeaseLostError)
 
 
-def called(main: Callable[..., T], lock: object) -> T:
-    """Calls main with the lock if it has a required argument, or one that is meant for it."""
+def call_main(main: Callable[..., T], lock: object) -> T:
+    """Call `main`, passing the lock if it has a required parameter or one named lock or lead."""
     try:
         known = signature(main).parameters.values()
-    except (TypeError, ValueError):  # of C
+    except (TypeError, ValueError):  # some built-in functions have no signature
         return main()
     positional = Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD
     if any(each.kind in positional and each.default is each.empty for each in known):

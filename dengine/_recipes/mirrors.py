@@ -1,7 +1,7 @@
-"""A read-only dict that follows the keys under a prefix, in a thread or in a task.
+"""Mirrors: read-only dicts that a thread or a task keeps in sync with the keys under a prefix.
 
-Decides what its user sees after each event, and after a gap: then the keys are read again, and what
-differs is one more event. How keys are read and watched, its owner knows; this loads nothing.
+A mirror applies the events of a watch. If the watch falls behind compaction, the mirror reads all
+keys again and reports the difference as one event. Its owner supplies the read and the watch.
 """
 from __future__ import annotations
 
@@ -9,63 +9,37 @@ import logging
 import threading
 import weakref
 from abc import abstractmethod
-from collections.abc import (
-    AsyncIterator,
-    Awaitable,
-    Callable,
-    ItemsView,
-    Iterator,
-    KeysView,
-    Mapping,
-    ValuesView,
-)
+from collections.abc import Awaitable, Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
 from inspect import isawaitable, iscoroutine, iscoroutinefunction
-from typing import TYPE_CHECKING, NamedTuple, Protocol, Self
+from typing import TYPE_CHECKING, NamedTuple, Self
 
 from dengine import errors
+from dengine._model.types import public
+from dengine._recipes.interfaces import AsyncWatch, Watch
 
 if TYPE_CHECKING:
     from asyncio import Future, Task
 
     from dengine._core.base.interfaces import Change, Event
 
-AGAIN_S = 0.5  # after a node did not answer
-FAULT = "on_change of a mirror raised an error; the mirror goes on"
-NOT_AWAITED = ("on_change is async, and this mirror cannot await it: give a plain function, or use "
-               "the mirror of an Engine or an AsyncClient")
-QUIET_S = 1.0  # between two looks whether somebody still refers to a mirror that is quiet
+RETRY_DELAY_S = 0.5  # delay after the cluster was unavailable
+CALLBACK_FAILED = "on_change raised an exception; the mirror keeps running"
+NOT_AWAITED = ("on_change is async, but this mirror is blocking; pass a plain function, or use "
+               "Engine.mirror or AsyncClient.mirror")
+CLOSED = "the mirror is closed"
+IDLE_CHECK_S = 1.0  # watch timeout, after which an idle mirror checks that it is still referenced
 log = logging.getLogger("dengine.mirror")
 
 
 class State(NamedTuple):
-    """What a read of all keys gives; the revision is that of the store."""
+    """All mirrored keys, and the store revision at which they were read."""
 
     items: dict[bytes, bytes]
     revision: int
 
 
-class Watched(Protocol):
-    """The watch of a mirror."""
-
-    @property
-    def revision(self) -> int: ...
-    def __iter__(self) -> Iterator[Event]: ...
-    def __next__(self) -> Event: ...
-    def close(self) -> None: ...
-
-
-class AsyncWatched(Protocol):
-    """The same for a task."""
-
-    @property
-    def revision(self) -> int: ...
-    def __aiter__(self) -> AsyncIterator[Event]: ...
-    def __anext__(self) -> Awaitable[Event]: ...
-    async def aclose(self) -> None: ...
-
-
 class Keys(KeysView[bytes]):
-    """Takes text for a key, as the mirror does."""
+    """A keys view whose `in` also accepts str."""
 
     def __contains__(self, key: object) -> bool:
         return super().__contains__(key.encode() if isinstance(key, str) else key)
@@ -75,7 +49,7 @@ class Keys(KeysView[bytes]):
 
 
 class Items(ItemsView[bytes, bytes]):
-    """Takes text for a key or a value."""
+    """An items view whose `in` also accepts str keys and values."""
 
     def __contains__(self, item: object) -> bool:
         if not isinstance(item, tuple) or len(item) != 2:
@@ -87,61 +61,64 @@ class Items(ItemsView[bytes, bytes]):
         return reversed(list(self))
 
 
-class Copy(Mapping[bytes, bytes]):
-    """What both kinds have in common: the dict. Iteration is over one state of it."""
+class BaseMirror(Mapping[bytes, bytes]):
+    """The dict behind Mirror and AsyncMirror. Iteration sees a single revision."""
 
     def __init__(self, on_change: Callable[[Event], object] | None) -> None:
         self.revision = 0
-        """Of the store, as this mirror shows it."""
+        """The store revision that the mirror reflects."""
         self.stale = False
-        """True while no node with a leader can be reached: the keys may be out of date."""
+        """True while no node with a leader is reachable, so the keys may be out of date."""
         self._on_change = on_change
         self._items: dict[bytes, bytes] = {}
         self._lock = threading.Lock()
         self._error: errors.Error | None = errors.ClosedError(
-            "the mirror is not open: use it inside its `with`")
+            "the mirror is not open; use it inside its `with` block")
 
     @abstractmethod
-    def _follows(self) -> bool:
-        """Is somebody there who keeps it up to date?"""
+    def _is_running(self) -> bool:
+        """Return whether the thread or task that updates the mirror exists in this process."""
 
-    def _now(self) -> dict[bytes, bytes]:
+    def _current(self) -> dict[bytes, bytes]:
         if self._error is not None:
             raise self._error.again()
-        if not self._follows():
-            raise errors.ForkedError("the mirror is that of the parent of this process: make one "
-                                     "here")
+        if not self._is_running():
+            raise errors.ForkedError("the mirror belongs to the parent process; create a new one")
         return self._items
 
     def __getitem__(self, key: bytes | str) -> bytes:
-        return self._now()[key.encode() if isinstance(key, str) else key]
+        return self._current()[key.encode() if isinstance(key, str) else key]
 
     def __len__(self) -> int:
-        return len(self._now())
+        return len(self._current())
 
     def __iter__(self) -> Iterator[bytes]:
-        return iter(self._copied())
+        return iter(self._snapshot())
 
     def keys(self) -> KeysView[bytes]:
-        return Keys(self._copied())
+        """Return a snapshot of the keys."""
+        return Keys(self._snapshot())
 
     def values(self) -> ValuesView[bytes]:
-        return self._copied().values()
+        """Return a snapshot of the values."""
+        return self._snapshot().values()
 
     def items(self) -> ItemsView[bytes, bytes]:
-        return Items(self._copied())
+        """Return a snapshot of the (key, value) pairs."""
+        return Items(self._snapshot())
 
     def __repr__(self) -> str:
-        return f"<mirror of {len(self._items)} keys at revision {self.revision}>"
+        return (f"<dengine.{type(self).__name__} of {len(self._items)} keys at revision "
+                f"{self.revision}>")
 
-    def _copied(self) -> dict[bytes, bytes]:
+    def _snapshot(self) -> dict[bytes, bytes]:
         with self._lock:
-            return dict(self._now())
+            return dict(self._current())
 
-    # ------------------------------------------------------------------------------ what comes
+    # --------------------------------------------------------------------------------- updates
     @abstractmethod
-    def _moved(self) -> None:
-        """Tells those who wait for a revision."""
+    def _notify(self) -> None:
+        """Wake the callers of `wait`."""
 
     def _begin(self, state: State) -> None:
         self._items, self.revision = state
@@ -150,35 +127,35 @@ class Copy(Mapping[bytes, bytes]):
     def _end(self, error: errors.Error) -> None:
         if self._error is None:
             self._error = error
-            self._moved()
+            self._notify()
 
-    def _pass(self, revision: int) -> None:
-        """Nothing that it shows was changed up to there."""
+    def _advance(self, revision: int) -> None:
+        """Move on to a revision that changed none of the mirrored keys."""
         if revision > self.revision:
             self.revision = revision
-            self._moved()
+            self._notify()
 
-    def _follow_on(self, found: Event | State | errors.UnavailableError) -> object:
-        """Takes what its watch has given. Returns what `on_change` returned."""
-        was, self.stale = self.stale, isinstance(found, errors.UnavailableError)
+    def _process(self, found: Event | State | errors.UnavailableError) -> object:
+        """Process what the watch produced, and return the result of `on_change`, if it ran."""
+        was_stale, self.stale = self.stale, isinstance(found, errors.UnavailableError)
         if isinstance(found, errors.UnavailableError):
-            if not was:
+            if not was_stale:
                 log.warning("a mirror is not being updated: %s", found)
             return None
         if isinstance(found, State):
-            return self._renew(found)
+            return self._resync(found)
         if found.changes:
-            return self._take(found)
-        self._pass(found.revision)
+            return self._apply(found)
+        self._advance(found.revision)
         return None
 
     def _check_wait(self, revision: int, in_callback: bool) -> None:
         if in_callback and self.revision < revision:
-            raise RuntimeError("wait() inside on_change would never return: the mirror goes on "
-                               "only when on_change has returned")
+            raise RuntimeError("wait() inside on_change would never return, because the mirror "
+                               "advances only after on_change returns")
 
-    def _take(self, event: Event) -> object:
-        """Makes these changes, then tells of them."""
+    def _apply(self, event: Event) -> object:
+        """Apply an event, then call `on_change`."""
         changes = []
         with self._lock:
             for change in event.changes:
@@ -188,11 +165,11 @@ class Copy(Mapping[bytes, bytes]):
                 else:
                     self._items[change.key] = change.value
             self.revision = event.revision
-        self._moved()
-        return self._tell(event.revision, changes)
+        self._notify()
+        return self._call_on_change(event.revision, changes)
 
-    def _renew(self, state: State) -> object:
-        """After a gap. What came and went in it unseen is no difference."""
+    def _resync(self, state: State) -> object:
+        """Replace the contents after a gap. Changes that cancelled out are not reported."""
         from dengine._core.base.interfaces import Change
 
         items, revision = state
@@ -201,10 +178,10 @@ class Copy(Mapping[bytes, bytes]):
                    for key in {**before, **items} if items.get(key) != before.get(key)]
         with self._lock:
             self._items, self.revision = items, revision
-        self._moved()
-        return self._tell(revision, changes)
+        self._notify()
+        return self._call_on_change(revision, changes)
 
-    def _tell(self, revision: int, changes: list[Change]) -> object:
+    def _call_on_change(self, revision: int, changes: list[Change]) -> object:
         from dengine._core.base.interfaces import Event
 
         if self._on_change is None or not changes:
@@ -214,50 +191,60 @@ class Copy(Mapping[bytes, bytes]):
         except KeyboardInterrupt:
             if threading.current_thread() is threading.main_thread():
                 raise
-            log.exception(FAULT)
+            log.exception(CALLBACK_FAILED)
         except BaseException:  # sys.exit() would end only the thread or task of the mirror
-            log.exception(FAULT)
+            log.exception(CALLBACK_FAILED)
         return None
 
 
-class Mirror(Copy):
-    """Of a Store or a Client, for all threads. A thread of its own follows the keys, until the
-    mirror is closed or, without `on_change`, nobody refers to it. `on_change` is called there,
-    after each event."""
+@public
+class Mirror(BaseMirror):
+    """A read-only dict that follows the keys under a prefix. Returned by `mirror`.
 
-    def __init__(self, read: Callable[[], State], watch: Callable[[int], Watched],
+    A background thread updates it and calls `on_change` after each event. The thread runs until the
+    mirror is closed or, if there is no `on_change`, garbage collected. Any thread may read it.
+    `revision` is the store revision that it reflects. `stale` is true while no node with a leader
+    is reachable.
+    """
+
+    def __init__(self, read: Callable[[], State], watch: Callable[[int], Watch],
                  on_change: Callable[[Event], object] | None) -> None:
-        """`read` gives the state, `watch` what follows a revision."""
+        """`read` returns the current state, and `watch` the events after a revision."""
         if iscoroutinefunction(on_change):
             raise errors.RequestError(NOT_AWAITED)
         super().__init__(on_change)
         self._change = threading.Condition()
         self._begin(read())
         self._watch = watch(self.revision)
-        known = weakref.ref(self) if on_change is None else lambda: self
+        reference = weakref.ref(self) if on_change is None else lambda: self
         self._thread = threading.Thread(target=_follow, daemon=True, name="dengine-mirror",
-                                        args=(known, read, watch, self._watch))
+                                        args=(reference, read, watch, self._watch))
         self._thread.start()
 
     def wait(self, revision: int, timeout: float | None = None) -> None:
-        """Returns when it shows this revision, say that of a write. Raises TimeoutError."""
-        self._now()
+        """Block until the mirror reflects `revision`, such as the one that a write returned.
+
+        Raises TimeoutError after `timeout` seconds.
+        """
+        self._current()
         self._check_wait(revision, self._thread is threading.current_thread())
         with self._change:
             if not self._change.wait_for(
                     lambda: self.revision >= revision or self._error is not None, timeout):
-                raise TimeoutError(f"the mirror is at revision {self.revision}, not at {revision}")
-        self._now()
+                raise TimeoutError(f"timed out waiting for revision {revision}; the mirror is at "
+                                   f"revision {self.revision}")
+        self._current()
 
-    def _moved(self) -> None:
+    def _notify(self) -> None:
         with self._change:
             self._change.notify_all()
 
-    def _follows(self) -> bool:
+    def _is_running(self) -> bool:
         return self._thread.is_alive() or self._error is not None
 
     def close(self) -> None:
-        self._end(errors.ClosedError("the mirror is closed: make another one"))
+        """Stop updating the mirror. Later reads raise ClosedError."""
+        self._end(errors.ClosedError(CLOSED))
         self._watch.close()
         if self._thread.is_alive() and self._thread is not threading.current_thread():
             self._thread.join()
@@ -269,54 +256,58 @@ class Mirror(Copy):
         self.close()
 
 
-def _follow(known: Callable[[], Mirror | None], read: Callable[[], State],
-            watch: Callable[[int], Watched], watched: Watched) -> None:
-    """The thread of a mirror. The watch has a timeout of QUIET_S."""
-    ended: errors.Error = errors.ClosedError("the watch of this mirror was closed")
+def _follow(reference: Callable[[], Mirror | None], read: Callable[[], State],
+            watch: Callable[[int], Watch], events: Watch) -> None:
+    """The body of a mirror's thread. The watch has a timeout of IDLE_CHECK_S."""
+    ended: errors.Error = errors.ClosedError("the mirror's watch was closed")
     try:
-        while (found := _next(watched, read)) is not None:
-            mirror = known()
+        while (found := _next(events, read)) is not None:
+            mirror = reference()
             if mirror is None or mirror._error is not None:
                 break
-            if iscoroutine(told := mirror._follow_on(found)):
-                told.close()
+            if iscoroutine(result := mirror._process(found)):
+                result.close()
                 log.error(NOT_AWAITED)
             if isinstance(found, State):
-                watched.close()
-                mirror._watch = watched = watch(found.revision)
+                events.close()
+                mirror._watch = events = watch(found.revision)
             del mirror
     except errors.Error as error:
         ended = error
     except Exception as error:
-        ended = errors.ClosedError(f"the mirror has stopped on {error!r}: make another one")
-    watched.close()
-    if (mirror := known()) is not None:
+        ended = errors.ClosedError(f"the mirror stopped because of {error!r}; create a new one")
+    events.close()
+    if (mirror := reference()) is not None:
         mirror._end(ended)
 
 
-def _next(watched: Watched,
+def _next(events: Watch,
           read: Callable[[], State]) -> Event | State | errors.UnavailableError | None:
-    """An event, which has no changes if there were none; a new state after a gap; None: closed."""
+    """Return the next event (empty on a timeout), a new state after a gap, or None once closed."""
     from dengine._core.base.interfaces import Event
 
     try:
         try:
-            return next(watched, None)
+            return next(events, None)
         except errors.CompactedError:
             return read()
     except errors.UnavailableError as error:
-        threading.Event().wait(AGAIN_S)
+        threading.Event().wait(RETRY_DELAY_S)
         return error
     except TimeoutError:
-        return Event(watched.revision, ())
+        return Event(events.revision, ())
 
 
-class AsyncMirror(Copy):
-    """Of an Engine or an AsyncClient, for the loop in which `async with` begins it. A task follows
-    the keys; it awaits what `on_change` gives, if that can be awaited."""
+@public
+class AsyncMirror(BaseMirror):
+    """A read-only dict that follows the keys under a prefix during an `async with` block.
+
+    A task in the current event loop updates it. `on_change` may be a coroutine function. `revision`
+    and `stale` are as in `Mirror`.
+    """
 
     def __init__(self, read: Callable[[], Awaitable[State]],
-                 watch: Callable[[int], AsyncWatched],
+                 watch: Callable[[int], AsyncWatch],
                  on_change: Callable[[Event], object] | None) -> None:
         super().__init__(on_change)
         self._read, self._watch = read, watch
@@ -324,7 +315,7 @@ class AsyncMirror(Copy):
         self._task: Task[None] | None = None
 
     async def wait(self, revision: int, timeout: float | None = None) -> None:  # noqa: ASYNC109
-        """Returns when it shows this revision, say that of a write. Raises TimeoutError."""
+        """Wait until the mirror reflects `revision`. Raise TimeoutError after `timeout` seconds."""
         import asyncio
 
         self._check_wait(revision, self._task is asyncio.current_task())
@@ -332,15 +323,15 @@ class AsyncMirror(Copy):
             while self.revision < revision and self._error is None:
                 self._waiting.append(asyncio.get_running_loop().create_future())
                 await self._waiting[-1]
-        self._now()
+        self._current()
 
-    def _moved(self) -> None:
+    def _notify(self) -> None:
         waiting, self._waiting = self._waiting, []
         for future in waiting:
-            if not future.done():  # cancelled
+            if not future.done():  # it may have been cancelled
                 future.set_result(None)
 
-    def _follows(self) -> bool:
+    def _is_running(self) -> bool:
         return self._task is not None
 
     async def __aenter__(self) -> Self:
@@ -354,7 +345,8 @@ class AsyncMirror(Copy):
         await self.aclose()
 
     async def aclose(self) -> None:
-        self._end(errors.ClosedError("the mirror is closed: make another one"))
+        """Stop updating the mirror. Later reads raise ClosedError."""
+        self._end(errors.ClosedError(CLOSED))
         from asyncio import current_task, wait
 
         if self._task is not None and self._task is not current_task():
@@ -362,47 +354,47 @@ class AsyncMirror(Copy):
             await wait([self._task])
 
     async def _follow(self) -> None:
-        watched = self._watch(self.revision)
-        ended: errors.Error = errors.ClosedError("the watch of this mirror was closed")
+        events = self._watch(self.revision)
+        ended: errors.Error = errors.ClosedError("the mirror's watch was closed")
         try:
-            while (found := await self._next(watched)) is not None:
-                told = self._follow_on(found)
+            while (found := await self._next(events)) is not None:
+                result = self._process(found)
                 if isinstance(found, State):
-                    await watched.aclose()
-                    watched = self._watch(found.revision)
-                if isawaitable(told):
-                    await self._finish(told)
+                    await events.aclose()
+                    events = self._watch(found.revision)
+                if isawaitable(result):
+                    await self._await_callback(result)
         except errors.Error as error:
             ended = error
         finally:
-            await watched.aclose()
+            await events.aclose()
             self._end(ended)
 
-    async def _next(self, watched: AsyncWatched) -> Event | State | errors.UnavailableError | None:
-        """See the function of this name."""
+    async def _next(self, events: AsyncWatch) -> Event | State | errors.UnavailableError | None:
+        """The async version of the module's `_next`."""
         from asyncio import sleep
 
         from dengine._core.base.interfaces import Event
 
         try:
             try:
-                return await anext(watched, None)
+                return await anext(events, None)
             except errors.CompactedError:
                 return await self._read()
         except errors.UnavailableError as error:
-            await sleep(AGAIN_S)
+            await sleep(RETRY_DELAY_S)
             return error
         except TimeoutError:
-            return Event(watched.revision, ())
+            return Event(events.revision, ())
 
-    async def _finish(self, told: Awaitable[object]) -> None:
+    async def _await_callback(self, result: Awaitable[object]) -> None:
         from asyncio import CancelledError
 
         try:
-            await told
+            await result
         except (Exception, SystemExit):
-            log.exception(FAULT)
+            log.exception(CALLBACK_FAILED)
         except CancelledError:
             if self._task is not None and self._task.cancelling():
                 raise
-            log.exception(FAULT)  # of something that on_change has awaited
+            log.exception(CALLBACK_FAILED)  # something that on_change awaited was cancelled

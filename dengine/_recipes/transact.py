@@ -1,8 +1,8 @@
-"""`transact`: a function that reads and writes, and is repeated until nothing that it read has
-changed.
+"""`transact`: optimistic transactions written as a function.
 
-Decides what a function sees, and which comparisons say that it still holds. How a key is read, and
-how the transaction is written, is given by the class whose `transact` it is. This loads no engine.
+The function's reads are recorded and its writes buffered. Both become one `txn`, which compares the
+revisions that were read. On a conflict the function runs again. The store or client supplies the
+reader and the commit.
 """
 from __future__ import annotations
 
@@ -16,18 +16,19 @@ from contextlib import AsyncExitStack, ExitStack
 from contextvars import ContextVar
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
-from dengine._model.types import Bytes, are_apart, as_bytes
+from dengine._model.arguments import as_bytes, is_empty_range
+from dengine._model.types import Bytes, public
 from dengine.errors import ConflictError, RequestError
 
-RETRY_S = 60.0  # for all retries of a call without a timeout
-LEAST_RUNS = 5  # before a call gives up, however short its timeout is
-LONGEST_PAUSE_S = 1.0
+RETRY_TIMEOUT_S = 60.0  # default time limit for all retries of one call
+MIN_ATTEMPTS = 5  # before giving up, however short the timeout
+MAX_BACKOFF_S = 1.0
 T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
+Bounds = tuple[bytes, bytes, bytes]  # prefix, start, end
 
 
-class Seen(NamedTuple):
-    """A key as it was read."""
+class KeyValue(NamedTuple):
+    """A key with the value and revision that were read."""
 
     key: bytes
     value: bytes
@@ -35,84 +36,106 @@ class Seen(NamedTuple):
 
 
 class Reader(Protocol):
-    """One state of a store, or the newest at each call."""
+    """Reads either from one revision or, on each call, from the latest."""
 
-    def entry(self, key: bytes) -> Seen | None: ...
-    def range(self, prefix: bytes, start: bytes, end: bytes) -> Iterable[Seen]: ...
+    def entry(self, key: bytes) -> KeyValue | None: ...
+    def range(self, prefix: bytes, start: bytes, end: bytes) -> Iterable[KeyValue]: ...
 
 
 class AsyncReader(Protocol):
-    async def entry(self, key: bytes) -> Seen | None: ...
-    async def range(self, prefix: bytes, start: bytes, end: bytes) -> Iterable[Seen]: ...
+    async def entry(self, key: bytes) -> KeyValue | None: ...
+    async def range(self, prefix: bytes, start: bytes, end: bytes) -> Iterable[KeyValue]: ...
 
 
 class Record:
-    """What was read and written so far."""
+    """The read set and the write set of one run of the function."""
 
     def __init__(self) -> None:
-        self.seen: dict[bytes, Seen | None] = {}
-        self.ranges: dict[tuple[bytes, bytes, bytes], list[Seen]] = {}
-        self.steps: dict[bytes, dict[str, Any]] = {}  # the last one of each key
+        self.reads: dict[bytes, KeyValue | None] = {}
+        self.ranges: dict[Bounds, list[KeyValue]] = {}
+        self.writes: dict[bytes, dict[str, Any]] = {}  # the last operation on each key
 
     def compare(self) -> list[dict[str, Any]]:
-        """What still has to hold. Of a range: how many keys it has, and which change was the
-        newest, or a key that came or went would not be noticed."""
-        wanted: list[dict[str, Any]] = [
-            {"key": key, "revision": 0 if seen is None else seen.revision}
-            for key, seen in self.seen.items()]
+        """Return the comparisons that validate the read set.
+
+        A range needs both its count and its newest revision to detect added and deleted keys.
+        """
+        comparisons: list[dict[str, Any]] = [
+            {"key": key, "revision": 0 if read is None else read.revision}
+            for key, read in self.reads.items()]
         for (prefix, start, end), items in self.ranges.items():
             bounds = {"prefix": prefix, "start": start, "end": end}
-            wanted += [{**bounds, "count": len(items)},
-                       {**bounds, "newest": max((item.revision for item in items), default=0)}]
-        return wanted
+            comparisons += [
+                {**bounds, "count": len(items)},
+                {**bounds, "newest": max((item.revision for item in items), default=0)}]
+        return comparisons
 
-    def then(self) -> list[dict[str, Any]]:
-        return list(self.steps.values())
+    def has_key(self, key: bytes) -> bool:
+        """Return whether the key has already been read or written."""
+        return key in self.writes or key in self.reads
 
-    # --------------------------------------------------------------------- what a function writes
-    def put(self, key: Bytes, value: Bytes, ttl: float | None, lease: Any) -> None:
-        self.steps[as_bytes(key)] = {"put": {
-            "key": as_bytes(key), "value": as_bytes(value),
-            **({} if ttl is None else {"ttl": ttl}), **({} if lease is None else {"lease": lease})}}
+    def value(self, key: bytes, default: Any) -> Any:
+        """Return the value of a recorded key, as the transaction sees it."""
+        if (write := self.writes.get(key)) is not None:
+            return write["put"]["value"] if "put" in write else default
+        read = self.reads[key]
+        return default if read is None else read.value
 
-    def delete(self, key: Bytes) -> None:
-        self.steps[as_bytes(key)] = {"delete": {"key": as_bytes(key)}}
+    def needs_range(self, bounds: Bounds) -> bool:
+        """Return whether the range has yet to be read."""
+        return bounds not in self.ranges and not is_empty_range(*bounds)
 
-    # ------------------------------------------------------------------------- what it reads then
-    def written(self, key: bytes) -> tuple[bytes | None] | None:
-        """The value that it has written, in a tuple; None: it has not."""
-        step = self.steps.get(key)
-        return None if step is None else (step["put"]["value"] if "put" in step else None,)
-
-    def merged(self, bounds: tuple[bytes, bytes, bytes]) -> list[tuple[bytes, bytes]]:
-        """A range that was read, with what was written."""
+    def items(self, bounds: Bounds) -> list[tuple[bytes, bytes]]:
+        """Return a recorded range, merged with the transaction's own writes."""
         prefix, start, end = bounds
-        found = {item.key: item.value for item in self.ranges[bounds]}
-        for key, step in self.steps.items():
+        found = {item.key: item.value for item in self.ranges.get(bounds, ())}
+        for key, write in self.writes.items():
             if key.startswith(prefix) and key >= start and (not end or key < end):
                 found.pop(key, None)
-                if "put" in step:
-                    found[key] = step["put"]["value"]
+                if "put" in write:
+                    found[key] = write["put"]["value"]
         return sorted(found.items())
 
 
-class Transaction:
-    """What the function of a blocking `transact` gets: a dict of the keys that it asks for. What it
-    writes is written when it returns, all at one revision, if nothing that it read has changed."""
+class BaseTransaction:
+    """The buffered writes of Transaction and AsyncTransaction."""
 
-    def __init__(self, reader: Reader) -> None:
-        self._reader = reader
+    def __init__(self) -> None:
         self._record = Record()
 
+    def put(self, key: Bytes, value: Bytes, *, ttl: float | None = None, lease: Any = None) -> None:
+        """Set a key when the transaction commits. `ttl` and `lease` are as in `Store.put`."""
+        self._record.writes[as_bytes(key)] = {"put": {
+            "key": as_bytes(key), "value": as_bytes(value),
+            **({} if ttl is None else {"ttl": ttl}), **({} if lease is None else {"lease": lease})}}
+
+    def __setitem__(self, key: Bytes, value: Bytes) -> None:
+        self.put(key, value)
+
+    def __delitem__(self, key: Bytes) -> None:
+        """Delete a key when the transaction commits. Deleting a missing key is not an error."""
+        self._record.writes[as_bytes(key)] = {"delete": {"key": as_bytes(key)}}
+
+
+@public
+class Transaction(BaseTransaction):
+    """The dict-like object that a blocking `transact` passes to its function.
+
+    It supports `t[key]`, `key in t`, `t[key] = value` and `del t[key]`. Reads see the transaction's
+    own writes. When the function returns, the writes are committed at one revision, provided that
+    nothing it read has changed.
+    """
+
+    def __init__(self, reader: Reader) -> None:
+        super().__init__()
+        self._reader = reader
+
     def get(self, key: Bytes, default: Any = None) -> Any:
-        """The value of the key as bytes, or `default`."""
+        """Return the key's value as bytes, or `default` if the key does not exist."""
         name = as_bytes(key)
-        if (written := self._record.written(name)) is not None:
-            return default if written[0] is None else written[0]
-        if name not in self._record.seen:
-            self._record.seen[name] = self._reader.entry(name)
-        seen = self._record.seen[name]
-        return default if seen is None else seen.value
+        if not self._record.has_key(name):
+            self._record.reads[name] = self._reader.entry(name)
+        return self._record.value(name, default)
 
     def __getitem__(self, key: Bytes) -> bytes:
         value: bytes | None = self.get(key)
@@ -125,147 +148,132 @@ class Transaction:
 
     def items(self, prefix: Bytes = b"", start: Bytes = b"", *,
               end: Bytes | None = None) -> Iterator[tuple[bytes, bytes]]:
-        """(key, value) pairs of a range in key order."""
+        """Return the (key, value) pairs of a range in key order. See `Store.items`."""
         bounds = as_bytes(prefix), as_bytes(start), as_bytes(end or b"")
-        if bounds not in self._record.ranges:
-            if are_apart(*bounds):
-                return iter(())
+        if self._record.needs_range(bounds):
             self._record.ranges[bounds] = list(self._reader.range(*bounds))
-        return iter(self._record.merged(bounds))
-
-    def put(self, key: Bytes, value: Bytes, *, ttl: float | None = None, lease: Any = None) -> None:
-        """Sets the key; `ttl` and `lease` as of a put of the store."""
-        self._record.put(key, value, ttl, lease)
-
-    def __setitem__(self, key: Bytes, value: Bytes) -> None:
-        self._record.put(key, value, None, None)
-
-    def __delitem__(self, key: Bytes) -> None:
-        """No error where there is no such key."""
-        self._record.delete(key)
+        return iter(self._record.items(bounds))
 
 
-class AsyncTransaction:
-    """The same for the function of an awaited `transact`: its reads are awaited."""
+@public
+class AsyncTransaction(BaseTransaction):
+    """The object that an async `transact` passes to its function.
+
+    Read with `await t.get(key)` and `await t.items(prefix)`. Write with `t[key] = value` and
+    `del t[key]`. See `Transaction`.
+    """
 
     def __init__(self, reader: AsyncReader) -> None:
+        super().__init__()
         self._reader = reader
-        self._record = Record()
 
     async def get(self, key: Bytes, default: Any = None) -> Any:
-        """The value of the key as bytes, or `default`."""
+        """Return the key's value as bytes, or `default` if the key does not exist."""
         name = as_bytes(key)
-        if (written := self._record.written(name)) is not None:
-            return default if written[0] is None else written[0]
-        if name not in self._record.seen:
-            self._record.seen[name] = await self._reader.entry(name)
-        seen = self._record.seen[name]
-        return default if seen is None else seen.value
+        if not self._record.has_key(name):
+            self._record.reads[name] = await self._reader.entry(name)
+        return self._record.value(name, default)
 
     async def items(self, prefix: Bytes = b"", start: Bytes = b"", *,
                     end: Bytes | None = None) -> list[tuple[bytes, bytes]]:
-        """(key, value) pairs of a range in key order."""
+        """Return the (key, value) pairs of a range in key order. See `Store.items`."""
         bounds = as_bytes(prefix), as_bytes(start), as_bytes(end or b"")
-        if bounds not in self._record.ranges:
-            if are_apart(*bounds):
-                return []
+        if self._record.needs_range(bounds):
             self._record.ranges[bounds] = list(await self._reader.range(*bounds))
-        return self._record.merged(bounds)
-
-    def put(self, key: Bytes, value: Bytes, *, ttl: float | None = None, lease: Any = None) -> None:
-        """Sets the key; `ttl` and `lease` as of a put of the engine."""
-        self._record.put(key, value, ttl, lease)
-
-    def __setitem__(self, key: Bytes, value: Bytes) -> None:
-        self._record.put(key, value, None, None)
-
-    def __delitem__(self, key: Bytes) -> None:
-        """No error where there is no such key."""
-        self._record.delete(key)
+        return self._record.items(bounds)
 
 
 class Attempt(NamedTuple, Generic[T]):
-    """What a function came to: a result, or an exception, which counts only if what it read
-    holds."""
+    """One run of the function. Its result or exception counts only if its reads are still valid."""
 
     result: T | None
     error: Exception | None
     record: Record
 
-    def end(self) -> T:
+    def needs_commit(self, one_revision: bool) -> bool:
+        """Return whether there are writes, or several reads that may be of different revisions."""
+        if self.error is None and self.record.writes:
+            return True
+        return not one_revision and len(self.record.compare()) > 1
+
+    def txn(self) -> tuple[list[dict[str, Any]], list[dict[str, Any]]]:
+        """Return the comparisons and operations to commit. A run that raised writes nothing."""
+        return self.record.compare(), [*self.record.writes.values()] if self.error is None else []
+
+    def finish(self) -> T:
         if self.error is not None:
             raise self.error
         return self.result  # type: ignore[return-value]
 
 
-Commit = Callable[[list[dict[str, Any]], list[dict[str, Any]]], T_co]  # of comparisons and steps
-
-
 class Retries:
     """Paces the retries of one call.
 
-    Calls of one process that have lost on the same key retry one at a time, in order. Against other
-    processes a call backs off for a random time, which grows with each conflict.
+    Within a process, calls that conflicted on the same key retry one at a time, in order. Against
+    other processes, a call backs off for a random time that grows with each conflict.
     """
 
     def __init__(self, holder: object, timeout: float | None) -> None:
-        self.holder, self.seconds = holder, RETRY_S if timeout is None else timeout
+        self.holder, self.seconds = holder, RETRY_TIMEOUT_S if timeout is None else timeout
         self.conflicts = 0
-        self.begun = self.ran_at = 0.0
+        self.started = self.ran_at = 0.0
 
-    def turn(self, record: Record, make: Callable[[], Any], scope: object) -> Any:
-        """After the first conflict: returns the lock that the retries need; else None."""
+    def on_conflict(self, record: Record, new_lock: Callable[[], Any],
+                    scope: object) -> KeyLock | None:
+        """Count a conflict. On the first one, return the lock to hold during the retries."""
         self.conflicts += 1
         if self.conflicts > 1 or _retrying.get():  # a nested call must not wait for its caller
             return None
-        contested = min(record.seen.keys() & record.steps, default=None) or next(
-            iter([*record.seen, *record.ranges]), None)
-        return _turns.setdefault((id(self.holder), scope, contested), Turn(make()))
+        contested = min(record.reads.keys() & record.writes, default=None) or next(
+            iter([*record.reads, *record.ranges]), None)
+        return _key_locks.setdefault((id(self.holder), scope, contested), KeyLock(new_lock()))
 
     def pause(self) -> float:
-        """Returns the seconds before the next run. Raises ConflictError when the time is over."""
+        """Return the seconds to wait before the next run. Raise ConflictError once time is up."""
         now = time.monotonic()
         if self.conflicts == 1:
-            self.begun = now
+            self.started = now
             return 0.0
-        if self.conflicts >= LEAST_RUNS and now > self.begun + self.seconds:
-            raise ConflictError(f"the keys that the function reads were changed during each of its "
-                                f"{self.conflicts} runs in {self.seconds:g} s: nothing was changed;"
-                                " read less, retry later, or take a lock")
+        if self.conflicts >= MIN_ATTEMPTS and now > self.started + self.seconds:
+            raise ConflictError(f"the transaction conflicted with other writes in all "
+                                f"{self.conflicts} attempts over {self.seconds:g} s: nothing was "
+                                "changed; read fewer keys, retry later, or use a lock")
         longest = (now - self.ran_at) * 2 ** min(self.conflicts, 20)
-        return _random.uniform(0, min(longest, LONGEST_PAUSE_S))
+        return _random.uniform(0, min(longest, MAX_BACKOFF_S))
 
 
-class Turn:
-    """A lock, in an object that can be referred to weakly."""
+class KeyLock:
+    """Wraps a lock so that it can be referenced weakly."""
 
     def __init__(self, lock: Any) -> None:
         self.lock = lock
 
 
-_turns: weakref.WeakValueDictionary[object, Turn] = weakref.WeakValueDictionary()
+_key_locks: weakref.WeakValueDictionary[object, KeyLock] = weakref.WeakValueDictionary()
 _retrying = ContextVar("retrying", default=False)
-_random = random.SystemRandom()  # a forked or seeded generator would make all pause alike
-os.register_at_fork(after_in_child=_turns.clear)
+_random = random.SystemRandom()  # a forked or seeded generator would back off in lockstep
+os.register_at_fork(after_in_child=_key_locks.clear)
 
 
 def run(function: Callable[[Transaction], T], begin: Callable[[], tuple[Reader, bool]],
         commit: Callable[[list[dict[str, Any]], list[dict[str, Any]]], bool],
         retries: Retries) -> T:
-    """`begin` gives a reader, and whether all that it reads is of one state. `commit` says whether
-    the comparisons held; only then it has written. The function runs again only after they are
-    known to have failed: whatever else goes wrong is the caller's, or a change would be made
-    twice."""
+    """Run `function` until it commits, and return its result.
+
+    `begin` returns a reader and whether it reads from a single revision. `commit` returns whether
+    the comparisons held. Only a failed comparison causes a retry. Other errors propagate, because
+    retrying after an unknown outcome could apply the writes twice.
+    """
     with ExitStack() as held:
         while True:
             retries.ran_at = time.monotonic()
-            reader, one_state = begin()
+            reader, one_revision = begin()
             attempt = _attempt(function, Transaction(reader))
-            if settled(attempt, one_state) or commit(*_of(attempt)):
-                return attempt.end()
-            if turn := retries.turn(attempt.record, threading.Lock, None):
-                held.enter_context(turn.lock)
-                held.callback(lambda kept: _retrying.set(False), turn)
+            if not attempt.needs_commit(one_revision) or commit(*attempt.txn()):
+                return attempt.finish()
+            if key_lock := retries.on_conflict(attempt.record, threading.Lock, None):
+                held.enter_context(key_lock.lock)
+                held.callback(lambda kept: _retrying.set(False), key_lock)
                 _retrying.set(True)
             time.sleep(retries.pause())
 
@@ -274,23 +282,24 @@ async def run_async(function: Callable[[AsyncTransaction], Awaitable[T]],
                     begin: Callable[[], Awaitable[tuple[AsyncReader, bool]]],
                     commit: Callable[[list[dict[str, Any]], list[dict[str, Any]]],
                                      Awaitable[bool]], retries: Retries) -> T:
-    """The same, awaited."""
-    import asyncio  # a blocking client does not load it
+    """The async version of `run`."""
+    import asyncio  # imported here so that a blocking client never loads it
 
     async with AsyncExitStack() as held:
         while True:
             retries.ran_at = time.monotonic()
-            reader, one_state = await begin()
+            reader, one_revision = await begin()
             t = AsyncTransaction(reader)
             try:
                 attempt = Attempt(await function(t), None, t._record)
             except Exception as error:
                 attempt = Attempt(None, error, t._record)
-            if settled(attempt, one_state) or await commit(*_of(attempt)):
-                return attempt.end()
-            if turn := retries.turn(attempt.record, asyncio.Lock, asyncio.get_running_loop()):
-                await held.enter_async_context(turn.lock)
-                held.callback(lambda kept: _retrying.set(False), turn)
+            if not attempt.needs_commit(one_revision) or await commit(*attempt.txn()):
+                return attempt.finish()
+            if key_lock := retries.on_conflict(attempt.record, asyncio.Lock,
+                                               asyncio.get_running_loop()):
+                await held.enter_async_context(key_lock.lock)
+                held.callback(lambda kept: _retrying.set(False), key_lock)
                 _retrying.set(True)
             await asyncio.sleep(retries.pause())
 
@@ -303,18 +312,6 @@ def _attempt(function: Callable[[Transaction], T], t: Transaction) -> Attempt[T]
     if isinstance(result, Awaitable):
         if hasattr(result, "close"):
             result.close()
-        raise RequestError("the function is async, and this transact is not: nothing was changed; "
-                           "give it a plain function")
+        raise RequestError("the function is async, but this transact is blocking; pass a plain "
+                           "function")
     return Attempt(result, None, t._record)
-
-
-def settled(attempt: Attempt[Any], one_state: bool) -> bool:
-    """Is there nothing to write, and nothing that has to be compared?"""
-    if attempt.error is not None or not attempt.record.steps:
-        return one_state or len(attempt.record.compare()) < 2
-    return False
-
-
-def _of(attempt: Attempt[Any]) -> tuple[list[dict[str, Any]], list[dict[str, Any]]]:
-    """An exception writes nothing."""
-    return attempt.record.compare(), [] if attempt.error is not None else attempt.record.then()

@@ -1,64 +1,54 @@
-"""A client over HTTP for asyncio: what `dengine.client` offers, awaited.
-
-Decides how a task waits, and how many calls go on at once. What is asked, what an answer means and
-what is repeated is decided where it is for the blocking client.
-"""
-# ruff: noqa: ASYNC109 - `timeout` says whether a write was sent, which asyncio.timeout cannot
+"""AsyncClient, and how an asyncio task waits for requests, range streams and watches."""
+# ruff: noqa: ASYNC109 - unlike asyncio.timeout, `timeout` reports whether a write was sent
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import select
 import time
-from collections.abc import (
-    AsyncIterator,
-    Awaitable,
-    Callable,
-    Collection,
-    Generator,
-    Mapping,
-    Sequence,
-)
+from collections.abc import Awaitable, Callable, Collection, Generator, Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 
 from dengine._model.arguments import check_watch
-from dengine._model.outcomes import Outcome, Steps
-from dengine._model.types import MOST_ITEMS, Bytes, Item, Page
+from dengine._model.outcomes import Operations, Outcome
+from dengine._model.types import MAX_PAGE_ITEMS, Bytes, Consistency, Item, Page, public
 from dengine._recipes import transact
 from dengine._recipes.async_leases import AsyncLease, AsyncRenewer
 from dengine._recipes.async_locks import AsyncLock, lead
-from dengine._recipes.locks import AGAIN_S, Place, ahead_in, fenced
-from dengine._recipes.mirrors import QUIET_S, AsyncMirror, State
-from dengine._recipes.transact import AsyncTransaction, Seen
+from dengine._recipes.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWatch, MachineProxy
+from dengine._recipes.locks import RETRY_DELAY_S, QueuePosition, fenced
+from dengine._recipes.mirrors import IDLE_CHECK_S, AsyncMirror
+from dengine._recipes.transact import AsyncTransaction, KeyValue
 from dengine.client._auth import File
-from dengine.client._base import Nodes
+from dengine.client._base import BaseClient, BaseClientWatch
 from dengine.client._commands import kv, leases, ranges, txn
-from dengine.client._commands.batch import DEFAULTS, LIMITS, AsyncBatch, Limits
-from dengine.client._commands.kv import Consistency, Request
-from dengine.client._commands.machines import RemoteCalls
+from dengine.client._commands.batch import DEFAULTS, LIMITS, AsyncClientBatch, Limits
+from dengine.client._commands.kv import Request
+from dengine.client._commands.machines import RemoteMachine
 from dengine.client._commands.ranges import Pair, Rows, bounds
-from dengine.client._commands.watch import Feed
-from dengine.client._connection import Rest
-from dengine.client._retry import LONGEST_S
-from dengine.errors import Error, OverloadedError, RequestError
+from dengine.client._commands.watch import WatchState
+from dengine.client._connection import ResponseStream
+from dengine.client._retry import MAX_TIMEOUT_S
+from dengine.errors import Error, OverloadedError
 
 if TYPE_CHECKING:
     from dengine._core.base.interfaces import Entry, Event
     from dengine._machines.base import Machine
 
-TIMER_S = 1e6  # at most, at once
-LIMITS_S = 60.0  # for which the limits of the nodes are cached
+MAX_TIMER_S = 1e6  # longest single wait
+LIMITS_CACHE_S = 60.0  # how long the nodes' size limits are cached
 T = TypeVar("T")
 M = TypeVar("M", bound="Machine")
 
 
-class AsyncClient(Nodes):
-    """For the tasks of one event loop at a time. Each call has a connection of its own, which is
-    kept for the next. To cancel a call gives up its connection; a write may be applied all the
-    same.
+@public
+class AsyncClient(BaseClient):
+    """An asyncio HTTP client for a cluster, for the tasks of one event loop at a time.
 
-    `endpoints`, `timeout`, `silence`, `token`, `ca` and `certificate`: see `Client`. `max_calls`:
-    so many calls go on at once; further ones wait for their turn, as part of their time.
+    It has the methods and arguments of `Client`. At most `max_calls` calls run concurrently; others
+    wait, which counts towards their timeout. Cancelling a call aborts its connection, but a write
+    may still be applied.
     """
 
     def __init__(self, endpoints: str | Sequence[str], timeout: float = 6.0, *,
@@ -66,23 +56,21 @@ class AsyncClient(Nodes):
                  ca: File | None = None,
                  certificate: File | tuple[File, File] | None = None) -> None:
         if max_calls < 1:
-            raise ValueError(f"max_calls = {max_calls}: give 1 or more")
+            raise ValueError(f"max_calls must be at least 1, not {max_calls}")
         self._max_calls = max_calls
         self._renewers: dict[asyncio.AbstractEventLoop, AsyncRenewer] = {}
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._polls: set[select.epoll] = set()  # of the calls that go on
+        self._polls: set[select.epoll] = set()  # of the calls in flight
         self._known_limits, self._limits_expire = DEFAULTS, 0.0
-        # From here on a fork finds it.
+        # Last, because this registers the client with the fork handler.
         super().__init__(endpoints, timeout, silence, token, ca, certificate)
 
     # ------------------------------------------------------------------------------------- keys
     async def put(self, key: Bytes, value: Bytes, *, if_revision: int | None = None,
                   ttl: float | None = None, lease: Any = None, fence: Any = None,
                   timeout: float | None = None) -> int:
-        """The revision of the write. `if_revision`: only if this is the key's `mod_revision`, 0:
-        there is no such key; else `ConflictError`. `ttl`: the key ends after so many seconds;
-        `lease`: with that one. `fence`: only while that lock is held; else `LeaseLostError`."""
-        return await self._ask(kv.put(key, value, if_revision, ttl, lease, fence), timeout)
+        """Set a key and return the revision of the write. See `Client.put`."""
+        return await self._request(kv.put(key, value, if_revision, ttl, lease, fence), timeout)
 
     @overload
     async def get(self, key: Bytes, default: None = None, *,
@@ -93,77 +81,66 @@ class AsyncClient(Nodes):
                   timeout: float | None = None) -> bytes | T: ...
     async def get(self, key: Bytes, default: Any = None, *,
                   consistency: Consistency | None = None, timeout: float | None = None) -> Any:
-        """The value, or `default`. Without a consistency the node's default decides."""
-        return await self._ask(kv.get(key, default, consistency), timeout)
+        """Return the key's value, or `default` if it does not exist. See `Client.get`."""
+        return await self._request(kv.get(key, default, consistency), timeout)
 
     async def entry(self, key: Bytes, *, consistency: Consistency | None = None,
                     timeout: float | None = None) -> Entry | None:
-        """The value with its revisions, or None."""
-        return await self._ask(kv.entry(key, consistency), timeout)
+        """Return the key's value with its revisions, or None. See `Client.entry`."""
+        return await self._request(kv.entry(key, consistency), timeout)
 
     async def delete(self, key: Bytes, *, if_revision: int | None = None, fence: Any = None,
                      timeout: float | None = None) -> bool:
-        """Whether there was such a key."""
-        return await self._ask(kv.delete(key, if_revision, fence), timeout)
+        """Delete a key and return whether it existed. See `Client.delete`."""
+        return await self._request(kv.delete(key, if_revision, fence), timeout)
 
     # ------------------------------------------------------------------------------ transactions
     async def add(self, key: Bytes, n: int = 1, *, ttl: float | None = None,
                   timeout: float | None = None) -> int:
-        """Adds to a number, which is kept as decimal text; a missing one counts as 0. Gives the new
-        number. `ttl` counts from when the key was made."""
-        return await self._ask(txn.add(key, n, ttl), timeout)
+        """Atomically add `n` to a counter and return its new value. See `Client.add`."""
+        return await self._request(txn.add(key, n, ttl), timeout)
 
     async def delete_range(self, prefix: Bytes | None = None, start: Bytes | None = None,
                            end: Bytes | None = None, limit: int | None = None, *,
                            timeout: float | None = None) -> int:
-        """Deletes the keys of a range, of which at least one bound is given, or its first `limit`;
-        gives how many. More than 10,000 are deleted in several steps, each of which is one change.
-        """
-        return await self._ask(txn.clear(prefix, start, end, limit), timeout)
+        """Delete a range and return the number of keys deleted. See `Client.delete_range`."""
+        return await self._request(txn.clear(prefix, start, end, limit), timeout)
 
     def batch(self, *, if_revisions: Mapping[Bytes, int] | None = None, fence: Any = None,
               timeout: float | None = None) -> AsyncBatch:
-        """Many changes as one write: `async with client.batch() as b: b[key] = value`. See
-        Store.batch."""
-        return AsyncBatch(lambda wanted: self._ask(wanted, timeout),
-                          lambda: self._limits(timeout), if_revisions, fence)
+        """Return a batch: `async with client.batch() as b: b[key] = value`. See `Client.batch`."""
+        return AsyncClientBatch(lambda request: self._request(request, timeout),
+                                lambda: self._limits(timeout), if_revisions, fence)
 
     async def _limits(self, timeout: float | None) -> Limits:
-        """Returns the limits of the nodes, which are cached. A failure is left to the write."""
+        """Return the nodes' cached size limits. Errors are left for the write to report."""
         if time.monotonic() >= self._limits_expire:
             with contextlib.suppress(Error):
-                self._known_limits = await self._ask(LIMITS, min(self._seconds(timeout), 1.0))
-            self._limits_expire = time.monotonic() + LIMITS_S
+                self._known_limits = await self._request(LIMITS, min(self._seconds(timeout), 1.0))
+            self._limits_expire = time.monotonic() + LIMITS_CACHE_S
         return self._known_limits
 
-    async def txn(self, compare: Steps = (), then: Steps = (), otherwise: Steps = (), *,
-                  fence: Any = None, timeout: float | None = None) -> Outcome:
-        """Does all of `then` if all comparisons hold, else all of `otherwise`, in one step: see
-        Store.txn. Gives an Outcome(succeeded, revision, results)."""
-        return await self._ask(fenced(txn.ask, compare, then, otherwise, fence), timeout)
+    async def txn(self, compare: Operations = (), then: Operations = (),
+                  otherwise: Operations = (), *, fence: Any = None,
+                  timeout: float | None = None) -> Outcome:
+        """Atomically run `then` if all comparisons hold, else `otherwise`. See `Client.txn`."""
+        return await self._request(fenced(txn.request, compare, then, otherwise, fence), timeout)
 
     @overload
-    def machine(self, name: str) -> RemoteCalls: ...
+    def machine(self, name: str) -> MachineProxy: ...
     @overload
     def machine(self, name: str, kind: type[M]) -> type[M]: ...
     def machine(self, name: str, kind: type[Machine] | None = None) -> Any:
-        """A state machine of the cluster, to call its commands and queries:
-        `await client.machine("ledger").transfer("ann", "bob", 5)`. It raises Refused if the machine
-        refused a command, and what `put` raises. With its class as `kind`, results have their
-        annotated types and calls are type-checked; without it results are JSON values."""
-        return RemoteCalls(self._ask, name, kind)
+        """Return a proxy for a state machine, whose calls are awaited. See `Client.machine`."""
+        return RemoteMachine(self._request, name, kind)
 
     async def transact(self, function: Callable[[AsyncTransaction], Awaitable[T]], *,
                        fence: Any = None, timeout: float | None = None) -> T:
-        """Awaits function(t), which reads with `await t.get(key)` and `await t.items(prefix)`, and
-        writes t[key] = value. What it wrote is written in one step if nothing that it read has
-        changed meanwhile; else it runs again. Gives what it returned. `timeout` is for each
-        request, and for the retries together (60 s by default; then ConflictError).
-        """
+        """Await `function(t)` as a transaction and return its result. See `Client.transact`."""
         async def begin() -> tuple[_Reader, bool]:
             return _Reader(self, timeout), False
 
-        async def commit(compare: Steps, then: Steps) -> bool:
+        async def commit(compare: Operations, then: Operations) -> bool:
             return (await self.txn(compare, then, fence=fence, timeout=timeout)).succeeded
 
         return await transact.run_async(function, begin, commit, transact.Retries(self, timeout))
@@ -171,52 +148,42 @@ class AsyncClient(Nodes):
     # ------------------------------------------------------------------------------------- leases
     async def item(self, key: Bytes, *, consistency: Consistency | None = None,
                    timeout: float | None = None) -> Item | None:
-        """All that is known of a key: Item(value, create_revision, mod_revision, version, lease,
-        remaining), or None."""
-        return await self._ask(leases.item(key, consistency), timeout)
+        """Return the key's value and metadata, or None if it does not exist."""
+        return await self._request(leases.item(key, consistency), timeout)
 
     def lease(self, ttl: float = 10, *, timeout: float | None = None) -> AsyncLease:
-        """Keys that go when this task does: `async with client.lease() as lease: await
-        client.put(key, value, lease=lease)`. It renews itself while the `async with` lasts; see
-        AsyncLease."""
+        """Return a self-renewing lease of `ttl` seconds, for `async with`. See `AsyncLease`."""
         return AsyncLease(self, ttl, timeout)
 
     async def _grant(self, ttl: float, timeout: float | None) -> int:
-        return await self._ask(leases.grant(ttl), timeout, for_lease=True)
+        return await self._request(leases.grant(ttl), timeout, for_lease=True)
 
     async def _renew(self, ids: Collection[int], timeout: float) -> Collection[int]:
         return await self._drive(leases.renew(ids), min(timeout, self._timeout))
 
     async def _revoke(self, id: int, timeout: float | None) -> bool:
-        return await self._ask(leases.revoke(id), timeout, for_lease=True)
+        return await self._request(leases.revoke(id), timeout, for_lease=True)
 
     async def _keys_of(self, id: int, timeout: float | None) -> list[bytes]:
-        return await self._ask(leases.look(id), timeout) or []
+        return await self._request(leases.keys_of(id), timeout) or []
 
     # ------------------------------------------------------------------------------------- locks
     def lock(self, name: Bytes, ttl: float = 10, timeout: float | None = None) -> AsyncLock:
-        """A lock that one of many holds, in the order in which they ask: `async with
-        client.lock("name") as lock: await client.put(key, value, fence=lock)`. After `ttl` seconds
-        without a word from its holder somebody else gets it. Waits for `timeout` seconds
-        (TimeoutError); see AsyncLock."""
+        """Return a distributed lock, for `async with`. See `Client.lock` and `AsyncLock`."""
         return AsyncLock(self, name, ttl, timeout)
 
     async def lead(self, name: Bytes, main: Callable[..., Awaitable[T]], *, ttl: float = 10) -> T:
-        """Awaits main(lock), or main(), while this process has the lead `name`, and gives what it
-        returns. When the lead is lost main is cancelled, and this asks again."""
+        """Win the leader election `name`, then await `main`. See `Engine.lead`."""
         return await lead(lambda: self.lock(name, ttl), main)
 
-    async def _place(self, prefix: bytes, key: bytes, token: int, timeout: float) -> Place:
-        seconds = min(timeout, self._timeout)
-        with contextlib.suppress(RequestError):  # a node of version 0.2 does not have the route
-            return await self._ask(leases.place(key, token), seconds, for_lease=True)
-        wanted = bounds(prefix, b"", None, None, False, "linearizable")
-        found = AsyncItems(lambda: self._ask(ranges.entries(wanted), seconds), seconds)
-        return Place(ahead_in(await found, key, token), found.revision)
+    async def _lock_position(self, prefix: bytes, key: bytes, token: int,
+                             timeout: float) -> QueuePosition:
+        return await self._read_position(partial(self._request, for_lease=True), prefix, key, token,
+                                         timeout)
 
     def _watch_key(self, key: bytes, since: int, timeout: float) -> AsyncWatch:
-        feed = Feed(key, None, None, None, since, False, self._silence)
-        return AsyncWatch(feed, lambda wanted: self._drive(wanted, AGAIN_S), timeout)
+        state = WatchState(key, None, None, None, since, False, self._silence)
+        return AsyncClientWatch(state, lambda request: self._drive(request, RETRY_DELAY_S), timeout)
 
     async def _lock_entry(self, key: bytes, timeout: float) -> Any:
         return await self._drive(kv.entry(key, "linearizable"), timeout)
@@ -226,78 +193,73 @@ class AsyncClient(Nodes):
               limit: int | None = None, reverse: bool = False,
               consistency: Consistency | None = None,
               timeout: float | None = None) -> AsyncItems[Pair]:
-        """(key, value) pairs in key order, of keys that begin with `prefix`, are not below `start`
-        and are below `end`, at most `limit`; `reverse` begins with the last one.
+        """Return the (key, value) pairs of a range, for `async for` or `await`.
 
-        `async for` gives one after the other, `await` a list: of one state of the store, the one
-        when the first is asked for. `timeout`: for the first one, and for each silence afterwards.
+        They are read at one revision, when the first is requested. See `Client.items`.
         """
-        wanted = bounds(prefix, start, end, limit, reverse, consistency)
-        return AsyncItems(lambda: self._ask(ranges.items(wanted), timeout), self._seconds(timeout))
+        return self._stream(ranges.items(bounds(prefix, start, end, limit, reverse, consistency)),
+                            timeout)
 
     def keys(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
              limit: int | None = None, reverse: bool = False,
              consistency: Consistency | None = None,
              timeout: float | None = None) -> AsyncItems[bytes]:
-        """Keys in order; see `items`."""
-        wanted = bounds(prefix, start, end, limit, reverse, consistency)
-        return AsyncItems(lambda: self._ask(ranges.keys(wanted), timeout), self._seconds(timeout))
+        """Return the keys of a range in order. See `items`."""
+        return self._stream(ranges.keys(bounds(prefix, start, end, limit, reverse, consistency)),
+                            timeout)
 
     def values(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
                limit: int | None = None, reverse: bool = False,
                consistency: Consistency | None = None,
                timeout: float | None = None) -> AsyncItems[bytes]:
-        """Values in the order of their keys; see `items`."""
-        wanted = bounds(prefix, start, end, limit, reverse, consistency)
-        return AsyncItems(lambda: self._ask(ranges.values(wanted), timeout), self._seconds(timeout))
+        """Return the values of a range in key order. See `items`."""
+        return self._stream(ranges.values(bounds(prefix, start, end, limit, reverse, consistency)),
+                            timeout)
+
+    def _stream(self, request: Request[Rows[T]], timeout: float | None) -> AsyncItems[T]:
+        return AsyncItems(lambda: self._request(request, timeout), self._seconds(timeout))
+
+    async def _read_all(self, request: Request[Rows[T]],
+                        timeout: float | None) -> tuple[list[T], int]:
+        stream = self._stream(request, timeout)
+        return await stream, stream.revision
 
     async def count(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
                     limit: int | None = None, reverse: bool = False,
                     consistency: Consistency | None = None, timeout: float | None = None) -> int:
-        """How many keys `items` of the same arguments gives."""
-        wanted = bounds(prefix, start, end, limit, reverse, consistency)
-        return await self._ask(ranges.count(wanted), timeout)
+        """Return the number of keys in a range. See `items`."""
+        selected = bounds(prefix, start, end, limit, reverse, consistency)
+        return await self._request(ranges.count(selected), timeout)
 
     async def scan(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
                    limit: int | None = None, reverse: bool = False,
                    consistency: Consistency | None = None, timeout: float | None = None) -> Page:
-        """A page of a range: Page(items, revision, next), for whoever reads a range in parts.
+        """Return one page of a range. See `Client.scan`."""
+        selected = bounds(prefix, start, end, limit, reverse, consistency, MAX_PAGE_ITEMS)
+        return await self._request(ranges.page(selected), timeout)
 
-        It has 1,000 items or `limit`, 10,000 at most, and fewer where they have more than 1 MiB.
-        `next` is the `start` of the next page or, in reverse, its `end`; None: nothing is left.
-        """
-        wanted = bounds(prefix, start, end, limit, reverse, consistency, MOST_ITEMS)
-        return await self._ask(ranges.page(wanted), timeout)
-
-    # ------------------------------------------------------------------------------------- changes
+    # ------------------------------------------------------------------------------------- watches
     def watch(self, key: Bytes | None = None, *, prefix: Bytes | None = None,
               start: Bytes | None = None, end: Bytes | None = None, since: int | None = None,
               previous: bool = False, timeout: float | None = None) -> AsyncWatch:
-        """The changes of a key, or of a range, for `async for`: see Client.watch. It begins when
-        the first event is asked for, or with `async with`."""
+        """Watch a key or a range with `async for`. See `Client.watch`.
+
+        The watch starts on entering `async with`, or else when the first event is requested.
+        """
         check_watch(key, prefix, start, end, since, timeout)
-        feed = Feed(key, prefix, start, end, since, previous, self._silence)
-        return AsyncWatch(feed, lambda wanted: self._ask(wanted, None), timeout)
+        state = WatchState(key, prefix, start, end, since, previous, self._silence)
+        return AsyncClientWatch(state, lambda request: self._request(request, None), timeout)
 
     def mirror(self, prefix: Bytes = b"", *,
                on_change: Callable[[Event], object] | None = None) -> AsyncMirror:
-        """A read-only dict of the keys that begin with `prefix`, kept up to date while its `async
-        with` lasts: see Store.mirror. While no node answers, it stays as it is."""
-        async def read() -> State:
-            wanted = bounds(prefix, b"", None, None, False, None)
-            found = await self._ask(ranges.items(wanted), None)
+        """Return a live, read-only dict of a prefix, for `async with`. See `Client.mirror`."""
+        return AsyncMirror(
+            lambda: self._read_mirror(prefix),
+            lambda since: self.watch(prefix=prefix, since=since, timeout=IDLE_CHECK_S), on_change)
 
-            async def taken() -> Rows[Pair]:
-                return found
-
-            return State(dict(await AsyncItems(taken, self._timeout)), found.revision)
-
-        return AsyncMirror(read, lambda since: self.watch(prefix=prefix, since=since,
-                                                          timeout=QUIET_S), on_change)
-
-    # ------------------------------------------------------------------------------------- life
+    # ---------------------------------------------------------------------------------- life cycle
     async def close(self) -> None:
-        """Closes the connections that nobody uses now; the others when their calls end."""
+        """Close idle connections now, and the others when their calls end."""
         self._close()
 
     async def __aenter__(self) -> Self:
@@ -307,7 +269,7 @@ class AsyncClient(Nodes):
         await self.close()
 
     def _after_fork(self) -> None:
-        """The loop of the parent watches these, also through our descriptors."""
+        """Close the inherited epoll descriptors, which the parent's loop still watches."""
         for poll in self._polls:
             poll.close()
         self._polls = set()
@@ -315,43 +277,44 @@ class AsyncClient(Nodes):
         super()._after_fork()
 
     # ------------------------------------------------------------------------------------- waiting
-    async def _ask(self, wanted: Request[T], timeout: float | None, *,
+    async def _request(self, request: Request[T], timeout: float | None, *,
                    for_lease: bool = False) -> T:
-        """Requests for leases have a queue of their own, and renewals have none."""
+        """Send a request within `max_calls`. Leases have their own quota; renewals bypass both."""
         seconds = self._seconds(timeout)
-        turns = self._turns_here()[for_lease]
-        if turns.locked():
-            seconds -= await self._turn(turns, seconds)
+        slots = self._loop_slots()[for_lease]
+        if slots.locked():
+            seconds -= await self._wait_for_slot(slots, seconds)
         else:
-            await turns.acquire()  # at once
+            await slots.acquire()  # does not suspend
         try:
-            return await self._drive(wanted, seconds)
+            return await self._drive(request, seconds)
         finally:
-            turns.release()
+            slots.release()
 
-    def _turns_here(self) -> list[asyncio.Semaphore]:
-        """A new loop, after the end of another or in a forked child, begins anew."""
+    def _loop_slots(self) -> list[asyncio.Semaphore]:
+        """Return the semaphores for the running loop, creating new ones if the loop has changed."""
         loop = asyncio.get_running_loop()
         if self._loop is not loop:
-            self._loop, self._turns = loop, [asyncio.Semaphore(self._max_calls) for _ in range(2)]
-        return self._turns
+            self._loop, self._slots = loop, [asyncio.Semaphore(self._max_calls) for _ in range(2)]
+        return self._slots
 
-    async def _turn(self, turns: asyncio.Semaphore, seconds: float) -> float:
-        """How long it took to get one."""
-        begun = time.monotonic()
+    async def _wait_for_slot(self, slots: asyncio.Semaphore, seconds: float) -> float:
+        """Wait for a free slot and return how long that took."""
+        started = time.monotonic()
         try:
-            async with asyncio.timeout(min(seconds, LONGEST_S)):
-                await turns.acquire()
+            async with asyncio.timeout(min(seconds, MAX_TIMEOUT_S)):
+                await slots.acquire()
         except TimeoutError:
             raise OverloadedError(
-                f"{self._max_calls} other calls of this client were under way for {seconds:g} s: "
-                "nothing was changed; repeat it later, or give a higher max_calls") from None
-        return time.monotonic() - begun
+                f"this client had {self._max_calls} other calls in flight for {seconds:g} s: "
+                "nothing was changed; retry later, or raise max_calls") from None
+        return time.monotonic() - started
 
-    async def _drive(self, wanted: Request[T], timeout: float) -> T:
-        poll = select.epoll()  # for the loop, one descriptor stands for all that the call waits for
+    async def _drive(self, request: Request[T], timeout: float) -> T:
+        """Run the retry loop of one request, waiting in the event loop between its steps."""
+        poll = select.epoll()  # lets the loop watch all of the request's sockets as one
         self._polls.add(poll)
-        steps = self._steps(wanted, timeout, poll)
+        steps = self._steps(request, timeout, poll)
         try:
             seconds = next(steps)
             while True:
@@ -367,126 +330,107 @@ class AsyncClient(Nodes):
 
 
 class _Reader:
-    """What the function of a transact reads: each as it is when it is asked for."""
+    """Reads for `transact`. Each read sees the latest revision."""
 
     def __init__(self, client: AsyncClient, timeout: float | None) -> None:
         self._client, self._timeout = client, timeout
 
-    async def entry(self, key: bytes) -> Seen | None:
-        found = await self._client.entry(key, timeout=self._timeout)
-        return None if found is None else Seen(key, found.value, found.mod_revision)
+    async def entry(self, key: bytes) -> KeyValue | None:
+        return await self._client._read_entry(key, self._timeout)
 
-    async def range(self, prefix: bytes, start: bytes, end: bytes) -> list[Seen]:
-        wanted = bounds(prefix, start, end, None, False, "linearizable")
-        return await AsyncItems(lambda: self._client._ask(ranges.entries(wanted), self._timeout),
-                                self._client._seconds(self._timeout))
+    async def range(self, prefix: bytes, start: bytes, end: bytes) -> list[KeyValue]:
+        return (await self._client._read_entries(prefix, start, end, self._timeout))[0]
 
 
-class AsyncItems(AsyncIterator[T], Awaitable[list[T]]):
-    """What a range has: one by one, or with `await` as a list. It has a connection from the first
-    one on, until all is read, it is closed, or nobody refers to it."""
+class AsyncItems(AsyncRangeIterator[T]):
+    """A streamed range. The request is sent when the first item is needed."""
 
-    def __init__(self, ask: Callable[[], Awaitable[Rows[T]]], timeout: float) -> None:
-        self._ask, self._timeout = ask, timeout
+    def __init__(self, send: Callable[[], Awaitable[Rows[T]]], timeout: float) -> None:
+        self._request, self._timeout = send, timeout
         self._rows: Rows[T] | None = None
 
     async def __anext__(self) -> T:
         if self._rows is None:
-            self._rows = await self._ask()
+            self._rows = await self._request()
         while not self._rows.ready():
             if not await _readable(self._rows.fileno(), self._timeout):
-                raise self._rows.broken(f"no answer for {self._timeout:g} s")
+                raise self._rows.fail(f"no response for {self._timeout:g} s")
         for item in self._rows:
             return item
         raise StopAsyncIteration
 
     def __await__(self) -> Generator[Any, None, list[T]]:
-        return self._rest().__await__()
+        return self._to_list().__await__()
 
-    async def _rest(self) -> list[T]:
+    async def _to_list(self) -> list[T]:
         return [item async for item in self]
 
     @property
     def revision(self) -> int:
-        """Of the state that it is of, once all is read."""
+        """The revision at which the range was read. Known once it is exhausted."""
         return 0 if self._rows is None else self._rows.revision
 
     async def aclose(self) -> None:
+        """End the iteration and release the connection."""
         if self._rows is not None:
             self._rows.close()
 
 
-class AsyncWatch(AsyncIterator["Event"]):
-    """The changes of keys, one revision after the other: see AsyncClient.watch. Closed by `aclose`,
-    `async with`, or when nobody refers to it; then it ends."""
+class AsyncClientWatch(BaseClientWatch, AsyncWatch):
+    """The watch that `AsyncClient.watch` returns."""
 
-    def __init__(self, feed: Feed, ask: Callable[[Request[Rest]], Awaitable[Rest]],
+    def __init__(self, state: WatchState,
+                 send: Callable[[Request[ResponseStream]], Awaitable[ResponseStream]],
                  timeout: float | None) -> None:
-        self._feed, self._ask, self._timeout = feed, ask, timeout
+        super().__init__(state, send, timeout)
         self._lock = asyncio.Lock()
 
-    @property
-    def revision(self) -> int:
-        """Everything up to here was given, and the next event asked for: `since=watch.revision`
-        goes on without a gap or a repeat, at any node."""
-        return self._feed.revision or 0
-
     async def __anext__(self) -> Event:
-        self._feed.check_process()
-        end = time.monotonic() + (float("inf") if self._timeout is None else self._timeout)
+        end = self._deadline()
         async with self._lock:
-            while not self._feed.begun() or (event := self._feed.next()) is None:
-                if self._feed.closed:
-                    raise StopAsyncIteration
-                if not await self._listen(end - time.monotonic()):
-                    raise TimeoutError("nothing that this watch is for was changed in its time; it "
-                                       "goes on with the next call")
+            if (event := await self._next_event(end)) is None:
+                raise StopAsyncIteration
             return event
 
     async def _listen(self, seconds: float = float("inf")) -> bool:
-        """Listens to a node, and returns False when the time is over. Connecting is not cut short,
-        or a watch with a short timeout would never begin."""
-        feed = self._feed
-        if feed.rest is None and feed.pause_s() > 0:
-            await asyncio.sleep(min(seconds, feed.pause_s()))
+        """Connecting ignores `seconds`, or a watch with a short timeout would never start."""
+        state = self._state
+        if state.stream is None and state.pause_s() > 0:
+            await asyncio.sleep(min(seconds, state.pause_s()))
             return seconds > 0
-        if feed.rest is None:
-            feed.begin(await self._ask(feed.request()))
-        elif await _readable(feed.rest.fileno(), max(0.0, min(seconds, feed.silent_s()))):
-            feed.read()
-        elif feed.silent_s() <= 0:
-            feed.leave()
+        if state.stream is None:
+            state.begin(await self._request(state.request()))
+        elif await _readable(state.stream.fileno(), max(0.0, min(seconds, state.silent_s()))):
+            state.read()
+        elif state.silent_s() <= 0:
+            state.disconnect()
         else:
             return seconds > 0
         return True
 
     async def aclose(self) -> None:
-        """Also for a task that waits."""
-        self._feed.closed = True
-        if self._feed.rest is not None and self._lock.locked():
-            self._feed.rest.wake()
+        self._state.closed = True
+        if self._state.stream is not None and self._lock.locked():
+            self._state.stream.wake()
         else:
-            self._feed.close()
+            self._state.close()
 
     async def __aenter__(self) -> Self:
         async with self._lock:
-            while not self._feed.begun():  # what is changed from now on is to come
+            while not self._state.has_started():  # so that no later change is missed
                 await self._listen()
         return self
 
-    async def __aexit__(self, *_: object) -> None:
-        await self.aclose()
-
 
 async def _readable(fd: int, seconds: float) -> bool:
-    """Waits until it is; False: not within that time."""
+    """Wait up to `seconds` for `fd` to become readable, and return whether it did."""
     loop = asyncio.get_running_loop()
     readable = loop.create_future()
-    timer = loop.call_later(min(seconds, TIMER_S), _tell, readable, False)
-    loop.add_reader(fd, _tell, readable, True)
+    timer = loop.call_later(min(seconds, MAX_TIMER_S), _set_result, readable, False)
+    loop.add_reader(fd, _set_result, readable, True)
     try:
-        told: bool = await readable
-        return told or _is_readable(fd)  # a timer that is due at once runs before the poll
+        ready: bool = await readable
+        return ready or _is_readable(fd)  # a timer that is already due fires before the loop polls
     finally:
         timer.cancel()
         loop.remove_reader(fd)
@@ -498,6 +442,6 @@ def _is_readable(fd: int) -> bool:
     return bool(poll.poll(0))
 
 
-def _tell(waiting: asyncio.Future[bool], what: bool) -> None:
+def _set_result(waiting: asyncio.Future[bool], what: bool) -> None:
     if not waiting.done():
         waiting.set_result(what)

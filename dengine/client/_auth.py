@@ -1,7 +1,6 @@
-"""Who a client is to the nodes, and which nodes it trusts: token, authority, certificate.
+"""A client's credentials: access token, trusted CA and client certificate.
 
-Decides where each of them comes from: the caller, a file, the environment. How a token is checked,
-the nodes know. TLS is loaded only where it is used.
+They come from arguments, files or the environment. The ssl module is imported only for https.
 """
 from __future__ import annotations
 
@@ -18,7 +17,7 @@ if TYPE_CHECKING:
     import ssl
     from socket import socket
 
-    from dengine.client._tls import Secure
+    from dengine.client._tls import TlsSocket
 
 File = str | os.PathLike[str]
 TOKEN, TOKEN_FILE = "DENGINE_ACCESS_TOKEN", "DENGINE_TOKEN_FILE"
@@ -26,95 +25,95 @@ TOKEN, TOKEN_FILE = "DENGINE_ACCESS_TOKEN", "DENGINE_TOKEN_FILE"
 CA, CERTIFICATE, KEY = "DENGINE_CA", "DENGINE_CERTIFICATE", "DENGINE_KEY"
 
 
-class Login(NamedTuple):
-    """Files are read again when they change."""
+class Credentials(NamedTuple):
+    """The credentials of one client. Files are read again when they change."""
 
     token: str = ""
     token_file: str = ""
-    ca: str = ""  # a file, or a folder; "": the authorities that this machine trusts
-    certificate: str = ""  # a file, which may have the key too
+    ca: str = ""  # a file or directory; empty for the system's trusted CAs
+    certificate: str = ""  # a file, which may also contain the key
     key: str = ""
 
     @property
     def header(self) -> str:
-        """With its line end."""
+        """The Authorization header, including its CRLF, or an empty string."""
         token = self.token
         if self.token_file:
-            with suppress(ConfigError):  # it is being written: the nodes say what is wrong
-                token = read_token(self.token_file, changed(self.token_file))
+            with suppress(ConfigError):  # probably being rewritten; keep the initial token
+                token = read_token(self.token_file, mtime(self.token_file))
         return f"Authorization: Bearer {token}\r\n" if token else ""
 
-    def secure(self, host: str) -> Callable[[socket], Secure]:
-        """What makes a connection to that host one with TLS. Raises ConfigError."""
-        from dengine.client._tls import Secure
+    def secure(self, host: str) -> Callable[[socket], TlsSocket]:
+        """Return a function that wraps a socket to `host` in TLS. Raises ConfigError."""
+        from dengine.client._tls import TlsSocket
 
-        known = [context_of(self, *self.stamps())]
+        known = [context_of(self, *self.mtimes())]
 
-        def secured(sock: socket) -> Secure:
-            with suppress(ConfigError):  # of files that are being written
-                known[0] = context_of(self, *self.stamps())
-            return Secure(sock, known[0], host)
+        def secured(sock: socket) -> TlsSocket:
+            with suppress(ConfigError):  # the files may be being rewritten; keep the last context
+                known[0] = context_of(self, *self.mtimes())
+            return TlsSocket(sock, known[0], host)
 
         return secured
 
-    def stamps(self) -> Iterator[int]:
-        return (changed(file) for file in (self.ca, self.certificate, self.key))
+    def mtimes(self) -> Iterator[int]:
+        return (mtime(file) for file in (self.ca, self.certificate, self.key))
 
     def context(self) -> ssl.SSLContext:
-        """Raises ConfigError for a file that is none."""
+        """Build an SSL context. Raise ConfigError for an unreadable or invalid file."""
         import ssl
 
-        folder = os.path.isdir(self.ca)
-        ca = "" if folder else self.ca
-        with loading("authority", ca):
+        is_directory = os.path.isdir(self.ca)
+        ca = "" if is_directory else self.ca
+        with loading("CA certificate", ca):
             context = ssl.create_default_context(cafile=ca or None,
-                                                 capath=self.ca if folder else None)
+                                                 capath=self.ca if is_directory else None)
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # an intermediate needs no root
         if self.certificate:
-            with loading("certificate, or not with its key", self.certificate, self.key):
+            with loading("certificate with a matching key", self.certificate, self.key):
                 context.load_cert_chain(self.certificate, self.key or None,
                                         password=None if os.isatty(0) else self.no_password)
         return context
 
     def no_password(self) -> str:
         raise ConfigError(f"{self.key or self.certificate}: the key has a password, and there is no"
-                          " terminal to ask for it: nothing was asked; use an unencrypted key")
+                          " terminal to prompt for it; use an unencrypted key")
 
 
 @contextmanager
 def loading(what: str, *files: str) -> Iterator[None]:
-    """Around a call of OpenSSL, whose errors name no file. Raises ConfigError."""
+    """Turn OpenSSL's errors, which do not name the file, into a ConfigError that does."""
     named = [file for file in files if file]
     try:
         yield
-    except OSError as error:  # SSLError is one
+    except OSError as error:  # includes SSLError
         for file in named:
             try:
                 Path(file).open("rb").close()
             except OSError as unreadable:
-                raise ConfigError(f"{file}: {unreadable.strerror}: nothing was asked; name a PEM "
-                                  "file that this user may read") from None
+                raise ConfigError(f"{file}: {unreadable.strerror}; specify a PEM file that this "
+                                  "user can read") from None
         why = str(getattr(error, "reason", None) or error).replace("_", " ").lower()
-        raise ConfigError(f"{', '.join(named)}: no {what} ({why}): nothing was asked; name PEM "
+        raise ConfigError(f"{', '.join(named)}: found no {what} ({why}); specify PEM "
                           "files") from None
 
 
 @lru_cache(32)
-def context_of(login: Login, *_: int) -> ssl.SSLContext:
-    """One for all nodes: to read the authorities of a machine takes 10 ms."""
-    return login.context()
+def context_of(credentials: Credentials, *_: int) -> ssl.SSLContext:
+    """Return a cached SSL context, because loading the system's CAs takes 10 ms."""
+    return credentials.context()
 
 
-def changed(file: str) -> int:
-    """When it was, 0: there is none."""
+def mtime(file: str) -> int:
+    """Return a file's modification time, or 0 if it does not exist."""
     with suppress(OSError):
         return os.stat(file).st_mtime_ns
     return 0
 
 
-def login(token: File | None = None, ca: File | None = None,
-          certificate: File | tuple[File, File] | None = None) -> Login:
-    """`token`: the token itself, or a Path to the file that has it. Raises ConfigError."""
+def load_credentials(token: File | None = None, ca: File | None = None,
+                     certificate: File | tuple[File, File] | None = None) -> Credentials:
+    """Combine the arguments with the environment. `token` is a token or a Path to its file."""
     own, key = certificate if isinstance(certificate, tuple) else (certificate, None)
     if token is None:
         token = os.environ.get(TOKEN, "").strip() or None
@@ -123,25 +122,24 @@ def login(token: File | None = None, ca: File | None = None,
     if certificate is None:
         own, key = os.environ.get(CERTIFICATE, ""), os.environ.get(KEY, "")
     file = os.fspath(token) if isinstance(token, os.PathLike) else ""
-    text = read_token(file, changed(file)) if file else cleaned(str(token or ""))
-    return Login(text, file, os.fspath(os.environ.get(CA, "") if ca is None else ca),
+    text = read_token(file, mtime(file)) if file else clean_token(str(token or ""))
+    return Credentials(text, file, os.fspath(os.environ.get(CA, "") if ca is None else ca),
                  os.fspath(own or ""), os.fspath(key or ""))
 
 
 @lru_cache(32)
 def read_token(file: str, _: int) -> str:
-    """Raises ConfigError."""
+    """Read a token file, or raise ConfigError. The modification time is part of the cache key."""
     try:
-        return cleaned(Path(file).read_text(encoding="utf-8-sig"))
+        return clean_token(Path(file).read_text(encoding="utf-8-sig"))
     except (OSError, ValueError) as error:
-        raise ConfigError(f"{file}: no token is read there, "
-                          f"{getattr(error, 'strerror', None) or 'it is no text'}: nothing was "
-                          "asked; name the file that has it") from None
+        raise ConfigError(f"{file}: cannot read the token: "
+                          f"{getattr(error, 'strerror', None) or 'not a text file'}") from None
 
 
-def cleaned(token: str) -> str:
+def clean_token(token: str) -> str:
     token = token.strip().removeprefix("Bearer ").strip()
     if not token.isascii() or any(c.isspace() or not c.isprintable() for c in token):
-        raise ConfigError("the token has spaces or letters that no token has: nothing was asked; "
-                          "copy it again, as one word")
+        raise ConfigError("the token contains whitespace or invalid characters; copy it again, as "
+                          "one word")
     return token

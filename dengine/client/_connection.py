@@ -1,7 +1,7 @@
-"""One HTTP request on one connection, which never waits: whoever asks polls, over several at once.
+"""A non-blocking HTTP/1.1 connection that carries one request at a time. The caller polls it.
 
-Decides when a request has been sent whole, when its answer is complete, and whether the connection
-can be used again. Knows nothing of keys, values or nodes. httptools parses.
+It tracks whether the request was sent in full, which decides whether a write may have been applied,
+and whether the connection can be reused. Responses are parsed by httptools.
 """
 from __future__ import annotations
 
@@ -19,22 +19,22 @@ from dengine._system import stdio
 from dengine.errors import ForkedError
 
 if TYPE_CHECKING:
-    from dengine.client._tls import Secure
+    from dengine.client._tls import TlsSocket
 
-PIECE = 1 << 16  # bytes read at once
-KEEP_S = 10.0  # a connection that was idle for longer is not used again: nodes close it after 15 s
-# What was sent and never arrived is given up by the kernel after this time, also where it was asked
-# to close the connection, or where this process was stopped.
+CHUNK_BYTES = 1 << 16  # bytes per read
+MAX_IDLE_S = 10.0  # maximum idle time before reuse; nodes close connections after 15 s
+# The kernel stops retransmitting unacknowledged data after this time, even if the socket was closed
+# or this process is paused.
 UNACKNOWLEDGED_MS = 10_000
-RAFT = b"not a dengine peer"  # what a node says to HTTP on the port where it expects other nodes
+RAFT = b"not a dengine peer"  # a node's reply to HTTP on its Raft port
 
-# What decoding a response raises if it has not the form that a node sends.
+# The exceptions that decoding a malformed response can raise.
 MALFORMED = (ValueError, TypeError, LookupError, AttributeError, ArithmeticError, RecursionError,
              StopIteration, AssertionError)
 
 
-class Lost(Exception):
-    """There is no answer. `sent`: all of the request was, so that it may have been obeyed."""
+class TransportError(Exception):
+    """No response arrived. If `sent`, the whole request went out and may have been applied."""
 
     def __init__(self, why: str, *, sent: bool = False) -> None:
         super().__init__(why)
@@ -42,44 +42,46 @@ class Lost(Exception):
 
 
 class WrongPort(Exception):
-    """A node listens there, but for other nodes: nothing was changed."""
+    """The address is a node's Raft port. Nothing was changed."""
 
 
-class Answer(NamedTuple):
+class Response(NamedTuple):
     status: int
-    headers: dict[bytes, str]  # names in small letters
+    headers: dict[bytes, str]  # names in lower case
     body: bytes
-    rest: Rest | None = None  # of a result that is streamed: its body
+    stream: ResponseStream | None = None  # the body of a streamed response
 
 
-class Copies:
-    """How often one request was begun to be sent. Those of a write are sent within `repeat_s` after
-    the first, or not at all: who gets one later may take it for a new write."""
+class Attempts:
+    """Counts the attempts to send one request, and limits the retries of a write to a time window.
+
+    A node that receives a retry after the window might treat it as a new write.
+    """
 
     count = 0
-    latest = float("inf")  # as time.monotonic()
+    latest = float("inf")  # end of the window, in time.monotonic()
 
-    def __init__(self, repeat_s: float | None) -> None:
-        self.repeat_s = repeat_s
+    def __init__(self, window_s: float | None) -> None:
+        self.window_s = window_s
 
     def begin(self, now: float) -> None:
         self.count += 1
-        if self.count == 1 and self.repeat_s is not None:
-            self.latest = now + self.repeat_s
+        if self.count == 1 and self.window_s is not None:
+            self.latest = now + self.window_s
 
 
 class Connection:
-    """A socket to one address, and the request that is under way on it."""
+    """A socket to one address, and the request in flight on it."""
 
     request: bytes
-    copies: Copies
+    attempts: Attempts
     parser: httptools.HttpResponseParser
 
-    sock: socket.socket | Secure
+    sock: socket.socket | TlsSocket
 
     def __init__(self, family: int, address: tuple[Any, ...], idle: list[Connection],
-                 secure: Callable[[socket.socket], Secure] | None = None) -> None:
-        """Raises Lost. `idle`: where it goes when it has nothing to do; `secure` adds TLS."""
+                 secure: Callable[[socket.socket], TlsSocket] | None = None) -> None:
+        """Start connecting, or raise TransportError. `idle` is its pool, and `secure` adds TLS."""
         self.idle = idle
         self.process = os.getpid()
         self.used = time.monotonic()
@@ -87,7 +89,7 @@ class Connection:
             stdio.hold()
             sock = self.sock = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
         except OSError as error:  # no IPv6 here, or too many open files
-            raise Lost(error.strerror or str(error)) from None
+            raise TransportError(error.strerror or str(error)) from None
         try:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             with suppress(OSError):  # not every kernel has it
@@ -99,233 +101,240 @@ class Connection:
             pass
         except OSError as error:
             self.sock.close()
-            raise Lost(error.strerror or str(error)) from None
+            raise TransportError(error.strerror or str(error)) from None
 
-    def old(self) -> bool:
-        """The other side closes it soon, or has done so."""
-        return time.monotonic() - self.used > KEEP_S
+    def is_expired(self) -> bool:
+        """Return whether it has been idle for so long that the server may close it."""
+        return time.monotonic() - self.used > MAX_IDLE_S
 
-    def usable(self) -> bool:
-        """It is not old, and the other side has not taken leave of it."""
-        if self.old():
+    def is_usable(self) -> bool:
+        """Return whether it can be reused: not expired, and not closed by the server."""
+        if self.is_expired():
             return False
         waiting = select.poll()
         waiting.register(self.sock, select.POLLIN)
         return not waiting.poll(0)
 
-    def ask(self, request: bytes, copies: Copies, *, streamed: bool = False) -> None:
-        """`streamed`: a result is an answer as soon as its head is there; `part` has the rest."""
-        self.request, self.copies, self.streamed = request, copies, streamed
+    def start(self, request: bytes, attempts: Attempts, *, streamed: bool = False) -> None:
+        """Begin a request. If `streamed`, a successful response is returned after its headers."""
+        self.request, self.attempts, self.streamed = request, attempts, streamed
         self.sent = 0
-        self.begun = self.moved = time.monotonic()  # the latter: when bytes last went either way
+        self.started = self.last_activity = time.monotonic()
         self.parser = httptools.HttpResponseParser(self)
         self.headers: dict[bytes, str] = {}
         self.body: list[bytes] = []
-        self.headed = self.complete = self.lasting = False
+        self.has_headers = self.complete = self.keep_alive = False
 
     @property
-    def whole(self) -> bool:
-        """All of the request was sent."""
+    def fully_sent(self) -> bool:
+        """Whether the whole request has been sent."""
         return self.sent == len(self.request)
 
     @property
     def waits_to_send(self) -> bool:
-        """For its socket to take more, too; else only for what the other side says."""
-        return not (self.whole or getattr(self.sock, "reads", False))
+        """Whether to poll for writability as well as readability."""
+        return not (self.fully_sent or getattr(self.sock, "reads", False))
 
-    def go_on(self) -> Answer | None:
-        """As far as it gets now; the answer once it is complete. Raises Lost and WrongPort."""
+    def advance(self) -> Response | None:
+        """Send and receive what is possible now, and return the response once it is complete.
+
+        Raises TransportError or WrongPort.
+        """
         broken = None
-        if not self.whole:
+        if not self.fully_sent:
             try:
                 self.send()
-            except BlockingIOError:  # it is not yet connected, or has taken as much as it can
+            except BlockingIOError:  # still connecting, or the send buffer is full
                 pass
             except OSError as error:
                 if not self.sent or getattr(error, "unread", False):
-                    raise self.lost(error.strerror, error) from None
-                broken = error  # perhaps it was refused before all was sent
-            if self.whole or not self.sent:
-                return None  # an answer takes its time
+                    raise self.transport_error(error.strerror, error) from None
+                broken = error  # the server may have responded early and closed
+            if self.fully_sent or not self.sent:
+                return None  # too early for a response
         self.receive(broken)
-        if not (self.complete or self.flows):
+        if not (self.complete or self.is_streaming):
             return None
         coding = self.headers.get(b"content-encoding", "identity").strip().lower()
         if coding not in ("identity", ""):
-            raise self.lost(f"a proxy has compressed the response ({coding}): turn that off")
-        return Answer(self.parser.get_status_code(), self.headers,
-                      b"" if self.flows else self.taken())
+            raise self.transport_error(
+                f"a proxy compressed the response ({coding}); disable its compression")
+        return Response(self.parser.get_status_code(), self.headers,
+                      b"" if self.is_streaming else self.take_body())
 
     @property
-    def flows(self) -> bool:
-        """The body that comes is a result, which is streamed."""
-        return self.streamed and self.headed and self.parser.get_status_code() < 300
+    def is_streaming(self) -> bool:
+        """Whether the response is successful and its body is being streamed."""
+        return self.streamed and self.has_headers and self.parser.get_status_code() < 300
 
-    def part(self) -> bytes | None:
-        """What came of the body since; at most PIECE is read, so that the sender waits for whoever
-        is slow. None: nothing yet; b"" at its end. Raises Lost."""
-        part = self.taken()
+    def read_chunk(self) -> bytes | None:
+        """Return the next chunk of the body: None if there is none yet, b"" at the end.
+
+        Reads are bounded, so a slow consumer applies backpressure. Raises TransportError.
+        """
+        part = self.take_body()
         while not part and not self.complete:
             if not self.read(None):
                 return None
-            part = self.taken()
+            part = self.take_body()
         return part
 
-    def taken(self) -> bytes:
+    def take_body(self) -> bytes:
         body, self.body = self.body, []
         return b"".join(body)
 
     def send(self) -> None:
         now = time.monotonic()
-        if now > self.copies.latest and (not self.sent or self.copies.count > 1):
-            raise Lost("it could not be sent in time: a copy was sent before")
+        if now > self.attempts.latest and (not self.sent or self.attempts.count > 1):
+            raise TransportError("the retry could not be sent in time")
         count = self.sock.send(memoryview(self.request)[self.sent:])
         if not self.sent:
-            self.copies.begin(now)
+            self.attempts.begin(now)
         self.sent += count
-        self.moved = now
+        self.last_activity = now
 
     def receive(self, broken: OSError | None) -> None:
-        while not (self.complete or self.flows) and self.read(broken):
+        while not (self.complete or self.is_streaming) and self.read(broken):
             pass
 
     def read(self, broken: OSError | None) -> bool:
-        """A piece, if one is there."""
+        """Read and parse one chunk. Return False if nothing is available."""
         try:
-            data = self.sock.recv(PIECE)
+            data = self.sock.recv(CHUNK_BYTES)
         except BlockingIOError:
             if broken is not None:
-                raise self.lost(broken.strerror) from None
+                raise self.transport_error(broken.strerror) from None
             return False
         except OSError as error:
-            raise self.lost(error.strerror, error) from None
-        self.moved = time.monotonic()
+            raise self.transport_error(error.strerror, error) from None
+        self.last_activity = time.monotonic()
         if not data:
-            if not self.headed or {b"content-length", b"transfer-encoding"} & {*self.headers}:
-                raise self.lost(broken.strerror if broken else "it closed the connection "
-                                + ("within its answer" if self.headed else "without an answer"))
-            self.complete = True  # its end is that of the connection
+            if not self.has_headers or {b"content-length", b"transfer-encoding"} & {*self.headers}:
+                when = "mid-response" if self.has_headers else "without a response"
+                raise self.transport_error(
+                    broken.strerror if broken else f"the server closed the connection {when}")
+            self.complete = True  # the body ends with the connection
             return True
         try:
             self.parser.feed_data(data)
         except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
             if isinstance(error, httptools.HttpParserCallbackError) and error.__context__:
-                raise error.__context__ from None  # of a signal handler, such as Ctrl-C
+                raise error.__context__ from None  # raised by a signal handler, as on Ctrl-C
             if RAFT in data:
                 raise WrongPort from None
-            raise self.lost("what it answers is not HTTP") from None
+            raise self.transport_error("the response is not HTTP") from None
         return True
 
-    def lost(self, why: str | None, error: OSError | None = None) -> Lost:
-        return Lost(why or "the connection broke",
-                    sent=self.whole and not getattr(error, "unread", False))
+    def transport_error(self, why: str | None, error: OSError | None = None) -> TransportError:
+        return TransportError(why or "connection lost",
+                    sent=self.fully_sent and not getattr(error, "unread", False))
 
-    # ------------------------------------------------------------------------- what httptools calls
+    # -------------------------------------------------------------------------- httptools callbacks
     def on_header(self, name: bytes, value: bytes) -> None:
         self.headers[name.lower()] = value.decode("latin-1")
 
     def on_headers_complete(self) -> None:
-        self.headed = self.parser.get_status_code() >= 200
+        self.has_headers = self.parser.get_status_code() >= 200
 
     def on_body(self, part: bytes) -> None:
         self.body.append(part)
 
     def on_message_complete(self) -> None:
-        self.complete, self.lasting = self.headed, self.parser.should_keep_alive()
-        if not self.headed:  # 103, say: the answer is still to come
+        self.complete, self.keep_alive = self.has_headers, self.parser.should_keep_alive()
+        if not self.has_headers:  # a 1xx response; the final one follows
             self.headers.clear()
 
-    # --------------------------------------------------------------------------------- afterwards
+    # ------------------------------------------------------------------------------------ cleanup
     def release(self, idle: list[Connection]) -> None:
-        """Keeps it for the next request, if that is possible and nobody closed all meanwhile."""
-        lasting = self.idle is idle and self.whole and self.lasting
-        self.forget()
-        if lasting:
+        """Return it to the pool, unless it is not reusable or the pool was closed meanwhile."""
+        keep_alive = self.idle is idle and self.fully_sent and self.keep_alive
+        self.clear()
+        if keep_alive:
             self.used = time.monotonic()
             idle.append(self)
         else:
             self.sock.close()
 
-    def give_up(self) -> None:
-        """What has not yet arrived never will: the kernel forgets it, and resets the connection."""
-        if self.process == os.getpid():  # else the parent still uses the socket
+    def abort(self) -> None:
+        """Reset the connection, so that the kernel discards whatever it has not delivered."""
+        if self.process == os.getpid():  # after a fork, the parent still uses the socket
             with suppress(OSError):
                 self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
         self.sock.close()
-        self.forget()
+        self.clear()
 
-    def forget(self) -> None:
-        """What may be large. The parser refers to this object, which would live on with it."""
+    def clear(self) -> None:
+        """Drop the buffers, and the parser, which forms a reference cycle with this object."""
         self.request = b""
         self.body = []
         self.__dict__.pop("parser", None)
 
 
-class Owner(Protocol):
-    """Of connections that have nothing to do."""
+class Pool(Protocol):
+    """The pool that a connection belongs to."""
 
-    failed: float  # when it last did not answer as it should
+    failed: float  # time of its last failure
 
     def release(self, connection: Connection) -> None: ...
-    def give_up(self, connection: Connection) -> None: ...
+    def abort(self, connection: Connection) -> None: ...
 
 
-class Rest:
-    """The body of an answer that is read by and by, from a connection that nobody else uses
-    meanwhile. One that is forgotten gives its connection up."""
+class ResponseStream:
+    """A streamed response body. It owns its connection, and aborts it if garbage collected."""
 
-    def __init__(self, owner: Owner, connection: Connection) -> None:
-        self.owner = owner
+    def __init__(self, pool: Pool, connection: Connection) -> None:
+        self.pool = pool
         self.connection: Connection | None = connection
 
-    def part(self) -> bytes | None:
-        """None: nothing is there yet; b"": that was all. Raises Lost."""
+    def read_chunk(self) -> bytes | None:
+        """Return the next chunk: None if there is none yet, b"" at the end."""
         if self.connection is None:
             return b""
         if self.connection.process != os.getpid():
-            raise ForkedError("this response is read by the parent of this process: ask again here")
-        part = self.connection.part()
+            raise ForkedError("this response belongs to the parent process; repeat the request")
+        part = self.connection.read_chunk()
         if part == b"":
-            self.owner.release(self.connection)
+            self.pool.release(self.connection)
             self.connection = None
         return part
 
     def fileno(self) -> int:
-        """To wait for more; -1 after the end."""
+        """Return the descriptor to poll, or -1 after the end."""
         return -1 if self.connection is None else self.connection.sock.fileno()
 
     def wake(self) -> None:
-        """Lets another thread that waits for more see that there is none."""
+        """Shut the socket down to wake another thread that is waiting on it."""
         if self.connection is not None:
             self.connection.sock.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
         connection, self.connection = self.connection, None
         if connection is not None:
-            self.owner.give_up(connection)
+            self.pool.abort(connection)
 
     def __del__(self) -> None:
         self.close()
 
 
 class Lookup:
-    """The addresses of a name. A thread of its own asks for them: a name server that is silent
-    holds up nobody who has a time-out. Its `fileno` is readable, for all who wait, once it is done.
+    """Resolves a host name in a thread, so that a slow DNS server cannot outlast a timeout.
+
+    `fileno` becomes readable, for all waiters, when the lookup is done.
     """
 
-    found: list[tuple[int, tuple[Any, ...]]] | str = "its name was not looked up"
+    found: list[tuple[int, tuple[Any, ...]]] | str = "the host name was not resolved"
     done = -1
 
     def __init__(self, host: str, port: int) -> None:
-        """Raises Lost."""
+        """Start the lookup, or raise TransportError."""
         import threading
 
         self.host, self.port = host, port
         try:
             self.done = os.eventfd(0, os.EFD_CLOEXEC)
-            threading.Thread(target=self.look_up, name="dengine-name", daemon=True).start()
+            threading.Thread(target=self.resolve, name="dengine-name", daemon=True).start()
         except (OSError, RuntimeError) as error:  # too many files or threads
-            raise Lost(f"the name {host} was not looked up: {reason(error)}") from None
+            raise TransportError(f"cannot start resolving {host}: {reason(error)}") from None
 
     def __del__(self) -> None:
         if self.done >= 0:
@@ -334,17 +343,17 @@ class Lookup:
     def fileno(self) -> int:
         return self.done
 
-    def look_up(self) -> None:
+    def resolve(self) -> None:
         try:
             self.found = addresses_of(self.host, self.port)
         except (OSError, UnicodeError) as error:
-            self.found = f"the name {self.host} has no address: {reason(error)}"
+            self.found = f"cannot resolve {self.host}: {reason(error)}"
         os.eventfd_write(self.done, 1)
 
 
 def addresses_of(host: str, port: int, flags: int = 0) -> list[tuple[int, tuple[Any, ...]]]:
-    """Family and address of each."""
-    name = host.encode()  # as text, Python would load its tables of all alphabets for it
+    """Return the (family, address) pairs of a host, without duplicates."""
+    name = host.encode()  # passing a str would import the idna codec
     found = socket.getaddrinfo(name, port, type=socket.SOCK_STREAM, flags=flags)
     return list(dict.fromkeys((int(family), address) for family, _, _, _, address in found))
 

@@ -1,10 +1,13 @@
-"""One request to a cluster, until there is a final answer or its time is over.
+"""Retries and failover. Every request of Client and AsyncClient is retried here, in `RetryLoop`.
 
-Decides who is asked next, and when: at once where one refuses, after a moment where one is silent,
-which goes on being waited for. Which answers are final stands in the table of outcomes. All copies
-of a write have the same Idempotency-Key, under which the nodes apply it once; they know it for
-55 s, so no copy is sent later than REPEAT_S after the first.
-How one waits for them is left to who drives the call: a thread, or a task of asyncio.
+- If a node fails or rejects the request with a retryable outcome, the next node is tried at once.
+  The table in _model/outcomes.py says which outcomes are retryable.
+- If a node is slow to respond, the next one is tried as well, and the first final response wins.
+- When all nodes have failed, a new round starts after an exponential backoff, until the timeout.
+- All attempts of a write carry the same Idempotency-Key, so it is applied at most once. Nodes
+  remember the key for 55 s, and no retry is sent later than RETRY_WINDOW_S after the first attempt.
+
+The loop never blocks. It is a generator that a thread or an asyncio task drives.
 """
 from __future__ import annotations
 
@@ -14,220 +17,232 @@ from collections.abc import Generator, Sequence
 from typing import Generic, TypeVar
 
 from dengine import errors
-from dengine._model.outcomes import OUTCOMES, Data, Meaning, Then
+from dengine._model.outcomes import OUTCOMES, Action, Data, OutcomeSpec
 from dengine.client._commands.kv import Request
 from dengine.client._connection import (
     MALFORMED,
-    Answer,
+    Attempts,
     Connection,
-    Copies,
     Lookup,
-    Lost,
-    Rest,
+    Response,
+    ResponseStream,
+    TransportError,
     WrongPort,
 )
-from dengine.client._endpoint import Endpoint, Place
-from dengine.client._response import HTTP_PORT, error_of, refusal_in
+from dengine.client._endpoint import Address, Endpoint
+from dengine.client._response import HTTP_PORT, error_of, parse_error
 
-REPEAT_S = 10.0
-# Who says nothing for so long may be dead: another is asked as well. Short enough that within the
-# default time-out all of them can still say that there is no leader, which they do after 5 s.
-PATIENCE_S = 0.4
-SLOW = 4.0  # so many times the usual wait is no silence: a busy cluster gets no copies
-AGAIN_S = 0.05  # from the last refusal of all to the next round; each time twice as long
-AGAIN_MOST_S = 1.0
-LONGEST_S = 1e9  # a time-out; one that is infinite is as long
-ENDLESS_ASK_S = 30.0  # with that one: then who is not there, or refuses, is not asked again
+RETRY_WINDOW_S = 10.0
+# A node that is silent for this long may be down, so another is tried in parallel. Short enough for
+# every node to report a missing leader, which takes 5 s, within the default timeout.
+HEDGE_DELAY_S = 0.4
+HEDGE_LATENCY_FACTOR = 4.0  # wait at least this many average latencies, to spare a busy cluster
+FIRST_BACKOFF_S = 0.05  # first backoff between rounds; doubles each time
+MAX_BACKOFF_S = 1.0
+MAX_TIMEOUT_S = 1e9  # an infinite timeout is capped to this
+UNLIMITED_RETRY_S = 30.0  # with an infinite timeout, no new attempt starts after this
 
 T = TypeVar("T")
-Events = Sequence[tuple[int, int]]  # descriptors that are ready, as a poll names them
-Steps = Generator[float, Events, T]  # yields for how many seconds to wait, is sent what is ready
+Events = Sequence[tuple[int, int]]  # ready descriptors, as returned by poll
+Steps = Generator[float, Events, T]  # yields the seconds to wait, receives the ready descriptors
 
 
-class Usual:
-    """How long an answer takes, as all calls of a client see it."""
+class Latency:
+    """The moving average of one client's response times."""
 
     seconds = 0.0
 
-    def took(self, seconds: float) -> None:
+    def record(self, seconds: float) -> None:
         self.seconds += (seconds - self.seconds) / 8
 
 
-class Call(Generic[T]):
-    """A request and all who were asked. `poll` watches their connections: whoever drives the call
-    waits for it between two steps."""
+class RetryLoop(Generic[T]):
+    """Sends one request to the nodes until it gets a final response or times out.
 
-    def __init__(self, endpoints: Sequence[Endpoint], timeout: float, usual: Usual,
+    Its connections are registered with `poll`, on which the driver waits between steps.
+    """
+
+    def __init__(self, endpoints: Sequence[Endpoint], timeout: float, latency: Latency,
                  request: Request[T], poll: select.poll | select.epoll) -> None:
-        self.endpoints, self.timeout, self.usual = endpoints, timeout, usual
+        self.endpoints, self.timeout, self.latency = endpoints, timeout, latency
         self.request, self.write, self.poll = request, request.write, poll
-        self.copies = Copies(REPEAT_S if self.write else None)
-        self.next = time.monotonic()  # when somebody else may be asked
-        self.end = self.next + min(timeout, LONGEST_S)
-        self.last = self.end if timeout < LONGEST_S else self.next + ENDLESS_ASK_S
-        self.pause = AGAIN_S
-        self.todo: list[Place | Endpoint] = []  # who is still to be asked in this round
-        self.open: dict[int, tuple[Place, Connection]] = {}
+        self.attempts = Attempts(RETRY_WINDOW_S if self.write else None)
+        self.next_at = time.monotonic()  # when the next attempt may start
+        self.deadline = self.next_at + min(timeout, MAX_TIMEOUT_S)
+        self.last_attempt_at = (self.deadline if timeout < MAX_TIMEOUT_S
+                                else self.next_at + UNLIMITED_RETRY_S)
+        self.backoff = FIRST_BACKOFF_S
+        self.pending: list[Address | Endpoint] = []  # not yet tried in this round
+        self.in_flight: dict[int, tuple[Address, Connection]] = {}
         self.lookups: dict[int, tuple[Endpoint, Lookup]] = {}
-        self.resting: dict[Place | Endpoint, float] = {}  # until when, by its Retry-After
-        self.reasons: dict[Place | Endpoint, str] = {}
-        self.refusal: errors.Error | None = None
-        self.unknown = False  # whether a copy may have been applied
-        # What it comes to where no node took it; one may say it more exactly.
+        self.retry_after: dict[Address | Endpoint, float] = {}  # earliest time to try each again
+        self.reasons: dict[Address | Endpoint, str] = {}
+        self.rejection: errors.Error | None = None
+        self.unknown = False  # an attempt may have been applied
+        # Reported if no node accepts the request. A response may replace it with a specific one.
         self.outcome = OUTCOMES["PROPOSED_NOTHING" if self.write else "NO_LEADER"]
-        self.answered: tuple[Endpoint, int] | None = None  # who answered last, with which status
-        self.no_s = 0.0  # the longest that one took to say that it proposed nothing
+        self.responded: tuple[Endpoint, int] | None = None  # last endpoint and its status
+        self.rejection_s = 0.0  # the longest that a node took to reject the request
 
     def steps(self) -> Steps[T]:
-        """Ends with what the caller gets, or an error of dengine. To close it before gives the
-        request up."""
+        """Run the loop and return the decoded result. Closing the generator aborts the request."""
         try:
-            while (now := time.monotonic()) < self.end:
-                more = self.may_ask(now)
-                answer = None
-                if more and now >= self.next:
-                    answer = self.ask_next(now)
-                elif more or self.open or self.lookups:
-                    answer = self.hear((yield (min(self.next, self.end) if more else self.end)
-                                        - now))
+            while (now := time.monotonic()) < self.deadline:
+                more = self.can_attempt(now)
+                response = None
+                if more and now >= self.next_at:
+                    response = self.start_attempt(now)
+                elif more or self.in_flight or self.lookups:
+                    until = min(self.next_at, self.deadline) if more else self.deadline
+                    response = self.on_ready((yield until - now))
                 else:
                     break
-                if answer is not None:
-                    return self.result(answer)
+                if response is not None:
+                    return self.result(response)
             raise self.failure()
         except errors.RequestError as error:
-            raise self.request.refused(error) from None
+            raise self.request.explain(error) from None
         finally:
-            for place, connection in self.open.values():
-                place.give_up(connection)
+            for address, connection in self.in_flight.values():
+                address.abort(connection)
 
-    def may_ask(self, now: float) -> bool:
-        """Somebody else, now or after a pause. No more than a majority at once: one of them lives
-        if the cluster does."""
-        count = sum(max(1, len(endpoint.places)) for endpoint in self.endpoints)
-        if self.refusal or now > self.last or len(self.open) + len(self.lookups) > count // 2:
+    def can_attempt(self, now: float) -> bool:
+        """Return whether another attempt may start, now or after a backoff.
+
+        At most a majority of the nodes is tried at once: if the cluster is up, so is one of them.
+        """
+        count = sum(max(1, len(endpoint.addresses)) for endpoint in self.endpoints)
+        if (self.rejection or now > self.last_attempt_at
+                or len(self.in_flight) + len(self.lookups) > count // 2):
             return False
-        if not self.write or self.copies.count == 0:
+        if not self.write or self.attempts.count == 0:
             return True
-        # If nothing is changed so far, then nobody is asked whose answer would come too late.
-        return now < self.copies.latest and (self.unknown or self.end - now > self.no_s)
+        # While the write is known to have failed, avoid an attempt that would time out as unknown.
+        return now < self.attempts.latest and (
+            self.unknown or self.deadline - now > self.rejection_s)
 
-    # ------------------------------------------------------------------------------ who is asked
-    def ask_next(self, now: float) -> Answer | None:
-        if not self.todo:
-            self.todo = self.round()
-        if not self.todo:
-            self.next = min((at for at in self.resting.values() if at > now), default=self.end)
+    # ----------------------------------------------------------------------------------- attempts
+    def start_attempt(self, now: float) -> Response | None:
+        """Start an attempt on the next address, or the lookup of the next host name."""
+        if not self.pending:
+            self.pending = self.next_round()
+        if not self.pending:
+            self.next_at = min((at for at in self.retry_after.values() if at > now),
+                               default=self.deadline)
             return None
-        self.next = now + self.patience()
-        who = self.todo.pop(0)
+        self.next_at = now + self.hedge_delay()
+        target = self.pending.pop(0)
         try:
-            if isinstance(who, Endpoint):
-                lookup = who.look_up()
-                self.lookups[lookup.fileno()] = who, lookup
+            if isinstance(target, Endpoint):
+                lookup = target.start_lookup()
+                self.lookups[lookup.fileno()] = target, lookup
                 self.poll.register(lookup, select.POLLIN)
                 return None
-            connection = who.connection()
-        except Lost as lost:
-            self.put_off(who, str(lost))
+            connection = target.connection()
+        except TransportError as lost:
+            self.record_failure(target, str(lost))
             return None
         fd = connection.sock.fileno()
-        self.open[fd] = who, connection
+        self.in_flight[fd] = target, connection
         self.poll.register(fd, select.POLLIN | select.POLLOUT)
-        connection.ask(self.request.to(who.endpoint.name, who.endpoint.login.header), self.copies,
-                       streamed=self.request.streamed)
-        return self.go_on(fd)
+        endpoint = target.endpoint
+        connection.start(self.request.encode(endpoint.name, endpoint.credentials.header),
+                         self.attempts, streamed=self.request.streamed)
+        return self.advance(fd)
 
-    def round(self) -> list[Place | Endpoint]:
-        """All who are not being asked. Who answered well comes first, in the order that was given;
-        a name is looked up where no address is known for it, or one did not answer."""
-        asked = {who for who, _ in (*self.open.values(), *self.lookups.values())}
-        asked.update(who for who, at in self.resting.items() if at > time.monotonic())
-        found: list[tuple[float, Place | Endpoint]] = []
+    def next_round(self) -> list[Address | Endpoint]:
+        """Return the targets of a new round, healthy ones first, in the configured order.
+
+        A host name is included if it has no known address, or if one of its addresses failed.
+        """
+        skip = {target for target, _ in (*self.in_flight.values(), *self.lookups.values())}
+        skip.update(target for target, at in self.retry_after.items() if at > time.monotonic())
+        found: list[tuple[float, Address | Endpoint]] = []
         for endpoint in self.endpoints:
-            found += [(place.failed, place) for place in endpoint.places]
+            found += [(address.failed, address) for address in endpoint.addresses]
             if endpoint.outdated:
-                found.append((float("inf") if endpoint.places else endpoint.failed, endpoint))
-        return [who for _, who in sorted(found, key=lambda pair: pair[0]) if who not in asked]
+                found.append((float("inf") if endpoint.addresses else endpoint.failed, endpoint))
+        return [each for _, each in sorted(found, key=lambda pair: pair[0]) if each not in skip]
 
-    def patience(self) -> float:
-        """How long a silence has to be for somebody else to be asked as well."""
-        return max(min(PATIENCE_S, self.timeout / (len(self.endpoints) + 1)),
-                   min(SLOW * self.usual.seconds, self.timeout / 3))
+    def hedge_delay(self) -> float:
+        """Return how long to wait for a silent node before trying another in parallel."""
+        return max(min(HEDGE_DELAY_S, self.timeout / (len(self.endpoints) + 1)),
+                   min(HEDGE_LATENCY_FACTOR * self.latency.seconds, self.timeout / 3))
 
-    def put_off(self, who: Place | Endpoint, why: str, after: float = 0.0) -> None:
-        """It did not answer as it should: the next one's turn, or after a pause that of all."""
-        who.failed = time.monotonic()
-        self.reasons[who] = why
-        self.resting[who] = who.failed + after
-        self.pause = max(self.pause, min(after, AGAIN_MOST_S))
-        self.go_to_next()
+    def record_failure(self, target: Address | Endpoint, reason: str, after: float = 0.0) -> None:
+        """Record a failed attempt and schedule the next. `after` is the node's Retry-After."""
+        target.failed = time.monotonic()
+        self.reasons[target] = reason
+        self.retry_after[target] = target.failed + after
+        self.backoff = max(self.backoff, min(after, MAX_BACKOFF_S))
+        self.schedule_next()
 
-    def go_to_next(self) -> None:
-        self.next = time.monotonic()
-        if not self.todo:
-            self.next += self.pause
-            self.pause = min(2 * self.pause, AGAIN_MOST_S)
+    def schedule_next(self) -> None:
+        """Schedule the next attempt: at once, or after a backoff if the round is over."""
+        self.next_at = time.monotonic()
+        if not self.pending:
+            self.next_at += self.backoff
+            self.backoff = min(2 * self.backoff, MAX_BACKOFF_S)
 
-    # ------------------------------------------------------------------------------ what they say
-    def hear(self, ready: Events) -> Answer | None:
+    # ---------------------------------------------------------------------------------- responses
+    def on_ready(self, ready: Events) -> Response | None:
         for fd, _ in ready:
             if fd in self.lookups:
-                self.looked_up(fd)
-            elif fd in self.open and (answer := self.go_on(fd)) is not None:
-                return answer
+                self.on_resolved(fd)
+            elif fd in self.in_flight and (response := self.advance(fd)) is not None:
+                return response
         return None
 
-    def looked_up(self, fd: int) -> None:
+    def on_resolved(self, fd: int) -> None:
         endpoint, lookup = self.lookups.pop(fd)
         self.poll.unregister(fd)
         try:
-            endpoint.looked(lookup)
-        except Lost as lost:
-            self.put_off(endpoint, str(lost))
+            endpoint.finish_lookup(lookup)
+        except TransportError as lost:
+            self.record_failure(endpoint, str(lost))
             return
         self.reasons.pop(endpoint, None)
-        asked = {*self.reasons, *self.todo, *(place for place, _ in self.open.values())}
-        self.todo[:0] = [place for place in endpoint.places if place not in asked]
-        self.go_to_next()
+        tried = {*self.reasons, *self.pending, *(address for address, _ in self.in_flight.values())}
+        self.pending[:0] = [address for address in endpoint.addresses if address not in tried]
+        self.schedule_next()
 
-    def go_on(self, fd: int) -> Answer | None:
-        """One connection, as far as it gets. An answer, if it is final."""
-        place, connection = self.open[fd]
+    def advance(self, fd: int) -> Response | None:
+        """Make progress on one connection, and return its response if that is final."""
+        address, connection = self.in_flight[fd]
         sent, waited = connection.sent, connection.waits_to_send
         try:
-            answer = connection.go_on()
-        except (Lost, WrongPort) as error:
+            response = connection.advance()
+        except (TransportError, WrongPort) as error:
             self.close(fd)
-            place.give_up(connection)
+            address.abort(connection)
             if isinstance(error, WrongPort):
-                self.refused(errors.RequestError(f"{place.url} is the port on which a node hears "
-                                                 f"the others (Raft): {HTTP_PORT}"))
+                self.reject(errors.RequestError(f"{address.url} is the Raft port of a node; "
+                                                f"{HTTP_PORT}"))
                 return None
             self.unknown |= self.write and error.sent
-            place.endpoint.outdated = place.endpoint.is_name
-            self.put_off(place, str(error))
+            address.endpoint.outdated = address.endpoint.is_name
+            self.record_failure(address, str(error))
             return None
-        if answer is None:
+        if response is None:
             if connection.sent > sent:
-                self.next = max(self.next, connection.moved + self.patience())
+                self.next_at = max(self.next_at, connection.last_activity + self.hedge_delay())
             if connection.waits_to_send != waited:
                 self.poll.modify(fd, select.POLLIN | (0 if waited else select.POLLOUT))
             return None
         self.close(fd)
-        if connection.flows:
-            answer = answer._replace(rest=Rest(place, connection))
+        if connection.is_streaming:
+            response = response._replace(stream=ResponseStream(address, connection))
         else:
-            place.release(connection)
-        return self.judge(place, connection, answer)
+            address.release(connection)
+        return self.on_response(address, connection, response)
 
     def close(self, fd: int) -> None:
-        del self.open[fd]
+        del self.in_flight[fd]
         self.poll.unregister(fd)
 
-    def result(self, answer: Answer) -> T:
+    def result(self, response: Response) -> T:
         try:
-            return self.request.result(answer)
+            return self.request.result(response)
         except errors.Error:
             raise
         except MALFORMED as error:
@@ -235,65 +250,67 @@ class Call(Generic[T]):
             raise error_of(row, row.message(
                 "the response is malformed", "check the proxies in front of the nodes")) from error
 
-    def judge(self, place: Place, connection: Connection, answer: Answer) -> Answer | None:
-        """Is it the last word? Raises what it says, if so."""
+    def on_response(self, address: Address, connection: Connection,
+                    response: Response) -> Response | None:
+        """Return a successful response, raise a final error, or schedule a retry."""
         now = time.monotonic()
-        self.answered = place.endpoint, answer.status
-        refusal = refusal_in(answer, self.write, place.url)
-        if refusal is not None:
-            if refusal.meaning.then is Then.PASS_ON:
-                place.failed = 0.0
-                raise refusal.error
-            if refusal.meaning.then is Then.GIVE_UP:
-                self.refused(refusal.error)
+        self.responded = address.endpoint, response.status
+        rejection = parse_error(response, self.write, address.url)
+        if rejection is not None:
+            if rejection.spec.action is Action.RAISE:
+                address.failed = 0.0
+                raise rejection.error
+            if rejection.spec.action is Action.GIVE_UP:
+                self.reject(rejection.error)
                 return None
-            self.note(refusal.meaning, now - connection.begun)
-            after = answer.headers.get(b"retry-after", "")
-            self.put_off(place, refusal.why, float(after) if after.isdecimal() else 0.0)
+            self.record_outcome(rejection.spec, now - connection.started)
+            after = response.headers.get(b"retry-after", "")
+            self.record_failure(address, rejection.reason,
+                                float(after) if after.isdecimal() else 0.0)
             return None
-        self.usual.took(now - connection.begun)
-        place.failed = 0.0
-        for other, slower in self.open.values():
-            if slower.begun < connection.begun:
+        self.latency.record(now - connection.started)
+        address.failed = 0.0
+        for other, slower in self.in_flight.values():
+            if slower.started < connection.started:
                 other.failed = now
-        return answer
+        return response
 
-    def note(self, meaning: Meaning, seconds: float) -> None:
-        """A node, asked so long ago, did not do it, or does not know; another one may."""
-        if meaning.data is Data.UNKNOWN and self.write:
+    def record_outcome(self, spec: OutcomeSpec, seconds: float) -> None:
+        """Record a retryable outcome that a node reported after `seconds`."""
+        if spec.data is Data.UNKNOWN and self.write:
             self.unknown = True
             return
-        self.no_s = max(self.no_s, seconds)
-        if meaning.data is Data.UNCHANGED and not is_plain(meaning):
-            self.outcome = meaning
+        self.rejection_s = max(self.rejection_s, seconds)
+        if spec.data is Data.UNCHANGED and not is_generic(spec):
+            self.outcome = spec
 
-    def refused(self, error: errors.Error) -> None:
-        """By one of them; if nobody else may have obeyed, that is it."""
-        if not (self.unknown or self.open):
+    def reject(self, error: errors.Error) -> None:
+        """Raise a node's rejection, or keep it for later if another attempt may still succeed."""
+        if not (self.unknown or self.in_flight):
             raise error
-        self.refusal = error
+        self.rejection = error
 
     def failure(self) -> errors.Error:
-        """What it comes to when nobody gave a last word."""
-        for place, connection in self.open.values():
-            place.failed = self.end
-            self.reasons[place] = "no answer"
-            self.unknown |= self.write and connection.whole
+        """Return the error to raise when no node gave a final response."""
+        for address, connection in self.in_flight.values():
+            address.failed = self.deadline
+            self.reasons[address] = "no response"
+            self.unknown |= self.write and connection.fully_sent
         for endpoint, _ in self.lookups.values():
-            self.reasons[endpoint] = f"no name server says where {endpoint.host} is"
-        if self.refusal and not self.unknown:
-            return self.refusal
+            self.reasons[endpoint] = f"timed out resolving {endpoint.host}"
+        if self.rejection and not self.unknown:
+            return self.rejection
         outcome = OUTCOMES["OUTCOME_UNKNOWN"] if self.unknown else self.outcome
-        advice = outcome.in_python or outcome.advice
-        if self.reasons and self.copies.count == 0:
-            advice = "check that the nodes run, and that these are their HTTP ports"
-        reasons = "; ".join(f"{who.url}: {why}" for who, why in self.reasons.items())
-        reasons = reasons or f"timeout = {self.timeout} is no time"
-        meaning = f"{outcome.data.value}: " if outcome.data.value else ""
-        return error_of(outcome, f"{meaning}{reasons}; {advice}")
+        advice = outcome.python_advice or outcome.advice
+        if self.reasons and self.attempts.count == 0:
+            advice = "check that the nodes are running and that these are their HTTP ports"
+        reasons = "; ".join(f"{target.url}: {reason}" for target, reason in self.reasons.items())
+        reasons = reasons or f"timeout = {self.timeout} expired before the first attempt"
+        effect = f"{outcome.data.value}: " if outcome.data.value else ""
+        return error_of(outcome, f"{effect}{reasons}; {advice}")
 
 
-def is_plain(meaning: Meaning) -> bool:
-    """It says no more than that the request reached no leader."""
-    kind = meaning.remote or meaning.error
+def is_generic(spec: OutcomeSpec) -> bool:
+    """Return whether the outcome says only that the request reached no leader."""
+    kind = spec.client_error or spec.error
     return kind is not None and issubclass(errors.NotProposedError, kind)

@@ -1,8 +1,4 @@
-"""TLS for a client: a socket that never waits, with what is said on it encrypted.
-
-Decides when the handshake goes on, and what its failures are called. Whom to trust, and who this
-client is, `dengine.client._auth` says.
-"""
+"""Non-blocking TLS for clients, on memory BIOs. The certificates are loaded in _auth.py."""
 from __future__ import annotations
 
 import socket
@@ -11,42 +7,42 @@ from contextlib import suppress
 
 from dengine._system.tls_errors import meant
 
-PIECE = 1 << 16  # bytes that are encrypted, or read, at once
-# What a server says that did not take the client: then it has read no request.
-REFUSED = ("CERTIFICATE", "UNKNOWN_CA", "ACCESS_DENIED", "HANDSHAKE_FAILURE")
+CHUNK_BYTES = 1 << 16  # bytes to encrypt or read at a time
+# Alerts with which a server rejects the client. It has read no request in that case.
+REJECTION_ALERTS = ("CERTIFICATE", "UNKNOWN_CA", "ACCESS_DENIED", "HANDSHAKE_FAILURE")
 
 
-class NotTaken(OSError):
-    """The two sides did not agree on who they are."""
+class HandshakeError(OSError):
+    """The TLS handshake failed, or the server rejected the client."""
 
-    unread = True  # what was sent meanwhile
+    unread = True  # the server has not read the request
 
 
-class Secure:
-    """Takes the place of a socket. As with that one, BlockingIOError means: not now."""
+class TlsSocket:
+    """A TLS connection with the interface of a non-blocking socket, including BlockingIOError."""
 
-    reads = True  # it waits for the other side, also where something is to be sent
+    reads = True  # it needs data from the server before it can send
 
     def __init__(self, sock: socket.socket, context: ssl.SSLContext, host: str) -> None:
         self.sock = sock
         self.incoming, self.outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self.tls = context.wrap_bio(self.incoming, self.outgoing, server_hostname=host)
-        self.shaken = False
-        self.rest = b""  # encrypted, and not yet taken by the socket
-        self.taken = 0  # bytes of the caller that are in it
+        self.connected = False
+        self.pending = b""  # ciphertext that the socket has not accepted yet
+        self.pending_bytes = 0  # the number of plaintext bytes that it represents
 
     def send(self, data: memoryview) -> int:
-        """They count only when the socket has all that they became."""
-        if not self.shaken:
-            self.shake()
-        if not self.taken:
-            self.taken = self.tls.write(data[:PIECE])
+        """Send data. Bytes count as sent only once the socket has all of their ciphertext."""
+        if not self.connected:
+            self.handshake()
+        if not self.pending_bytes:
+            self.pending_bytes = self.tls.write(data[:CHUNK_BYTES])
         self.reads = False
         self.flush()
-        taken, self.taken = self.taken, 0
-        return taken
+        pending_bytes, self.pending_bytes = self.pending_bytes, 0
+        return pending_bytes
 
-    def shake(self) -> None:
+    def handshake(self) -> None:
         while True:
             try:
                 self.tls.do_handshake()
@@ -57,18 +53,18 @@ class Secure:
                 self.fill()
             except ssl.SSLError as error:
                 with suppress(OSError):
-                    self.flush()  # it tells the other side why
-                raise NotTaken(0, meant(error)) from None
+                    self.flush()  # sends the alert to the server
+                raise HandshakeError(0, meant(error)) from None
             else:
-                self.shaken = True
+                self.connected = True
                 return
 
     def recv(self, _: int) -> bytes:
-        """All that has come: what is decrypted and left here would wake nobody."""
+        """Return all available plaintext, since poll would not report any that stays buffered."""
         parts: list[bytes] = []
         while True:
             try:
-                parts.append(self.tls.read(PIECE))
+                parts.append(self.tls.read(CHUNK_BYTES))
                 if not parts[-1]:
                     return b"".join(parts)
             except ssl.SSLWantReadError:
@@ -79,23 +75,23 @@ class Secure:
             except (ssl.SSLZeroReturnError, ssl.SSLEOFError):
                 return b"".join(parts)
             except ssl.SSLError as error:
-                if any(word in str(error.reason) for word in REFUSED):
-                    raise NotTaken(0, meant(error)) from None
+                if any(word in str(error.reason) for word in REJECTION_ALERTS):
+                    raise HandshakeError(0, meant(error)) from None
                 raise OSError(0, meant(error)) from None
 
     def flush(self) -> None:
-        self.rest += self.outgoing.read()
-        while self.rest:
-            self.rest = self.rest[self.sock.send(self.rest):]
+        self.pending += self.outgoing.read()
+        while self.pending:
+            self.pending = self.pending[self.sock.send(self.pending):]
 
     def fill(self) -> None:
-        data = self.sock.recv(PIECE)
+        data = self.sock.recv(CHUNK_BYTES)
         if data:
             self.incoming.write(data)
         else:
             self.incoming.write_eof()
 
-    # ------------------------------------------------------------------------- as of any socket
+    # ------------------------------------------------------------------ delegated to the socket
     def fileno(self) -> int:
         return self.sock.fileno()
 

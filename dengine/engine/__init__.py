@@ -1,13 +1,12 @@
-"""Engine: one node of a cluster inside an asyncio application.
+"""Engine: a cluster node embedded in an asyncio application.
 
     async with dengine.Engine.open("config/n1.toml") as e:
         await e.put(b"k", b"v")
         await e.get(b"k")
         e.get_eventual(b"k")
 
-Decides what its user may call when, and what he is told. The node lives in a thread of its own by
-default: a handler of yours that blocks delays no heartbeat (home.py). The calls are compiled, see
-_core/calls/engine.pyx.
+By default the node runs in its own thread (_thread.py), so that a blocking handler in the
+application cannot delay heartbeats. Single-key calls are compiled; see _core/calls/engine.pyx.
 """
 from __future__ import annotations
 
@@ -30,27 +29,37 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Self, TypeVar, overl
 
 from dengine import config as configuration
 from dengine._core.calls import leases, writes
+from dengine._core.calls.engine import Batch as CompiledBatch
 from dengine._core.calls.engine import Gate
 from dengine._core.calls.store import as_bytes
 from dengine._core.node import status
 from dengine._core.store.scan import Part
-from dengine._local.iterators import Walk
+from dengine._local.iterators import EngineRangeIterator
 from dengine._local.ranges import range_of
-from dengine._local.read_view import Awaited, PinReader
-from dengine._local.watches import AsyncWatch
+from dengine._local.read_view import AsyncPinReader, PinReader
+from dengine._local.watches import EngineWatch
 from dengine._model.arguments import check_watch
-from dengine._model.outcomes import Outcome, Steps, partly
-from dengine._model.types import MOST_ITEMS, PAGE_BYTES, PAGE_ITEMS, Item, Page, awaited_item
+from dengine._model.outcomes import Operations, Outcome, partial_delete_error
+from dengine._model.types import (
+    MAX_PAGE_ITEMS,
+    PAGE_BYTES,
+    PAGE_ITEMS,
+    Item,
+    Page,
+    awaited_item,
+    public,
+)
 from dengine._node import ports
 from dengine._recipes import transact
 from dengine._recipes.async_leases import AsyncLease, AsyncRenewer
 from dengine._recipes.async_locks import AsyncLock, lead
-from dengine._recipes.locks import LOOK_S, Place, fenced
-from dengine._recipes.mirrors import QUIET_S, AsyncMirror, State
+from dengine._recipes.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWatch, MachineProxy
+from dengine._recipes.locks import RECHECK_S, QueuePosition, fenced
+from dengine._recipes.mirrors import IDLE_CHECK_S, AsyncMirror, State
 from dengine._recipes.transact import AsyncTransaction
 from dengine._system.dirlock import Patience, shown
 from dengine._system.paths import typed
-from dengine.engine._thread import Home
+from dengine.engine._thread import EngineThread
 from dengine.errors import (
     CLOSED,
     ClosedError,
@@ -63,24 +72,30 @@ from dengine.errors import (
 
 if TYPE_CHECKING:
     from dengine._core.base.interfaces import Event
-    from dengine._core.calls.engine import Consistency
     from dengine._core.store.batch import _Bytes as Bytes
     from dengine._core.store.kv import Pin
-    from dengine._machines.async_runner import AsyncCalls, AsyncRunner
+    from dengine._machines.async_runner import AsyncRunner
     from dengine._machines.base import Machine
+    from dengine._model.types import Consistency
     from dengine._node.node import Node
 
 log = logging.getLogger("dengine.engine")
 
-CHANGES = 64  # of leadership kept for a listener that is late; older ones are dropped
+CHANGES = 64  # leadership changes buffered for a slow listener; older ones are dropped
 POLICIES = {"LinearizableRead": "linearizable", "LeaseRead": "lease", "EventualRead": "eventual"}
 
 T = TypeVar("T")
 M = TypeVar("M", bound="Machine")
+AsyncBatch.register(CompiledBatch)
 
 
+@public
 class Leadership(NamedTuple):
-    """A change of leadership as this node sees it. `leader` is None while none is known."""
+    """The Raft leadership as one node sees it, as yielded by `Engine.leadership`.
+
+    `leader` is the leader's node id in `term`, or None while no leader is known. `is_self` is true
+    if this node is the leader.
+    """
 
     term: int
     leader: int | None
@@ -89,33 +104,40 @@ class Leadership(NamedTuple):
 
 def _settings(where: str | bytes | os.PathLike[str] | os.PathLike[bytes] | configuration.Config,
               overrides: dict[str, object]) -> tuple[configuration.Config, bool]:
-    """The configuration in a .toml file; any other path is the directory of one node (True)."""
+    """Return the configuration, and whether `where` is the directory of a single-node cluster."""
     if isinstance(where, configuration.Config):
         if overrides:
-            raise ConfigError("overrides belong to a file or a directory: nothing was opened; put "
-                              "the values into the Config")
+            raise ConfigError("overrides cannot be combined with a Config; set the values in the "
+                              "Config instead")
         return configuration.checked(where), False
     path = Path(typed(where, "configuration or directory"))
     if path.is_file() or (not path.is_dir() and (
             path.suffix == ".toml" or Path(f"{path}.toml").is_file())):
         return configuration.load(path, overrides), False
     if not path.is_dir() and (path.name[-1:].isdigit() or not path.parent.is_dir()):  # like n1
-        log.warning("%s is neither a configuration nor a directory yet: a new node begins there, "
-                    "alone; if you meant one of a cluster, name its .toml file", shown(str(path)))
+        log.warning("%s is neither a configuration nor a directory yet, so a new single-node "
+                    "cluster is created there; for a cluster member, pass its .toml file",
+                    shown(str(path)))
     return configuration.single(path, overrides=overrides), True
 
 
+@public
 class Engine(Gate):
-    """An open node; use `Engine.open`. Its methods may be called from any event loop."""
+    """A cluster node embedded in an asyncio application. Create one with `Engine.open`.
+
+    Its methods may be called from any event loop. Reads accept a `consistency` of "linearizable",
+    "lease" or "eventual", which defaults to the configured policy. A request's `timeout` is in
+    seconds and defaults to http.request_timeout_ms.
+    """
 
     def __init__(self, settings: configuration.Config, loop: Literal["own", "current"] = "own",
                  from_directory: bool = False, lock_timeout: float | None = None,
                  machines: Mapping[str, Machine] | None = None,
                  health_port: ports.Port | None = None) -> None:
         if not isinstance(settings, configuration.Config):
-            raise TypeError("an Engine is made by Engine.open(directory or configuration)")
+            raise TypeError("use Engine.open(directory or configuration) to create an Engine")
         if loop not in ("own", "current"):
-            raise ValueError(f"loop is 'own' or 'current', not {loop!r}")
+            raise ValueError(f"loop must be 'own' or 'current', not {loop!r}")
         self.config = settings
         self._own_thread = loop == "own"
         self._listeners: list[_Listener] = []
@@ -123,7 +145,7 @@ class Engine(Gate):
         self._renewers: dict[asyncio.AbstractEventLoop, AsyncRenewer] = {}
         self._machines = machines
         self._runner: AsyncRunner | None = None
-        self._home = Home(
+        self._engine_thread = EngineThread(
             settings, from_directory=from_directory, health_port=health_port,
             opened=self._opened, changed=self._role_changed, ended=self._ended,
             patience=Patience(settings.cluster.lock_timeout_ms / 1000 if lock_timeout is None
@@ -135,39 +157,48 @@ class Engine(Gate):
              overrides: dict[str, object] | None = None, lock_timeout: float | None = None,
              machines: Mapping[str, Machine] | None = None, health_port: int | None = None,
              health_host: str = "127.0.0.1") -> Self:
-        """A node by its configuration (a .toml file or a Config), or the one node in a directory.
+        """Return an engine, to be started with `async with`.
 
-        Use it as `async with`. loop="current" runs the node in the caller's event loop: lower
-        latency, but a handler that blocks for longer than the lease costs the leadership.
-        lock_timeout: seconds to wait, on entering, for a directory that another process has open;
-        by default cluster.lock_timeout_ms, 10 s. machines: objects of your own classes that live on
-        all nodes, see `machine`. health_port: where load balancers, Prometheus and the command
-        `dengine` ask this node, and browsers see its page, as of `dengine serve`; None: nowhere.
-        Whoever reaches it can read all data: health_host says on which address it is.
-        Raises ConfigError here; LockedError, FormatError, StorageError on entering.
+        `where` is a .toml file, a Config, or the data directory of a single-node cluster.
+        `overrides` maps setting names to values, and applies to a file or directory.
+
+        The node runs in its own thread. With `loop="current"` it runs in the caller's event loop,
+        which lowers latency, but a handler that blocks for longer than the leader lease then costs
+        the node its leadership.
+
+        `lock_timeout` is how many seconds to wait if another process has the directory open
+        (default: cluster.lock_timeout_ms, 10 s). `machines` maps names to replicated state
+        machines; see `machine`.
+
+        `health_port` serves health checks, metrics, the status page and the `dengine` command, like
+        the health port of `dengine serve`. Anyone who can reach it can read all data, so choose
+        `health_host` with care.
+
+        Raises ConfigError. Starting the engine may raise LockedError, FormatError or StorageError.
         """
         settings, from_directory = _settings(where, overrides or {})
         port = None if health_port is None else ports.engine_port(settings, health_host,
                                                                   health_port)
         return cls(settings, loop, from_directory, lock_timeout, machines, port)
 
-    # ------------------------------------------------------------------------------------- life
+    # ------------------------------------------------------------------------------- life cycle
     async def start(self) -> None:
-        """Opens the directory and starts the node; `async with` does it."""
-        if self._started or self._home.closed:
-            raise ClosedError("this engine was started before: make a new one with Engine.open")
+        """Open the data directory and start the node. `async with` calls this."""
+        if self._started or self._engine_thread.closed:
+            raise ClosedError("an engine can be started only once; create a new one with "
+                              "Engine.open")
         self._started = True
         try:
             if self._machines is not None:
-                from dengine._machines.async_runner import AsyncRunner  # few programs have machines
+                from dengine._machines.async_runner import AsyncRunner  # lazy: rarely needed
 
-                self._runner = self._home.machines = AsyncRunner(self._machines)
-            await self._home.start(self._own_thread)
+                self._runner = self._engine_thread.machines = AsyncRunner(self._machines)
+            await self._engine_thread.start(self._own_thread)
             if self._runner is not None:
                 assert self._node is not None
                 await self._runner.replay(self)
                 self._runner.start(self, self._node.id)
-        except BaseException:  # it failed, or nobody waits for it any more
+        except BaseException:  # failed or cancelled
             await self.close()
             raise
 
@@ -179,15 +210,14 @@ class Engine(Gate):
         self.shut()
         if self._runner is not None:
             self._runner.runner.moment.over = True
-        if not self._home.forked:  # those who wait and listen are the parent's
+        if not self._engine_thread.forked:  # a child must not wake the parent's waiters
             if self._runner is not None:
                 self._runner.node_ended()
             for listener in list(self._listeners):
                 listener.push(None)
 
     async def close(self) -> None:
-        """Syncs what was written and stops the node; may be called again. An engine that nothing
-        refers to any more closes itself."""
+        """Sync pending writes and stop the node. Idempotent, and implied by garbage collection."""
         try:
             if self._runner is not None and self.is_open:
                 await self._runner.leave()
@@ -195,18 +225,18 @@ class Engine(Gate):
             self.shut()
             if self._runner is not None:
                 self._runner.close()
-            await self._home.close()
+            await self._engine_thread.close()
 
     def __repr__(self) -> str:
-        if not hasattr(self, "config"):  # a traceback shows one whose arguments were refused
+        if not hasattr(self, "config"):  # __init__ rejected its arguments
             return super().__repr__()
         cluster = self.config.cluster
         state = "open" if self.is_open else "closed" if self._started else "not started"
         return f"<dengine.Engine {cluster.db_root_dir!r}: node {cluster.node_id}, {state}>"
 
     def __del__(self) -> None:
-        if (home := getattr(self, "_home", None)) is not None:  # else it was never made
-            home.forget()
+        if (thread := getattr(self, "_engine_thread", None)) is not None:  # __init__ may fail
+            thread.forget()
             if self._runner is not None:
                 self._runner.runner.close()
 
@@ -219,129 +249,130 @@ class Engine(Gate):
         await self.close()
 
     @overload
-    def machine(self, name: str) -> AsyncCalls: ...
+    def machine(self, name: str) -> MachineProxy: ...
     @overload
     def machine(self, name: str, kind: type[M]) -> type[M]: ...
     def machine(self, name: str, kind: type[Machine] | None = None) -> Any:
-        """A state machine by its name, to call its commands and queries: `await
-        engine.machine("ledger").transfer("ann", "bob", 5)`. A command runs on all nodes, and gives
-        what it returned here. It raises Refused if the machine refused it, and what `put` raises.
-        Raises RequestError for a name that there is not. `kind`, the class of the machine, is for
-        type checkers."""
+        """Return a proxy for a state machine: `await engine.machine("ledger").transfer(a, b, 5)`.
+
+        A command runs on every node and returns this node's result. It raises Refused if the
+        machine rejects it, and otherwise the errors of `put`. `kind`, the machine's class, is only
+        for type checkers. Raises RequestError for an unknown name.
+        """
         if self._runner is None:
             if self._machines is not None:
                 raise self.refusal()
-            raise RequestError("this engine has no machines: nothing was changed; open it with "
-                               "machines={name: object}")
+            raise RequestError("this engine has no machines; open it with machines={name: object}")
         from dengine._machines.async_runner import AsyncCalls
 
-        return AsyncCalls(self._runner, name)
+        return MachineProxy.register(AsyncCalls)(self._runner, name)
 
     @property
     def _node(self) -> Node | None:
-        return self._home.node
+        return self._engine_thread.node
 
     def refusal(self) -> Exception:
-        """Why calls are refused: the error that stopped the node, or its life."""
-        if self._home.forked:
+        """Return the error that calls raise while the engine is not running."""
+        if self._engine_thread.forked:
             return forked("engine")
         failed = self._node.turn.core.failed if self._node is not None else None
         if isinstance(failed, Error) and not isinstance(failed, ClosedError):
             return failed.again()
-        if not self._started and not self._home.closed:
-            return ClosedError("the engine is not started: nothing was changed; use `async with`")
+        if not self._started and not self._engine_thread.closed:
+            return ClosedError("the engine is not started; use `async with`")
         return ClosedError(CLOSED)
 
     # ----------------------------------------------------------------------------------- ranges
     def items(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
               limit: int | None = None, reverse: bool = False,
               consistency: Consistency | None = None,
-              timeout: float | None = None) -> Walk[tuple[bytes, bytes]]:
-        """(key, value) pairs in key order, of keys that begin with `prefix`, are not below `start`
-        and are below `end`, at most `limit`; `reverse` begins with the last one.
+              timeout: float | None = None) -> AsyncRangeIterator[tuple[bytes, bytes]]:
+        """Return the (key, value) pairs of a range in key order, for `async for` or `await`.
 
-        `async for` gives one after the other, `await` a list: of one state of the store, which is
-        read as by `get`.
+        The range has the keys that begin with `prefix` and satisfy `start <= key < end`, up to
+        `limit` of them. `reverse` begins with the last key. All pairs are read at one revision.
         """
-        return Walk(range_of(prefix, start, end, limit, reverse), Part.PAIRS,
+        return EngineRangeIterator(range_of(prefix, start, end, limit, reverse), Part.PAIRS,
                     self.pin(consistency=consistency, timeout=timeout))
 
     def keys(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
              limit: int | None = None, reverse: bool = False,
              consistency: Consistency | None = None,
-             timeout: float | None = None) -> Walk[bytes]:
-        """Keys in order; see `items`."""
-        return Walk(range_of(prefix, start, end, limit, reverse), Part.KEYS,
+             timeout: float | None = None) -> AsyncRangeIterator[bytes]:
+        """Return the keys of a range in order. See `items`."""
+        return EngineRangeIterator(range_of(prefix, start, end, limit, reverse), Part.KEYS,
                     self.pin(consistency=consistency, timeout=timeout))
 
     def values(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
                limit: int | None = None, reverse: bool = False,
                consistency: Consistency | None = None,
-               timeout: float | None = None) -> Walk[bytes]:
-        """Values in the order of their keys; see `items`."""
-        return Walk(range_of(prefix, start, end, limit, reverse), Part.VALUES,
+               timeout: float | None = None) -> AsyncRangeIterator[bytes]:
+        """Return the values of a range in key order. See `items`."""
+        return EngineRangeIterator(range_of(prefix, start, end, limit, reverse), Part.VALUES,
                     self.pin(consistency=consistency, timeout=timeout))
 
     def count(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
               limit: int | None = None, reverse: bool = False,
               consistency: Consistency | None = None,
               timeout: float | None = None) -> Awaitable[int]:
-        """How many keys `items` of the same arguments gives."""
-        return _of(range_of(prefix, start, end, limit, reverse).count,
+        """Return the number of keys in a range. See `items`."""
+        return _read_pinned(range_of(prefix, start, end, limit, reverse).count,
                    self.pin(consistency=consistency, timeout=timeout))
 
     def scan(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
              limit: int | None = None, reverse: bool = False,
              consistency: Consistency | None = None,
              timeout: float | None = None) -> Awaitable[Page]:
-        """A page of a range: Page(items, revision, next), each of one state. See Store.scan."""
-        return _of(range_of(prefix, start, end, limit, reverse, MOST_ITEMS).page,
+        """Return one page of a range. See `Store.scan`."""
+        return _read_pinned(range_of(prefix, start, end, limit, reverse, MAX_PAGE_ITEMS).page,
                    self.pin(consistency=consistency, timeout=timeout))
 
     # ------------------------------------------------------------------------------ transactions
+    if TYPE_CHECKING:  # compiled; declared here to give it the exported return type
+        def batch(  # type: ignore[override]
+                self, *, if_revisions: Mapping[Bytes, int] | None = None, fence: Any = None,
+                timeout: float | None = None) -> AsyncBatch: ...
+
     def add(self, key: Bytes, n: int = 1, *, ttl: float | None = None,
             timeout: float | None = None) -> Awaitable[int]:
-        """Adds to a number, which is kept as decimal text; a missing one counts as 0. Gives the new
-        number. `ttl` counts from when the key was made."""
+        """Atomically add `n` to a counter and return its new value. See `Store.add`."""
         return self.commit(writes.add(key, n, ttl), timeout=timeout)
 
     async def delete_range(self, prefix: Bytes | None = None, start: Bytes | None = None,
                            end: Bytes | None = None, limit: int | None = None, *,
                            timeout: float | None = None) -> int:  # noqa: ASYNC109
-        """Deletes the keys of a range, of which at least one bound is given, or its first `limit`;
-        gives how many. More than 10,000 are deleted in several steps, each of which is one
-        change."""
+        """Delete a range and return the number of keys deleted. See `Store.delete_range`."""
         deleted = 0
         try:
             for part in writes.parts(limit):
-                deleted += (went := await self.commit(writes.clear(prefix, start, end, part),
+                deleted += (count := await self.commit(writes.clear(prefix, start, end, part),
                                                       timeout=timeout))
-                if went < part:
+                if count < part:
                     break
         except Error as error:
             if deleted:
-                raise partly(deleted) from error
+                raise partial_delete_error(deleted) from error
             raise
         return deleted
 
-    def txn(self, compare: Steps = (), then: Steps = (), otherwise: Steps = (), *,
+    def txn(self, compare: Operations = (), then: Operations = (), otherwise: Operations = (), *,
             fence: Any = None, timeout: float | None = None) -> Awaitable[Outcome]:
-        """Does all of `then` if all comparisons hold, else all of `otherwise`, in one step: see
-        Store.txn. Gives an Outcome(succeeded, revision, results)."""
+        """Atomically run `then` if all comparisons hold, else `otherwise`. See `Store.txn`."""
         if fence is None:
             return self.commit(writes.txn(compare, then, otherwise), timeout=timeout)
         return self.commit(fenced(writes.txn, compare, then, otherwise, fence), timeout=timeout)
 
     async def transact(self, function: Callable[[AsyncTransaction], Awaitable[T]], *,
                        fence: Any = None, timeout: float | None = None) -> T:  # noqa: ASYNC109
-        """Awaits function(t), which reads with `await t.get(key)` and `await t.items(prefix)`, and
-        writes t[key] = value. What it wrote is written in one step if nothing that it read has
-        changed meanwhile; else it runs again. Gives what it returned. `timeout` is for each
-        request, and for the retries together (60 s by default; then ConflictError)."""
-        async def begin() -> tuple[Awaited, bool]:
-            return Awaited(PinReader(await self.pin(timeout=timeout))), True
+        """Await `function(t)` as a transaction and return its result. See `Store.transact`.
 
-        async def commit(compare: Steps, then: Steps) -> bool:
+        `t` is an `AsyncTransaction`. `timeout` applies to each request and to all retries together,
+        which by default raise ConflictError after 60 s.
+        """
+        async def begin() -> tuple[AsyncPinReader, bool]:
+            return AsyncPinReader(PinReader(await self.pin(timeout=timeout))), True
+
+        async def commit(compare: Operations, then: Operations) -> bool:
             return (await self.txn(compare, then, fence=fence, timeout=timeout)).succeeded
 
         return await transact.run_async(function, begin, commit, transact.Retries(self, timeout))
@@ -349,21 +380,18 @@ class Engine(Gate):
     # ------------------------------------------------------------------------------------ leases
     def item(self, key: Bytes, *, consistency: Consistency | None = None,
              timeout: float | None = None) -> Awaitable[Item | None]:
-        """All that is known of a key: Item(value, create_revision, mod_revision, version, lease,
-        remaining), or None."""
+        """Return the key's value and metadata, or None if it does not exist."""
         return awaited_item(leases.item(self, key, consistency=consistency, timeout=timeout))
 
     def lease(self, ttl: float = 10, *, timeout: float | None = None) -> AsyncLease:
-        """Keys that go when this task does: `async with engine.lease() as lease: await
-        engine.put(key, value, lease=lease)`. It renews itself while the `async with` lasts; see
-        AsyncLease."""
+        """Return a self-renewing lease of `ttl` seconds, for `async with`. See `AsyncLease`."""
         return AsyncLease(self, ttl, timeout)
 
     def _grant(self, ttl: float, timeout: float | None) -> Awaitable[int]:
         return leases.grant(self, round(ttl * 1000), timeout=timeout)
 
     def _renew(self, ids: Collection[int], timeout: float) -> Awaitable[Collection[int]]:
-        return leases.renew(self, ids, timeout=min(timeout, LOOK_S))
+        return leases.renew(self, ids, timeout=min(timeout, RECHECK_S))
 
     def _revoke(self, id: int, timeout: float | None) -> Awaitable[bool]:
         return leases.revoke(self, id, timeout=timeout)
@@ -371,20 +399,25 @@ class Engine(Gate):
     def _keys_of(self, id: int, timeout: float | None) -> Awaitable[list[bytes]]:
         return leases.keys(self, id, timeout=timeout)
 
-    # ---------------------------------------------------------------------------------- changes
+    # ---------------------------------------------------------------------------------- watches
     def watch(self, key: Bytes | None = None, *, prefix: Bytes | None = None,
               start: Bytes | None = None, end: Bytes | None = None, since: int | None = None,
               previous: bool = False, timeout: float | None = None) -> AsyncWatch:
-        """The changes of a key, or of a range, for `async for`; see Store.watch. A node that has
-        not reached `since` yet waits as for a `get`, then it refuses (RequestError). While the node
-        has no leader it raises UnavailableError, and can be asked again."""
+        """Watch a key or a range with `async for`. See `Store.watch`.
+
+        If this node has not reached `since`, the watch waits as a linearizable read does, and
+        raises RequestError if the revision is still in the future. While the node has no leader,
+        iterating raises UnavailableError and can be retried.
+        """
         check_watch(key, prefix, start, end, since, timeout)
-        return AsyncWatch(self, key, prefix, start, end, since, previous, timeout)
+        return EngineWatch(self, key, prefix, start, end, since, previous, timeout)
 
     def mirror(self, prefix: Bytes = b"", *,
                on_change: Callable[[Event], object] | None = None) -> AsyncMirror:
-        """A read-only dict of the keys that begin with `prefix`, kept up to date while its `async
-        with` lasts. `on_change` may be a coroutine function; see Store.mirror."""
+        """Return a live, read-only dict of a prefix, for `async with`. See `Store.mirror`.
+
+        `on_change` may be a coroutine function.
+        """
         async def read() -> State:
             pin = await self.pin()
             scan, items = pin.scan(as_bytes(prefix)), dict[bytes, bytes]()
@@ -394,25 +427,26 @@ class Engine(Gate):
             return State(items, pin.revision)
 
         return AsyncMirror(read, lambda since: self.watch(prefix=prefix, since=since,
-                                                          timeout=QUIET_S), on_change)
+                                                          timeout=IDLE_CHECK_S), on_change)
 
     # ------------------------------------------------------------------------------------- locks
     def lock(self, name: Bytes, ttl: float = 10, timeout: float | None = None) -> AsyncLock:
-        """A lock that one of many holds, in the order in which they ask: `async with
-        engine.lock("name") as lock: await engine.put(key, value, fence=lock)`. After `ttl` seconds
-        without a word from its holder somebody else gets it. Waits for `timeout` seconds
-        (TimeoutError); see AsyncLock."""
+        """Return a distributed lock, for `async with`. See `Store.lock` and `AsyncLock`."""
         return AsyncLock(self, name, ttl, timeout)
 
     async def lead(self, name: Bytes, main: Callable[..., Awaitable[T]], *, ttl: float = 10) -> T:
-        """Awaits main(lock), or main(), while this process has the lead `name`, and gives what it
-        returns. When the lead is lost main is cancelled, and this asks again."""
+        """Win the leader election `name`, then await `main(lock)` or `main()` for its result.
+
+        If leadership is lost, `main` is cancelled, and this campaigns again and reruns it. If the
+        leader dies, another candidate takes over after about `ttl` seconds. This election is among
+        your own processes, and unrelated to the Raft leader.
+        """
         return await lead(lambda: self.lock(name, ttl), main)
 
-    async def _place(self, prefix: bytes, key: bytes, token: int,
-                     timeout: float) -> Place:  # noqa: ASYNC109
-        pin = await self.pin(consistency="linearizable", timeout=min(timeout, LOOK_S))
-        return Place(*leases.predecessor(self.turn, pin, prefix, key, token))
+    async def _lock_position(self, prefix: bytes, key: bytes, token: int,
+                     timeout: float) -> QueuePosition:  # noqa: ASYNC109
+        pin = await self.pin(consistency="linearizable", timeout=min(timeout, RECHECK_S))
+        return QueuePosition(*leases.predecessor(self.turn, pin, prefix, key, token))
 
     def _watch_key(self, key: bytes, since: int, timeout: float) -> AsyncWatch:
         return self.watch(key, since=since, timeout=timeout)
@@ -423,18 +457,18 @@ class Engine(Gate):
     # ------------------------------------------------------------------------------- leadership
     @property
     def leader(self) -> int | None:
-        """The id of the leader, None while none is known."""
+        """The node id of the Raft leader, or None while no leader is known."""
         if self._node is None or not self.is_open:
             return None
         return self._node.turn.core.raft.leader or None
 
     @property
     def is_leader(self) -> bool:
-        """Does this node lead under a valid lease?"""
+        """Whether this node is the Raft leader and holds a valid leader lease."""
         return self._node is not None and self.is_open and self._node.is_primary()
 
     async def wait_leader(self, timeout: float | None = None) -> int:  # noqa: ASYNC109
-        """Waits until a leader is known; its id. Raises TimeoutError."""
+        """Wait for a Raft leader and return its id. Raise TimeoutError after `timeout` seconds."""
         async with asyncio.timeout(timeout):
             async for change in self.leadership():
                 if change.leader is not None:
@@ -442,17 +476,18 @@ class Engine(Gate):
         raise self.refusal()
 
     async def transfer(self, to: int | None = None) -> int:
-        """Hands the lead to that voter, or to the one that is ahead; who leads then.
+        """Transfer Raft leadership and return the id of the new leader.
 
-        Raises RequestError for one that cannot lead, UnavailableError where this node does not
-        lead, or the other did not take over: then this one leads on.
+        `to` is a voter, by default the most up-to-date one. Raises RequestError if it cannot lead.
+        Raises UnavailableError if this node is not the leader, or if the target did not take over,
+        in which case this node remains the leader.
         """
         if self._node is None:
             raise self.refusal()
         return await self._in_node(self._node.transfer(to or 0))
 
     async def _in_node(self, work: Coroutine[None, None, T]) -> T:
-        """Runs it in the loop of the node."""
+        """Run a coroutine in the node's event loop and return its result."""
         if self._node is None or not self.is_open:
             work.close()
             raise self.refusal()
@@ -462,16 +497,18 @@ class Engine(Gate):
         except asyncio.CancelledError:
             task = asyncio.current_task()
             if not done.cancelled() or (task is not None and task.cancelling()):
-                raise  # by the caller
-            raise OutcomeUnknownError("the engine was closed while this was under way: a change "
-                                      "may be made; ask another node") from None
+                raise  # the caller was cancelled
+            raise OutcomeUnknownError("the engine was closed while the request was in flight, so "
+                                      "it may still be applied; check on another node") from None
 
     async def _overview(self, what: str) -> Any:
         return self._node.overview()[what] if self._node is not None else None
 
     async def members(self) -> list[dict[str, object]]:
-        """Every member, by id: its address, role, whether it is connected, what it has of the log
-        (where this node leads)."""
+        """Return the members in id order, each with its address, role and connection state.
+
+        On the leader, each also shows its replication progress.
+        """
         members: list[dict[str, object]] = await self._in_node(self._overview("members"))
         return members
 
@@ -479,22 +516,26 @@ class Engine(Gate):
         self, what: Literal["add", "promote", "remove", "replace"], node: int, address: str = "", *,
         promote: bool = False,
     ) -> None:
-        """Adds (host:port), promotes, removes or replaces a member; returns when that is committed.
+        """Add, promote, remove or replace the member `node`, and wait until that is committed.
 
-        Raises RequestError for what makes no sense now, UnavailableError where this node does not
-        lead: nothing was changed; OutcomeUnknownError where it lost the lead meanwhile.
+        `address` is the HOST:PORT of a new member. With `promote`, a new member becomes a voter
+        once it has caught up.
+
+        Raises RequestError if the change is invalid now, and UnavailableError if this node is not
+        the leader; nothing was changed in either case. Raises OutcomeUnknownError if this node
+        lost leadership during the change.
         """
         if self._node is None:
             raise self.refusal()
         await self._in_node(self._node.change_members(what, node, address, promote=promote))
 
     async def leadership(self) -> AsyncIterator[Leadership]:
-        """Every change of leadership, beginning with how it is now, until the engine is closed.
+        """Yield the current Raft leadership and then every change, until the engine is closed.
 
-        A listener that is late misses the oldest. Raises what stopped the node, if anything did.
+        A slow consumer misses the oldest changes. If an error stopped the node, it is raised.
         """
         listener = _Listener()
-        self._listeners.append(listener)  # first: whoever ends them after the look below ends this
+        self._listeners.append(listener)  # before the check below, so that a close cannot be missed
         try:
             if self._node is None or not self.is_open:
                 raise self.refusal()
@@ -517,38 +558,38 @@ class Engine(Gate):
             listener.push(change)
 
     def status(self) -> dict[str, Any]:
-        """Role, term, commit, applied and counters of this node."""
+        """Return this node's role, term, commit index, applied index and counters."""
         if self._node is None or not self.is_open:
             raise self.refusal()
         return status.report(self._node.turn)
 
 
-async def _of(read: Callable[[Pin], T], pinned: Awaitable[Pin]) -> T:
-    """What is read from the store once it may be."""
+async def _read_pinned(read: Callable[[Pin], T], pinned: Awaitable[Pin]) -> T:
+    """Wait for the pin, then read from it."""
     return read(await pinned)
 
 
 class _Listener:
-    """The changes that one `leadership()` has not seen yet; pushed by the node's thread."""
+    """The pending changes of one `leadership()` iterator. The node's thread pushes them."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._changes: deque[Leadership | None] = deque(maxlen=CHANGES)
-        self._come = asyncio.Event()
-        self._told = False  # the loop has a call on its way: one is enough, however many changes
+        self._wakeup = asyncio.Event()
+        self._wakeup_pending = False  # a wake-up is already scheduled; one is enough
 
     def push(self, change: Leadership | None) -> None:
-        """None: there will be no more."""
+        """Queue a change, or None to end the iteration."""
         self._changes.append(change)
-        if not self._told:
-            self._told = True
-            with contextlib.suppress(RuntimeError):  # that loop was closed
-                self._loop.call_soon_threadsafe(self._come.set)
+        if not self._wakeup_pending:
+            self._wakeup_pending = True
+            with contextlib.suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(self._wakeup.set)
 
     async def next(self) -> Leadership | None:
         while not self._changes:
-            self._told = False
-            self._come.clear()
-            if not self._changes:  # what comes from here on tells the loop again
-                await self._come.wait()
+            self._wakeup_pending = False
+            self._wakeup.clear()
+            if not self._changes:  # any later push schedules a new wake-up
+                await self._wakeup.wait()
         return self._changes.popleft()

@@ -1,7 +1,7 @@
-"""Where the node of an Engine lives: which thread and loop, from its start to its end.
+"""Runs the node of an Engine, in a thread of its own or as a task of the caller's event loop.
 
-It does not hold the Engine, which tells it when to end: so one that its owner has forgotten is
-collected, and its node closed. What nobody refers to must not keep a directory locked.
+Nothing here holds a strong reference to the Engine. An abandoned Engine is therefore garbage
+collected, which closes its node and unlocks the data directory.
 """
 from __future__ import annotations
 
@@ -34,25 +34,28 @@ if TYPE_CHECKING:
     from dengine._system.dirlock import Patience
     from dengine.config import Config
 
-EXIT_S = 10.0  # for a node to close while the interpreter exits; its log survives less
+EXIT_S = 10.0  # time for a node to close at interpreter exit; its log is crash-safe anyway
 
 
 Promise = concurrent.futures.Future[None]
 T = TypeVar("T")
 
-_homes: set[Home] = set()  # of nodes that were started and have not ended
+_running: set[EngineThread] = set()  # nodes that have started and not yet ended
 
 
-class Home:
-    """Of one node. `opened`, `changed` and `ended` are methods of its Engine, called in the node's
-    loop: when it serves, when a role, term or leader is another, when it serves no more."""
+class EngineThread:
+    """The life cycle of one node.
+
+    The callbacks are methods of the Engine and run in the node's loop: `opened` when it starts
+    serving, `changed` when its role, term or leader changes, and `ended` when it stops serving.
+    """
 
     def __init__(self, config: Config, *, from_directory: bool, patience: Patience,
                  health_port: Port | None,
                  opened: Callable[[Node], None], changed: Callable[[], None],
                  ended: Callable[[], None]) -> None:
         self.node: Node | None = None
-        self.closed = False  # it was asked to end, or forked
+        self.closed = False  # a stop was requested, or the process forked
         self.forked = False
         self._started = False
         self._config = config
@@ -61,53 +64,53 @@ class Home:
         self._health_port = health_port
         self._checks: Checks | None = None
         self.machines: Machines | None = None
-        self._opened = weakly(opened)
-        self._changed = weakly(changed)
-        self._no_more = weakly(ended)
+        self._opened = weak_callback(opened)
+        self._changed = weak_callback(changed)
+        self._on_ended = weak_callback(ended)
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
         self._ready = _promise()
         self._ended = _promise()
 
     async def start(self, own_thread: bool) -> None:
-        """Returns when the node serves. Raises what hindered it."""
+        """Return once the node is serving, or raise the error that prevented it."""
         gevent = sys.modules.get("gevent.monkey")
         if own_thread and gevent is not None and gevent.is_module_patched("threading"):
-            raise ConfigError("an Engine needs a real thread, and gevent has patched threading: "
-                              "nothing was opened; use dengine.open or a Client")
+            raise ConfigError("an Engine needs a real thread, but gevent has patched threading; "
+                              "use dengine.open or a Client")
         hold()
         self._started = True
-        _homes.add(self)
+        _running.add(self)
         if own_thread:
             thread = threading.Thread(target=self._run, daemon=True,
                                       name=f"dengine-n{self._config.cluster.node_id}")
             try:
                 thread.start()
-            except RuntimeError as error:  # no more threads
-                _keep(self._ready, error)
-                self._is_over()
+            except RuntimeError as error:  # out of threads
+                _resolve(self._ready, error)
+                self._mark_ended()
             else:
                 self._thread = thread
         else:
-            self._life = asyncio.create_task(self._live())
-            self._life.add_done_callback(lambda _: self._is_over())
+            self._task = asyncio.create_task(self._run_node())
+            self._task.add_done_callback(lambda _: self._mark_ended())
         await asyncio.wrap_future(self._ready)
 
     def _run(self) -> None:
-        """The node's own thread."""
+        """The body of the node's own thread."""
         try:
-            uvloop.run(self._live(own=True))
+            uvloop.run(self._run_node(own=True))
         finally:
-            self._is_over()
+            self._mark_ended()
 
-    async def _live(self, own: bool = False) -> None:
-        """The node from start to end, in the loop that it lives in."""
+    async def _run_node(self, own: bool = False) -> None:
+        """Open, serve and close the node in the current loop."""
         self._stop = asyncio.Event()
         self._loop = asyncio.get_running_loop()
         if own:
             self._loop.set_exception_handler(logs.loop_fault)
         try:
-            with await self._hold() as port:
+            with await self._bind_health_port() as port:
                 node = self.node = await self._open()
                 try:
                     await self._serve(node, port)
@@ -117,44 +120,44 @@ class Home:
                             self._checks.refuse()
                         if not node.failed.done():
                             await node.hand_over()
-                    finally:  # cancelled with its loop, too
-                        self._no_more()
+                    finally:  # also when the loop cancels this task
+                        self._on_ended()
                         if self._checks is not None:
                             self._checks.close()
                         await node.close()
-        except asyncio.CancelledError:  # the loop ends, and the node with it
-            _keep(self._ready, ClosedError(CLOSED))
+        except asyncio.CancelledError:  # the loop is shutting down
+            _resolve(self._ready, ClosedError(CLOSED))
             raise
         except BaseException as error:
-            _keep(self._ended if self._ready.done() else self._ready, error)
+            _resolve(self._ended if self._ready.done() else self._ready, error)
 
-    async def _hold(self) -> AbstractContextManager[socket.socket | None]:
-        """The health port, if there is to be one."""
+    async def _bind_health_port(self) -> AbstractContextManager[socket.socket | None]:
+        """Bind the health port, if one is configured."""
         if self._health_port is None:
             return contextlib.nullcontext()
         [port] = await self._unless_closed(ports.hold(self._health_port, one=True))
         return port
 
     async def _serve(self, node: Node, port: socket.socket | None) -> None:
-        """Until the engine is closed."""
+        """Start the node and serve until the engine is closed."""
         await self._unless_closed(node.start())
-        if node.failed.done():  # on what its log holds
+        if node.failed.done():  # replaying its log failed
             node.failed.result()
         node.on_role.append(self._changed)
-        node.failed.add_done_callback(lambda _: self._no_more())
+        node.failed.add_done_callback(lambda _: self._on_ended())
         self._opened(node)
         if self._health_port is not None and port is not None:
-            from dengine._server.health_port import Checks  # few engines have that port
+            from dengine._server.health_port import Checks  # most engines have no health port
 
             ports.ready(port)
             self._checks = Checks(node, self._config, host=self._health_port.host)
             await self._checks.listen(port)
-        _keep(self._ready, None)
-        if not self.closed:  # else nobody knew this loop when it was asked to stop
+        _resolve(self._ready, None)
+        if not self.closed:  # a stop requested before the loop was known did not set the event
             await self._stop.wait()
 
     async def _open(self) -> Node:
-        """Waits for the others, where it is to join them, and for who has the directory."""
+        """Create the node, after waiting for the cluster to join and for the directory's lock."""
         assert self._loop is not None
         to_join = await self._unless_closed(cluster_to_join(self._config))
         while True:
@@ -166,7 +169,7 @@ class Home:
             await self._unless_closed(asyncio.sleep(wait))
 
     async def _unless_closed(self, work: Coroutine[None, None, T]) -> T:
-        """What it returns. ClosedError if the engine is closed first: it may wait for others."""
+        """Return the result of `work`, or raise ClosedError if the engine is closed first."""
         task, stop = asyncio.ensure_future(work), asyncio.ensure_future(self._stop.wait())
         try:
             if not self.closed:
@@ -179,53 +182,53 @@ class Home:
             stop.cancel()
             await asyncio.gather(task, stop, return_exceptions=True)
 
-    # --------------------------------------------------------------------------------------- ends
+    # ----------------------------------------------------------------------------------- shutdown
     async def close(self) -> None:
-        """Returns when the node has ended; may be called again."""
+        """Stop the node and wait for it to end. Idempotent."""
         if self.forked:
             return
-        self.ask_to_stop()
+        self.request_stop()
         if self._started:
-            if self._stands_still():
+            if self._is_loop_stopped():
                 self._abandon()
             await asyncio.wrap_future(self._ended)
         if self._thread is not None:
-            self._thread.join()  # it has said its last word
+            self._thread.join()  # it is about to exit
 
-    def ask_to_stop(self) -> None:
-        """From any thread, also from the collector: waits for nothing."""
+    def request_stop(self) -> None:
+        """Ask the node to stop, without waiting. Safe in any thread and in finalizers."""
         self.closed = True
         if self.node is not None:
             self.node.directory.give_up()
         if self._loop is not None:
-            with contextlib.suppress(RuntimeError):  # that loop was closed
+            with contextlib.suppress(RuntimeError):  # the loop is closed
                 self._loop.call_soon_threadsafe(self._stop.set)
 
     def forget(self) -> None:
-        """Its engine was collected."""
-        if self in _homes and not self.closed:
-            self.ask_to_stop()
-            if self._stands_still():
+        """Stop the node because its Engine was garbage collected."""
+        if self in _running and not self.closed:
+            self.request_stop()
+            if self._is_loop_stopped():
                 self._abandon()
 
-    def _stands_still(self) -> bool:
-        """Does it live in the loop of somebody who has stopped that?"""
+    def _is_loop_stopped(self) -> bool:
+        """Return whether the node runs in the caller's loop and that loop has stopped."""
         return self._thread is None and self._loop is not None and not self._loop.is_running()
 
     def _abandon(self) -> None:
-        """The loop that the node lived in is gone, or stands still: closes the node without it."""
+        """Close the node without its loop, which is closed or stopped."""
         if self._checks is not None:
             self._checks.detach()
         if self.node is not None:
             self.node.abandon()
-        self._is_over()
+        self._mark_ended()
 
-    def _is_over(self) -> None:
-        _homes.discard(self)
-        _keep(self._ended, None)
+    def _mark_ended(self) -> None:
+        _running.discard(self)
+        _resolve(self._ended, None)
 
     def close_at_exit(self) -> None:
-        self.ask_to_stop()
+        self.request_stop()
         if self._thread is not None:
             self._thread.join(EXIT_S)
             return
@@ -235,34 +238,34 @@ class Home:
             self._abandon()
 
     def after_fork(self) -> None:
-        """In a child of the process that it lives in."""
+        """Detach from the node in a forked child."""
         self.closed = self.forked = True
-        self._no_more()
+        self._on_ended()
         if self.node is not None:
             self.node.detach()
         if self._checks is not None:
             self._checks.detach()
 
 
-def weakly(method: Callable[..., None]) -> Callable[..., None]:
-    """Calls the method while its object is there, and does not keep it."""
-    known = weakref.WeakMethod(method)
+def weak_callback(method: Callable[..., None]) -> Callable[..., None]:
+    """Return a function that calls `method` while its object exists, without keeping it alive."""
+    reference = weakref.WeakMethod(method)
 
     def call(*arguments: Any) -> None:
-        if (found := known()) is not None:
+        if (found := reference()) is not None:
             found(*arguments)
 
     return call
 
 
 def _promise() -> Promise:
-    """Kept in one thread, awaited in any loop; who waits for it cannot cancel it."""
+    """Return a future that one thread resolves, any loop can await, and no waiter can cancel."""
     promise = Promise()
     promise.set_running_or_notify_cancel()
     return promise
 
 
-def _keep(promise: Promise, error: BaseException | None) -> None:
+def _resolve(promise: Promise, error: BaseException | None) -> None:
     if not promise.done():
         if error is None:
             promise.set_result(None)
@@ -271,14 +274,14 @@ def _keep(promise: Promise, error: BaseException | None) -> None:
 
 
 def _after_fork() -> None:
-    for home in list(_homes):
-        home.after_fork()
-    _homes.clear()
+    for thread in list(_running):
+        thread.after_fork()
+    _running.clear()
 
 
 def _at_exit() -> None:
-    for home in list(_homes):
-        home.close_at_exit()
+    for thread in list(_running):
+        thread.close_at_exit()
 
 
 os.register_at_fork(after_in_child=_after_fork)

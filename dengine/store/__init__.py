@@ -1,11 +1,11 @@
-"""Store: one node in this process, blocking and dict-like.
+"""Store: an embedded single-node store with a blocking, dict-like interface.
 
     with dengine.open("./data") as s:
         s[b"k"] = b"v"
         s[b"k"]
 
-Decides the life of the store: open, close, fork, exit. The calls themselves are compiled, see
-_core/calls/store.pyx. Keys and values may be str (UTF-8); what is returned is bytes.
+Single-key calls are compiled; see _core/calls/store.pyx. This module adds the other methods and the
+life cycle: open, close, fork and interpreter exit.
 """
 from __future__ import annotations
 
@@ -30,20 +30,22 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 from dengine import config as configuration
 from dengine._core.calls import leases, writes
 from dengine._core.calls.machines import orders
+from dengine._core.calls.store import Batch as CompiledBatch
 from dengine._core.calls.store import LocalStore, as_bytes
 from dengine._core.node import control, status
 from dengine._core.store.scan import Part
 from dengine._local.ranges import range_of
 from dengine._local.read_view import PinReader
-from dengine._local.watches import Watch
+from dengine._local.watches import StoreWatch
 from dengine._model.arguments import check_watch
-from dengine._model.outcomes import Outcome, Steps, partly
-from dengine._model.types import MOST_ITEMS, PAGE_BYTES, PAGE_ITEMS, Item, Page, item_of
+from dengine._model.outcomes import Operations, Outcome, partial_delete_error
+from dengine._model.types import MAX_PAGE_ITEMS, PAGE_BYTES, PAGE_ITEMS, Item, Page, item_of, public
 from dengine._node.datadir import Directory, Saving, setup_of, waiting_fixes
 from dengine._recipes import transact
+from dengine._recipes.interfaces import Batch, MachineProxy, Watch
 from dengine._recipes.leases import Lease, Renewer
-from dengine._recipes.locks import WAITERS, Lock, Place, fenced, is_lock_key, lead
-from dengine._recipes.mirrors import QUIET_S, Mirror, State
+from dengine._recipes.locks import WAITERS, Lock, QueuePosition, fenced, is_lock_key, lead
+from dengine._recipes.mirrors import IDLE_CHECK_S, Mirror, State
 from dengine._recipes.transact import Transaction
 from dengine._system.dirlock import Patience
 from dengine._system.exit_hooks import after_exit_handlers
@@ -58,52 +60,55 @@ from dengine.errors import (
     StorageError,
     without_machines,
 )
-from dengine.store._ticker import Ticking, keep_time
-from dengine.store._views import Items, Keys, Pinned, Values
+from dengine.store._ticker import Ticker, start_ticker
+from dengine.store._views import Items, Keys, PinnedRange, Values
 
 if TYPE_CHECKING:
     from dengine._core.base.interfaces import Event
     from dengine._core.store.batch import _Bytes as Bytes
     from dengine._machines.base import Machine
-    from dengine._machines.sync_runner import ThreadCalls, ThreadRunner
+    from dengine._machines.sync_runner import ThreadRunner
 else:
     Bytes = bytes
 
 log = logging.getLogger("dengine.store")
-SAVING_S = 0.005  # between two looks at a snapshot under way
-CLEARED = 10_000  # keys of one batch
+SNAPSHOT_POLL_S = 0.005  # polling interval while a snapshot is being written
+CLEAR_BATCH_KEYS = 10_000  # keys per batch in `clear`
 T = TypeVar("T")
 M = TypeVar("M", bound="Machine")
 _open: weakref.WeakSet[Store] = weakref.WeakSet()
 _NONE: Any = object()  # no default was given
+Batch.register(CompiledBatch)
 
 
+@public
 class Store(LocalStore, MutableMapping[Any, bytes]):
-    """An open store of one node: a dict of bytes on disk. Use `dengine.open`. Thread-safe.
+    """A persistent dict of bytes, embedded in this process. Create one with `dengine.open`.
 
-    Each write is one step, seen by all threads or none, and durable when it returns. `update` and
-    `clear` write in batches of many changes; each batch is one step. Closed by `close` or `with`.
+    Keys and values may be bytes or str (encoded as UTF-8), and are returned as bytes. The store is
+    thread-safe. Each write is atomic, and durable when it returns. `update` and `clear` write in
+    batches, each of which is atomic. Close the store with `close` or a `with` block.
     """
 
     _directory: Directory
     _closed: bool
     _warned = False
-    _time: Ticking | None  # the newest thread that let time go on
+    _ticker: Ticker | None  # the most recently started ticker
     _renewer: Renewer
-    _runner: ThreadRunner | None  # of its state machines
+    _runner: ThreadRunner | None  # runs the state machines
 
     def __new__(cls, directory: Directory, settings: configuration.Config | None = None,
                 machines: Mapping[str, Machine] | None = None) -> Self:
-        """Opened here: no code meets a store without a core, which would crash the interpreter."""
+        """Open the store here, because using an instance without a core would crash Python."""
         if settings is None:
-            raise TypeError("a Store is made by dengine.open(directory)")
+            raise TypeError("use dengine.open(directory) to create a Store")
         turn = directory.open_turn(setup_of(settings, from_directory=True))
         runner = None
         try:
             for note in turn.core.notes:
                 log.warning("%s", note)
             if machines is not None:
-                from dengine._machines.sync_runner import ThreadRunner  # few programs have machines
+                from dengine._machines.sync_runner import ThreadRunner  # lazy: rarely needed
 
                 runner = ThreadRunner(machines)
                 runner.attach(turn)
@@ -111,7 +116,7 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
                 raise without_machines(settings.cluster.db_root_dir)
             control.start(turn, -1)
             self = super().__new__(cls)
-            self._time = None
+            self._ticker = None
             LocalStore.__init__(self, turn)
             if runner is not None:
                 runner.begin(self)
@@ -137,7 +142,7 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
 
     def __init__(self, directory: Directory, settings: configuration.Config,
                  machines: Mapping[str, Machine] | None = None) -> None:
-        """`__new__` has done it all."""
+        """Do nothing: `__new__` has opened the store."""
 
     def __repr__(self) -> str:
         try:
@@ -146,68 +151,85 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
             state = "closed"
         return f"<dengine.Store {self._directory.path!r}: {state}>"
 
-    # ------------------------------------------------------------------------------- like a dict
+    # ------------------------------------------------------------------------------------ ranges
     def items(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
               limit: int | None = None, reverse: bool = False) -> Items:
-        """(key, value) pairs in key order, of keys that begin with `prefix`, are not below `start`
-        and are below `end`: as they are at this call, whatever is written then. At most `limit`;
-        `reverse` begins with the last one. An iterator, used up once; `in` and `len` use nothing
-        up."""
-        return Items(Pinned(self.pin(), range_of(prefix, start, end, limit, reverse)))
+        """Return an iterator over the (key, value) pairs of a range, in key order.
+
+        The range has the keys that begin with `prefix` and satisfy `start <= key < end`, up to
+        `limit` of them. `reverse` begins with the last key. All pairs are read at the revision of
+        this call. The iterator is single-use, but `in` and `len` do not consume it.
+        """
+        return Items(PinnedRange(self.pin(), range_of(prefix, start, end, limit, reverse)))
 
     def keys(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
              limit: int | None = None, reverse: bool = False) -> Keys:
-        """Keys in order, as they are at this call; see `items`."""
-        return Keys(Pinned(self.pin(), range_of(prefix, start, end, limit, reverse)))
+        """Return an iterator over the keys of a range, in order. See `items`."""
+        return Keys(PinnedRange(self.pin(), range_of(prefix, start, end, limit, reverse)))
 
     def values(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
                limit: int | None = None, reverse: bool = False) -> Values:
-        """Values in the order of their keys, as they are at this call; see `items`."""
-        return Values(Pinned(self.pin(), range_of(prefix, start, end, limit, reverse)))
+        """Return an iterator over the values of a range, in key order. See `items`."""
+        return Values(PinnedRange(self.pin(), range_of(prefix, start, end, limit, reverse)))
 
     def count(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
               limit: int | None = None, reverse: bool = False) -> int:
-        """How many keys `items` of the same arguments gives."""
+        """Return the number of keys in a range. See `items`."""
         return range_of(prefix, start, end, limit, reverse).count(self.pin())
 
     def scan(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
              limit: int | None = None, reverse: bool = False) -> Page:
-        """A page of a range: Page(items, revision, next), for whoever reads a range in parts.
+        """Return one page of a range. See `items` for the arguments, and `Page` for continuing.
 
-        It has 1,000 items or `limit`, 10,000 at most, and fewer where they have more than 1 MiB.
-        `next` is the `start` of the next page or, in reverse, its `end`; None: nothing is left.
+        A page has up to `limit` items (1,000 by default, 10,000 at most), and ends early once it
+        reaches 1 MiB.
         """
-        return range_of(prefix, start, end, limit, reverse, MOST_ITEMS).page(self.pin())
+        return range_of(prefix, start, end, limit, reverse, MAX_PAGE_ITEMS).page(self.pin())
 
     # ------------------------------------------------------------------------------ transactions
+    if TYPE_CHECKING:  # compiled; declared here to give it the exported return type
+        def batch(  # type: ignore[override]
+                self, *, if_revisions: Mapping[Bytes, int] | None = None,
+                fence: Any = None) -> Batch: ...
+
     def add(self, key: Bytes, n: int = 1, *, ttl: float | None = None) -> int:
-        """Adds to a number, which is kept as decimal text; a missing one counts as 0. Gives the new
-        number. `ttl` counts from when the key was made."""
+        """Atomically add `n` to a counter and return its new value.
+
+        The value is stored as decimal text, and a missing key counts as 0. `ttl` counts from the
+        creation of the key.
+        """
         return self.commit(writes.add(key, n, ttl))
 
     def delete_range(self, prefix: Bytes | None = None, start: Bytes | None = None,
                      end: Bytes | None = None, limit: int | None = None) -> int:
-        """Deletes the keys of a range, of which at least one bound is given, or its first `limit`;
-        gives how many. More than 10,000 are deleted in several steps, each of which is one
-        change."""
+        """Delete the keys of a range, or only the first `limit`, and return their number.
+
+        At least one bound is required. Keys are deleted in atomic groups of up to 10,000. If a
+        later group fails, raises OutcomeUnknownError, and the earlier groups stay deleted.
+        """
         deleted = 0
         try:
             for part in writes.parts(limit):
-                deleted += (went := self.commit(writes.clear(prefix, start, end, part)))
-                if went < part:
+                deleted += (count := self.commit(writes.clear(prefix, start, end, part)))
+                if count < part:
                     break
         except Error as error:
             if deleted:
-                raise partly(deleted) from error
+                raise partial_delete_error(deleted) from error
             raise
         return deleted
 
-    def txn(self, compare: Steps = (), then: Steps = (), otherwise: Steps = (), *,
+    def txn(self, compare: Operations = (), then: Operations = (), otherwise: Operations = (), *,
             fence: Any = None) -> Outcome:
-        """Does all of `then` if all comparisons hold, else all of `otherwise`, in one step.
+        """Atomically run `then` if all comparisons hold, else `otherwise`, and return the Outcome.
 
-        For example txn([{"key": "a", "revision": 5}], [{"put": {"key": "a", "value": "1"}}],
-        [{"get": {"key": "a"}}]). Gives an Outcome(succeeded, revision, results).
+        Comparisons and operations are dicts, as in the JSON of POST /txn:
+
+            store.txn([{"key": "a", "revision": 5}],
+                      [{"put": {"key": "a", "value": "1"}}],
+                      [{"get": {"key": "a"}}])
+
+        With `fence`, raise LeaseLostError unless that lock is still held.
         """
         if fence is None:
             return self.commit(writes.txn(compare, then, otherwise))
@@ -215,22 +237,24 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
 
     def transact(self, function: Callable[[Transaction], T], *, fence: Any = None,
                  timeout: float | None = None) -> T:
-        """Runs function(t), which reads and writes keys of t like those of a dict. What it wrote is
-        written in one step if nothing that it read has changed meanwhile; else it runs again, for
-        `timeout` seconds (60 by default; then ConflictError). Gives what it returned."""
+        """Run `function(t)` as a transaction and return its result.
+
+        The function uses `t` like a dict; see `Transaction`. Its writes are committed atomically if
+        nothing that it read has changed. Otherwise it runs again, so it should have no side
+        effects. Raises ConflictError after retrying for `timeout` seconds (60 by default). `fence`
+        is as in `put`.
+        """
         return transact.run(function, lambda: (PinReader(self.pin()), True),
                             lambda *steps: self.txn(*steps, fence=fence).succeeded,
                             transact.Retries(self, timeout))
 
     # ------------------------------------------------------------------------------------ leases
     def item(self, key: Bytes) -> Item | None:
-        """All that is known of a key: Item(value, create_revision, mod_revision, version, lease,
-        remaining), or None."""
+        """Return the key's value and metadata, or None if it does not exist."""
         return item_of(leases.item_here(self, key))
 
     def lease(self, ttl: float = 10) -> Lease:
-        """Keys that go when this process does: `with store.lease() as lease: store.put(key, value,
-        lease=lease)`. It renews itself while the `with` lasts; see Lease."""
+        """Return a self-renewing lease of `ttl` seconds, for a `with` block. See `Lease`."""
         return Lease(self, ttl, None)
 
     def _grant(self, ttl: float, timeout: float | None) -> int:
@@ -247,57 +271,65 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
         return [] if found is None else found[3]
 
     def keep_time(self) -> None:
+        """Start the thread that expires keys and leases. Called by the core."""
         self.ticking = True
-        self._time = keep_time(self)
-        self.ticking = self._time is not None
+        self._ticker = start_ticker(self)
+        self.ticking = self._ticker is not None
 
     # ----------------------------------------------------------------------------------- watches
     def watch(self, key: Bytes | None = None, *, prefix: Bytes | None = None,
               start: Bytes | None = None, end: Bytes | None = None, since: int | None = None,
               previous: bool = False, timeout: float | None = None) -> Watch:
-        """An iterator over the changes of a key, or of a range as `items` has it, from now on or
-        after the revision `since`: an Event(revision, changes) for each revision, once and in
-        order. It waits for the next one, for `timeout` seconds (TimeoutError); any thread may.
+        """Return an iterator over the changes to a key or a range, one Event per revision.
 
-        `watch.revision` is where to go on later. `previous`: with the values before. CompactedError
-        where changes that are needed are not kept any more.
+        It starts now, or after the revision `since`. With `previous`, changes include the old
+        value. Iterating raises TimeoutError after `timeout` seconds without an event, and
+        CompactedError if the history that it needs is no longer kept. See `Watch`.
         """
         check_watch(key, prefix, start, end, since, timeout)
-        return Watch(self, key, prefix, start, end, since, previous, timeout)
+        return StoreWatch(self, key, prefix, start, end, since, previous, timeout)
 
     def mirror(self, prefix: Bytes = b"", *,
                on_change: Callable[[Event], object] | None = None) -> Mirror:
-        """A read-only dict of the keys that begin with `prefix`, kept up to date until it is
-        closed: `with store.mirror("users/") as users: users[b"users/1"]`.
+        """Return a live, read-only dict of the keys that begin with `prefix`.
 
-        `on_change` is called with each Event after the dict has it, in a thread of the mirror. If
-        it takes so long that changes are not kept any more, it is given what differs as one event.
+            with store.mirror("users/") as users:
+                users[b"users/1"]
+
+        `on_change` is called in the mirror's thread with each Event, after the dict is updated. If
+        it falls so far behind that the history is compacted, it gets the difference as one event.
         """
         def read() -> State:
             pin = self.pin()
             scan, items = pin.scan(as_bytes(prefix)), dict[bytes, bytes]()
-            while some := scan.take(PAGE_ITEMS, PAGE_BYTES):  # between two, other threads run
+            while some := scan.take(PAGE_ITEMS, PAGE_BYTES):  # lets other threads run between pages
                 items.update(some)
             return State(items, pin.revision)
 
-        return Mirror(read, lambda since: self.watch(prefix=prefix, since=since, timeout=QUIET_S),
-                      on_change)
+        return Mirror(read, lambda since: self.watch(prefix=prefix, since=since,
+                                                     timeout=IDLE_CHECK_S), on_change)
 
     # ------------------------------------------------------------------------------------- locks
     def lock(self, name: Bytes, ttl: float = 10, timeout: float | None = None) -> Lock:
-        """A lock that one of many holds, in the order in which they ask: `with store.lock("name")
-        as lock: store.put(key, value, fence=lock)`. After `ttl` seconds without a word from its
-        holder somebody else gets it. Waits for `timeout` seconds (TimeoutError); see Lock."""
+        """Return a fair lock with a fencing token, for a `with` block. See `Lock`.
+
+        The lock passes to the next waiter if its holder fails to renew it for `ttl` seconds.
+        Entering the block raises TimeoutError after waiting for `timeout` seconds.
+        """
         return Lock(self, name, ttl, timeout)
 
     def lead(self, name: Bytes, main: Callable[..., T], *, ttl: float = 10) -> T:
-        """Runs main(lock), or main(), while this process has the lead `name`, and gives what it
-        returns. When `lock.lost` becomes true main has to return; then this asks again."""
+        """Win the leader election `name`, then run `main(lock)` or `main()` and return its result.
+
+        `main` must return when `lock.lost` becomes true. This then campaigns again and reruns it.
+        `ttl` is that of the underlying `lock`.
+        """
         return lead(lambda: self.lock(name, ttl), main)
 
-    def _place(self, prefix: bytes, key: bytes, token: int, timeout: float) -> Place:
+    def _lock_position(self, prefix: bytes, key: bytes, token: int,
+                       timeout: float) -> QueuePosition:
         self._warn_of_level()
-        return Place(*leases.predecessor(self.turn, self.pin(), prefix, key, token))
+        return QueuePosition(*leases.predecessor(self.turn, self.pin(), prefix, key, token))
 
     def _watch_key(self, key: bytes, since: int, timeout: float) -> Watch:
         return self.watch(key, since=since, timeout=timeout)
@@ -309,27 +341,30 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
         return self.pin().scan(part=Part.KEYS)
 
     def __eq__(self, other: object) -> bool:
-        """Has the mapping the same keys and values? Text is taken as UTF-8, as everywhere."""
+        """Return whether a mapping has the same keys and values, with str taken as UTF-8."""
         if self is other:
             return True
         if not isinstance(other, Mapping):
             return NotImplemented
         try:
             theirs = {as_bytes(key): as_bytes(value) for key, value in other.items()}
-        except TypeError:  # others than bytes and text
+        except TypeError:  # it contains something other than bytes and str
             return False
         return theirs == dict(self.items())
 
-    __hash__ = object.__hash__  # as before it was compared by what it holds
+    __hash__ = object.__hash__  # hashable by identity, despite __eq__
 
     @overload
     def pop(self, key: Bytes) -> bytes: ...
     @overload
     def pop(self, key: Bytes, default: T) -> bytes | T: ...
     def pop(self, key: Bytes, default: Any = _NONE) -> Any:
-        """Deletes the key and returns its value, to one of several callers; else `default`."""
+        """Delete a key and return its value. Only one of several concurrent callers gets it.
+
+        If the key does not exist, return `default`, or raise KeyError if none was given.
+        """
         while (entry := self.entry(key)) is not None:
-            with contextlib.suppress(ConflictError):  # written meanwhile
+            with contextlib.suppress(ConflictError):  # a concurrent write; try again
                 if self.delete(key, if_revision=entry.mod_revision):
                     return entry.value
         if default is _NONE:
@@ -337,16 +372,16 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
         return default
 
     def popitem(self) -> tuple[bytes, bytes]:
-        """Deletes the first key and returns it with its value; KeyError where there is none."""
+        """Delete the first key and return it with its value. Raise KeyError if there is none."""
         for key in self:
             if not self._is_lock(key) and (value := self.pop(key, None)) is not None:
                 return key, value
         raise KeyError("the store is empty" + (" except for the keys of locks" if self else ""))
 
     def setdefault(self, key: Bytes, default: Bytes = b"") -> bytes:
-        """The value of the key, which is set to `default` where there is none."""
+        """Return the key's value, after setting it to `default` if the key does not exist."""
         while (value := self.get(key)) is None:
-            with contextlib.suppress(ConflictError):  # written meanwhile
+            with contextlib.suppress(ConflictError):  # a concurrent write; try again
                 self.put(key, default, if_revision=0)
                 return as_bytes(default)
         return value
@@ -354,18 +389,17 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
     def update(  # type: ignore[override]
             self, other: Mapping[Any, Bytes] | Iterable[tuple[Bytes, Bytes]] = (), /,
             **more: Bytes) -> None:
-        """Sets all of these keys, in as few batches as take them."""
+        """Set the given keys, in as few batches as possible. Each batch is atomic."""
         pairs = other.items() if isinstance(other, Mapping) else other
         self._write([(as_bytes(key), as_bytes(value)) for key, value in (*pairs, *more.items())])
 
     def clear(self) -> None:
-        """Deletes all keys except those of locks, some at a time in their order: a store that has
-        no memory left needs little for that."""
+        """Delete all keys except those of locks, in batches that need little memory."""
         start = b""
-        while some := list(islice(self.keys(start=start), CLEARED)):
+        while some := list(islice(self.keys(start=start), CLEAR_BATCH_KEYS)):
             try:
                 self._write([(key, None) for key in some if not self._is_lock(key)])
-            except NoSpaceError:  # a range takes less of the log than its keys
+            except NoSpaceError:  # a range deletion takes less log space than its keys
                 self.delete_range(start=some[0])
             start = some[-1] + b"\0"
 
@@ -374,7 +408,7 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
         return found is not None and is_lock_key(key, found.lease)
 
     def _write(self, changes: Sequence[tuple[bytes, bytes | None]]) -> None:
-        """A value of None deletes."""
+        """Write the changes in batches. A value of None deletes the key."""
         done = 0
         while done < len(changes):
             with self.batch() as batch:
@@ -388,10 +422,12 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
                         break
             done += len(batch)
 
-    # ------------------------------------------------------------------------------------- life
+    # ------------------------------------------------------------------------------- life cycle
     def snapshot(self) -> str:
-        """Writes the state to disk now, while the store goes on; returns the path of the file,
-        which `dengine restore` takes. Raises StorageError."""
+        """Write a snapshot and return the path of the file, which `dengine restore` accepts.
+
+        The store remains usable meanwhile. Raises StorageError if the snapshot cannot be written.
+        """
         self.check()
         if self._runner is not None:
             self._runner.save(self)
@@ -399,30 +435,31 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
         try:
             while not saving.done():
                 self.turn.run()
-                time.sleep(SAVING_S)
+                time.sleep(SNAPSHOT_POLL_S)
         except StorageError:
-            self.check()  # closed meanwhile
+            self.check()  # raises ClosedError if the store was closed meanwhile
             raise
         return self._directory.newest_snapshot(self.turn)
 
     @overload
-    def machine(self, name: str) -> ThreadCalls: ...
+    def machine(self, name: str) -> MachineProxy: ...
     @overload
     def machine(self, name: str, kind: type[M]) -> M: ...
     def machine(self, name: str, kind: type[Machine] | None = None) -> Any:
-        """A state machine by its name, to call its commands and queries:
-        `store.machine("ledger").transfer("ann", "bob", 5)`. A command is as durable as a put. It
-        raises Refused if the machine refused it, and what `put` raises. Raises RequestError for a
-        name that there is not. `kind`, the class of the machine, is for type checkers."""
+        """Return a proxy for a state machine: `store.machine("ledger").transfer("ann", "bob", 5)`.
+
+        A command is as durable as a put. It raises Refused if the machine rejects it, and otherwise
+        the errors of `put`. `kind`, the machine's class, is only for type checkers. Raises
+        RequestError for an unknown name.
+        """
         if self._runner is None:
-            raise RequestError("this store has no machines: nothing was changed; open it with "
-                               "machines={name: object}")
+            raise RequestError("this store has no machines; open it with machines={name: object}")
         from dengine._machines.sync_runner import ThreadCalls
 
-        return ThreadCalls(self, self._runner, name)
+        return MachineProxy.register(ThreadCalls)(self, self._runner, name)
 
     def close(self) -> None:
-        """Syncs what was written and closes; may be called again."""
+        """Sync pending writes and close the store. Idempotent."""
         if self._closed:
             return
         if self._runner is not None:
@@ -430,8 +467,8 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
         self._closed = True
         self.shut()
         _open.discard(self)
-        if self._time is not None:
-            self._time.end()
+        if self._ticker is not None:
+            self._ticker.end()
         if self._runner is not None:
             self._runner.close()
         try:
@@ -462,14 +499,17 @@ def open_store(directory: str | bytes | os.PathLike[str] | os.PathLike[bytes], *
                strategy: configuration.Strategy = "DiskFirst", flush_policy: object = None,
                lock_timeout: float | None = None, mmap: configuration.Mmap = "Auto",
                machines: Mapping[str, Machine] | None = None) -> Store:
-    """Opens (or creates) the one-node store in `directory`.
+    """Open the single-node store in `directory`, creating it if necessary.
 
-    strategy: "DiskFirst" (default: a write returns when it is on disk) or "MemFirst" (when it is in
-    the page cache: survives kill -9, a power cut may lose the newest, by `flush_policy`).
-    lock_timeout: seconds to wait for a directory that another process has open, by default 10.
-    mmap: "Auto", "Always" or "Never": whether the log is memory-mapped, like the setting log.mmap.
-    machines: objects of your own classes that are kept with the store, see `Store.machine`.
-    Raises LockedError, FormatError, CorruptionError, StorageError, ConfigError.
+    With `strategy="DiskFirst"`, a write returns once it is on disk. With "MemFirst" it returns once
+    it is in the page cache. It then survives a crash of the process, but a power cut may lose the
+    latest writes, depending on `flush_policy`.
+
+    `lock_timeout` is how many seconds to wait if another process has the directory open (10 by
+    default). `mmap` is "Auto", "Always" or "Never", like the setting log.mmap. `machines` maps
+    names to state machines that are persisted with the store; see `Store.machine`.
+
+    Raises LockedError, FormatError, CorruptionError, StorageError or ConfigError.
     """
     path = typed(directory, "store")
     settings = configuration.single(path, strategy=strategy, flush_policy=flush_policy,
@@ -497,7 +537,7 @@ def _after_fork() -> None:
 
 def _at_exit() -> None:
     for store in list(_open):
-        with contextlib.suppress(Error):  # nothing acknowledged depends on it
+        with contextlib.suppress(Error):  # acknowledged writes do not depend on a clean close
             store.close()
 
 

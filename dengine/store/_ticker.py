@@ -1,6 +1,4 @@
-"""Time for a store that nobody writes to: while one of its keys has a deadline, or its disk is
-full, a thread runs its turn.
-"""
+"""A thread that steps an idle store while a key or lease has a deadline or the disk is full."""
 from __future__ import annotations
 
 import logging
@@ -15,40 +13,40 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("dengine.store")
 TICK_S = 0.1
-HURRY_S = 0.0005  # while more keys have expired than one tick removes
+BACKLOG_TICK_S = 0.0005  # while more keys have expired than one tick deletes
 
 
-class Ticking:
-    """The thread of a store, to which it does not hold on."""
+class Ticker:
+    """The ticker thread of one store. Holds only a weak reference to the store."""
 
     def __init__(self, store: LocalStore) -> None:
-        """Raises RuntimeError where no thread can be had."""
-        self._over = threading.Event()
-        self._thread = threading.Thread(target=_run, args=(weakref.ref(store), self._over),
+        """Raise RuntimeError if the thread cannot be started."""
+        self._stop = threading.Event()
+        self._thread = threading.Thread(target=_run, args=(weakref.ref(store), self._stop),
                                         name="dengine-time", daemon=True)
         self._thread.start()
 
     def end(self) -> None:
-        """Returns when it runs no turn any more."""
-        self._over.set()
-        if self._thread is not threading.current_thread():  # which dropped the store
+        """Stop the thread and wait for it to exit."""
+        self._stop.set()
+        if self._thread is not threading.current_thread():  # it may have dropped the last reference
             self._thread.join()
 
 
-def _run(known: weakref.ref[LocalStore], over: threading.Event) -> None:
+def _run(reference: weakref.ref[LocalStore], stop: threading.Event) -> None:
     pause = TICK_S
-    while not over.wait(pause):
-        store = known()
+    while not stop.wait(pause):
+        store = reference()
         if store is None or not store.tick():
             return
-        pause = HURRY_S if is_expiring(store) else TICK_S
+        pause = BACKLOG_TICK_S if is_expiring(store) else TICK_S
         del store
 
 
-def keep_time(store: LocalStore) -> Ticking | None:
-    """None: there is no thread to be had; the next write tries again, and lets time go on too."""
+def start_ticker(store: LocalStore) -> Ticker | None:
+    """Start a ticker, or return None on failure. The next write expires keys and tries again."""
     try:
-        return Ticking(store)
+        return Ticker(store)
     except RuntimeError as error:
-        log.warning("keys with a time to live stay until something is written: %s", error)
+        log.warning("cannot start the expiry thread, so keys expire only on writes: %s", error)
         return None

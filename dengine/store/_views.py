@@ -1,7 +1,7 @@
-"""keys(), values() and items() of a store: what it held at that call, in the order asked for.
+"""The views that `keys`, `values` and `items` of a Store return.
 
-Each is an iterator and a view in one: `next()` and `for` go on where it stands; `in` and `len()`
-look at all of it, and use nothing up.
+Each is both an iterator and a view of one revision. `next()` and `for` consume it; `in` and `len()`
+cover the whole range and consume nothing.
 """
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from dengine._core.calls.store import as_bytes
 from dengine._core.store.scan import Part
 from dengine._local.ranges import Range
+from dengine._recipes.interfaces import RangeIterator
 
 if TYPE_CHECKING:
     from dengine._core.store.batch import _Bytes as Bytes
@@ -20,8 +21,8 @@ else:
     Bytes = bytes
 
 
-class Pinned:
-    """A range of a pinned store."""
+class PinnedRange:
+    """A range at a pinned revision."""
 
     __slots__ = ("_pin", "_range")
 
@@ -35,31 +36,31 @@ class Pinned:
         return self._range.count(self._pin)
 
     def get(self, key: object) -> bytes | None:
-        """The value that it had; TypeError for what is no key."""
-        wanted = as_bytes(key)
-        if self._range.limit is not None:  # which keys it has shows only on the way
-            return next((value for key, value in self.scan(Part.PAIRS) if key == wanted), None)
-        if not wanted:
+        """Return the key's value if it is in the range. Raise TypeError for an invalid key."""
+        target = as_bytes(key)
+        if self._range.limit is not None:  # only a scan shows which keys are within the limit
+            return next((value for key, value in self.scan(Part.PAIRS) if key == target), None)
+        if not target:
             return None
-        only = Range(self._range.prefix, max(self._range.start, wanted), self._range.end, 1)
+        only = Range(self._range.prefix, max(self._range.start, target), self._range.end, 1)
         found = next(only.scan(self._pin), None)
-        return found[1] if found is not None and found[0] == wanted else None
+        return found[1] if found is not None and found[0] == target else None
 
 
-class Keys(Iterator[bytes], KeysView[Bytes]):
-    """Keys; see the top of this file."""
+class Keys(RangeIterator[bytes], KeysView[Bytes]):
+    """The keys of a range."""
 
-    __slots__ = ("_range", "_rest")
+    __slots__ = ("_iterator", "_range")
 
-    def __init__(self, of: Pinned) -> None:
+    def __init__(self, of: PinnedRange) -> None:
         self._range = of
-        self._rest: Iterator[bytes] = of.scan(Part.KEYS)
+        self._iterator: Iterator[bytes] = of.scan(Part.KEYS)
 
     def __iter__(self) -> Iterator[bytes]:
-        return self._rest
+        return self._iterator
 
     def __next__(self) -> bytes:
-        return next(self._rest)
+        return next(self._iterator)
 
     def __len__(self) -> int:
         return len(self._range)
@@ -71,46 +72,46 @@ class Keys(Iterator[bytes], KeysView[Bytes]):
         return f"<{len(self)} keys of a store>"
 
 
-class Values(ValuesView[bytes], Iterator[bytes]):
-    """Values in the order of their keys; see the top of this file."""
+class Values(ValuesView[bytes], RangeIterator[bytes]):
+    """The values of a range, in key order."""
 
-    __slots__ = ("_range", "_rest")
+    __slots__ = ("_iterator", "_range")
 
-    def __init__(self, of: Pinned) -> None:
+    def __init__(self, of: PinnedRange) -> None:
         self._range = of
-        self._rest: Iterator[bytes] = of.scan(Part.VALUES)
+        self._iterator: Iterator[bytes] = of.scan(Part.VALUES)
 
     def __iter__(self) -> Iterator[bytes]:
-        return self._rest
+        return self._iterator
 
     def __next__(self) -> bytes:
-        return next(self._rest)
+        return next(self._iterator)
 
     def __len__(self) -> int:
         return len(self._range)
 
     def __contains__(self, value: object) -> bool:
-        wanted = as_bytes(value)
-        return any(value == wanted for value in self._range.scan(Part.VALUES))
+        target = as_bytes(value)
+        return any(value == target for value in self._range.scan(Part.VALUES))
 
     def __repr__(self) -> str:
         return f"<{len(self)} values of a store>"
 
 
-class Items(Iterator[tuple[bytes, bytes]], ItemsView[Bytes, bytes]):
-    """(key, value) pairs; see the top of this file."""
+class Items(RangeIterator[tuple[bytes, bytes]], ItemsView[Bytes, bytes]):
+    """The (key, value) pairs of a range."""
 
-    __slots__ = ("_range", "_rest")
+    __slots__ = ("_iterator", "_range")
 
-    def __init__(self, of: Pinned) -> None:
+    def __init__(self, of: PinnedRange) -> None:
         self._range = of
-        self._rest: Iterator[tuple[bytes, bytes]] = of.scan(Part.PAIRS)
+        self._iterator: Iterator[tuple[bytes, bytes]] = of.scan(Part.PAIRS)
 
     def __iter__(self) -> Iterator[tuple[bytes, bytes]]:
-        return self._rest
+        return self._iterator
 
     def __next__(self) -> tuple[bytes, bytes]:
-        return next(self._rest)
+        return next(self._iterator)
 
     def __len__(self) -> int:
         return len(self._range)

@@ -1,7 +1,4 @@
-"""A batch over HTTP: many changes that become one write, as a transaction.
-
-Decides what it takes, and when. How its write is waited for is the client's.
-"""
+"""Batches over HTTP: changes are collected, checked against limits, and sent as one transaction."""
 from __future__ import annotations
 
 import json
@@ -9,21 +6,23 @@ from collections.abc import Awaitable, Callable, Mapping
 from types import TracebackType
 from typing import Any, NamedTuple, Self
 
+from dengine._model.arguments import as_bytes
 from dengine._model.outcomes import Outcome
-from dengine._model.types import Bytes, as_bytes
+from dengine._model.types import Bytes
+from dengine._recipes.interfaces import AsyncBatch, BaseBatch, Batch
 from dengine.client._commands import txn
 from dengine.client._commands.kv import Request
 from dengine.errors import BatchFullError, RequestError, TooLargeError
 
-MOST_CHANGES = 10_000
-MOST_KEY = 4096
+MAX_CHANGES = 10_000
+MAX_KEY_BYTES = 4096
 MIB = 1 << 20
-MOST_DATA = 16 * MIB + MOST_KEY  # of keys and values
-CONDITIONS = 72_864  # bytes of a request's body that are left for everything but the changes
+MAX_DATA_BYTES = 16 * MIB + MAX_KEY_BYTES  # total size of keys and values
+RESERVED_BYTES = 72_864  # bytes of the request body reserved for everything but the changes
 
 
 class Limits(NamedTuple):
-    """What a node takes. The defaults are also those of nodes that do not report any."""
+    """A node's size limits. The defaults also apply to nodes that do not report any."""
 
     value_bytes: int = MIB
     body_bytes: int = 3 * MIB // 2
@@ -32,99 +31,100 @@ class Limits(NamedTuple):
 
 DEFAULTS = Limits()
 LIMITS = Request("GET", "/limits", "", b"",
-                 lambda answer: Limits(*map(json.loads(answer.body).get, Limits._fields)))
+                 lambda response: Limits(*map(json.loads(response.body).get, Limits._fields)))
 
 
-class Changes:
-    """What a batch has taken: `b[key] = value` and `del b[key]`, made together, in this order, at
-    one revision. A change raises TooLargeError (the batch is full, or the key or value too large);
-    then it is not taken, and those before it stay."""
+class Changes(BaseBatch):
+    """Collects the changes of a batch and builds its request."""
 
     def __init__(self, if_revisions: Mapping[Bytes, int] | None, fence: Any) -> None:
-        self.revision = 0  # once it is written; 0: nothing was
-        self._steps: list[str] = []
-        self._size = 0  # of the steps as JSON
+        self._revision = 0
+        self._operations: list[str] = []
+        self._size = 0  # of the operations as JSON
         self._data = 0
-        self._limits: Limits | None = None  # of the node, once the defaults are exceeded
+        self._limits: Limits | None = None  # fetched only once the defaults are exceeded
         self._large = False  # it has a value above 1 MiB
-        self._open: bool | None = None  # None: its `with` has not begun
+        self._open: bool | None = None  # None before the `with` block
         self._if_revisions, self._fence = if_revisions, fence
+
+    @property
+    def revision(self) -> int:
+        return self._revision
 
     def __setitem__(self, key: Bytes, value: Bytes) -> None:
         self._add("put", {"key": as_bytes(key), "value": as_bytes(value)})
 
     def __delitem__(self, key: Bytes) -> None:
-        """No error if there is no such key."""
         self._add("delete", {"key": as_bytes(key)})
 
     def __len__(self) -> int:
-        return len(self._steps)
+        return len(self._operations)
 
     def _add(self, name: str, fields: dict[str, bytes]) -> None:
         key, value = len(fields["key"]), len(fields.get("value", b""))
-        most = MIB if value <= MIB else max(MIB, self._node().value_bytes)
-        if not 0 < key <= MOST_KEY or value > most:
-            raise TooLargeError(f"a key has 1 to {MOST_KEY} bytes, a value at most {most}: this "
-                                "change was not added")
+        max_value = MIB if value <= MIB else max(MIB, self._node_limits().value_bytes)
+        if not 0 < key <= MAX_KEY_BYTES or value > max_value:
+            raise TooLargeError(f"keys must be 1 to {MAX_KEY_BYTES} bytes and values at most "
+                                f"{max_value} bytes; this change was not added")
         if not self._open:
-            raise RuntimeError("a batch takes changes inside its `with` only: this one was not "
-                               "written; make another batch for it")
-        step = json.dumps({name: txn.plain(fields)})
+            raise RuntimeError("a batch accepts changes only inside its `with` block; this change "
+                               "was not written")
+        operation = json.dumps({name: txn.to_json(fields)})
         large = self._large or value > MIB
-        if (len(self._steps) == MOST_CHANGES or self._data + key + value > MOST_DATA
-                or not self._fits(self._size + len(step), large)):
+        if (len(self._operations) == MAX_CHANGES or self._data + key + value > MAX_DATA_BYTES
+                or not self._fits(self._size + len(operation), large)):
             raise BatchFullError(
-                f"the batch is full, {len(self._steps)} changes in {self._data} bytes (limits: "
-                f"{MOST_CHANGES} changes, 16 MiB, the node's http.max_body_bytes, and 1 MiB before "
-                "`dengine upgrade`): this one was not added; write the batch as it is and begin "
+                f"the batch is full with {len(self)} changes in {self._data} bytes (limits: "
+                f"{MAX_CHANGES} changes, 16 MiB, the node's http.max_body_bytes, and 1 MiB before "
+                "`dengine upgrade`); this change was not added, so commit the batch and start "
                 "another")
-        self._steps.append(step)
-        self._size += len(step) + 2
+        self._operations.append(operation)
+        self._size += len(operation) + 2
         self._data += key + value
         self._large = large
 
     def _fits(self, size: int, large: bool) -> bool:
-        """Below level 3 the default holds, unless a value needs that level anyway."""
-        if size + CONDITIONS <= DEFAULTS.body_bytes:
+        """Return whether the body fits. Below level 3 the default limit applies, unless `large`."""
+        if size + RESERVED_BYTES <= DEFAULTS.body_bytes:
             return True
-        node = self._node()
-        return (large or node.level >= 3) and size + CONDITIONS <= node.body_bytes
+        node = self._node_limits()
+        return (large or node.level >= 3) and size + RESERVED_BYTES <= node.body_bytes
 
-    def _node(self) -> Limits:
+    def _node_limits(self) -> Limits:
         return self._limits or DEFAULTS
 
     def _begin(self) -> None:
         if self._open is not None:
-            raise RuntimeError("a batch is written once, at the end of its `with`: nothing was "
-                               "written now; make another one with batch()")
+            raise RuntimeError("a batch is written once, at the end of its `with` block; create "
+                               "another with batch()")
         self._open = True
 
     def _end(self, failed: bool) -> Request[Outcome] | None:
-        """What is asked; None: there is nothing to write."""
+        """Close the batch and return its request, or None if there is nothing to write."""
         self._open = False
-        if failed or not self._steps:
+        if failed or not self._operations:
             return None
-        compare, otherwise = txn.if_at(self._if_revisions, self._fence)
-        return txn.ask(compare, self._steps, otherwise, ready=True)
+        compare, otherwise = txn.batch_conditions(self._if_revisions, self._fence)
+        return txn.request(compare, self._operations, otherwise, encoded=True)
 
-    def _told(self, outcome: Outcome) -> None:
+    def _finish(self, outcome: Outcome) -> None:
         txn.check(outcome, self._if_revisions, self._fence)
-        self.revision = outcome.revision
+        self._revision = outcome.revision
 
 
-class Batch(Changes):
-    """Changes that a client writes together, at the end of the `with`: all of them, or none."""
+class ClientBatch(Changes, Batch):
+    """The batch that `Client.batch` returns."""
 
-    def __init__(self, ask: Callable[[Request[Any]], Any],
+    def __init__(self, send: Callable[[Request[Any]], Any],
                  if_revisions: Mapping[Bytes, int] | None, fence: Any) -> None:
         super().__init__(if_revisions, fence)
-        self._ask = ask
+        self._request = send
 
-    def _node(self) -> Limits:
+    def _node_limits(self) -> Limits:
         if self._limits is None:
             try:
-                self._limits = self._ask(LIMITS)
-            except RequestError:  # an older version
+                self._limits = self._request(LIMITS)
+            except RequestError:  # an older node without /limits
                 self._limits = DEFAULTS
         return self._limits
 
@@ -135,18 +135,18 @@ class Batch(Changes):
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None,
                  trace: TracebackType | None) -> None:
         if (request := self._end(kind is not None)) is not None:
-            self._told(self._ask(request))
+            self._finish(self._request(request))
 
 
-class AsyncBatch(Changes):
-    """The same, for an `async with`."""
+class AsyncClientBatch(Changes, AsyncBatch):
+    """The batch that `AsyncClient.batch` returns."""
 
-    def __init__(self, ask: Callable[[Request[Outcome]], Awaitable[Outcome]],
+    def __init__(self, send: Callable[[Request[Outcome]], Awaitable[Outcome]],
                  limits: Callable[[], Awaitable[Limits]],
                  if_revisions: Mapping[Bytes, int] | None, fence: Any) -> None:
         super().__init__(if_revisions, fence)
         self._get_limits = limits
-        self._ask = ask
+        self._request = send
 
     async def __aenter__(self) -> Self:
         self._begin()
@@ -156,4 +156,4 @@ class AsyncBatch(Changes):
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None,
                         trace: TracebackType | None) -> None:
         if (request := self._end(kind is not None)) is not None:
-            self._told(await self._ask(request))
+            self._finish(await self._request(request))

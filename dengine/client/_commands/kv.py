@@ -1,176 +1,145 @@
-"""What each call of a client asks over HTTP, and what the answer is to the caller.
-
-Decides paths, headers and conditions, for the blocking client and for the one of asyncio. Knows no
-node and no connection, and not which answers are final.
-"""
+"""The Request type, and the requests that read and write a single key."""
 from __future__ import annotations
 
 import json
 import os
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypeVar, get_args
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 from urllib.parse import quote
 
 from dengine import errors
-from dengine._model.outcomes import OUTCOMES, conflict, unfenced
-from dengine._model.types import Bytes, as_bytes, fence_of
-from dengine.client._connection import Answer
+from dengine._model.arguments import (
+    as_bytes,
+    check_consistency,
+    check_fence,
+    check_key,
+    check_revision,
+)
+from dengine._model.outcomes import conflict, fence_error
+from dengine._model.types import Bytes, Consistency
+from dengine.client._connection import Response
 from dengine.client._response import revision_in
 
 if TYPE_CHECKING:
     from dengine._core.base.interfaces import Entry
 
-Consistency = Literal["linearizable", "lease", "eventual"]
-POLICIES = get_args(Consistency)
 T = TypeVar("T")
 
 
-class Wanted(NamedTuple):
-    """The revision at which a key has to be for a write; 0: it must not exist."""
+class Condition(NamedTuple):
+    """The revision that a write requires its key to have; 0 if the key must not exist."""
 
     key: bytes
     revision: int
 
 
 class Request(NamedTuple, Generic[T]):
-    """One request; all copies of it are the same but for the name of the node."""
+    """An HTTP request and the decoder of its response. Retries differ only in the Host header."""
 
     method: str
     path: str
-    headers: str  # each with its line end
+    headers: str  # each ending in CRLF
     body: bytes
-    result: Callable[[Answer], T]  # what the caller gets, of an answer that is a result
-    wanted: Wanted | None = None
-    fence: tuple[bytes, int] | None = None  # name and token of a lock; None also if it has a lease
-    streamed: bool = False  # `result` gets the head of the answer; the body is read by and by
+    result: Callable[[Response], T]  # decodes a successful response
+    condition: Condition | None = None
+    fence: tuple[bytes, int] | None = None  # lock name and token, unless the write has a lease
+    streamed: bool = False  # `result` is called after the headers, and streams the body
 
     @property
     def write(self) -> bool:
         return self.method != "GET"
 
-    def to(self, host: str, more: str = "") -> bytes:
-        """What is sent to that node; `more` headers, each with its line end."""
+    def encode(self, host: str, params: str = "") -> bytes:
+        """Return the bytes to send to `host`, with `params` headers that each end in CRLF."""
         head = (f"{self.method} {self.path} HTTP/1.1\r\nHost: {host}\r\n"
-                f"Accept-Encoding: identity\r\n{more}{self.headers}\r\n")
+                f"Accept-Encoding: identity\r\n{params}{self.headers}\r\n")
         return head.encode() + self.body
 
-    def refused(self, error: errors.Error) -> errors.Error:
-        """It names the key, the revision that it was to have, and the one that it has; or the lock
-        that was to be held."""
-        if isinstance(error, errors.ConflictError) and self.wanted is not None:
-            return conflict(*self.wanted, error.revision)
+    def explain(self, error: errors.Error) -> errors.Error:
+        """Return `error`, reworded to name the key or the lock that caused it where possible."""
+        if isinstance(error, errors.ConflictError) and self.condition is not None:
+            return conflict(*self.condition, error.revision)
         if isinstance(error, errors.LeaseLostError) and self.fence is not None:
-            return unfenced(*self.fence)
+            return fence_error(*self.fence)
         if type(error) is errors.RequestError and "%00" in self.path.partition("?")[0] and (
                 "not from a node" in str(error)):
             return errors.RequestError(
-                "a proxy has refused the key, which has a zero byte (%00 in the path): nothing was "
-                "changed; use txn() for such keys, or connect to the nodes directly")
+                "a proxy has refused the key because it contains a NUL byte (%00 in the path): "
+                "nothing was changed; use txn() for such keys, or connect to the nodes directly")
         return error
 
 
 # ------------------------------------------------------------------------------------- reads
 def get(key: Bytes, default: T, consistency: Consistency | None) -> Request[bytes | T]:
-    def value(answer: Answer) -> bytes | T:
-        return default if answer.status == 404 else answer.body
+    def value(response: Response) -> bytes | T:
+        return default if response.status == 404 else response.body
 
     return _read(key, consistency, value)
 
 
 def entry(key: Bytes, consistency: Consistency | None) -> Request[Entry | None]:
-    def found(answer: Answer) -> Entry | None:
-        from dengine._core.base.interfaces import Entry  # a client that needs none loads no core
+    def found(response: Response) -> Entry | None:
+        from dengine._core.base.interfaces import Entry  # lazy, as it loads the core
 
-        return None if answer.status == 404 else Entry(
-            answer.body, revision_in(answer.headers[b"etag"]),
-            int(answer.headers[b"dengine-revision"]))
+        return None if response.status == 404 else Entry(
+            response.body, revision_in(response.headers[b"etag"]),
+            int(response.headers[b"dengine-revision"]))
 
     return _read(key, consistency, found)
 
 
 def _read(key: Bytes, consistency: Consistency | None,
-          result: Callable[[Answer], T]) -> Request[T]:
-    check_policy(consistency)
+          result: Callable[[Response], T]) -> Request[T]:
+    check_consistency(consistency)
     path = _path(key) + (f"?consistency={quote(consistency)}" if consistency else "")
     return Request("GET", path, "Accept: application/octet-stream\r\n", b"", result)
-
-
-def check_policy(consistency: str | None) -> None:
-    """Raises RequestError."""
-    if consistency and consistency not in POLICIES:
-        raise errors.ArgumentError(f"consistency is one of {', '.join(POLICIES)}, not "
-                                   f"{consistency!r}: nothing was asked")
 
 
 # ------------------------------------------------------------------------------------- writes
 def put(key: Bytes, value: Bytes, if_revision: int | None, ttl: float | None = None,
         lease: Any = None, fence: Any = None) -> Request[int]:
-    more = _fenced(fence)
+    params = _fenced(fence)
     if ttl is not None:
-        more["ttl"] = ttl
+        params["ttl"] = ttl
     if lease is not None:
-        more["lease"] = getattr(lease, "id", lease)
+        params["lease"] = getattr(lease, "id", lease)
     return _write("PUT", key, as_bytes(value), if_revision,
-                  lambda answer: int(_said(answer)["revision"]), more)
+                  lambda response: int(_json(response)["revision"]), params)
 
 
 def delete(key: Bytes, if_revision: int | None, fence: Any = None) -> Request[bool]:
-    return _write("DELETE", key, None, if_revision, lambda answer: bool(_said(answer)["deleted"]),
-                  _fenced(fence))
+    return _write("DELETE", key, None, if_revision,
+                  lambda response: bool(_json(response)["deleted"]), _fenced(fence))
 
 
 def _fenced(fence: Any) -> dict[str, Any]:
-    """What a write says of the lock that has to be held."""
+    """Return the query parameters of a fenced write."""
     if fence is None:
         return {}
-    name, token = fence_of(fence)
+    name, token = check_fence(fence)
     return {"lock": name, "token": token}
 
 
 def _write(method: str, key: Bytes, body: bytes | None, if_revision: int | None,
-           result: Callable[[Answer], T], more: dict[str, Any]) -> Request[T]:
+           result: Callable[[Response], T], params: dict[str, Any]) -> Request[T]:
     headers = "" if body is None else f"Content-Length: {len(body)}\r\n"
     headers += f"Idempotency-Key: {os.urandom(16).hex()}\r\n"
-    wanted = None
+    condition = None
     if if_revision is not None:
-        wanted = Wanted(as_bytes(key), revision_of(if_revision))
-        headers += f'If-Match: "{wanted.revision}"\r\n' if wanted.revision else (
+        condition = Condition(as_bytes(key), check_revision(if_revision))
+        headers += f'If-Match: "{condition.revision}"\r\n' if condition.revision else (
             "If-None-Match: *\r\n")
-    query = "&".join(f"{name}={quote(said if isinstance(said, bytes) else str(said), safe='')}"
-                     for name, said in more.items())
+    query = "&".join(f"{name}={quote(value if isinstance(value, bytes) else str(value), safe='')}"
+                     for name, value in params.items())
     path = _path(key) + (query and f"?{query}")
-    fence = (more["lock"], more["token"]) if "lock" in more and "lease" not in more else None
-    return Request(method, path, headers, body or b"", result, wanted, fence)
+    is_fenced = "lock" in params and "lease" not in params
+    fence = (params["lock"], params["token"]) if is_fenced else None
+    return Request(method, path, headers, body or b"", result, condition, fence)
 
 
-def revision_of(if_revision: int) -> int:
-    """Raises RequestError in the words of the caller: a node would speak of headers."""
-    revision = int(if_revision)
-    if not 0 <= revision < 1 << 63:
-        raise errors.RevisionError(f"the condition names the revision {revision}, which no key can "
-                                   "have: nothing was changed; give the mod_revision of the key, "
-                                   "or 0 if it must not exist")
-    return revision
+def _json(response: Response) -> Any:
+    return json.loads(response.body)
 
 
-def _said(answer: Answer) -> Any:
-    return json.loads(answer.body)
-
-
-def condition(if_revision: int | None, if_match: int | None, if_none_match: bool) -> int | None:
-    """The one of a write, as `if_revision` has it, however it was given."""
-    given = [revision for revision in (if_revision, if_match, 0 if if_none_match else None)
-             if revision is not None]
-    if len({*given}) > 1:
-        raise errors.RequestError(OUTCOMES["BAD_CONDITION"].message(
-            advice="give if_revision alone; 0 means that the key must not exist"))
-    return given[0] if given else None
-
-
-# ------------------------------------------------------------------------------------- keys
 def _path(key: Bytes) -> str:
-    name = as_bytes(key)
-    if not name:
-        raise errors.TooLargeError("the key is empty: nothing was changed; a key has 1 byte or "
-                                   "more")
-    return "/kv/" + quote(name, safe="")
+    return "/kv/" + quote(check_key(key), safe="")

@@ -1,7 +1,4 @@
-"""State machines of a cluster as its clients call them: `client.machine("ledger").transfer(…)`.
-
-It decides what a call asks over HTTP. Which commands there are the node knows.
-"""
+"""Requests that call the commands and queries of a state machine."""
 from __future__ import annotations
 
 import json
@@ -11,33 +8,36 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
-from dengine.client._commands.kv import Consistency, Request, check_policy
-from dengine.client._connection import Answer
+from dengine._model.arguments import check_consistency
+from dengine._model.names import MSGPACK
+from dengine._model.types import Consistency
+from dengine._recipes.interfaces import MachineProxy
+from dengine.client._commands.kv import Request
+from dengine.client._connection import Response
 from dengine.errors import RequestError
 
 if TYPE_CHECKING:
     from dengine._machines.base import Machine, Method
 
-MSGPACK = "application/msgpack"
-Ask = Callable[[Request[Any], float | None], Any]
+Send = Callable[[Request[Any], float | None], Any]
 
 
 def call(machine: str, name: str, args: tuple[Any, ...], named: dict[str, Any],
          consistency: Consistency | None, method: Method[Any, Any] | None = None) -> Request[Any]:
-    """POST /machines/MACHINE/NAME. With its `method`, arguments and the result are typed."""
-    def result(answer: Answer) -> Any:
+    """Build POST /machines/MACHINE/NAME. With `method`, the arguments and result are typed."""
+    def result(response: Response) -> Any:
         if method is None:
-            return json.loads(answer.body)["result"]
-        import msgspec  # a client that sends and gets only JSON does not load it
+            return json.loads(response.body)["result"]
+        import msgspec  # lazy: untyped JSON calls do not need it
 
-        if answer.headers.get(b"content-type") == MSGPACK:
-            return method.result(msgspec.msgpack.decode(answer.body)["result"])
-        value = json.loads(answer.body)["result"]  # of a node of version 0.2
+        if response.headers.get(b"content-type") == MSGPACK:
+            return method.result(msgspec.msgpack.decode(response.body)["result"])
+        value = json.loads(response.body)["result"]  # a 0.2 node responds with JSON
         with suppress(TypeError, msgspec.ValidationError):
             return msgspec.convert(value, method.returns, str_keys=True)
         return value
 
-    check_policy(consistency)
+    check_consistency(consistency)
     headers = f"Idempotency-Key: {os.urandom(16).hex()}\r\n"
     if method is not None:
         method.encode(args, named)
@@ -46,27 +46,27 @@ def call(machine: str, name: str, args: tuple[Any, ...], named: dict[str, Any],
     try:
         body = json.dumps(arguments, allow_nan=False).encode()
     except (TypeError, ValueError, RecursionError):  # a Decimal, a dataclass, bytes, a date
-        body, headers = packed(arguments), f"{headers}Content-Type: {MSGPACK}\r\n"
+        body, headers = encode_msgpack(arguments), f"{headers}Content-Type: {MSGPACK}\r\n"
     query = f"?consistency={consistency}" if consistency else ""
     return Request("POST", f"/machines/{quote(machine, safe='')}/{quote(name, safe='')}{query}",
                    f"Content-Length: {len(body)}\r\n{headers}", body, result)
 
 
-def packed(arguments: Any) -> bytes:
+def encode_msgpack(arguments: Any) -> bytes:
     import msgspec
 
     try:
         return msgspec.msgpack.encode(arguments)
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
-        raise RequestError(f"the arguments cannot be written as JSON or MessagePack, {error}: "
-                           "nothing was changed; use plain data") from None
+        raise RequestError(f"the arguments cannot be encoded as JSON or MessagePack ({error}); "
+                           "use plain data") from None
 
 
-class RemoteCalls:
-    """A machine by its name. What a call gives, or the awaitable of it, is the client's matter."""
+class RemoteMachine(MachineProxy):
+    """The proxy of both clients. Calls return what `send` returns: a result or an awaitable."""
 
-    def __init__(self, ask: Ask, name: str, kind: type[Machine] | None = None) -> None:
-        self._ask, self._name = ask, name
+    def __init__(self, send: Send, name: str, kind: type[Machine] | None = None) -> None:
+        self._request, self._name = send, name
         self._methods: dict[str, Method[Any, Any]] = {}
         if kind is not None:
             from dengine._machines.base import methods_of
@@ -77,9 +77,9 @@ class RemoteCalls:
         if name.startswith("__"):
             raise AttributeError(name)
 
-        def asked(*args: Any, consistency: Consistency | None = None,
+        def invoke(*args: Any, consistency: Consistency | None = None,
                   timeout: float | None = None, **named: Any) -> Any:
-            return self._ask(call(self._name, name, args, named, consistency,
+            return self._request(call(self._name, name, args, named, consistency,
                                   self._methods.get(name)), timeout)
 
-        return asked
+        return invoke

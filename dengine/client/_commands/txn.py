@@ -1,7 +1,6 @@
-"""A transaction over HTTP: what a client asks, and what the answer is to the caller.
+"""Transaction requests and their results.
 
-Decides how bytes lie in JSON: as text where they are UTF-8, else in base64 under a name that says
-so. This loads no engine.
+In JSON, bytes are sent as text if they are UTF-8, and otherwise in a field named NAME_base64.
 """
 from __future__ import annotations
 
@@ -14,127 +13,127 @@ from reprlib import repr as shortened
 from typing import Any, cast
 from urllib.parse import quote
 
-from dengine._model.outcomes import Outcome, Steps, conflict, unfenced
-from dengine._model.types import Bytes, as_bytes, fence_of
+from dengine._model.arguments import as_bytes, check_delete_limit, check_fence
+from dengine._model.outcomes import Operations, Outcome, conflict, fence_error
+from dengine._model.types import Bytes
 from dengine._recipes.locks import WAITERS
 from dengine.client._commands.kv import Request
 from dengine.client._commands.ranges import bytes_in
-from dengine.client._connection import Answer
+from dengine.client._connection import Response
 from dengine.errors import ConflictError, RequestError
 
-LONG = 4096  # bytes; no key is longer
+LONG_VALUE_BYTES = 4096  # longer values may be more compact in base64; keys are never longer
 
 
-def ask(compare: Steps, then: Steps | Sequence[str], otherwise: Steps,
-        ready: bool = False) -> Request[Outcome]:
-    """POST /txn. `ready`: the steps of `then` are JSON already, and nobody asks what they gave."""
-    def result(answer: Answer) -> Outcome:
-        said = json.loads(answer.body)
-        if ready and said["succeeded"]:
-            return Outcome(True, int(said["revision"]), None)
-        return outcome(said, int(said["revision"]), cast("Steps", then), otherwise)
+def request(compare: Operations, then: Operations | Sequence[str], otherwise: Operations,
+        encoded: bool = False) -> Request[Outcome]:
+    """Build POST /txn. If `encoded`, `then` is already JSON and its results are not decoded."""
+    def result(response: Response) -> Outcome:
+        data = json.loads(response.body)
+        if encoded and data["succeeded"]:
+            return Outcome(True, int(data["revision"]), None)
+        return outcome(data, int(data["revision"]), cast("Operations", then), otherwise)
 
     parts = {"compare": compare, "then": then, "otherwise": otherwise}
-    for name, steps in parts.items():
-        if not isinstance(steps, (list, tuple)):
-            raise RequestError(f"{name} is {shortened(steps)}: nothing was changed; give a list of "
-                               "dicts")
+    for name, operations in parts.items():
+        if not isinstance(operations, (list, tuple)):
+            raise RequestError(f"{name} must be a list of dicts, not {shortened(operations)}")
     try:
         fields = ", ".join([
-            f'"{name}": [{", ".join(cast("Sequence[str]", steps))}]' if steps is then and ready else
-            f'"{name}": {json.dumps(plain(steps))}' for name, steps in parts.items() if steps])
+            f'"{name}": [{", ".join(cast("Sequence[str]", part))}]' if part is then and encoded else
+            f'"{name}": {json.dumps(to_json(part))}' for name, part in parts.items() if part])
         body = f"{{{fields}}}"
     except (TypeError, ValueError, RecursionError) as error:
-        raise RequestError(f"the transaction cannot be written as JSON, {error}: nothing was "
-                           "changed; use numbers, text and bytes") from None
+        raise RequestError(f"the transaction cannot be encoded as JSON ({error}); use only "
+                           "numbers, str and bytes") from None
     return Request("POST", "/txn", f"Content-Length: {len(body)}\r\nIdempotency-Key: "
                    f"{os.urandom(16).hex()}\r\n", body.encode(), result)
 
 
 def add(key: Bytes, n: int, ttl: float | None) -> Request[int]:
-    """One step; a copy of it is told the number as well."""
-    asked = ask((), [{"add": {"key": key, "n": n, "ttl": ttl}}], ())
-    return Request(asked.method, asked.path, asked.headers, asked.body,
-                   lambda answer: int(json.loads(answer.body)["number"]))
+    """Build a single-operation transaction. Even a deduplicated retry returns the new number."""
+    inner = request((), [{"add": {"key": key, "n": n, "ttl": ttl}}], ())
+    return Request(inner.method, inner.path, inner.headers, inner.body,
+                   lambda response: int(json.loads(response.body)["number"]))
 
 
 def clear(prefix: Bytes | None, start: Bytes | None, end: Bytes | None,
           limit: int | None) -> Request[int]:
-    """DELETE /kv with a range."""
-    if limit is not None and (not isinstance(limit, int) or limit < 0):
-        raise RequestError(f"limit is {shortened(limit)}: nothing was changed; give a whole number "
-                           "of keys")
+    """Build DELETE /kv for a range."""
+    check_delete_limit(limit)
     bounds = {"prefix": prefix, "start": start, "end": end,
               "limit": None if limit is None else str(int(limit))}
     query = "&".join([f"{name}={quote(as_bytes(value), safe='')}"
                       for name, value in bounds.items() if value is not None])
     return Request("DELETE", f"/kv?{query}", f"Idempotency-Key: {os.urandom(16).hex()}\r\n", b"",
-                   lambda answer: int(json.loads(answer.body)["deleted"]))
+                   lambda response: int(json.loads(response.body)["deleted"]))
 
 
 # ----------------------------------------------------------------------------------------- to JSON
-def plain(x: Any) -> Any:
-    """The same without bytes, and with the id of a lease instead of it."""
+def to_json(x: Any) -> Any:
+    """Return `x` in a form that JSON can encode: bytes as text or base64, leases as their ids."""
     if isinstance(x, Mapping):
         found: dict[str, Any] = {}
         for name, value in x.items():
             if isinstance(value, (bytes, bytearray, memoryview)):
                 found |= field(name, bytes(value))
-            elif isinstance(value, str) and len(value) > LONG:
+            elif isinstance(value, str) and len(value) > LONG_VALUE_BYTES:
                 found |= field(name, value.encode())
             else:
-                found[name] = plain(getattr(value, "id", value) if name == "lease" else value)
+                found[name] = to_json(getattr(value, "id", value) if name == "lease" else value)
         return found
-    return [plain(each) for each in x] if isinstance(x, (list, tuple)) else x
+    return [to_json(each) for each in x] if isinstance(x, (list, tuple)) else x
 
 
 def field(name: str, value: bytes) -> dict[str, str]:
-    """Text where the value is UTF-8, unless it is long and its escapes outgrow base64."""
+    """Encode a value as text if it is UTF-8, unless it is long and base64 would be shorter."""
     with contextlib.suppress(UnicodeDecodeError):
         text = value.decode()
-        if len(value) <= LONG or 3 * len(json.dumps(text)) <= 4 * len(value):
+        if len(value) <= LONG_VALUE_BYTES or 3 * len(json.dumps(text)) <= 4 * len(value):
             return {name: text}
     return {f"{name}_base64": b64encode(value).decode()}
 
 
 # --------------------------------------------------------------------------------------- from JSON
-def outcome(said: Any, revision: int, then: Steps, otherwise: Steps) -> Outcome:
-    results = said["results"]
+def outcome(data: Any, revision: int, then: Operations, otherwise: Operations) -> Outcome:
+    results = data["results"]
     if results is not None:
-        results = [given(*next(iter(step.items())), result, revision) for step, result in
-                   zip(then if said["succeeded"] else otherwise, results, strict=True)]
-    return Outcome(said["succeeded"], revision, results)
+        ran = then if data["succeeded"] else otherwise
+        results = [operation_result(*next(iter(operation.items())), result, revision)
+                   for operation, result in zip(ran, results, strict=True)]
+    return Outcome(data["succeeded"], revision, results)
 
 
-def given(name: str, fields: Any, said: Any, revision: int) -> Any:
-    """What the call of that name gives."""
+def operation_result(name: str, fields: Any, data: Any, revision: int) -> Any:
+    """Convert the result of one operation to what the method of the same name returns."""
     if name == "put":
         return revision
-    if name in ("get", "entry") and said is not None:
-        value = bytes_in(said, "value")
+    if name in ("get", "entry") and data is not None:
+        value = bytes_in(data, "value")
         if name == "get":
             return value
-        from dengine._core.base.interfaces import Entry  # a client that needs none loads no core
+        from dengine._core.base.interfaces import Entry  # lazy, as it loads the core
 
-        return Entry(value, said["revision"], revision)
+        return Entry(value, data["revision"], revision)
     if name in ("items", "keys"):
         return [(bytes_in(each, "key"), bytes_in(each, "value")) if name == "items"
-                else bytes_in(each, "key") for each in said["items"]]
+                else bytes_in(each, "key") for each in data["items"]]
     if name == "txn":
-        return outcome(said, revision, fields.get("then") or (), fields.get("otherwise") or ())
-    return None if said is None else next(iter(said.values()))
+        return outcome(data, revision, fields.get("then") or (), fields.get("otherwise") or ())
+    return None if data is None else next(iter(data.values()))
 
 
-# ----------------------------------------------------------------------------------------- a batch
-def if_at(if_revisions: Mapping[Bytes, int] | None, fence: Any) -> tuple[Steps, Steps]:
-    """The comparisons of a batch, and the steps that say why one fails."""
+# ----------------------------------------------------------------------------------------- batches
+def batch_conditions(if_revisions: Mapping[Bytes, int] | None,
+                     fence: Any) -> tuple[Operations, Operations]:
+    """Return the comparisons of a batch, and the `otherwise` reads that show which one failed."""
     compare: list[Mapping[str, Any]] = []
     otherwise: list[Mapping[str, Any]] = []
     if if_revisions is not None and not isinstance(if_revisions, Mapping):
-        raise RequestError(f"if_revisions is {shortened(if_revisions)}: nothing was changed; give "
-                           "a dict of keys and their revisions")
+        raise RequestError("if_revisions must be a dict of keys and revisions, not "
+                           f"{shortened(if_revisions)}")
     if fence is not None:
-        name, token = fence_of(fence)
+        name, token = check_fence(fence)
         compare.append({"prefix": name + WAITERS, "oldest": token})
         otherwise.append({"txn": {"compare": compare[:1]}})
     for key, revision in (if_revisions or {}).items():
@@ -144,16 +143,16 @@ def if_at(if_revisions: Mapping[Bytes, int] | None, fence: Any) -> tuple[Steps, 
 
 
 def check(outcome: Outcome, if_revisions: Mapping[Bytes, int] | None, fence: Any) -> None:
-    """Raises what a comparison of `if_at` that failed means."""
+    """Raise the error for the comparison of `batch_conditions` that failed, if any did."""
     if outcome.succeeded:
         return
     found = outcome.results
     if found is None:
-        raise ConflictError("the conditions of this batch did not hold: nothing was changed; read "
-                            "its keys again and decide anew")
+        raise ConflictError("a condition of the batch failed: nothing was changed; read its keys "
+                            "again before retrying")
     if fence is not None and not found.pop(0).succeeded:
-        raise unfenced(*fence_of(fence))
-    for (key, wanted), entry in zip((if_revisions or {}).items(), found, strict=True):
+        raise fence_error(*check_fence(fence))
+    for (key, expected), entry in zip((if_revisions or {}).items(), found, strict=True):
         revision = 0 if entry is None else entry.mod_revision
-        if revision != wanted:
-            raise conflict(as_bytes(key), wanted, revision)
+        if revision != expected:
+            raise conflict(as_bytes(key), expected, revision)
