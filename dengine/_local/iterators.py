@@ -53,8 +53,8 @@ class EngineRangeIterator(AsyncRangeIterator[T]):
         elif self._scan is not None and not self._scan.ended:
             await asyncio.sleep(0)
         assert self._scan is not None
-        some = self._scan.take(PAGE_ITEMS, PAGE_BYTES)
-        self._buffer.extend(some)
+        page = self._scan.take(PAGE_ITEMS, PAGE_BYTES)
+        self._buffer.extend(page)
         if self._scan.ended:
             self._scan.close()
-        return len(some) > 0
+        return len(page) > 0

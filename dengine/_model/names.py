@@ -11,7 +11,7 @@ ROUTES = {
     "/machines/": "/machines/{machine}/{name}",
 }
 FIXED_ROUTES = frozenset({"/kv", "/txn", "/watch", "/leases", "/leases/renew", "/machines",
-                   "/limits", "/waiter", "/openapi.json"})
+                          "/limits", "/waiter", "/openapi.json"})
 
 
 def route_of(path: str) -> str:

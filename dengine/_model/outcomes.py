@@ -332,7 +332,7 @@ def conflict(key: bytes, expected: int, revision: int) -> ConflictError:
     if expected == 0:
         what = f"the key {name} already exists, at revision {revision}"
     elif revision == 0:
-        what = f"the key {name} does not exist (expected revision {expected})"
+        what = f"the key {name} does not exist, but revision {expected} was expected"
     else:
         what = f"the key {name} is at revision {revision}, not at {expected}"
     return ConflictError(OUTCOMES["CONFLICTED"].message(what), revision)

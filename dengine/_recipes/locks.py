@@ -23,7 +23,7 @@ from types import TracebackType
 from typing import Any, NamedTuple, Protocol, Self, TypeVar, cast
 
 from dengine._model.arguments import as_bytes, check_fence
-from dengine._model.outcomes import OUTCOMES, Outcome, Operations, fence_error
+from dengine._model.outcomes import OUTCOMES, Operations, Outcome, fence_error
 from dengine._model.types import Bytes, public
 from dengine._recipes.blocking import resolve, run_blocking
 from dengine._recipes.interfaces import Watch
@@ -428,13 +428,13 @@ def is_loss(error: BaseException) -> bool:
 def call_main(main: Callable[..., T], lock: object) -> T:
     """Call `main`, passing the lock if it has a required parameter or one named lock or lead."""
     try:
-        known = signature(main).parameters.values()
+        parameters = signature(main).parameters.values()
     except (TypeError, ValueError):  # some built-in functions have no signature
         return main()
     positional = Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD
-    if any(each.kind in positional and each.default is each.empty for each in known):
+    if any(each.kind in positional and each.default is each.empty for each in parameters):
         return main(lock)
-    for each in known:
+    for each in parameters:
         if each.name in ("lock", "lead") and each.kind is Parameter.POSITIONAL_ONLY:
             return main(lock)
         if each.kind in (*positional, Parameter.KEYWORD_ONLY) and (each.name == "lock" or (

@@ -278,7 +278,7 @@ class AsyncClient(BaseClient):
 
     # ------------------------------------------------------------------------------------- waiting
     async def _request(self, request: Request[T], timeout: float | None, *,
-                   for_lease: bool = False) -> T:
+                       for_lease: bool = False) -> T:
         """Send a request within `max_calls`. Leases have their own quota; renewals bypass both."""
         seconds = self._seconds(timeout)
         slots = self._loop_slots()[for_lease]

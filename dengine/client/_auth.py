@@ -47,12 +47,12 @@ class Credentials(NamedTuple):
         """Return a function that wraps a socket to `host` in TLS. Raises ConfigError."""
         from dengine.client._tls import TlsSocket
 
-        known = [context_of(self, *self.mtimes())]
+        current = [context_of(self, *self.mtimes())]
 
         def secured(sock: socket) -> TlsSocket:
             with suppress(ConfigError):  # the files may be being rewritten; keep the last context
-                known[0] = context_of(self, *self.mtimes())
-            return TlsSocket(sock, known[0], host)
+                current[0] = context_of(self, *self.mtimes())
+            return TlsSocket(sock, current[0], host)
 
         return secured
 
@@ -124,7 +124,7 @@ def load_credentials(token: File | None = None, ca: File | None = None,
     file = os.fspath(token) if isinstance(token, os.PathLike) else ""
     text = read_token(file, mtime(file)) if file else clean_token(str(token or ""))
     return Credentials(text, file, os.fspath(os.environ.get(CA, "") if ca is None else ca),
-                 os.fspath(own or ""), os.fspath(key or ""))
+                       os.fspath(own or ""), os.fspath(key or ""))
 
 
 @lru_cache(32)

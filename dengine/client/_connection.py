@@ -160,7 +160,7 @@ class Connection:
             raise self.transport_error(
                 f"a proxy compressed the response ({coding}); disable its compression")
         return Response(self.parser.get_status_code(), self.headers,
-                      b"" if self.is_streaming else self.take_body())
+                        b"" if self.is_streaming else self.take_body())
 
     @property
     def is_streaming(self) -> bool:
@@ -227,7 +227,7 @@ class Connection:
 
     def transport_error(self, why: str | None, error: OSError | None = None) -> TransportError:
         return TransportError(why or "connection lost",
-                    sent=self.fully_sent and not getattr(error, "unread", False))
+                              sent=self.fully_sent and not getattr(error, "unread", False))
 
     # -------------------------------------------------------------------------- httptools callbacks
     def on_header(self, name: bytes, value: bytes) -> None:

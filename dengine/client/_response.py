@@ -18,7 +18,7 @@ ERRORS = [row for row in OUTCOMES.values() if row.error is not None]
 BY_STATUS = {row.http: row for row in reversed(ERRORS) if row.http < 500} | {
     429: OUTCOMES["TOO_BUSY"]}
 HEALTH = "/primary"  # appears in the health port's response to an unknown path
-HTTP_PORT = "use its HTTP port (http.port in its configuration)"
+HTTP_PORT = "nothing was changed; use its HTTP port (http.port in its configuration)"
 
 
 class ErrorResponse(NamedTuple):
@@ -45,7 +45,7 @@ def parse_error(response: Response, write: bool, url: str) -> ErrorResponse | No
     known = row_of(str(problem.get("code")), detail)
     row = known or by_status(response.status)
     if HEALTH in detail:
-        detail = f"{url} is the health port of a node; {HTTP_PORT}"
+        detail = f"{url} is the health port of a node: {HTTP_PORT}"
     elif known is not None and known.python_advice:  # replace the advice for HTTP users
         what = detail.partition(f". {sentence(known.data.value)}.")[0]
         detail = known.message("" if what == detail else f"{what[:1].lower()}{what[1:]}")

@@ -113,7 +113,7 @@ class RetryLoop(Generic[T]):
         """
         count = sum(max(1, len(endpoint.addresses)) for endpoint in self.endpoints)
         if (self.rejection or now > self.last_attempt_at
-                or len(self.in_flight) + len(self.lookups) > count // 2):
+            or len(self.in_flight) + len(self.lookups) > count // 2):
             return False
         if not self.write or self.attempts.count == 0:
             return True
@@ -216,7 +216,7 @@ class RetryLoop(Generic[T]):
             self.close(fd)
             address.abort(connection)
             if isinstance(error, WrongPort):
-                self.reject(errors.RequestError(f"{address.url} is the Raft port of a node; "
+                self.reject(errors.RequestError(f"{address.url} is the Raft port of a node: "
                                                 f"{HTTP_PORT}"))
                 return None
             self.unknown |= self.write and error.sent

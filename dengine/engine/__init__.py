@@ -293,7 +293,7 @@ class Engine(Gate):
         `limit` of them. `reverse` begins with the last key. All pairs are read at one revision.
         """
         return EngineRangeIterator(range_of(prefix, start, end, limit, reverse), Part.PAIRS,
-                    self.pin(consistency=consistency, timeout=timeout))
+                                   self.pin(consistency=consistency, timeout=timeout))
 
     def keys(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
              limit: int | None = None, reverse: bool = False,
@@ -301,7 +301,7 @@ class Engine(Gate):
              timeout: float | None = None) -> AsyncRangeIterator[bytes]:
         """Return the keys of a range in order. See `items`."""
         return EngineRangeIterator(range_of(prefix, start, end, limit, reverse), Part.KEYS,
-                    self.pin(consistency=consistency, timeout=timeout))
+                                   self.pin(consistency=consistency, timeout=timeout))
 
     def values(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
                limit: int | None = None, reverse: bool = False,
@@ -309,7 +309,7 @@ class Engine(Gate):
                timeout: float | None = None) -> AsyncRangeIterator[bytes]:
         """Return the values of a range in key order. See `items`."""
         return EngineRangeIterator(range_of(prefix, start, end, limit, reverse), Part.VALUES,
-                    self.pin(consistency=consistency, timeout=timeout))
+                                   self.pin(consistency=consistency, timeout=timeout))
 
     def count(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
               limit: int | None = None, reverse: bool = False,
@@ -317,7 +317,7 @@ class Engine(Gate):
               timeout: float | None = None) -> Awaitable[int]:
         """Return the number of keys in a range. See `items`."""
         return _read_pinned(range_of(prefix, start, end, limit, reverse).count,
-                   self.pin(consistency=consistency, timeout=timeout))
+                            self.pin(consistency=consistency, timeout=timeout))
 
     def scan(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
              limit: int | None = None, reverse: bool = False,
@@ -325,7 +325,7 @@ class Engine(Gate):
              timeout: float | None = None) -> Awaitable[Page]:
         """Return one page of a range. See `Store.scan`."""
         return _read_pinned(range_of(prefix, start, end, limit, reverse, MAX_PAGE_ITEMS).page,
-                   self.pin(consistency=consistency, timeout=timeout))
+                            self.pin(consistency=consistency, timeout=timeout))
 
     # ------------------------------------------------------------------------------ transactions
     if TYPE_CHECKING:  # compiled; declared here to give it the exported return type
@@ -346,7 +346,7 @@ class Engine(Gate):
         try:
             for part in writes.parts(limit):
                 deleted += (count := await self.commit(writes.clear(prefix, start, end, part),
-                                                      timeout=timeout))
+                                                       timeout=timeout))
                 if count < part:
                     break
         except Error as error:
@@ -421,8 +421,8 @@ class Engine(Gate):
         async def read() -> State:
             pin = await self.pin()
             scan, items = pin.scan(as_bytes(prefix)), dict[bytes, bytes]()
-            while some := scan.take(PAGE_ITEMS, PAGE_BYTES):
-                items.update(some)
+            while page := scan.take(PAGE_ITEMS, PAGE_BYTES):
+                items.update(page)
                 await asyncio.sleep(0)
             return State(items, pin.revision)
 
@@ -444,7 +444,7 @@ class Engine(Gate):
         return await lead(lambda: self.lock(name, ttl), main)
 
     async def _lock_position(self, prefix: bytes, key: bytes, token: int,
-                     timeout: float) -> QueuePosition:  # noqa: ASYNC109
+                             timeout: float) -> QueuePosition:  # noqa: ASYNC109
         pin = await self.pin(consistency="linearizable", timeout=min(timeout, RECHECK_S))
         return QueuePosition(*leases.predecessor(self.turn, pin, prefix, key, token))
 

@@ -302,8 +302,8 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
         def read() -> State:
             pin = self.pin()
             scan, items = pin.scan(as_bytes(prefix)), dict[bytes, bytes]()
-            while some := scan.take(PAGE_ITEMS, PAGE_BYTES):  # lets other threads run between pages
-                items.update(some)
+            while page := scan.take(PAGE_ITEMS, PAGE_BYTES):  # lets other threads run between pages
+                items.update(page)
             return State(items, pin.revision)
 
         return Mirror(read, lambda since: self.watch(prefix=prefix, since=since,
@@ -396,12 +396,12 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
     def clear(self) -> None:
         """Delete all keys except those of locks, in batches that need little memory."""
         start = b""
-        while some := list(islice(self.keys(start=start), CLEAR_BATCH_KEYS)):
+        while keys := list(islice(self.keys(start=start), CLEAR_BATCH_KEYS)):
             try:
-                self._write([(key, None) for key in some if not self._is_lock(key)])
+                self._write([(key, None) for key in keys if not self._is_lock(key)])
             except NoSpaceError:  # a range deletion takes less log space than its keys
-                self.delete_range(start=some[0])
-            start = some[-1] + b"\0"
+                self.delete_range(start=keys[0])
+            start = keys[-1] + b"\0"
 
     def _is_lock(self, key: bytes) -> bool:
         found = self.item(key) if WAITERS in key else None

@@ -48,8 +48,8 @@ def lock_position(key: bytes, token: int) -> Request[QueuePosition]:
         data = json.loads(response.body)
         name = key[:-len("0123456789abcdef")]
         return QueuePosition(None if not data["queued"] else b"" if data["ahead"] is None
-                     else name + unquote_to_bytes(data["ahead"]),
-                     int(response.headers[b"dengine-revision"]), bool(data["orphan"]))
+                             else name + unquote_to_bytes(data["ahead"]),
+                             int(response.headers[b"dengine-revision"]), bool(data["orphan"]))
 
     return Request("GET", f"/waiter?key={quote(key, safe='')}&token={token}", "", b"", found)
 

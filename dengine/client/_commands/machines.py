@@ -78,8 +78,8 @@ class RemoteMachine(MachineProxy):
             raise AttributeError(name)
 
         def invoke(*args: Any, consistency: Consistency | None = None,
-                  timeout: float | None = None, **named: Any) -> Any:
+                   timeout: float | None = None, **named: Any) -> Any:
             return self._request(call(self._name, name, args, named, consistency,
-                                  self._methods.get(name)), timeout)
+                                      self._methods.get(name)), timeout)
 
         return invoke

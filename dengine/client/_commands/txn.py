@@ -26,7 +26,7 @@ LONG_VALUE_BYTES = 4096  # longer values may be more compact in base64; keys are
 
 
 def request(compare: Operations, then: Operations | Sequence[str], otherwise: Operations,
-        encoded: bool = False) -> Request[Outcome]:
+            encoded: bool = False) -> Request[Outcome]:
     """Build POST /txn. If `encoded`, `then` is already JSON and its results are not decoded."""
     def result(response: Response) -> Outcome:
         data = json.loads(response.body)
@@ -37,7 +37,8 @@ def request(compare: Operations, then: Operations | Sequence[str], otherwise: Op
     parts = {"compare": compare, "then": then, "otherwise": otherwise}
     for name, operations in parts.items():
         if not isinstance(operations, (list, tuple)):
-            raise RequestError(f"{name} must be a list of dicts, not {shortened(operations)}")
+            raise RequestError(f"{name} is {shortened(operations)}: nothing was changed; pass a "
+                               "list of dicts")
     try:
         fields = ", ".join([
             f'"{name}": [{", ".join(cast("Sequence[str]", part))}]' if part is then and encoded else
@@ -130,8 +131,8 @@ def batch_conditions(if_revisions: Mapping[Bytes, int] | None,
     compare: list[Mapping[str, Any]] = []
     otherwise: list[Mapping[str, Any]] = []
     if if_revisions is not None and not isinstance(if_revisions, Mapping):
-        raise RequestError("if_revisions must be a dict of keys and revisions, not "
-                           f"{shortened(if_revisions)}")
+        raise RequestError(f"if_revisions is {shortened(if_revisions)}: nothing was changed; pass "
+                           "a dict of keys and revisions")
     if fence is not None:
         name, token = check_fence(fence)
         compare.append({"prefix": name + WAITERS, "oldest": token})
