@@ -14,7 +14,7 @@ from dengine._core.calls.machines import give_up, level, made, order_here, order
 from dengine._machines.base import ENCODER, Machine
 from dengine._machines.runner import Runner, answer, key_of, lost, method_of
 from dengine._machines.verdicts import CONFIRM, VOTE
-from dengine.client._commands.kv import check_policy
+from dengine._model.arguments import check_consistency
 from dengine.errors import Error, RequestError
 
 if TYPE_CHECKING:
@@ -187,7 +187,7 @@ class ThreadCalls:
 
         def query(*args: Any, consistency: str | None = None, timeout: float | None = None,
                   **named: Any) -> Any:
-            check_policy(consistency)
+            check_consistency(consistency)
             given = method.decoder.decode(method.encode(args, named))
             store.check()
             with runner.lock:

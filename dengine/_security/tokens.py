@@ -21,7 +21,7 @@ from functools import lru_cache
 import msgspec
 
 from dengine._core.http.access import Holder, Right
-from dengine._model.names import OWN_FILE
+from dengine._model.names import ADMIN_TOKEN_FILE
 from dengine.errors import RequestError
 
 NAME = re.compile("[A-Za-z0-9_-]{1,64}")
@@ -119,7 +119,7 @@ def own_token(directory: str) -> bytes:
     only, and is for whoever may read the directory: he has the data anyway. So the first token can
     be made, and one that was lost replaced."""
     token = new_token(OWN)
-    path = os.path.join(directory, OWN_FILE)
+    path = os.path.join(directory, ADMIN_TOKEN_FILE)
     with suppress(FileNotFoundError):
         os.unlink(path)
     fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)

@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 from dengine import errors
 from dengine.client import LONGEST_S
-from dengine.client._auth import login
+from dengine.client._auth import load_credentials
 from dengine.client._connection import RAFT
 
 # What a request ends with that was sent and has no whole answer; one not sent is a URLError.
@@ -46,7 +46,7 @@ def ask(request: urllib.request.Request | str, timeout: float) -> HTTPResponse:
     """With who this process is to the nodes. Raises what urllib does."""
     if isinstance(request, str):
         request = urllib.request.Request(request)
-    known = login()
+    known = load_credentials()
     if header := known.header.strip():
         request.add_unredirected_header(*header.split(": ", 1))
     handlers: list[urllib.request.BaseHandler] = [urllib.request.ProxyHandler({})]

@@ -17,7 +17,7 @@ from pathlib import Path
 import click
 
 from dengine import config
-from dengine._model.names import OWN_FILE
+from dengine._model.names import ADMIN_TOKEN_FILE
 from dengine._node import ports
 from dengine._system import systemd
 from dengine._system.log_queue import Spool
@@ -161,7 +161,7 @@ class Node:
     def login(self) -> str:
         """The options by which the commands of this machine are let in."""
         config = self.config
-        token = str(Path(config.cluster.db_root_dir, OWN_FILE))
+        token = str(Path(config.cluster.db_root_dir, ADMIN_TOKEN_FILE))
         return (f" --ca {shlex.quote(config.tls.authority)}" if config.tls.certificate else "") + (
             f" --token-file {shlex.quote(token)}" if config.access.required else "")
 

@@ -31,7 +31,7 @@ from dengine._deploy.plan import (
 )
 from dengine._deploy.targets import STATE, Way, ways
 from dengine._deploy.templates import write
-from dengine._model.names import OWN_FILE
+from dengine._model.names import ADMIN_TOKEN_FILE
 from dengine.client._auth import CA
 from dengine.config._schema import Strategy
 
@@ -184,7 +184,7 @@ def trying(plan: Plan) -> tuple[str, str] | None:
         data = os.path.abspath(plan.data or (f"{there}/db" if LOCAL in plan.ways else STATE))
         return program.typed(), " " + shlex.join([
             "--endpoint", first.url, "--ca", f"{there}/ca.crt", "--token-file",
-            f"{data}/n1/{OWN_FILE}"])
+            f"{data}/n1/{ADMIN_TOKEN_FILE}"])
     urls = shlex.quote(",".join(node.url for node in plan.nodes()))
     return program.typed(), f" --endpoint {urls}" * (first.url != DEFAULT.nodes()[0].url)
 

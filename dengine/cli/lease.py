@@ -10,7 +10,7 @@ from typing import Any
 import click
 from rich.table import Table
 
-from dengine._recipes.leases import LONGEST_S, SHORTEST_S
+from dengine._model.arguments import MAX_TTL_S, MIN_TTL_S
 from dengine.cli.arguments import Group, Seconds
 from dengine.cli.kv import asking, connection
 from dengine.cli.listing import shown
@@ -31,12 +31,12 @@ def lease() -> None:
 
 
 @lease.command()
-@click.argument("ttl", metavar="SECONDS", type=Seconds(SHORTEST_S, LONGEST_S))
+@click.argument("ttl", metavar="SECONDS", type=Seconds(MIN_TTL_S, MAX_TTL_S))
 @connection
 def grant(ttl: float, endpoint: str, timeout: float) -> None:
     """Make a lease and print its id. It ends after SECONDS, unless it is renewed."""
     with asking(endpoint, timeout, write=True) as client:
-        click.echo(client._ask(leases.grant(ttl), None))
+        click.echo(client._request(leases.grant(ttl), None))
 
 
 @lease.command()
@@ -45,7 +45,7 @@ def grant(ttl: float, endpoint: str, timeout: float) -> None:
 def renew(ids: tuple[int, ...], endpoint: str, timeout: float) -> None:
     """Let the time of leases begin anew."""
     with asking(endpoint, timeout, write=True) as client:
-        gone = client._ask(leases.renew(ids), None)
+        gone = client._request(leases.renew(ids), None)
     if gone:
         refuse(*gone)
 
@@ -56,7 +56,7 @@ def renew(ids: tuple[int, ...], endpoint: str, timeout: float) -> None:
 def end(lease: int, endpoint: str, timeout: float) -> None:
     """End a lease now, and delete its keys."""
     with asking(endpoint, timeout, write=True) as client:
-        if not client._ask(leases.revoke(lease), None):
+        if not client._request(leases.revoke(lease), None):
             refuse(lease)
 
 
@@ -66,7 +66,7 @@ def end(lease: int, endpoint: str, timeout: float) -> None:
 def keys(lease: int, endpoint: str, timeout: float) -> None:
     """Print the keys of a lease, a line each, as `dengine list` does."""
     with asking(endpoint, timeout, write=False) as client:
-        found = client._ask(leases.look(lease), None)
+        found = client._request(leases.keys_of(lease), None)
     if found is None:
         refuse(lease)
     else:
@@ -84,7 +84,7 @@ def list_leases(endpoint: str, timeout: float, *, as_json: bool) -> None:
     start: int | None = 1
     with asking(endpoint, timeout, write=False) as client:
         while start is not None:
-            some, start = client._ask(leases.page(start), None)
+            some, start = client._request(leases.page(start), None)
             rows += some
     if as_json:
         for row in rows:

@@ -46,7 +46,7 @@ def list(prefix: str, start: str, end: str, limit: int | None, reverse: bool, ke
     asked: dict[str, Any] = {
         "prefix": bytes_of(prefix), "start": bytes_of(start), "end": bytes_of(end), "limit": limit,
         "reverse": reverse, "consistency": consistency}
-    if bounds(**asked).apart:
+    if bounds(**asked).is_empty:
         raise click.UsageError("No key can lie between these bounds: --start is the lower one and "
                                "--end the upper one, also with --reverse, and PREFIX counts too.")
     with asking(endpoint, timeout, write=False) as client:

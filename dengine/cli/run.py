@@ -18,7 +18,8 @@ from types import FrameType
 
 import click
 
-from dengine._recipes.leases import HELD, LONGEST_S, SHORTEST_S
+from dengine._model.arguments import MAX_TTL_S, MIN_TTL_S
+from dengine._recipes.leases import SAFE_FRACTION
 from dengine._recipes.locks import Lock
 from dengine.cli import watchdog
 from dengine.cli.arguments import Seconds, bytes_of
@@ -39,7 +40,7 @@ NOT_FOUND, NOT_EXECUTABLE = 127, 126  # as a shell has it
 @click.option("--lead", "name", required=True, metavar="NAME",
               help="The lead that the command needs; one process has it at a time.")
 @click.option("--ttl", default=10.0, show_default=True, metavar="SECONDS",
-              type=Seconds(SHORTEST_S, LONGEST_S),
+              type=Seconds(MIN_TTL_S, MAX_TTL_S),
               help="So long after this process or its machine has died, another one takes over.")
 @connecting("For each request to the nodes.")
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
@@ -62,7 +63,7 @@ def run(name: str, ttl: float, endpoint: str, timeout: float, command: tuple[str
         while True:
             status = None
             asked = client.lock(bytes_of(name), ttl=ttl)
-            asked.patient = True
+            asked._retry_unavailable = True
             complain(f"waiting for the lead {name!r}")
             with suppress(LeaseLostError), asked as lock:
                 complain(f"has the lead {name!r}, token {lock.token}")
@@ -122,7 +123,7 @@ class Kept:
     def until(self) -> float:
         """When the command has to be dead."""
         renewed = self.lock.renewed
-        if self.lock.lost and watchdog.now() < renewed + HELD * self.ttl:
+        if self.lock.lost and watchdog.now() < renewed + SAFE_FRACTION * self.ttl:
             return 0.0  # somebody has ended the lease: another one may lead already
         return renewed + DEAD * self.ttl
 

@@ -20,7 +20,7 @@ from dengine.cli.admin import opened, url_of
 from dengine.cli.arguments import SECONDS, Group, bytes_of
 from dengine.cli.output import console
 from dengine.cli.status import HEALTH
-from dengine.client._auth import login
+from dengine.client._auth import load_credentials
 
 PATH = "/admin/tokens"
 
@@ -159,7 +159,7 @@ def ask(method: str, path: str, health: str, timeout: float, said: Any = None) -
         except errors.UnavailableError as error:
             lost = lost or error
         except errors.AccessError as error:
-            if not login().token.startswith(f"{OWN}."):  # else it may be that of the next node
+            if not load_credentials().token.startswith(f"{OWN}."):  # else it may be that of the next node
                 raise
             lost = lost or error
     raise lost or errors.ConfigError("--health names no node: nothing was changed")

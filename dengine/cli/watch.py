@@ -45,7 +45,7 @@ def watch(prefix: str, key: str, start: str, end: str, since: int | None, limit:
     if key and (prefix or start or end):
         raise click.UsageError("--key is for one key, PREFIX, --start and --end for a range: give "
                                "either.")
-    if bounds(bytes_of(prefix), bytes_of(start), bytes_of(end), None, False, None).apart:
+    if bounds(bytes_of(prefix), bytes_of(start), bytes_of(end), None, False, None).is_empty:
         raise click.UsageError("No key can lie between these bounds: --start is the lower one and "
                                "--end the upper one, and PREFIX counts too.")
     asked: dict[str, Any] = {"key": bytes_of(key)} if key else {

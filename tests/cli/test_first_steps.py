@@ -31,7 +31,7 @@ def test_the_wrong_class_names_the_right_one(tmp_path: Path,
     with pytest.raises(ConfigError, match=r"dengine\.open"):
         dengine.Client("./data")
     for kind in (dengine.Store, dengine.Engine):
-        with pytest.raises(TypeError, match=r"is made by \w+\.open"):
+        with pytest.raises(TypeError, match=r"use \w+\.open"):
             kind("data")
     assert not [*tmp_path.iterdir()]
 
@@ -47,9 +47,9 @@ def test_a_store_and_an_engine_say_what_they_are(tmp_path: Path) -> None:
 @pytest.mark.parametrize("revision", [-1, 2**64])
 def test_a_client_refuses_a_revision_that_cannot_be(revision: int) -> None:
     with dengine.Client(f"127.0.0.1:{free_ports(1)[0]}") as client:
-        with pytest.raises(RequestError, match="no key can have"):
+        with pytest.raises(RequestError, match="is out of range"):
             client.put("k", "v", if_revision=revision)
-        with pytest.raises(RequestError, match="no key can have"):
+        with pytest.raises(RequestError, match="is out of range"):
             client.delete("k", if_revision=revision)
 
 

@@ -49,7 +49,7 @@ def test_as_the_blocking_one(name: str, loop: str, request: pytest.FixtureReques
 def test_no_copy_is_sent_after_the_loop_stood_still(
         peer: Peer, monkeypatch: pytest.MonkeyPatch) -> None:
     """A handler that blocks may hold up a copy for longer than nodes know its key."""
-    monkeypatch.setattr("dengine.client._retry.REPEAT_S", 0.3)
+    monkeypatch.setattr("dengine.client._retry.RETRY_WINDOW_S", 0.3)
     asked = threading.Event()
     peer.fail = lambda h: asked.set() or drop(h)  # type: ignore[func-returns-value]
 
@@ -98,7 +98,7 @@ def test_many_calls_share_few_connections(peer: Peer, uv: bool) -> None:
 def test_connections_that_are_needed_no_more_are_closed(peer: Peer) -> None:
     async def main() -> None:
         async with AsyncClient(peer.url, timeout=60) as client:
-            place, = client._endpoints[0].places
+            place, = client._endpoints[0].addresses
             await asyncio.gather(*(client.put("k", "v") for _ in range(5)))
             assert len(place.idle) == 5
             for connection in place.idle[:3]:
@@ -159,7 +159,7 @@ def test_a_cancelled_call_leaves_no_connection_that_is_half_used(peer: Peer, uv:
 
     async def main() -> None:
         async with AsyncClient(peer.url, timeout=60) as client:
-            place, = client._endpoints[0].places
+            place, = client._endpoints[0].addresses
             await client.put("k", "v")
             slow = [asyncio.create_task(client.get("slow")) for _ in range(3)]
             await until("all are asked", lambda: peer.requests.count("GET /kv/slow") == 3)
@@ -195,7 +195,7 @@ def test_a_range_that_is_cancelled_or_left(peer: Peer) -> None:
 
     async def main() -> None:
         async with AsyncClient(peer.url, timeout=60) as client:
-            place, = client._endpoints[0].places
+            place, = client._endpoints[0].addresses
             async for _ in client.items():
                 assert len(place.busy) == 1
                 break
@@ -217,7 +217,7 @@ def test_closing_lets_calls_end(peer: Peer) -> None:
 
     async def main() -> None:
         async with AsyncClient(peer.url, timeout=60) as client:
-            place, = client._endpoints[0].places
+            place, = client._endpoints[0].addresses
             writing = [asyncio.create_task(client.put(f"k{n}", "v")) for n in range(3)]
             await until("all are asked", lambda: len(peer.requests) == 3)
         released.set()
@@ -244,7 +244,7 @@ def test_one_loop_after_the_other(peer: Peer) -> None:
 def test_what_is_refused() -> None:
     with pytest.raises(errors.ConfigError, match="none given"):
         AsyncClient([])
-    with pytest.raises(ValueError, match="max_calls = 0"):
+    with pytest.raises(ValueError, match="max_calls must be at least 1, not 0"):
         AsyncClient("a:1", max_calls=0)
-    with pytest.raises(ValueError, match="no number"):
+    with pytest.raises(ValueError, match="must be a number"):
         run(AsyncClient("a:1").get("k", timeout=float("nan")))

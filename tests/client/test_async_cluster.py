@@ -86,7 +86,7 @@ def test_wrong_ports(cluster: Cluster) -> None:
         for port, says in ((cluster.nodes[1].raft, "Raft"), (cluster.nodes[1].health, "health")):
             async with AsyncClient(f"127.0.0.1:{port}") as client:
                 for call in (client.get("k"), client.put("k", "v")):
-                    with pytest.raises(errors.RequestError, match=f"{says}.*name its HTTP port"):
+                    with pytest.raises(errors.RequestError, match=f"{says}.*use its HTTP port"):
                         await call
 
     run(main())

@@ -17,8 +17,8 @@ from dengine import errors
 from dengine._core.http.response import Problem, problem
 from dengine._core.node.peer import FAULTS
 from dengine.client import Client
-from dengine.client._connection import RAFT, UNACKNOWLEDGED_MS, Connection, Copies, Lost
-from dengine.client._retry import REPEAT_S
+from dengine.client._connection import RAFT, UNACKNOWLEDGED_MS, Connection, Attempts, TransportError
+from dengine.client._retry import RETRY_WINDOW_S
 from tests.support.cluster import eventually
 from tests.support.fake_node import Handler, drop, serving
 from tests.support.processes import in_fork
@@ -36,7 +36,7 @@ def test_put_get_delete(peer):
 
 
 def test_a_key_has_a_name(peer):
-    with Client(peer.url) as client, pytest.raises(errors.RequestError, match="key is empty"):
+    with Client(peer.url) as client, pytest.raises(errors.RequestError, match="key must not be empty"):
         client.put("", "v")
     assert not peer.requests
 
@@ -54,7 +54,7 @@ def test_a_fork_has_a_connection_of_its_own(peer):
 def test_conditions(peer):
     with Client(peer.url) as client:
         first = client.put("k", "1", if_none_match=True)
-        with pytest.raises(errors.ConflictError, match="the key 'k' exists, at revision 1") as e:
+        with pytest.raises(errors.ConflictError, match="the key 'k' already exists, at revision 1") as e:
             client.put("k", "2", if_none_match=True)
         with pytest.raises(errors.ConflictError):
             client.put("k", "2", if_match=0)            # as `if_revision` of the others
@@ -73,7 +73,7 @@ def test_one_vocabulary(peer):
         assert client.get("k", b"none") == b"none"
         assert client.get("k", 7) == 7
         first = client.put("k", "1", if_revision=0)
-        with pytest.raises(errors.ConflictError, match="the key 'k' exists, at revision 1"):
+        with pytest.raises(errors.ConflictError, match="the key 'k' already exists, at revision 1"):
             client.put("k", "2", if_revision=0)
         with pytest.raises(errors.ConflictError, match="is at revision 1, not at 7"):
             client.delete("k", if_revision=7)
@@ -85,7 +85,7 @@ def test_one_vocabulary(peer):
             with pytest.raises(errors.UnavailableError):
                 call("k", timeout=0.1)
         assert time.monotonic() - begun < 3
-        with pytest.raises(ValueError, match="timeout = nan"):
+        with pytest.raises(ValueError, match="timeout must be a number of seconds, not nan"):
             client.get("k", timeout=math.nan)
 
 
@@ -98,14 +98,14 @@ def test_older_names(peer):
         assert peer.requests == ["GET /kv/none?consistency=lease"]
         assert client.get("none", "other") == "other"
         for more in ({"if_match": 1}, {"if_match": 1, "if_none_match": True}):
-            with pytest.raises(errors.RequestError, match="one condition: nothing was changed"):
+            with pytest.raises(errors.RequestError, match="one valid condition: nothing was changed"):
                 client.put("k", "v", if_revision=3, **more)
         assert client.put("k", "v", if_revision=0, if_none_match=True) == 1
 
 
 def test_what_cannot_be_asked_is_refused_by_name(peer):
     for timeout in ("1", None, float("nan")):
-        with pytest.raises(errors.ConfigError, match=r"timeout = .* is no number"):
+        with pytest.raises(errors.ConfigError, match=r"timeout must be a number"):
             Client(peer.url, timeout=timeout)
     with Client(peer.url) as client:
         for read in (client.get, client.entry, client.items, client.count):
@@ -167,7 +167,7 @@ def test_a_proxy_may_have_sent_it_before(peer):
 
 
 def test_a_write_is_not_repeated_once_its_result_may_be_forgotten(peer, monkeypatch):
-    monkeypatch.setattr("dengine.client._retry.REPEAT_S", 0.0)
+    monkeypatch.setattr("dengine.client._retry.RETRY_WINDOW_S", 0.0)
     with serving() as other, Client([peer.url, other.url]) as client:
         peer.fail = drop
         with pytest.raises(errors.OutcomeUnknownError):
@@ -194,7 +194,7 @@ def test_connection_closed_while_idle_is_no_unknown_outcome(peer):
     with Client(peer.url, timeout=60) as client:
         for n in range(1, 4):
             assert client.put("k", "v") == n
-            for connection in client._endpoints[0].places[0].idle:
+            for connection in client._endpoints[0].addresses[0].idle:
                 select.select([connection.sock], [], [])        # the end of the stream has come
     assert len(peer.keys) == 3
 
@@ -209,7 +209,7 @@ def test_an_interrupted_answer_is_not_taken_for_the_next(peer, monkeypatch):
             patch.setattr(Connection, "receive", interrupt)
             with pytest.raises(KeyboardInterrupt):
                 client.get("a")
-        place, = client._endpoints[0].places
+        place, = client._endpoints[0].addresses
         assert not place.idle
         assert not place.busy
         assert client.get("none") is None
@@ -217,7 +217,7 @@ def test_an_interrupted_answer_is_not_taken_for_the_next(peer, monkeypatch):
 
 def test_a_timeout_without_end(peer, closed, monkeypatch):
     """Is one for the answer: who is not there is not asked for ever."""
-    monkeypatch.setattr("dengine.client._retry.ENDLESS_ASK_S", 0.2)
+    monkeypatch.setattr("dengine.client._retry.UNLIMITED_RETRY_S", 0.2)
     with Client([closed, peer.url], timeout=math.inf) as client:
         assert client.put("k", "v") == 1
     with Client(closed, timeout=math.inf) as client, pytest.raises(errors.NotProposedError):
@@ -288,16 +288,16 @@ def test_a_silent_node_does_not_eat_the_time_of_the_others(peer, silent):
 
 def test_an_answer_that_is_late_still_counts(peer, silent, monkeypatch):
     """Who is silent for a moment is not given up when another is asked."""
-    monkeypatch.setattr("dengine.client._retry.PATIENCE_S", 0.01)
+    monkeypatch.setattr("dengine.client._retry.HEDGE_DELAY_S", 0.01)
     peer.fail = lambda _: select.select([silent], [], [], 10) and False  # until that one is asked
     with Client([peer.url, url_of(silent)], timeout=60) as client:
         assert client.put("k", "v") == 1
 
 
 def test_a_cluster_that_is_usually_slow_gets_no_copies(peer, monkeypatch):
-    monkeypatch.setattr("dengine.client._retry.PATIENCE_S", 0.0)
+    monkeypatch.setattr("dengine.client._retry.HEDGE_DELAY_S", 0.0)
     with serving() as other, Client([peer.url, other.url], timeout=60) as client:
-        client._usual.seconds = 10.0
+        client._latency.seconds = 10.0
         peer.fail = lambda _: threading.Event().wait(0.05)
         client.put("k", "v")
         assert not other.requests
@@ -305,7 +305,7 @@ def test_a_cluster_that_is_usually_slow_gets_no_copies(peer, monkeypatch):
 
 def test_without_a_leader_it_is_known_that_nothing_was_changed(peer, monkeypatch):
     """All say so at their deadline, and nobody is asked whose answer would come too late."""
-    monkeypatch.setattr("dengine.client._retry.PATIENCE_S", 0.05)
+    monkeypatch.setattr("dengine.client._retry.HEDGE_DELAY_S", 0.05)
 
     def no_leader(handler: Handler) -> bool:
         threading.Event().wait(0.6)
@@ -326,7 +326,7 @@ def test_threads_do_not_wait_for_each_other(silent):
     with Client(url_of(silent), timeout=0.5) as client, ThreadPoolExecutor(8) as threads:
         def seconds(_: int) -> float:
             begun = time.monotonic()
-            with pytest.raises(errors.UnavailableError, match="no answer"):
+            with pytest.raises(errors.UnavailableError, match="no response"):
                 client.get("k")
             return time.monotonic() - begun
 
@@ -349,7 +349,7 @@ def test_a_node_that_is_not_there_yet_is_waited_for():
         free.bind(("127.0.0.1", 0))
         port = free.getsockname()[1]
     with Client(f"127.0.0.1:{port}", timeout=60) as client, ThreadPoolExecutor(1) as thread:
-        place = client._endpoints[0].places[0]
+        place = client._endpoints[0].addresses[0]
         for _ in range(2):
             writing = thread.submit(client.put, "k", "v")
             eventually("it is refused", lambda: place.failed, 10)
@@ -360,37 +360,37 @@ def test_a_node_that_is_not_there_yet_is_waited_for():
 
 def test_no_copy_is_sent_late(peer, monkeypatch):
     """However much time is left, and also where a connection takes its time."""
-    monkeypatch.setattr("dengine.client._retry.REPEAT_S", 0.3)
+    monkeypatch.setattr("dengine.client._retry.RETRY_WINDOW_S", 0.3)
     times = []
     peer.fail = lambda h: times.append(time.monotonic()) or drop(h)
     with Client(peer.url, timeout=60) as client, pytest.raises(errors.OutcomeUnknownError):
         client.put("k", "v")
     assert len(times) > 2
     assert times[-1] - times[0] < 0.4
-    copies = Copies(0.3)
+    copies = Attempts(0.3)
     copies.begin(time.monotonic() - 0.4)
     connection = Connection(socket.AF_INET, ("127.0.0.1", peer.server_port), [])
-    connection.ask(b"PUT /kv/late HTTP/1.1\r\n\r\n", copies)
-    with pytest.raises(Lost, match="in time"):
-        connection.go_on()
-    connection.give_up()
+    connection.start(b"PUT /kv/late HTTP/1.1\r\n\r\n", copies)
+    with pytest.raises(TransportError, match="in time"):
+        connection.advance()
+    connection.abort()
 
 
 def test_the_kernel_does_not_keep_what_never_arrives(silent, monkeypatch):
     """Else it would go on sending after the client, and its process, have given up."""
-    assert REPEAT_S + UNACKNOWLEDGED_MS / 1000 < 30         # for so long nodes know the key
+    assert RETRY_WINDOW_S + UNACKNOWLEDGED_MS / 1000 < 30         # for so long nodes know the key
     monkeypatch.setattr("dengine.client._connection.UNACKNOWLEDGED_MS", 300)
     connection = Connection(socket.AF_INET, silent.getsockname(), [])
-    connection.ask(bytes(50 << 20), Copies(None))
+    connection.start(bytes(50 << 20), Attempts(None))
 
     def send() -> None:
         while select.select([connection.sock], [connection.sock], [], 10):
-            connection.go_on()
+            connection.advance()
 
-    with pytest.raises(Lost, match=os.strerror(errno.ETIMEDOUT)) as lost:
+    with pytest.raises(TransportError, match=os.strerror(errno.ETIMEDOUT)) as lost:
         send()
     assert not lost.value.sent
-    connection.give_up()
+    connection.abort()
 
 
 def test_an_answer_in_drops_does_not_outlast_the_timeout(peer):
@@ -507,7 +507,7 @@ def test_a_name_server_that_is_silent_does_not_outlast_the_timeout(peer, monkeyp
     monkeypatch.setattr(socket, "getaddrinfo", lambda host, *rest, **more: lookup(
         host, *rest, **more) if more.get("flags") else released.wait(20) and [])
     with Client("node.example:1", timeout=0.2) as client, pytest.raises(
-            errors.NotProposedError, match=r"no name server says where node\.example is"):
+            errors.NotProposedError, match=r"timed out resolving node\.example"):
         client.put("k", "v")
     with Client(["node.example:1", peer.url], timeout=60) as client:
         assert client.put("k", "v") == 1
@@ -516,7 +516,7 @@ def test_a_name_server_that_is_silent_does_not_outlast_the_timeout(peer, monkeyp
 
 def test_a_name_that_does_not_exist():
     with Client("no..name:1", timeout=0.2) as client, pytest.raises(
-            errors.UnavailableError, match=r"the name no\.\.name has no address"):
+            errors.UnavailableError, match=r"cannot resolve no\.\.name"):
         client.get("k")
 
 
@@ -525,7 +525,7 @@ def test_the_health_port_is_named(peer):
     peer.fail = lambda h: h.wfile.write(problem(Problem.NO_CHECK)) and drop(h)
     with Client(peer.url) as client:
         for call in (lambda: client.get("k"), lambda: client.put("k", "v")):
-            with pytest.raises(errors.RequestError, match=r"health port.*name its HTTP port"):
+            with pytest.raises(errors.RequestError, match=r"health port.*use its HTTP port"):
                 call()
 
 

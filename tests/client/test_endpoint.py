@@ -23,24 +23,24 @@ def test_what_is_taken(text: str, url: str) -> None:
 
 
 @pytest.mark.parametrize(("text", "says"), [
-    ("https://x:1/kv", "write https://x:1$"),
-    ("http://x:1/kv", "write http://x:1$"),
-    ("x:1?a=b", "write http://x:1$"),
-    ("::1:8081", r"in brackets; write http://\[ADDRESS\]:PORT"),
+    ("https://x:1/kv", "use https://x:1$"),
+    ("http://x:1/kv", "use http://x:1$"),
+    ("x:1?a=b", "use http://x:1$"),
+    ("::1:8081", r"in brackets; use http://\[ADDRESS\]:PORT"),
     ("http://2001:db8::1/", "in brackets"),
     ("http://[::1:8081", "in brackets"),
     ("http://u:secret@x:1", "http://…@x:1: has a password"),
-    (":8081", "write http://127.0.0.1:8081"),
-    ("8081", "write http://127.0.0.1:8081"),
-    ("http://", "names no host"),
-    ("", "names no host"),
-    ("x:y", "no port from 1 to 65535"),
-    ("x:99999", "no port from 1 to 65535"),
+    (":8081", "use http://127.0.0.1:8081"),
+    ("8081", "use http://127.0.0.1:8081"),
+    ("http://", "has no host"),
+    ("", "has no host"),
+    ("x:y", "port must be from 1 to 65535"),
+    ("x:99999", "port must be from 1 to 65535"),
     ("x:0", "HOST:PORT"),
-    ("a:1 b:2", "a comma between several"),
-    ("tcp://x:1", "write http://HOST:PORT"),
-    ("http//x:1", "write http://HOST:PORT"),
-    ("http:/x:1", "write http://HOST:PORT"),
+    ("a:1 b:2", "separate several with commas"),
+    ("tcp://x:1", "use http://HOST:PORT"),
+    ("http//x:1", "use http://HOST:PORT"),
+    ("http:/x:1", "use http://HOST:PORT"),
 ])
 def test_what_is_refused_says_what_to_write(text: str, says: str) -> None:
     with pytest.raises(errors.ConfigError, match=says):
@@ -54,5 +54,5 @@ def test_several_in_one_text_or_in_a_list() -> None:
     for none in ("", " , ", [], [""]):
         with pytest.raises(errors.ConfigError, match="endpoint"):
             Client(none)
-    with pytest.raises(errors.ConfigError, match="timeout = nan"):
+    with pytest.raises(errors.ConfigError, match="timeout must be a number of seconds, not nan"):
         Client("a:1", timeout=float("nan"))

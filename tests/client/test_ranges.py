@@ -109,11 +109,11 @@ ITEM = {"key": "k", "value": "v", "revision": 1}
 
 
 @pytest.mark.parametrize(("lines", "end", "says"), [
-    ([], b"", "within its answer"),
-    ([ITEM], b"", "within its answer"),
-    ([ITEM], b"0\r\n\r\n", "no end"),
+    ([], b"", "mid-response"),
+    ([ITEM], b"", "mid-response"),
+    ([ITEM], b"0\r\n\r\n", "truncated"),
     ([ITEM, {"revision": 1, "next": "k2", "code": "too_slow", "detail": "It is over. Go on."}],
-     b"0\r\n\r\n", r"It is over; read it faster, or in parts with scan\(\)"),
+     b"0\r\n\r\n", r"It is over; read it faster, or in pages with scan\(\)"),
 ])
 def test_an_answer_that_breaks_off_is_no_end(
         client: Any, peer: Peer, lines: list[object], end: bytes, says: str) -> None:
@@ -127,7 +127,7 @@ def test_an_answer_that_breaks_off_is_no_end(
 def test_silence_within_an_answer_has_a_limit(client: Any, peer: Peer) -> None:
     released = threading.Event()
     peer.fail = lambda h: stream(h, ITEM) and released.wait(20)
-    with pytest.raises(errors.UnavailableError, match=r"no answer for 0\.2 s"):
+    with pytest.raises(errors.UnavailableError, match=r"no response for 0\.2 s"):
         list(client.items(timeout=0.2))
     released.set()
 
@@ -148,7 +148,7 @@ def test_the_state_is_that_of_the_call(peer: Peer) -> None:
         assert next(before) == b"a"
         assert list(before) == [b"b"]
         peer.store = {b"%05d" % n: (bytes(1000), 1) for n in range(20_000)}
-        place, = client._endpoints[0].places
+        place, = client._endpoints[0].addresses
         items = client.items()
         next(items)
         assert len(place.busy) == 1

@@ -114,7 +114,7 @@ def test_what_one_node_has_forgotten_another_may_know(kind: Any, peer: Peer, oth
     found, _ = Watching(kind, [peer.url, other.url]).take(1, since=3)
     assert revisions(found) == [4]
     other.fail = says(at(3), compacted(7))
-    with pytest.raises(errors.CompactedError, match="all changes after revision 3") as e:
+    with pytest.raises(errors.CompactedError, match="the changes after revision 3") as e:
         Watching(kind, [peer.url, other.url]).take(1, since=3)
     assert e.value.revision == 7
 

@@ -6,7 +6,7 @@ from concurrent.futures import Future
 from contextlib import contextmanager
 
 from dengine._machines.async_runner import AsyncCalls
-from dengine.client._commands.machines import RemoteCalls
+from dengine.client._commands.machines import RemoteMachine
 
 WAIT_S = 60
 
@@ -42,7 +42,7 @@ class Blocking:
         self._inner, self._loop = inner, loop
 
     def _wrap(self, value):
-        awaited = hasattr(value, "__aenter__") or isinstance(value, (AsyncCalls, RemoteCalls))
+        awaited = hasattr(value, "__aenter__") or isinstance(value, (AsyncCalls, RemoteMachine))
         return Blocking(value, self._loop) if awaited else value
 
     def __getattr__(self, name):

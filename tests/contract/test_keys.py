@@ -145,8 +145,8 @@ def test_a_transaction_that_always_conflicts_gives_up(db, monkeypatch):
         db.add("k")
         t["report"] = "never"
 
-    monkeypatch.setattr("dengine._recipes.transact.RETRY_S", 0.01)
-    monkeypatch.setattr("dengine._recipes.transact.LONGEST_PAUSE_S", 0.01)
-    with pytest.raises(errors.ConflictError, match="were changed during each of its"):
+    monkeypatch.setattr("dengine._recipes.transact.RETRY_TIMEOUT_S", 0.01)
+    monkeypatch.setattr("dengine._recipes.transact.MAX_BACKOFF_S", 0.01)
+    with pytest.raises(errors.ConflictError, match="conflicted with other writes in all"):
         db.transact(interfere)
     assert db.get("report") is None

@@ -64,7 +64,7 @@ def test_a_waiter_that_gives_up_does_not_let_the_next_one_in(db):
             impatient = pool.submit(wait, 0.5)
             eventually("it waits", lambda: impatient.done() or len(queue(db, "job")) == 2, SOON_S)
             patient = pool.submit(wait, None)
-            with pytest.raises(TimeoutError, match="another holds the lock 'job'"):
+            with pytest.raises(TimeoutError, match="timed out waiting for the lock 'job'"):
                 impatient.result()
             eventually("one is left", lambda: len(queue(db, "job")) == 2, SOON_S)
             db.put("state", "released")
@@ -128,16 +128,16 @@ def test_no_lock_is_under_another(db):
 
 def test_the_limits_of_a_name_and_a_ttl(db):
     assert txn_builder.WAITERS == locks.WAITERS
-    with db.lock(b"\xff" * locks.MOST_NAME) as lock:
+    with db.lock(b"\xff" * locks.MAX_NAME_BYTES) as lock:
         db.put("k" * 1000, "v", fence=lock)
-    for name in ("", "n" * (locks.MOST_NAME + 1), "a/lock@b"):
+    for name in ("", "n" * (locks.MAX_NAME_BYTES + 1), "a/lock@b"):
         with pytest.raises(errors.RequestError):
             db.lock(name)
     for name in (5, None):
         with pytest.raises(TypeError):
             db.lock(name)
     for ttl in (0.9, 0, -1, float("nan"), float("inf"), "10", True, None):
-        with pytest.raises(errors.RequestError, match="give a number from 1 to"):
+        with pytest.raises(errors.RequestError, match="number of seconds from 1 to"):
             db.lock("ttl", ttl=ttl)
 
 

@@ -14,7 +14,7 @@ import dengine
 from dengine import Engine, errors
 from dengine._core.base.interfaces import Status
 from dengine._core.http.response import NUMBERS, Problem, problem, title
-from dengine._model.outcomes import OUTCOMES, Data, Meaning, Then, conflict, failure
+from dengine._model.outcomes import OUTCOMES, Data, OutcomeSpec, Action, conflict, failure
 from dengine.client import Client
 from tests.http.harness import Server, request, serving
 from tests.sim import told
@@ -45,23 +45,23 @@ def test_rows_that_a_client_cannot_tell_apart_mean_the_same() -> None:
     """Those with one code; and below 500 those with one status, which a proxy may answer alone."""
     meanings = defaultdict(set)
     for row in OUTCOMES.values():
-        meanings[row.code].add((row.http, row.remote or row.error, row.data, row.then))
+        meanings[row.code].add((row.http, row.client_error or row.error, row.data, row.action))
         if row.http < 500 and row.error:
-            meanings[row.http].add((row.error, row.data, row.then))
+            meanings[row.http].add((row.error, row.data, row.action))
     assert not {key: found for key, found in meanings.items() if len(found) > 1}
 
 
 @pytest.mark.parametrize("name", OUTCOMES)
 def test_a_row_is_consistent(name: str) -> None:
     row = OUTCOMES[name]
-    for text in filter(None, (row.what, row.advice, row.in_python)):
+    for text in filter(None, (row.what, row.advice, row.python_advice)):
         assert text.strip(" .;") == text
     assert (row.data is Data.UNKNOWN) == (row.error is errors.OutcomeUnknownError)
     assert row.wait_s == (row.http in (503, 507))
     kind = row.error
     if kind is not None and issubclass(kind, errors.RequestError):
         assert row.data is Data.UNCHANGED
-        assert row.then is not Then.ASK_NEXT
+        assert row.action is not Action.RETRY
 
 
 # ------------------------------------------------------------------------------------- HTTP
@@ -95,7 +95,7 @@ def test_http_answers_every_status_by_its_row() -> None:
 
 
 # ------------------------------------------------------------------------- Store and Engine
-def same(error: BaseException, row: Meaning) -> bool:
+def same(error: BaseException, row: OutcomeSpec) -> bool:
     return type(error) is row.error and row.data.value in str(error)
 
 
@@ -161,13 +161,13 @@ def test_a_client_raises_what_the_row_says(peer: Peer, name: str) -> None:
     refuse(peer, name)
     with Client(peer.url, timeout=0.1) as client:
         if row.data is not Data.READ:
-            with pytest.raises(row.remote or row.error or errors.Error) as raised:
+            with pytest.raises(row.client_error or row.error or errors.Error) as raised:
                 client.put("k", "v")
-            assert type(raised.value) is (row.remote or row.error)
+            assert type(raised.value) is (row.client_error or row.error)
             assert row.data.value in str(raised.value).lower()
         with pytest.raises(errors.Error) as raised:
             client.get("k")
-    final = row.then is not Then.ASK_NEXT
+    final = row.action is not Action.RETRY
     assert isinstance(raised.value, row.error if final and row.error else errors.UnavailableError)
     assert not isinstance(raised.value, errors.OutcomeUnknownError)
 
@@ -177,7 +177,7 @@ def test_a_client_goes_on_as_the_row_says(peer: Peer, name: str) -> None:
     row = OUTCOMES[name]
     refuse(peer, name)
     with serving_kv() as other, Client([peer.url, other.url], timeout=60) as client:
-        if row.then is Then.ASK_NEXT:
+        if row.action is Action.RETRY:
             assert client.put("k", "v") == 1
             assert peer.keys == other.keys
         else:
@@ -191,7 +191,7 @@ def test_behind_a_proxy_that_repeats_what_passes_is_unknown(peer: Peer, name: st
     row = OUTCOMES[name]
     answer = json.dumps({"code": row.code, "detail": row.detail()}).encode()
     peer.fail = lambda h: h.answer(row.http, answer, Idempotency_Key="k") or True
-    unknown = row.passes or row.data is Data.UNKNOWN
+    unknown = row.is_transient or row.data is Data.UNKNOWN
     kind = errors.OutcomeUnknownError if unknown else row.error or errors.Error
     with Client(peer.url, timeout=0.1) as client, pytest.raises(kind):
         client.put("k", "v")

@@ -291,7 +291,7 @@ def test_a_copy_is_told_the_same_and_changes_nothing(tmp_path: Path, saved: bool
     with dengine.open(tmp_path / "s") as store:
         assert [told(store, bytes(bytearray(data))) for data in (add, fails)] == expected
         assert (store["n"], store.revision) == (b"-6", 3)
-        with pytest.raises(RequestError, match="another request"):
+        with pytest.raises(RequestError, match="different request"):
             told(store, under(txn_script([], [{"add": {"key": "n"}}], []), b"one"))
 
 

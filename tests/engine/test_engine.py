@@ -112,12 +112,12 @@ def test_where_it_is_opened(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
     assert Engine.open(".").config.cluster.db_root_dir == "."
     changed = Engine.open("c.toml", overrides={"http.request_timeout_ms": 77}).config
     assert changed.http.request_timeout_ms == 77
-    with pytest.raises(ConfigError, match="overrides belong to a file"):
+    with pytest.raises(ConfigError, match="overrides cannot be combined"):
         Engine.open(changed, overrides={"http.port": 1})
     with pytest.raises(ConfigError, match=r"none\.toml"):
         Engine.open("none.toml")
     wrong: Any = "mine"
-    with pytest.raises(ValueError, match="loop is 'own' or 'current'"):
+    with pytest.raises(ValueError, match="loop must be 'own' or 'current'"):
         Engine.open("c", loop=wrong)
 
 
@@ -284,7 +284,7 @@ def test_without_a_leader(tmp_path: Path, loop: Loop) -> None:
             results = await asyncio.gather(*calls, return_exceptions=True)
             assert 0.28 < time.monotonic() - start < 3
             assert [type(r) for r in results] == [NotProposedError] * 3 + [UnavailableError] * 2
-            assert "repeating it is safe" in str(results[0])
+            assert "it is safe to retry" in str(results[0])
             assert await e.get("k", consistency="eventual") is e.get_eventual("k") is None
             assert e.leader is None
             assert not e.is_leader

@@ -196,7 +196,7 @@ def test_a_closed_loop_has_closed_the_port(tmp_path: Path) -> None:
     [port] = free_ports(1)
     e = Engine.open(tmp_path / "n", loop="current", health_port=port)
     home.run_until_complete(e.start())
-    checks = e._home._checks
+    checks = e._engine_thread._checks
     assert checks is not None
     with socket.create_connection(("127.0.0.1", port)):
         home.run_until_complete(until("it is there", lambda: checks.health.server.connections))

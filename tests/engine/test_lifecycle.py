@@ -71,7 +71,7 @@ def test_calls_before_the_start_and_two_starts(tmp_path: Path, loop: Loop) -> No
         assert isinstance(results[1], ClosedError)
         assert await e.put("k", "v")
         await e.close()
-        with pytest.raises(ClosedError, match="started before"):
+        with pytest.raises(ClosedError, match="started only once"):
             await e.start()
         unused = Engine.open(tmp_path / "n", loop=loop)
         await unused.close()

@@ -18,7 +18,7 @@ import pytest
 
 import dengine
 from dengine._core.store.txn_builder import txn_script
-from dengine._security.tokens import OWN_FILE
+from dengine._security.tokens import ADMIN_TOKEN_FILE
 from dengine._server.http.handler import MAX_JSON_VALUES, check_json_size
 from dengine.errors import RequestError, TooLargeError
 from tests.etcd.clients.gateways import Gateways
@@ -211,7 +211,7 @@ def test_configured_limits_hold_on_every_route(small: Cluster, tmp_path: Path) -
 def test_limits_hold_with_access_control(tmp_path: Path) -> None:
     settings = {"access.required": True, "limits.key_bytes": 100}
     with Cluster(tmp_path, 1, settings=settings) as cluster:
-        token = (cluster.nodes[1].data / OWN_FILE).read_text().strip()
+        token = (cluster.nodes[1].data / ADMIN_TOKEN_FILE).read_text().strip()
         assert [post(cluster.nodes[1].http, "/kv", {"key": "k" * size, "value": ""},
                      Authorization=f"Bearer {token}").status
                 for size in (100, 101, 5000)] == [200, 413, 413]
@@ -313,7 +313,7 @@ def test_a_transaction_below_its_limits_is_applied(tmp_path: Path) -> None:
                   {"add": {"key": "n"}}]
     with dengine.open(tmp_path, strategy="MemFirst") as store:
         assert (store.txn(then=steps).results or [])[-4:] == [bytes(4000), 0, 1, 2000]
-        with pytest.raises(RequestError, match="no whole number"):
+        with pytest.raises(RequestError, match="not an integer"):
             store.txn(then=[*steps[:-1], {"add": {"key": "p0"}}])
         assert store["n"] == b"2000"
 

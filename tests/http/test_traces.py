@@ -7,7 +7,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace import SpanKind, StatusCode
 
-from dengine._model.names import ROUTES, WHOLE, route_of
+from dengine._model.names import ROUTES, FIXED_ROUTES, route_of
 from dengine._server.http.handler import Answer
 from dengine._server.http.tracing import Spans
 from tests.http.harness import Server, get, request, serving
@@ -125,7 +125,7 @@ def test_what_a_node_cannot_do_is_an_error_and_so_is_a_client_that_left() -> Non
 def test_every_path_has_a_route_and_no_route_has_a_key() -> None:
     async def test(server: Server) -> None:
         for path in server.table:
-            assert route_of(path if path in WHOLE else f"{path}x?y=/") in {*ROUTES.values(), path}
+            assert route_of(path if path in FIXED_ROUTES else f"{path}x?y=/") in {*ROUTES.values(), path}
 
     assert [route_of(path) for path in ("/kv/a%2Fb", "/kv/a/b", "/leases/renew", "/leases/7", "/x",
                                         "/", "", "kv")] == [

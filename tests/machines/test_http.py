@@ -81,5 +81,5 @@ def test_a_client(port: int) -> None:
             ledger.transfer("c", "d", 6)
         with pytest.raises(errors.RequestError, match="amount is missing"):
             ledger.pay_in("c")
-        with pytest.raises(errors.RequestError, match="cannot be written as JSON"):
+        with pytest.raises(errors.RequestError, match="cannot be encoded as JSON"):
             ledger.pay_in("c", object())

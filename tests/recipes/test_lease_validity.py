@@ -16,12 +16,12 @@ from dengine.errors import LeaseLostError
 SOURCE = Path(leases.__file__).read_text()
 BUGS = {
     "counts from the answer": (
-        "self.begin(self._holder._grant(self.ttl, self._timeout), sent)",
-        "self.begin(self._holder._grant(self.ttl, self._timeout), now())"),
-    "counts all of its time": ("HELD = 0.8", "HELD = 1.0"),
+        "self._begin(self._holder._grant(self.ttl, self._timeout), sent)",
+        "self._begin(self._holder._grant(self.ttl, self._timeout), now())"),
+    "counts all of its time": ("SAFE_FRACTION = 0.8", "SAFE_FRACTION = 1.0"),
     "stands still while the machine sleeps": ("time.CLOCK_BOOTTIME", "time.CLOCK_MONOTONIC"),
     "comes back": (
-        'self.lose(f"it was not renewed for {HELD * self.ttl:g} s")', "return 0.0"),
+        'self._lose(f"it was not renewed for {SAFE_FRACTION * self.ttl:g} s")', "return 0.0"),
     "is not looked at when it is used": ("        if self.lost:\n", "        if self._why:\n"),
     "ends without a word": ("        if lost and kind is None:\n", "        if False:\n"),
 }
@@ -76,12 +76,12 @@ def check(module: ModuleType, clock: Clock) -> None:
         clock.goes(3)
         sent = module.now()
         clock.goes(2)
-        lease.confirm(sent)
+        lease._confirm(sent)
         clock.goes(5.9)
         lease.check()
         clock.goes(0.2)
         assert lease.lost
-        lease.confirm(module.now())             # too late
+        lease._confirm(module.now())             # too late
         assert lease.lost
 
     lease = lease_of(module, clock)
@@ -107,8 +107,8 @@ def test_leases_are_renewed_together() -> None:
     renewals = module.Renewals()
     held = {}
     for id in range(1, 4):
-        held[id] = module.Held(10)
-        held[id].begin(id, module.now())
+        held[id] = module.BaseLease(10)
+        held[id]._begin(id, module.now())
         renewals.add(id, held[id])
         clock.goes(1)
     assert renewals.wait() == pytest.approx(10 / 3 - 3)
@@ -116,7 +116,7 @@ def test_leases_are_renewed_together() -> None:
     assert renewals.wait() == 0
     assert [*renewals.due()] == [1, 2], "the third is new"
     renewals.failed()
-    assert renewals.wait() == pytest.approx(module.AGAIN_S)
+    assert renewals.wait() == pytest.approx(module.RETRY_DELAY_S)
     clock.goes(1)
     sent, asked = module.now(), renewals.due()
     clock.goes(1)

@@ -20,7 +20,8 @@ import dengine
 from dengine import AsyncClient, Client, Engine, Store
 from dengine._core.calls import leases as calls
 from dengine._recipes.async_leases import AsyncLease, AsyncRenewer
-from dengine._recipes.leases import ENDED, HELD, LONGEST_S, now
+from dengine._model.arguments import MAX_TTL_S
+from dengine._recipes.leases import ENDED, SAFE_FRACTION, now
 from dengine.cli import root
 from dengine.errors import LeaseLostError, RequestError
 from tests.support.cluster import ROOT, Cluster, eventually, request
@@ -64,7 +65,7 @@ def test_the_keys_of_a_lease_go_with_it(store: Store) -> None:
     assert store.revision == before + 1
     assert store.item("b") == (b"3", 3, 4, 2, None, None)
     assert store.item("a") is None
-    with pytest.raises(LeaseLostError, match="ended here"):
+    with pytest.raises(LeaseLostError, match="released by its holder"):
         store.put("c", "1", lease=lease)
 
 
@@ -120,12 +121,12 @@ def test_a_restored_store_gives_no_id_of_a_lease_again(tmp_path: Path, leases_be
 def test_the_longest_time_survives_a_snapshot(tmp_path: Path) -> None:
     """What may be written may be read again."""
     with dengine.open(tmp_path / "s") as s:
-        s.put("k", "v", ttl=LONGEST_S)
+        s.put("k", "v", ttl=MAX_TTL_S)
         s.snapshot()
     with dengine.open(tmp_path / "s") as s:
         found = s.item("k")
         assert found is not None
-        assert found.remaining == pytest.approx(LONGEST_S, abs=60)
+        assert found.remaining == pytest.approx(MAX_TTL_S, abs=60)
 
 
 @pytest.mark.parametrize("id", [2**52, 2**63])
@@ -162,7 +163,7 @@ def test_a_closed_store_loses_its_leases(tmp_path: Path) -> None:
 
 def test_a_time_that_is_none_is_refused(store: Store) -> None:
     for ttl in (0, -1, 0.5, 2e9, float("nan"), float("inf"), "10", None, True):
-        with pytest.raises(RequestError, match="nothing was changed; give a number"):
+        with pytest.raises(RequestError, match="ttl must be a number"):
             store.lease(ttl)                    # type: ignore[arg-type]
     with pytest.raises(RuntimeError, match="use `with`"):
         print(store.lease().id)
@@ -177,15 +178,15 @@ def test_a_body_whose_lease_is_lost_is_cancelled(tmp_path: Path) -> None:
                 assert await lease.keys() == [b"k"]
                 assert (await e.item("k") or ())[4] == lease.id
             assert await e.get("k") is None
-            with pytest.raises(LeaseLostError, match="somebody ended it"):
+            with pytest.raises(LeaseLostError, match="expired or was revoked"):
                 async with e.lease(1) as lease:
                     await calls.revoke(e, lease.id)
                     await asyncio.sleep(60)
             with pytest.raises(LeaseLostError):
                 async with e.lease(1) as lease:
-                    lease.lose("it is over")
+                    lease._lose("it is over")
                     for _ in range(2):      # its timer and its renewer see it in one moment
-                        lease._look()
+                        lease._check_lost()
                     await asyncio.sleep(60)
             task = asyncio.create_task(hold(e))
             await until("it is held", lambda: e._renewers)
@@ -249,7 +250,7 @@ def test_a_lease_that_is_granted_too_late_is_lost() -> None:
     """A node counted from any moment after it was asked."""
     class Late(Nodes):
         async def _grant(self, ttl: float, within_s: float | None) -> int:
-            end = now() + HELD * ttl
+            end = now() + SAFE_FRACTION * ttl
             await until("it is too late", lambda: now() > end)
             return await super()._grant(ttl, within_s)
 
@@ -264,8 +265,8 @@ def test_a_lease_that_is_granted_too_late_is_lost() -> None:
 # --------------------------------------------------------------------------------------- HTTP
 BAD = {
     ("POST", "/leases", b""): "The body is no JSON",
-    ("POST", "/leases", b'{"ttl": 0}'): "A time to live of 0 s",
-    ("POST", "/leases", b'{"ttl": "10"}'): "A time to live of '10' s",
+    ("POST", "/leases", b'{"ttl": 0}'): "The ttl must be a number",
+    ("POST", "/leases", b'{"ttl": "10"}'): "The ttl must be a number",
     ("POST", "/leases", b'{"ttl": 10, "id": 5}'): "The body is not",
     ("POST", "/leases?ttl=10", b'{"ttl": 10}'): "There is no parameter ttl",
     ("POST", "/leases/renew", b'{"ids": 5}'): "Ids is no list",

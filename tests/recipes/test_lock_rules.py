@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from dengine._recipes import locks
-from dengine._recipes.transact import Seen
+from dengine._recipes.transact import KeyValue
 from dengine.cli import watchdog
 from dengine.errors import LeaseLostError
 from tests.support.cluster import eventually
@@ -30,7 +30,7 @@ LOCK_BUGS = {
     "whoever has no key any more holds it": (
         "if found.pop(token, None) == key else None", "if found.pop(token, 1) else None"),
     "it is given though its lease is over": (
-        "        self._lease.check()  # this process may have stood still\n", ""),
+        "        self._lease.check()  # the process may have been paused\n", ""),
     "its key stays when it is given up": ("if_revision=0, lease=self._lease.id", "if_revision=0"),
     "a lock has the keys of another one": (
         "self.waiters = self.raw + WAITERS", "self.waiters = self.raw"),
@@ -67,7 +67,7 @@ class Store:
     """It has keys, each with its lease, and a revision."""
 
     def __init__(self, *over: int) -> None:
-        self.keys: list[tuple[Seen, int | None]] = []
+        self.keys: list[tuple[KeyValue, int | None]] = []
         self.revision = self.looks = self.leases = 0
         self.over = [*over]
 
@@ -77,17 +77,17 @@ class Store:
 
     def put(self, key: bytes, value: str, *, if_revision: int, lease: int | None = None) -> int:
         self.revision += 1
-        self.keys.append((Seen(key, value.encode(), self.revision), lease))
+        self.keys.append((KeyValue(key, value.encode(), self.revision), lease))
         return self.revision
 
-    def _place(self, prefix: bytes, key: bytes, token: int, timeout: float) -> locks.Place:
+    def _lock_position(self, prefix: bytes, key: bytes, token: int, timeout: float) -> locks.QueuePosition:
         self.looks += 1
         waiting = [seen for seen, _ in self.keys if seen.key.startswith(prefix)]
-        return locks.Place(locks.ahead_in(waiting, key, token), self.revision)
+        return locks.QueuePosition(locks.key_ahead(waiting, key, token), self.revision)
 
 
 def check_locks(module: Any) -> None:
-    module.AGAIN_S = 0.0
+    module.RETRY_DELAY_S = 0.0
     store = Store()
     with module.Lock(store, "a", 10, 0) as first:
         with pytest.raises(TimeoutError), module.Lock(store, "a", 10, 0):
@@ -103,11 +103,11 @@ def check_locks(module: Any) -> None:
         assert not lock.lost
         assert lock.token == 2, "it has asked again"
 
-    waiting = [Seen(b"a1", b"", 4), Seen(b"a2", b"", 9), Seen(b"a3", b"", 6)]
-    assert module.ahead_in(waiting, b"a1", 4) == b""
-    assert module.ahead_in(waiting, b"a2", 9) == b"a3"
+    waiting = [KeyValue(b"a1", b"", 4), KeyValue(b"a2", b"", 9), KeyValue(b"a3", b"", 6)]
+    assert module.key_ahead(waiting, b"a1", 4) == b""
+    assert module.key_ahead(waiting, b"a2", 9) == b"a3"
     for key, token in ((b"a1", 5), (b"a0", 4)):
-        assert module.ahead_in(waiting, key, token) is None
+        assert module.key_ahead(waiting, key, token) is None
 
 
 def module_of(source: str) -> ModuleType:

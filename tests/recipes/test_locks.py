@@ -87,7 +87,7 @@ class Thread(threading.Thread):
 def test_who_gives_up_has_no_place_any_more(holder: Any) -> None:
     with holder.lock("late"):
         begun = time.monotonic()
-        with pytest.raises(TimeoutError, match="another holds the lock 'late'"), \
+        with pytest.raises(TimeoutError, match="timed out waiting for the lock 'late'"), \
                 holder.lock("late", timeout=0.1):
             pass
         assert 0.1 <= time.monotonic() - begun < 3
@@ -113,7 +113,7 @@ def test_a_lock_is_for_one_at_a_time(holder: Any) -> None:
         holder.put("k", "v", fence=lock)
     with lock:
         errors: list[Exception] = []
-        with pytest.raises(RuntimeError, match="needs one of its own"):
+        with pytest.raises(RuntimeError, match="already in use"):
             Thread(lock.__enter__).end()
         first = lock.token
         assert not errors
@@ -133,21 +133,21 @@ def test_a_lease_that_somebody_ends(holder: Any) -> None:
         with holder.lock("taken", timeout=0) as other:
             assert other.token > lock.token
             for write in (partial(holder.put, "fenced", "2"), partial(holder.delete, "fenced")):
-                with pytest.raises(LeaseLostError, match="lock 'taken' is not held any more"):
+                with pytest.raises(LeaseLostError, match="lock 'taken' is no longer held"):
                     write(fence=fence)
             with pytest.raises(LeaseLostError), holder.batch(fence=fence) as batch:
                 batch["fenced"] = "2"
-            with pytest.raises(LeaseLostError, match="lock 'taken' is not held any more"):
+            with pytest.raises(LeaseLostError, match="lock 'taken' is no longer held"):
                 holder.transact(lambda t: t.put("fenced", "2"), fence=fence)
             change = [{"put": {"key": "fenced", "value": "2"}}]
             for steps in ((), change), ([{"key": "fenced", "exists": False}], (), change):
-                with pytest.raises(LeaseLostError, match="lock 'taken' is not held any more"):
+                with pytest.raises(LeaseLostError, match="lock 'taken' is no longer held"):
                     holder.txn(*steps, fence=fence)
             assert holder.get("fenced") == b"1"
             assert lock.wait_lost(SOON_S), "a renewal tells it"
-            with pytest.raises(LeaseLostError, match="stop what needs it"):
+            with pytest.raises(LeaseLostError, match="stop the work that it protects"):
                 lock.check()
-            with pytest.raises(LeaseLostError, match="the lock 'taken' is lost, "):
+            with pytest.raises(LeaseLostError, match="the lock 'taken' was lost because "):
                 first.close()
             assert holder.transact(lambda t: t.put("fenced", "3") or t["fenced"], fence=other)
             assert holder.get("fenced") == b"3"
@@ -173,7 +173,7 @@ def test_a_fork_does_not_have_the_lock_of_its_parent(holder: Any) -> None:
 
 def test_who_lost_his_place_asks_again(holder: Any, caplog: pytest.LogCaptureFixture,
                                        monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(locks, "AGAIN_S", 0.01)
+    monkeypatch.setattr(locks, "RETRY_DELAY_S", 0.01)
 
     def work() -> None:
         with holder.lock("place", ttl=1) as lock:
@@ -192,7 +192,7 @@ def test_who_lost_his_place_asks_again(holder: Any, caplog: pytest.LogCaptureFix
         assert not tokens
     thread.end()
     assert tokens
-    assert "a place among those who wait for the lock 'place' is lost" in caplog.text
+    assert "lost our place in the queue for the lock 'place'" in caplog.text
 
 
 class Unsure:
@@ -216,7 +216,7 @@ class Unsure:
 @pytest.mark.parametrize("applied", [False, True])
 def test_an_unknown_outcome_costs_no_place(holder: Any, applied: bool,
                                            monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(locks, "AGAIN_S", 0.01)
+    monkeypatch.setattr(locks, "RETRY_DELAY_S", 0.01)
     unsure = Unsure(holder, applied)
     with locks.Lock(unsure, "unsure", 10, None) as lock:
         assert asking(holder, "unsure") == 1
@@ -268,8 +268,8 @@ def test_who_stood_still_has_lost_the_lock(url: str) -> None:
             lost, by_itself, refused, end = said.splitlines()
             assert lost == "True"
             assert by_itself == end
-            assert end.startswith("the lock 'paused' is lost, it was not renewed for 0.8 s: ")
-            assert refused.startswith("the lock 'paused' is not held any more under its token ")
+            assert end.startswith("the lock 'paused' was lost because it was not renewed for 0.8 s; ")
+            assert refused.startswith("the lock 'paused' is no longer held with fencing token ")
         finally:
             finish(dead)
             first.kill()
@@ -303,10 +303,10 @@ def test_tasks_have_it_one_after_the_other(opened: Callable[[], Any]) -> None:
                 for number in range(4):
                     tasks.append(asyncio.create_task(work(number)))
                     await queued(e, "order/", number + 2)
-                with pytest.raises(TimeoutError, match="another holds the lock 'order'"):
+                with pytest.raises(TimeoutError, match="timed out waiting for the lock 'order'"):
                     async with e.lock("order", timeout=0.05):
                         pass
-                with pytest.raises(RuntimeError, match="needs one of its own"):
+                with pytest.raises(RuntimeError, match="already in use"):
                     await first.__aenter__()
                 async with e.lock("order/2", timeout=0), e.lock("order/", timeout=0):
                     pass
@@ -392,7 +392,7 @@ def test_the_body_is_cancelled_when_the_lock_is_lost(opened: Callable[[], Any]) 
                 t["k"] = "v"
                 return True
 
-            with pytest.raises(LeaseLostError, match="the lock 'lost' is lost, its time was over"):
+            with pytest.raises(LeaseLostError, match="the lock 'lost' was lost because it expired"):
                 await work()
             async with e.lock("lost", timeout=0):
                 with pytest.raises(LeaseLostError):
@@ -410,7 +410,7 @@ def test_the_body_is_cancelled_when_the_lock_is_lost(opened: Callable[[], Any]) 
 # ------------------------------------------------------------------------------------- leads
 def test_a_lead_that_is_lost_is_asked_for_again(holder: Any,
                                                 monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(locks, "AGAIN_S", 0.01)
+    monkeypatch.setattr(locks, "RETRY_DELAY_S", 0.01)
     tokens = []
 
     def work(lock: locks.Lock) -> str:
@@ -442,7 +442,7 @@ def test_the_loss_of_something_else_ends_a_lead(holder: Any) -> None:
 
 def test_a_lead_waits_for_its_nodes(holder: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """A lock does not."""
-    monkeypatch.setattr(locks, "AGAIN_S", 0.01)
+    monkeypatch.setattr(locks, "RETRY_DELAY_S", 0.01)
     grant, asked = holder._grant, []
 
     def late(ttl: float, timeout: float | None) -> Any:
@@ -459,7 +459,7 @@ def test_a_lead_waits_for_its_nodes(holder: Any, monkeypatch: pytest.MonkeyPatch
 
 def test_the_main_of_a_lost_lead_is_cancelled(opened: Callable[[], Any],
                                               monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dengine._recipes.async_locks.AGAIN_S", 0.01)
+    monkeypatch.setattr("dengine._recipes.async_locks.RETRY_DELAY_S", 0.01)
 
     async def main() -> None:
         async with opened() as e:
@@ -498,7 +498,7 @@ def test_the_main_of_a_lost_lead_is_cancelled(opened: Callable[[], Any],
 def test_a_task_that_lost_its_place_asks_again(opened: Callable[[], Any],
                                                monkeypatch: pytest.MonkeyPatch) -> None:
     """It is not cancelled: it has lost nothing that it had."""
-    monkeypatch.setattr("dengine._recipes.async_locks.AGAIN_S", 0.01)
+    monkeypatch.setattr("dengine._recipes.locks.RETRY_DELAY_S", 0.01)
 
     async def main() -> None:
         async with opened() as e:

@@ -34,7 +34,7 @@ def test_a_mirror_follows_its_prefix(tmp_path: Path) -> None:
                 1, [b"a/2"], [b"a/2"], [b"y"])
             assert "a/1" not in mirror
             mirror.wait(s.put("b", "other"), 10)
-            with pytest.raises(TimeoutError, match="at revision 3, not at 4"):
+            with pytest.raises(TimeoutError, match="revision 4; the mirror is at revision 3"):
                 mirror.wait(4, 0)
         assert told == [Event(2, (Change(b"a/2", b"y", 2, None), Change(b"a/1", None, 2, b"x")))]
         with pytest.raises(ClosedError):

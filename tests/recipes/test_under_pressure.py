@@ -64,10 +64,10 @@ def test_the_requests_for_a_lock_grow_with_its_waiters(url, monkeypatch):
 def test_renewals_do_not_wait_for_other_calls(url):
     async def main():
         async with AsyncClient(url, max_calls=1) as client:
-            await client._turns_here()[0].acquire()     # as a call that takes long
+            await client._loop_slots()[0].acquire()     # as a call that takes long
             async with client.lease(1) as lease:
-                granted = lease.sent
-                await until("it is renewed", lambda: lease.sent > granted)
+                granted = lease._sent
+                await until("it is renewed", lambda: lease._sent > granted)
 
     run(main())
 
@@ -160,7 +160,7 @@ def test_a_limited_range_delete_and_an_addition_skip_a_lock_alike(store):
     with store.lock("a"):
         steps = [{"delete_range": {"prefix": "a/", "limit": 1}}, {"add": {"key": "a/m"}}]
         assert store.txn(then=steps).results == [1, 1]
-        with pytest.raises(errors.RequestError, match="no whole number"):
+        with pytest.raises(errors.RequestError, match="not an integer"):
             store.txn(then=[steps[0], {"add": {"key": "a/n"}}])
 
 
@@ -266,8 +266,8 @@ def test_a_watch_from_now_on_a_follower_leaves_out_acknowledged_writes(tmp_path)
 
 def test_a_watch_times_out_while_it_waits_to_reconnect(url):
     with Client(url) as client, client.watch("reconnect", timeout=0) as watch:
-        watch._feed.leave()
-        watch._feed.next_at += 3600
+        watch._state.disconnect()
+        watch._state.next_at += 3600
         with pytest.raises(TimeoutError):
             next(watch)
 
@@ -288,10 +288,10 @@ def test_a_child_neither_reads_nor_breaks_the_streams_of_its_parent(url):
                 next(watch)
             watch.close()
 
-        connection = watch._feed.rest
+        connection = watch._state.stream
         in_fork(child)
         assert client.put("forked", "v") == next(watch).revision
-        assert watch._feed.rest is connection
+        assert watch._state.stream is connection
 
 
 def test_callbacks_of_a_blocking_mirror(store):

@@ -21,7 +21,7 @@ from dengine._security.ca import Signer, Wanted, make
 from dengine._security.tls import Identity, peer_refusal
 from dengine._system.tls_errors import meant
 from dengine.cli import root
-from dengine.client._auth import Login
+from dengine.client._auth import Credentials
 from tests.support.cluster import CONTEXTS, Cluster, free_ports, request
 
 HOST = "127.0.0.1"
@@ -63,7 +63,7 @@ def test_an_intermediate_is_trusted_without_its_root() -> None:
     sign_with(authority("team", 100, authority("company", 100)))
     contexts = Identity(config.Tls(**OWN), HOST).now
     assert peer_refusal(contexts, HOST) == ""
-    assert peer_refusal(contexts._replace(dialling=Login(
+    assert peer_refusal(contexts._replace(dialling=Credentials(
         ca="ca.crt", certificate="n1.crt", key="n1.key").context()), HOST) == ""
 
 
@@ -148,7 +148,7 @@ def test_a_client_names_the_file_at_fault(wrong: str, file: str) -> None:
     make(Path(), [Wanted("web")], 30)
     Path("junk").write_text("junk")
     with pytest.raises(errors.ConfigError, match=file) as refused:
-        Login(**{"ca": "ca.crt", "certificate": "web.crt", "key": "web.key", wrong: file}).context()
+        Credentials(**{"ca": "ca.crt", "certificate": "web.crt", "key": "web.key", wrong: file}).context()
     assert "ca.crt" not in str(refused.value)
 
 
@@ -160,7 +160,7 @@ def test_a_key_with_a_password(monkeypatch: pytest.MonkeyPatch) -> None:
             serialization.BestAvailableEncryption(b"secret")))
     monkeypatch.setattr("os.isatty", lambda _: False)
     with pytest.raises(errors.ConfigError, match=r"web\.key: the key has a password"):
-        Login(ca="ca.crt", certificate="web.crt", key="web.key").context()
+        Credentials(ca="ca.crt", certificate="web.crt", key="web.key").context()
 
 
 # ------------------------------------------------------------------------------------ commands

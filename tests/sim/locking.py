@@ -14,8 +14,8 @@ from itertools import pairwise
 from typing import Any
 
 from dengine._local.read_view import PinReader
-from dengine._recipes.locks import Name, ahead_in
-from dengine._recipes.transact import Seen
+from dengine._recipes.locks import Name, key_ahead
+from dengine._recipes.transact import KeyValue
 from dengine.errors import CompactedError, LeaseLostError
 from tests.sim.checks import Violation
 from tests.sim.history import CONFLICT, MISSING, OK, Replay
@@ -135,7 +135,7 @@ class Contender:
         token = yield from self._ask_for_a_place(key)
         while True:
             waiting = yield from self._look(key)
-            if (name := ahead_in(waiting, key, token)) is None:
+            if (name := key_ahead(waiting, key, token)) is None:
                 raise LeaseLostError("its lease ended")
             ahead = next((each for each in waiting if each.key == name), None)
             if ahead is None and self._is_sure():
@@ -173,7 +173,7 @@ class Contender:
                 return [*PinReader(pin).range(self.lock.name.waiters, b"", b"")]
             yield from self._renew()
 
-    def _follow(self, ahead: Seen) -> Wait:
+    def _follow(self, ahead: KeyValue) -> Wait:
         """Returns when that key was changed, when the node is gone, or when it is time to renew."""
         here = self.cluster.nodes[self.node]
         if not here.alive or here.life != self.life_there:

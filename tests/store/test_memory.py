@@ -124,6 +124,6 @@ def test_a_store_that_needs_more_to_open(tmp_path: Path, of: str) -> None:
     code, out, err = finish(child(OPEN, tmp_path / "s"))
     assert (code, err) == (0, "")
     said, keys = out.splitlines()
-    assert "no memory left for the data of its node" in said
-    assert "is on the disk" in said
+    assert "the node's data does not fit in this process" in said
+    assert "are safe on disk" in said
     assert keys == "250"

@@ -118,7 +118,7 @@ def test_how_large_a_page_is(memory: Store) -> None:
 def test_what_no_range_is_refused(memory: Store) -> None:
     calls: list[Any] = [memory.items, memory.keys, memory.values, memory.count, memory.scan]
     for call in calls:
-        with pytest.raises(ValueError, match="limit is None or a number from 0"):
+        with pytest.raises(ValueError, match="limit must be None or a number from 0"):
             call(limit=-1)
         for wrong in ({"limit": "1"}, {"end": 1}, {"prefix": None}, {"start": 1.5}):
             with pytest.raises(TypeError):
@@ -135,7 +135,7 @@ def test_an_engine_refuses_at_the_call(tmp_path: Path) -> None:
     async def main() -> None:
         async with Engine.open(tmp_path / "e") as e:
             for call in (e.items, e.keys, e.values, e.count, e.scan):
-                with pytest.raises(ValueError, match="limit is"):
+                with pytest.raises(ValueError, match="limit must be"):
                     call(limit=-1)
                 with pytest.raises(ValueError, match="consistency is one of"):
                     call(consistency="some")  # type: ignore[arg-type]

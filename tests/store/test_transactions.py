@@ -17,7 +17,7 @@ import dengine
 from dengine import Client, Engine, Store
 from dengine._core.calls import writes
 from dengine._recipes import transact
-from dengine._recipes.transact import Seen, Transaction
+from dengine._recipes.transact import KeyValue, Transaction
 from dengine.errors import OutcomeUnknownError, RequestError, UnavailableError
 from tests.model import Command, Generator, Model, perform, perform_async
 from tests.support.cluster import Cluster
@@ -165,10 +165,10 @@ def test_it_runs_again_only_after_a_comparison_failed() -> None:
     runs = []
 
     class Reader:
-        def entry(self, key: bytes) -> Seen:
-            return Seen(key, b"v", 3)
+        def entry(self, key: bytes) -> KeyValue:
+            return KeyValue(key, b"v", 3)
 
-        def range(self, *_: bytes) -> list[Seen]:
+        def range(self, *_: bytes) -> list[KeyValue]:
             return []
 
     def commit(compare: list[dict[str, Any]], then: list[dict[str, Any]]) -> bool:
@@ -278,7 +278,7 @@ def written(store: Any, **conditions: Any) -> None:
 WRONG: dict[str, Callable[[Any], object]] = {
     "n is 1.5": lambda s: s.add("n", 1.5), "n is True": lambda s: s.add("n", True),
     "ttl is 0": lambda s: s.add("n", ttl=0),
-    "no whole number": lambda s: (s.put("text", "x"), s.add("text")),
+    "not an integer": lambda s: (s.put("text", "x"), s.add("text")),
     "a range without bounds": lambda s: s.delete_range(""),
     "limit is '3'": lambda s: s.delete_range("a", limit="3"),
     "compare is {'key': 'a'}": lambda s: s.txn({"key": "a"}),

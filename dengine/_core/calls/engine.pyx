@@ -24,7 +24,7 @@ from dengine._core.calls import writes
 from dengine._core.calls.future import call_back
 from dengine._core.calls.writes import told_of
 from dengine.errors import ArgumentError, ClosedError, Error
-from dengine._model.outcomes import conflict, failure, told_by
+from dengine._model.outcomes import conflict, failure, names_by_status
 
 from asyncio import get_running_loop
 from sys import intern
@@ -36,7 +36,7 @@ cdef extern from "Python.h":
     PyObject *PyDict_GetItemWithError(PyObject *, object) except? NULL
 
 cdef str ROUND = intern("linearizable")
-cdef dict NAMES = told_by(Status.__members__)           # of the outcomes, by Status
+cdef dict NAMES = names_by_status(Status.__members__)           # of the outcomes, by Status
 cdef enum:
     LONGEST_S = 1000000         # longest timeout of a call, seconds
     AT_ONCE = 256               # tasks that go on in one iteration of a loop, which has other work

@@ -19,7 +19,7 @@ from dengine._core.base.interfaces import Entry, Status
 from dengine._core.calls import writes
 from dengine._core.calls.writes import told_of
 from dengine.errors import ClosedError, NoSpaceError, forked
-from dengine._model.outcomes import conflict, failure, told_by
+from dengine._model.outcomes import conflict, failure, names_by_status
 
 cdef extern from "<semaphore.h>" nogil:
     int sem_init(sem_t *, int, unsigned int)
@@ -54,7 +54,7 @@ cdef enum:
 
 cdef double TICK_S = 0.02       # between two turns for a caller that waits for the next tick
 cdef uint64_t FOREVER = 0xFFFFFFFFFFFFFFFF
-cdef dict NAMES = told_by(Status.__members__)           # of the outcomes, by Status
+cdef dict NAMES = names_by_status(Status.__members__)           # of the outcomes, by Status
 
 
 cdef class Call(Waiter):

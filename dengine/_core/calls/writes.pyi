@@ -2,7 +2,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from dengine._core.store.batch import _Bytes
-from dengine._model.outcomes import Outcome, Steps
+from dengine._model.outcomes import Outcome, Operations
 
 T = TypeVar("T")
 PART: int
@@ -47,5 +47,5 @@ def clear(prefix: _Bytes | None, start: _Bytes | None, end: _Bytes | None,
 def parts(limit: int | None) -> Iterator[int]:
     """How many keys each entry deletes at most. One that deletes fewer is the last."""
 
-def txn(compare: Steps = (), then: Steps = (), otherwise: Steps = ()) -> Write[Outcome]:
+def txn(compare: Operations = (), then: Operations = (), otherwise: Operations = ()) -> Write[Outcome]:
     """See Store.txn."""

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from dengine._core.base.interfaces import Entry
 from dengine._core.store import txn_builder as script
 from dengine.errors import RequestError
-from dengine._model.outcomes import Outcome, conflict, unfenced
+from dengine._model.outcomes import Outcome, conflict, fence_error
 
 cdef extern from "Python.h":
     ctypedef struct PyObject
@@ -118,7 +118,7 @@ cdef int refuse(object told, object fence, list wanted) except -1:
     if fence is not None:
         if place == 0:
             name, token = fence_of(fence)
-            raise unfenced(as_bytes(name), token, told.revision)
+            raise fence_error(as_bytes(name), token, told.revision)
         place -= 1
     key, revision = wanted[place]
     raise conflict(as_bytes(key), revision or 0, told.revision)

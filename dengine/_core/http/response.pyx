@@ -21,7 +21,7 @@ from dengine._core.store.command cimport DELETE, DELETE_IF, GET
 from dengine._core.store.tree cimport item_drop, item_hold
 
 from dengine._core.base.interfaces import Status
-from dengine._model.outcomes import OUTCOMES, Data, sentence, told_by
+from dengine._model.outcomes import OUTCOMES, Data, sentence, names_by_status
 
 SAFE = f"{sentence(Data.UNCHANGED.value)}."
 # Of three, Python before 3.13 has the names from before RFC 9110.
@@ -380,7 +380,7 @@ cdef int build_tables() except -1:
             f"Retry-After: {row.wait_s}\r\n" if row.wait_s else "")
         PROBLEM_BYTES[i] = (f"HTTP/1.1 {row.http} {reason}\r\nDate: ".encode(), headers.encode(),
                             body.encode())
-    for i, name in told_by(Status.__members__).items():
+    for i, name in names_by_status(Status.__members__).items():
         PROBLEM_OF[i] = NUMBERS[name]
     refresh_date()
     return 0

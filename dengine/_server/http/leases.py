@@ -16,7 +16,7 @@ from dengine._core.calls import leases
 from dengine._core.calls.engine import Gate
 from dengine._core.http.access import Right
 from dengine._core.http.response import Problem
-from dengine._recipes.leases import check_ttl
+from dengine._model.arguments import check_ttl
 from dengine._server.http.admission import (
     forbidden_lease,
     permit,

@@ -17,7 +17,7 @@ from dengine._server.http.admission import permit
 from dengine._server.http.handler import Answer, Request, once, refusal, refused
 from dengine._server.http.leases import revision
 from dengine._server.http.ranges import consistency
-from dengine.client._commands.machines import MSGPACK
+from dengine._model.names import MSGPACK
 from dengine.errors import Error, Refused, RequestError
 
 if TYPE_CHECKING:

@@ -19,7 +19,7 @@ from dengine._core.http.response import Problem
 from dengine._core.store.kv import Pin
 from dengine._core.store.scan import Part, Scan
 from dengine._local.ranges import Range
-from dengine._model.types import MOST_ITEMS, PAGE_BYTES, PAGE_ITEMS
+from dengine._model.types import MAX_PAGE_ITEMS, PAGE_BYTES, PAGE_ITEMS
 from dengine._server.http.admission import permit
 from dengine._server.http.handler import Answer, Request, refused
 from dengine.errors import Error, OverloadedError, RequestError, UnavailableError
@@ -75,7 +75,7 @@ class Ranges:
         kept = Kept(scan, self.kept_s)
         try:
             while not (scan.ended or kept.over):
-                yield listing(scan, MOST_ITEMS, PIECE, lines=True)
+                yield listing(scan, MAX_PAGE_ITEMS, PIECE, lines=True)
             kept.end()
             last = {"revision": revision, **text_of("next", kept.rest)}
             if kept.late:
@@ -109,7 +109,7 @@ class Kept:
 
 
 def page(scan: Scan[object], revision: int) -> bytes:
-    items = listing(scan, MOST_ITEMS, PAGE_BYTES)
+    items = listing(scan, MAX_PAGE_ITEMS, PAGE_BYTES)
     rest = msgspec.json.encode({"revision": revision, **text_of("next", scan.bound())})
     return b'{"items":[%b],%b' % (items, rest[1:])
 
@@ -146,7 +146,7 @@ def read(request: Request) -> Asked:
     lines = LINES in request.headers.get("accept", "").lower()
     if keys and count:
         raise RequestError("keys=1 and count=1 are two questions: ask one of them")
-    limit = number("limit", fields, MOST_ITEMS if not (lines or count) else 10**18)
+    limit = number("limit", fields, MAX_PAGE_ITEMS if not (lines or count) else 10**18)
     if limit is None and not (lines or count):
         limit = PAGE_ITEMS
     prefix, start, end = (fields.get(name, b"") for name in ("prefix", "start", "end"))
@@ -179,7 +179,7 @@ def number(name: str, fields: dict[str, bytes], most: int) -> int | None:
     if not re.fullmatch(b"[0-9]{1,19}", value) or int(value) > most:
         longer = f", and read a longer range in pages, or as lines with Accept: {LINES}"
         raise RequestError(f"the parameter {name}={shown(value)} is no number from 0 to {most}: "
-                           f"use one{longer * (most == MOST_ITEMS)}")
+                           f"use one{longer * (most == MAX_PAGE_ITEMS)}")
     return int(value)
 
 

@@ -17,7 +17,7 @@ from dengine._core.calls.engine import Gate
 from dengine._core.calls.writes import Told, Write
 from dengine._core.http.access import Right
 from dengine._core.store.txn_builder import check_puts, under
-from dengine._model.outcomes import OUTCOMES, partly, sentence
+from dengine._model.outcomes import OUTCOMES, partial_delete_error, sentence
 from dengine._server.http.admission import permit, permit_steps
 from dengine._server.http.handler import (
     Answer,
@@ -98,7 +98,7 @@ class Deletions:
                 if told.number < part:
                     break
         except Error as error:
-            return refused(partly(deleted) if deleted else error, "bad_query")
+            return refused(partial_delete_error(deleted) if deleted else error, "bad_query")
         return Answer(encode({"revision": revision, "deleted": deleted}),
                       headers={"Dengine-Revision": str(revision)})
 

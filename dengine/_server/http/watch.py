@@ -17,7 +17,7 @@ from dengine._core.calls.engine import Gate
 from dengine._core.http.access import Holder, Right
 from dengine._core.http.changes import event_text
 from dengine._core.http.response import Problem
-from dengine._local.watches import AsyncWatch
+from dengine._local.watches import EngineWatch
 from dengine._model.outcomes import sentence
 from dengine._server.http.admission import permit, permit_keys
 from dengine._server.http.handler import Answer, Request, refusal, refused
@@ -66,7 +66,7 @@ class Watching:
                 return Problem.TOO_MANY_WATCHES
             if self.gate.turn.is_cut_off():
                 return Problem.NO_LEADER
-            watch = await AsyncWatch(self.gate, **asked).begin()
+            watch = await EngineWatch(self.gate, **asked).begin()
         except RequestError as error:
             return refused(error, "bad_query")
         except Error as error:
@@ -75,7 +75,7 @@ class Watching:
         return Answer(stream, EVENTS, endless=True, headers={
             "Dengine-Revision": str(watch.revision), "X-Accel-Buffering": "no"})
 
-    async def stream(self, watch: AsyncWatch, previous: bool,
+    async def stream(self, watch: EngineWatch, previous: bool,
                      query: str) -> AsyncGenerator[bytes, None]:
         """Each event once its client takes more; who is slow costs its position in the history."""
         told, waits = watch.revision, False
