@@ -20,7 +20,7 @@ from functools import lru_cache
 import msgspec
 
 from dengine._core.http.access import Caller, Permission
-from dengine._model.names import OWN_FILE
+from dengine._model.names import ADMIN_TOKEN_FILE
 from dengine.errors import RequestError
 
 NAME = re.compile("[A-Za-z0-9_-]{1,64}")
@@ -120,7 +120,7 @@ def create_operator_token(directory: str) -> bytes:
     data. It is used to create the first token or to replace a lost one.
     """
     token = new_token(OPERATOR_NAME)
-    path = os.path.join(directory, OWN_FILE)
+    path = os.path.join(directory, ADMIN_TOKEN_FILE)
     with suppress(FileNotFoundError):
         os.unlink(path)
     fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)

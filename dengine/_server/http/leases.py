@@ -11,7 +11,7 @@ import msgspec
 from dengine._core.calls import leases
 from dengine._core.calls.engine import Gate
 from dengine._core.http.access import Permission
-from dengine._recipes.leases import check_ttl
+from dengine._model.arguments import check_ttl
 from dengine._server.http.admission import (
     forbidden_lease,
     require,

@@ -16,7 +16,7 @@ from dengine._core.calls.engine import Gate
 from dengine._core.calls.writes import Told, Write
 from dengine._core.http.access import Permission
 from dengine._core.store.txn_builder import check_puts, under
-from dengine._model.outcomes import OUTCOMES, partly, sentence
+from dengine._model.outcomes import OUTCOMES, partial_delete_error, sentence
 from dengine._server.http.admission import authorize_txn, require
 from dengine._server.http.handler import (
     Request,
@@ -98,7 +98,7 @@ class Deletions:
                 if result.number < part:
                     break
         except Error as error:
-            return error_response(partly(deleted) if deleted else error, "bad_query")
+            return error_response(partial_delete_error(deleted) if deleted else error, "bad_query")
         return Response(encode({"revision": revision, "deleted": deleted}),
                         headers={"Dengine-Revision": str(revision)})
 

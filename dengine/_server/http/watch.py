@@ -13,7 +13,7 @@ from dengine._core.calls.engine import Gate
 from dengine._core.http.access import Caller, Permission
 from dengine._core.http.changes import event_text
 from dengine._core.http.response import Problem
-from dengine._local.watches import AsyncWatch
+from dengine._local.watches import EngineWatch
 from dengine._model.outcomes import sentence
 from dengine._server.http.admission import require, require_keys
 from dengine._server.http.handler import Request, Response, error_response, problem_response
@@ -63,7 +63,7 @@ class WatchHandler:
                 return Problem.TOO_MANY_WATCHES
             if self.gate.turn.is_cut_off():
                 return Problem.NO_LEADER
-            watch = await AsyncWatch(self.gate, **query).begin()
+            watch = await EngineWatch(self.gate, **query).begin()
         except RequestError as error:
             return error_response(error, "bad_query")
         except Error as error:
@@ -72,7 +72,7 @@ class WatchHandler:
         return Response(stream, EVENTS, endless=True, headers={
             "Dengine-Revision": str(watch.revision), "X-Accel-Buffering": "no"})
 
-    async def stream(self, watch: AsyncWatch, previous: bool,
+    async def stream(self, watch: EngineWatch, previous: bool,
                      query: str) -> AsyncGenerator[bytes, None]:
         """Yield events as the client reads. A slow client costs only a position in the history."""
         sent, waits = watch.revision, False
