@@ -1,17 +1,17 @@
-"""`dengine` and `python -m dengine`: the command line, which lives in dengine.cli."""
+"""Entry point of `dengine` and `python -m dengine`. The commands are in `dengine.cli`."""
 
 import gc
 
 from dengine._system.stdio import occupy
 
-GARBAGE = 100_000  # new objects until cycles are looked for: more than loading all modules makes
+GC_THRESHOLD = 100_000  # more objects than importing all modules allocates, so startup skips GC
 
 
 def main() -> None:
-    gc.set_threshold(GARBAGE)
+    gc.set_threshold(GC_THRESHOLD)
     from dengine.cli import root
 
-    occupy()  # before anything is opened that stays open
+    occupy()  # before any long-lived file can take over a closed standard descriptor
     root(prog_name="dengine")
 
 

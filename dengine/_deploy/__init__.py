@@ -1,1 +1,1 @@
-"""What `dengine init` writes: the files with which nodes run here, as services or in containers."""
+"""Generates the files of `dengine init`, for local processes, systemd, Compose and Kubernetes."""

@@ -1,5 +1,5 @@
-  # Only you may read the keys in this folder, so each node gets a copy that belongs to its user.
-  # After a renewal: docker compose run --rm certificates
+  # The keys in this directory are readable only by you, so each node gets a copy owned by its user.
+  # After renewing certificates, run: docker compose run --rm certificates
   certificates:
     image: "<<image>>"
     user: "0"

@@ -1,9 +1,9 @@
-# dengine in containers of this machine:
+# Runs dengine in containers on this machine:
 #
 #     docker compose up --wait
 #
-# Programs on this machine use <<urls>>.
-# Programs in other containers of this project use <<inner>>.
+# Clients on this machine connect to <<urls>>.
+# Clients in other containers of this project connect to <<inner>>.
 # They need ca.crt and a token: docker compose exec n1 dengine token new NAME --read  #if secure
 
 name: "<<name>>"
@@ -18,8 +18,8 @@ x-node: &node
     DENGINE_TOKEN_FILE: /var/lib/dengine/admin.token  #if secure
   depends_on: {certificates: {condition: service_completed_successfully}}  #if secure
   restart: unless-stopped           # on-failure would not start it after a reboot
-  stop_grace_period: 20s            # to answer what is under way and hand over the lead
-  read_only: true                   # but for the volume with the data
+  stop_grace_period: 20s            # time to finish requests and transfer leadership
+  read_only: true                   # except for the data volume
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   ulimits: {nofile: 65536}

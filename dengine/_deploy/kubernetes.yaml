@@ -1,12 +1,12 @@
-# dengine in Kubernetes, 1.27 or later:
+# Runs dengine on Kubernetes 1.27 or later:
 #
 #     <<secret>>  #if secure
 #     kubectl apply -f kubernetes.yaml
 #     kubectl rollout status statefulset/<<name>>
 #
-# Programs in the same namespace use <<scheme>>://<<name>>:<<http>>.
+# Clients in the same namespace connect to <<scheme>>://<<name>>:<<http>>.
 # They need ca.crt and a token: kubectl exec <<name>>-1 -- dengine token new NAME --read  #if secure
-# The ports are open to all who reach them: let a NetworkPolicy keep others away.  #if open
+# The ports require no authentication. Restrict access with a NetworkPolicy.  #if open
 
 apiVersion: v1
 kind: ConfigMap
@@ -18,7 +18,7 @@ data:
 <<settings>>
 ---
 apiVersion: v1
-kind: Service                       # for programs: any node that is ready
+kind: Service                       # for clients: routes to any ready node
 metadata:
   name: "<<name>>"
   labels: {app.kubernetes.io/name: dengine, app.kubernetes.io/instance: "<<name>>"}
@@ -28,20 +28,20 @@ spec:
     - {name: http, port: <<http>>, targetPort: http}
 ---
 apiVersion: v1
-kind: Service                       # for the nodes: a name that stays for each of them
+kind: Service                       # for peers: gives each node a stable DNS name
 metadata:
   name: <<name>>-nodes
   labels: {app.kubernetes.io/name: dengine, app.kubernetes.io/instance: "<<name>>"}
 spec:
   clusterIP: None
-  publishNotReadyAddresses: true    # they have to find each other before any of them is ready
+  publishNotReadyAddresses: true    # nodes must find each other before any is ready
   selector: {app.kubernetes.io/name: dengine, app.kubernetes.io/instance: "<<name>>"}
   ports:
     - {name: raft, port: <<raft>>, targetPort: raft}
     - {name: health, port: <<health>>, targetPort: health}
 ---
 apiVersion: policy/v1
-kind: PodDisruptionBudget           # a drain takes one node at a time: the others are a majority
+kind: PodDisruptionBudget           # drain one node at a time, to keep a quorum
 metadata:
   name: "<<name>>"
   labels: {app.kubernetes.io/name: dengine, app.kubernetes.io/instance: "<<name>>"}
@@ -56,20 +56,20 @@ metadata:
   name: "<<name>>"
   labels: {app.kubernetes.io/name: dengine, app.kubernetes.io/instance: "<<name>>"}
 spec:
-  replicas: <<count>>               # a higher number alone adds no member to the cluster
+  replicas: <<count>>               # raising this does not add members to the cluster
   ordinals: {start: 1}              # <<name>>-1 is node 1
   serviceName: <<name>>-nodes
-  podManagementPolicy: Parallel     # the cluster begins when all its nodes are up
-  minReadySeconds: 10               # for a node to catch up before the next one is updated
+  podManagementPolicy: Parallel     # the cluster forms only when all nodes are up
+  minReadySeconds: 10               # let a node catch up before the next one is updated
   selector:
     matchLabels: {app.kubernetes.io/name: dengine, app.kubernetes.io/instance: "<<name>>"}
   template:
     metadata:
       labels: {app.kubernetes.io/name: dengine, app.kubernetes.io/instance: "<<name>>"}
     spec:
-      terminationGracePeriodSeconds: 30     # to answer what is under way and hand over the lead
+      terminationGracePeriodSeconds: 30     # time to finish requests and transfer leadership
       automountServiceAccountToken: false
-      enableServiceLinks: false     # else Kubernetes sets variables that begin with the same name
+      enableServiceLinks: false     # or Kubernetes would inject DENGINE_* variables
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -78,7 +78,7 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
         sysctls: [{name: net.ipv4.ip_unprivileged_port_start, value: "0"}]  #if privileged
-      topologySpreadConstraints:    # each on a machine of its own, if there are as many
+      topologySpreadConstraints:    # one node per machine, if there are enough machines
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
@@ -97,11 +97,11 @@ spec:
             - {name: http, containerPort: <<http>>}
             - {name: raft, containerPort: <<raft>>}
             - {name: health, containerPort: <<health>>}
-          startupProbe:             # up to an hour to read a long log
+          startupProbe:             # allow up to an hour to replay a long log
             httpGet: {path: /health, port: health, scheme: <<SCHEME>>}
             periodSeconds: 5
             failureThreshold: 720
-          livenessProbe:            # five minutes: a new start would wait for the same slow disk
+          livenessProbe:            # five minutes, as a restart would wait for the same slow disk
             httpGet: {path: /health, port: health, scheme: <<SCHEME>>}
             periodSeconds: 10
             timeoutSeconds: 5

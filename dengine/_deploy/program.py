@@ -1,7 +1,4 @@
-"""How this installation of dengine is called: by the person who uses it now, and by a service.
-
-It knows no node.
-"""
+"""Works out how the user and a systemd service can invoke this installation of dengine."""
 from __future__ import annotations
 
 import json
@@ -15,15 +12,15 @@ from urllib.parse import unquote, urlsplit
 
 from dengine.version import VERSION
 
-FOR_ALL = "/opt/dengine"  # where a service finds it that may not read the homes of people
-PLAIN = re.compile(r"(/[\w.+-]+)+")  # a path that a unit has as it is
-INSTALLED = f"{FOR_ALL}/bin/dengine"
-HOMES = ("/home", "/root", "/run/user")  # as ProtectHome= has them
-TEMPORARY = ("/tmp", "/var/tmp")  # as PrivateTmp= has them
+SYSTEM_PREFIX = "/opt/dengine"  # install location for services, which cannot read home directories
+PLAIN = re.compile(r"(/[\w.+-]+)+")  # a path that needs no quoting in a unit file
+INSTALLED = f"{SYSTEM_PREFIX}/bin/dengine"
+HOMES = ("/home", "/root", "/run/user")  # hidden by ProtectHome=
+TEMPORARY = ("/tmp", "/var/tmp")  # hidden by PrivateTmp=
 
 
-def typed() -> str:
-    """What a person types here."""
+def shell_command() -> str:
+    """Return the shell command that runs this installation of dengine."""
     called = sys.argv[0]
     if os.path.basename(called) != "dengine":
         return f"{shlex.quote(sys.executable)} -m dengine"
@@ -34,14 +31,14 @@ def typed() -> str:
 
 
 def for_service() -> str:
-    """The absolute path for a unit: this program, if another user may run it."""
+    """Return the executable for a unit: this one if other users can run it, otherwise INSTALLED."""
     beside = os.path.join(os.path.dirname(sys.executable), "dengine")
-    everybody = all(is_open(path) for path in (beside, sys.executable, sys.base_prefix))
+    everybody = all(is_world_accessible(path) for path in (beside, sys.executable, sys.base_prefix))
     return beside if everybody and PLAIN.fullmatch(beside) else INSTALLED
 
 
-def is_open(path: str) -> bool:
-    """May every user read it? Each folder on the way decides that."""
+def is_world_accessible(path: str) -> bool:
+    """Return whether every user can reach the path, which depends on all its parent directories."""
     real = os.path.realpath(path)
     if is_hidden(real) or not os.path.exists(real):
         return False
@@ -53,13 +50,13 @@ def is_open(path: str) -> bool:
 
 
 def is_hidden(path: str, places: tuple[str, ...] = HOMES + TEMPORARY) -> bool:
-    """Does the unit keep a service from seeing it?"""
+    """Return whether the unit's sandbox hides the path from the service."""
     return f"{os.path.normpath(path)}/".startswith(tuple(f"{place}/" for place in places))
 
 
-def to_install(program: str, *, here: bool) -> str:
-    """What pip has to be given, a file or a name; "" if the program is there already."""
-    if program != INSTALLED or (here and os.path.exists(program)):
+def to_install(program: str, *, is_local: bool) -> str:
+    """Return the path or requirement to pass to pip, or "" if no installation is needed."""
+    if program != INSTALLED or (is_local and os.path.exists(program)):
         return ""
     try:
         origin = metadata.distribution("dengine").read_text("direct_url.json")
@@ -71,16 +68,17 @@ def to_install(program: str, *, here: bool) -> str:
     return f"dengine=={VERSION}"
 
 
-def carried(package: str) -> list[str]:
-    """The file that has to be on another machine for pip."""
+def files_to_copy(package: str) -> list[str]:
+    """Return the files to copy to another machine in order to install the package there."""
     return [package] if os.path.isfile(package) else []
 
 
-def installing(package: str, *, here: bool) -> list[str]:
-    """The commands, on this machine or on one to which the package was carried."""
+def install_commands(package: str, *, is_local: bool) -> list[str]:
+    """Return the commands that install the package, here or on a machine it was copied to."""
     if not package:
         return []
-    if not here and os.path.exists(package):
-        package = f"./{os.path.basename(package)}" if carried(package) else f"dengine=={VERSION}"
-    return [f"sudo python3 -m venv {FOR_ALL}",
-            f"sudo {FOR_ALL}/bin/pip install {shlex.quote(package)}"]
+    if not is_local and os.path.exists(package):
+        package = (f"./{os.path.basename(package)}" if files_to_copy(package)
+                   else f"dengine=={VERSION}")
+    return [f"sudo python3 -m venv {SYSTEM_PREFIX}",
+            f"sudo {SYSTEM_PREFIX}/bin/pip install {shlex.quote(package)}"]

@@ -1,7 +1,4 @@
-"""Fills in templates, and writes several files at once: all of them, or none.
-
-It knows nothing of what stands in them.
-"""
+"""Renders templates, and writes a set of files all or nothing."""
 from __future__ import annotations
 
 import os
@@ -16,51 +13,56 @@ from dengine.errors import ConfigError
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-MODE = 0o644  # other users read them too: that of a service, that of a container
+MODE = 0o644  # the user of a service or container must be able to read the files
 KEY_MODE = 0o600
 
 
-def filled(file: str, /, **values: object) -> str:
-    """A file of this folder, with a value for each <<word>> in it. A line that ends in `#if word`
-    is kept only if that value is true. Values are never read as templates."""
+def render(file: str, /, **values: object) -> str:
+    """Render a template of this package, replacing each <<name>> with its value.
+
+    A line that ends in `#if name` is kept only if that value is true. Values are not expanded.
+    """
     text = (files("dengine._deploy") / file).read_text()
     text = re.sub(r"(?m)^(.*)  #if (\w+)\n", lambda m: f"{m[1]}\n" if values[m[2]] else "", text)
     return re.sub(r"<<(\w+)>>", lambda word: str(values[word[1]]), text)
 
 
-def write(folder: str, texts: Mapping[str, str], *, force: bool) -> None:
-    """Raises ConfigError. Without `force` no file is replaced."""
-    there = [name for name in texts if os.path.lexists(os.path.join(folder, name))]
-    if folders := [name for name in there if os.path.isdir(os.path.join(folder, name))]:
-        raise ConfigError(f"{', '.join(folders)}: a folder in {folder}; nothing was written; choose"
-                          " another one")
-    if there and not force:
-        raise ConfigError(f"{', '.join(there)}: already in {os.path.abspath(folder)}; nothing was "
-                          "written; choose another folder, or replace them with --force")
+def write(directory: str, texts: Mapping[str, str], *, force: bool) -> None:
+    """Write the files, overwriting existing ones only with `force`. Raise ConfigError on failure.
+    """
+    existing = [name for name in texts if os.path.lexists(os.path.join(directory, name))]
+    if directories := [name for name in existing if os.path.isdir(os.path.join(directory, name))]:
+        raise ConfigError(f"{', '.join(directories)}: is a directory in {directory}; nothing was "
+                          "written; choose another output directory")
+    if existing and not force:
+        raise ConfigError(f"{', '.join(existing)}: already in {os.path.abspath(directory)}; "
+                          "nothing was written; choose another directory, or overwrite with "
+                          "--force")
     ready: dict[str, str] = {}
     done: list[str] = []
     try:
-        os.makedirs(folder, exist_ok=True)
+        os.makedirs(directory, exist_ok=True)
         for name, text in texts.items():
-            ready[name] = prepared(folder, text, KEY_MODE if name.endswith(".key") else MODE)
+            mode = KEY_MODE if name.endswith(".key") else MODE
+            ready[name] = write_temporary(directory, text, mode)
         for name in texts:
-            os.replace(ready[name], os.path.join(folder, name))
+            os.replace(ready[name], os.path.join(directory, name))
             done.append(name)
     except OSError as error:
         for name in done:
-            if name not in there:
-                os.unlink(os.path.join(folder, name))
-        raise ConfigError(f"{os.path.abspath(folder)}: {error.strerror}; nothing was written; name "
-                          "a folder where this user may write: dengine init FOLDER") from None
+            if name not in existing:
+                os.unlink(os.path.join(directory, name))
+        raise ConfigError(f"{os.path.abspath(directory)}: {error.strerror}; nothing was written; "
+                          "choose a writable directory: dengine init DIR") from None
     finally:
         for path in ready.values():
             with suppress(FileNotFoundError):
                 os.unlink(path)
 
 
-def prepared(folder: str, text: str, mode: int) -> str:
-    """The path of a new file with this text, beside the place where it is to be."""
-    number, path = tempfile.mkstemp(prefix=".dengine-", dir=folder)
+def write_temporary(directory: str, text: str, mode: int) -> str:
+    """Write the text to a temporary file in `directory` and return its path."""
+    number, path = tempfile.mkstemp(prefix=".dengine-", dir=directory)
     try:
         with open(number, "w", encoding="utf-8") as file:
             file.write(text)

@@ -1,7 +1,4 @@
-"""The root of the command line: its commands, and what an error becomes on the way out.
-
-Knows nothing of what a command does.
-"""
+"""The `dengine` command: loads subcommands lazily and maps errors to exit statuses."""
 
 import signal
 import sys
@@ -13,9 +10,9 @@ import click
 from dengine import errors
 from dengine.cli.arguments import Group
 from dengine.cli.identity import with_login
-from dengine.cli.output import complain, status_of
+from dengine.cli.output import print_error, status_of
 
-# Each command with its module, which is imported when it is called: a node draws no tables.
+# Command name -> module. Modules are imported on demand, so that `serve` does not load rich.
 MODULES = {
     "init": "init", "serve": "serve", "cluster": "cluster",
     "put": "kv", "get": "kv", "delete": "kv",
@@ -25,7 +22,7 @@ MODULES = {
     "member": "member", "run": "run", "lease": "lease", "upgrade": "upgrade", "token": "token",
     "certificates": "certificates",
 }  # fmt: skip
-# The first that fits. All other errors of dengine: 1.
+# Exit status by error class; the first match wins. Any other dengine error exits with 1.
 EXIT: tuple[tuple[type[errors.Error], int], ...] = (
     (errors.ConfigError, 2),
     (errors.OutcomeUnknownError, 4),
@@ -34,7 +31,7 @@ EXIT: tuple[tuple[type[errors.Error], int], ...] = (
 
 
 class Root(Group):
-    """Finds a command, and turns an error of dengine into one message and an exit status."""
+    """Resolves subcommands, and reports a dengine error as one message and an exit status."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return sorted([*MODULES, *self.commands])
@@ -49,19 +46,19 @@ class Root(Group):
         try:
             return super().invoke(ctx)
         except errors.Error as e:
-            complain(without_secrets(str(e)))
+            print_error(without_secrets(str(e)))
             ctx.exit(next((code for kind, code in EXIT if isinstance(e, kind)), 1))
         except click.ClickException as e:
             e.message = without_secrets(e.message)  # type: ignore[misc]
             raise
         except OSError as e:
             ctx.exit(status_of(e))
-        except KeyboardInterrupt:  # as a shell has it; 1 would say that there is no such key
-            complain("interrupted")
+        except KeyboardInterrupt:  # follow the shell convention; status 1 would mean "no such key"
+            print_error("interrupted")
             ctx.exit(128 + signal.SIGINT)
 
     def make_context(self, *arguments: Any, **more: Any) -> click.Context:
-        """Where --help and --version are printed."""
+        """Handle output errors from --help and --version, which print while parsing."""
         try:
             return super().make_context(*arguments, **more)
         except OSError as e:
@@ -69,33 +66,33 @@ class Root(Group):
 
 
 def without_secrets(message: str) -> str:
-    """Messages quote arguments, and a token may have been given in place of a file or a name."""
+    """Redact tokens. Messages quote arguments, and a token may be passed in the wrong place."""
     from dengine._security.tokens import redacted  # loads the core
 
     return redacted(message)
 
 
-def say_version(ctx: click.Context, _: click.Parameter, asked: bool) -> None:
-    if asked:
+def print_version(ctx: click.Context, _: click.Parameter, requested: bool) -> None:
+    if requested:
         ctx.invoke(version)
         ctx.exit()
 
 
 @click.group(cls=Root, context_settings={"help_option_names": ["-h", "--help"],
                                          "token_normalize_func": str.lower})
-@click.option("--version", is_flag=True, is_eager=True, expose_value=False, callback=say_version,
-              help="Print the version.")
+@click.option("--version", is_flag=True, is_eager=True, expose_value=False, callback=print_version,
+              help="Print the version and exit.")
 def root() -> None:
-    """A strongly consistent key-value store: nodes, clients and their state.
+    """Run, query and administer dengine, a strongly consistent key-value store.
 
     \b
     Exit status:
-      0  done
-      1  no such key, or refused: nothing was changed
-      2  wrong usage or configuration
-      3  not proposed or unavailable: nothing was changed, safe to repeat
-      4  outcome unknown: a write may or may not be applied
-      5  done, but the output could not be written
+      0  success
+      1  key not found or request rejected; nothing was changed
+      2  invalid usage or configuration
+      3  cluster unavailable; nothing was changed, safe to retry
+      4  outcome unknown; the write may or may not have been applied
+      5  the command succeeded, but its output could not be written
     """
 
 
@@ -107,4 +104,4 @@ def version() -> None:
     try:
         click.echo(f"dengine {metadata.version('dengine')}")
     except metadata.PackageNotFoundError:
-        click.echo("dengine, from a checkout that is not installed")
+        click.echo("dengine (source checkout, not installed)")

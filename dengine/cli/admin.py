@@ -1,5 +1,4 @@
-"""What commands ask of the health port of a node, and what comes of it: an answer, or an error that
-says what to do. What the requests mean is known to those who send them."""
+"""Sends admin requests to a node's health port and maps failures to dengine errors."""
 from __future__ import annotations
 
 import json
@@ -15,16 +14,16 @@ from dengine.client import LONGEST_S
 from dengine.client._auth import login
 from dengine.client._connection import RAFT
 
-# What a request ends with that was sent and has no whole answer; one not sent is a URLError.
-LOST = (ConnectionError, TimeoutError, BadStatusLine, IncompleteRead)
-# What people copy with the address, from a load balancer's checks, say.
+# Raised when a request was sent but its response is incomplete. An unsent request raises URLError.
+INCOMPLETE = (ConnectionError, TimeoutError, BadStatusLine, IncompleteRead)
+# Paths that users tend to copy along with the address, e.g. from a load balancer's health check.
 PATHS = ("/health", "/ready", "/primary", "/replica", "/metrics", "/admin/status")
-HEALTH_PORT = "nothing was changed; name its health port, http.health_port in its configuration"
-ELSE = "; nothing was changed; name the health port of a node that runs, as http://HOST:PORT"
+USE_HEALTH_PORT = "use its health port (http.health_port in its configuration)"
+USE_RUNNING_NODE = "; specify the health port of a running node as http://HOST:PORT"
 
 
 def url_of(health: str) -> str:
-    """The first of those that are named, to which the path of a request can be added."""
+    """Return the base URL of the first address in a comma-separated list."""
     refuse_password(health)
     url = health.split(",")[0].strip().rstrip("/")
     url = url if "//" in url else "http://" + url
@@ -34,84 +33,89 @@ def url_of(health: str) -> str:
 
 
 def refuse_password(url: str) -> None:
-    """Raises ConfigError, which does not quote the password."""
+    """Raise ConfigError if the URL contains credentials. The message omits them."""
     if "@" in url:
         raise errors.ConfigError(
-            f"…@{url.rpartition('@')[2]}: the URL has a password, which would stand in logs: "
-            "nothing was changed; leave it out, and give the token with --token-file or in "
-            "$DENGINE_ACCESS_TOKEN")
+            f"…@{url.rpartition('@')[2]}: the URL must not contain a password, which would leak "
+            "into logs; pass the token with --token-file or $DENGINE_ACCESS_TOKEN")
 
 
-def ask(request: urllib.request.Request | str, timeout: float) -> HTTPResponse:
-    """With who this process is to the nodes. Raises what urllib does."""
+def send(request: urllib.request.Request | str, timeout: float) -> HTTPResponse:
+    """Send the request with this process's credentials. urllib errors propagate."""
     if isinstance(request, str):
         request = urllib.request.Request(request)
-    known = login()
-    if header := known.header.strip():
+    credentials = login()
+    if header := credentials.header.strip():
         request.add_unredirected_header(*header.split(": ", 1))
     handlers: list[urllib.request.BaseHandler] = [urllib.request.ProxyHandler({})]
     if request.type == "https":
-        handlers.append(urllib.request.HTTPSHandler(context=known.context()))
+        handlers.append(urllib.request.HTTPSHandler(context=credentials.context()))
     opener = urllib.request.build_opener(*handlers)
-    answer: HTTPResponse = opener.open(request, timeout=min(timeout, LONGEST_S))
-    return answer
+    response: HTTPResponse = opener.open(request, timeout=min(timeout, LONGEST_S))
+    return response
 
 
 @contextmanager
-def opened(request: urllib.request.Request | str, timeout: float) -> Iterator[HTTPResponse]:
-    """An answer of a node, or an error that says what to do; a Request is one that changes."""
+def open_response(request: urllib.request.Request | str, timeout: float) -> Iterator[HTTPResponse]:
+    """Yield the node's response, or raise a dengine error.
+
+    Pass a URL for a read, and a Request for anything that changes state.
+    """
     where = urlsplit(request if isinstance(request, str) else request.full_url)
     url = f"{where.scheme}://{where.netloc}"
     try:
-        with ask(request, timeout) as answer:
-            yield answer
+        with send(request, timeout) as response:
+            yield response
     except urllib.error.HTTPError as error:
         with error:
-            raise refusal(url, error, changes=not isinstance(request, str)) from None
-    except LOST as error:
+            raise error_from(url, error, changes=not isinstance(request, str)) from None
+    except INCOMPLETE as error:
         if RAFT.decode() in str(error):
-            raise errors.RequestError(f"{url} is the port on which a node hears the others (Raft): "
-                                      f"{HEALTH_PORT}") from None
+            raise errors.RequestError(
+                f"{url} is the Raft port of a node; {USE_HEALTH_PORT}") from None
         if isinstance(request, str):
-            raise no_answer(url, error) from None
-        raise errors.OutcomeUnknownError(f"the answer of {url} was lost: {error}; it may have been "
-                                         "done: look before you ask again") from None
+            raise no_response(url, error) from None
+        raise errors.OutcomeUnknownError(
+            f"the response from {url} was lost: {error}; the request may have succeeded, so check "
+            "before retrying") from None
     except (urllib.error.URLError, HTTPException, ValueError, KeyError) as error:
-        raise no_answer(url, error) from None
+        raise no_response(url, error) from None
 
 
-def no_answer(url: str, error: Exception) -> errors.UnavailableError:
+def no_response(url: str, error: Exception) -> errors.UnavailableError:
     if isinstance(error, (json.JSONDecodeError, KeyError)):
-        return errors.UnavailableError(f"{url} answers, but is no node of dengine{ELSE}")
-    return errors.UnavailableError(f"no answer from {url}: {why(error)}{ELSE}")
+        return errors.UnavailableError(
+            f"{url} responded, but is not a dengine node{USE_RUNNING_NODE}")
+    return errors.UnavailableError(
+        f"no response from {url}: {failure_reason(error)}{USE_RUNNING_NODE}")
 
 
-def why(error: Exception) -> str:
-    """Of a node that was not reached."""
+def failure_reason(error: Exception) -> str:
+    """Return a short description of why a node could not be reached."""
     reason = getattr(error, "reason", error)
-    if isinstance(reason, OSError) and hasattr(reason, "library"):  # only TLS has that
+    if isinstance(reason, OSError) and hasattr(reason, "library"):  # only ssl.SSLError has it
         from dengine._system.tls_errors import meant
 
         return meant(reason)  # type: ignore[arg-type]
     return str(getattr(reason, "strerror", None) or reason)
 
 
-def refusal(url: str, error: urllib.error.HTTPError, *, changes: bool) -> errors.Error:
-    """What a status that is no success means."""
+def error_from(url: str, error: urllib.error.HTTPError, *, changes: bool) -> errors.Error:
+    """Map an HTTP error response to a dengine error."""
     try:
         problem = json.loads(error.read())
         code, text = str(problem.get("code", "")), str(problem["detail"])
     except (ValueError, KeyError, TypeError, AttributeError, HTTPException):
-        said = f"{url} answers with status {error.code}, but not as a node of dengine does"
+        message = f"{url} returned status {error.code}, but not in the format of a dengine node"
         if error.code < 500:
-            return errors.RequestError(said + ELSE)
-        if changes:  # a proxy may have passed it on
-            return errors.OutcomeUnknownError(f"{said}; it may have been done: look before you ask "
-                                              "again")
-        return errors.UnavailableError(said + ELSE)
+            return errors.RequestError(message + USE_RUNNING_NODE)
+        if changes:  # a proxy may have forwarded the request
+            return errors.OutcomeUnknownError(
+                f"{message}; the request may have succeeded, so check before retrying")
+        return errors.UnavailableError(message + USE_RUNNING_NODE)
     if "/kv" in text:
-        return errors.RequestError(f"{url} is the HTTP port of a node: {HEALTH_PORT}")
+        return errors.RequestError(f"{url} is the HTTP port of a node; {USE_HEALTH_PORT}")
     kind = (errors.AccessError if error.code in (401, 403) else
             errors.OutcomeUnknownError if code == "outcome_unknown" else
             errors.UnavailableError if error.code >= 500 else errors.RequestError)
-    return kind(f"the node says {error.code}: {text}")
+    return kind(f"the node returned {error.code}: {text}")

@@ -1,4 +1,4 @@
-"""What several commands take: a time, and keys and values as they are, whatever they begin with."""
+"""Argument types and click classes shared by several commands."""
 from __future__ import annotations
 
 import re
@@ -9,13 +9,13 @@ import click
 
 
 class Seconds(click.FloatRange):
-    """A time in its range, `inf` included; `nan` is in each, for click."""
+    """A duration in seconds. Accepts `inf`, and rejects `nan`, which click's range check allows."""
 
     def convert(self, value: Any, param: click.Parameter | None,
                 ctx: click.Context | None) -> Any:
         number = super().convert(value, param, ctx)
         if number != number:
-            self.fail(f"{value!r} is no time; give seconds, 2.5 say.", param, ctx)
+            self.fail(f"{value!r} is not a duration; use seconds, such as 2.5.", param, ctx)
         return number
 
 
@@ -24,41 +24,43 @@ OPTION = re.compile(r"--?[A-Za-z]|--[A-Za-z][A-Za-z-]*(=.*)?", re.DOTALL)
 
 
 def bytes_of(argument: str) -> bytes:
-    """As they were typed, also where they are no UTF-8."""
+    """Return the argument's original bytes, even if they are not valid UTF-8."""
     return argument.encode("utf-8", "surrogateescape")
 
 
-# What other stores and tools call it.
-MEANT = {"set": "put", "write": "put", "add": "put", "read": "get", "del": "delete", "rm": "remove",
-         "start": "serve", "run": "serve", "server": "serve", "nodes": "status", "health": "status",
-         "dump": "log", "verify": "check", "ls": "list", "scan": "list", "keys": "list",
-         "save": "backup", "follow": "watch", "subscribe": "watch", "endpoint": "status",
-         "lock": "run", "elect": "run", "user": "token", "role": "token", "auth": "token",
-         "move-leader": "transfer", "revoke": "end", "keep-alive": "renew", "timetolive": "list"}
-# The habit of etcdctl, for commands whose argument is a prefix anyway.
-needless_prefix = click.option("--prefix", "needless", is_flag=True, hidden=True,
-                               expose_value=False)
+# Command names of other tools, and the equivalent to suggest.
+SYNONYMS = {
+    "set": "put", "write": "put", "add": "put", "read": "get", "del": "delete", "rm": "remove",
+    "start": "serve", "run": "serve", "server": "serve", "nodes": "status", "health": "status",
+    "dump": "log", "verify": "check", "ls": "list", "scan": "list", "keys": "list",
+    "save": "backup", "follow": "watch", "subscribe": "watch", "endpoint": "status",
+    "lock": "run", "elect": "run", "user": "token", "role": "token", "auth": "token",
+    "move-leader": "transfer", "revoke": "end", "keep-alive": "renew", "timetolive": "list"}
+# etcdctl users type --prefix out of habit. Ignore it where the argument is always a prefix.
+ignored_prefix_option = click.option("--prefix", "needless", is_flag=True, hidden=True,
+                                     expose_value=False)
 
 
 class Group(click.Group):
-    """One that names the command that was probably meant."""
+    """A command group that suggests the closest command for an unknown name."""
 
     def resolve_command(self, ctx: click.Context, args: list[str]
                         ) -> tuple[str | None, click.Command | None, list[str]]:
         try:
             return super().resolve_command(ctx, args)
         except click.UsageError:
-            names, asked = self.list_commands(ctx), args[0].lower()
-            near = [MEANT[asked]] if MEANT.get(asked) in names else get_close_matches(asked, names)
-            if not near and asked in ("rm", "remove") and "delete" in names:
+            names, name = self.list_commands(ctx), args[0].lower()
+            synonym = SYNONYMS.get(name, "")
+            near = [synonym] if synonym in names else get_close_matches(name, names)
+            if not near and name in ("rm", "remove") and "delete" in names:
                 near = ["delete"]
-            if asked.startswith("-") or not near:
+            if name.startswith("-") or not near:
                 raise
             ctx.fail(f"No such command '{args[0]}'. Did you mean '{near[0]}'?")
 
 
 class TextCommand(click.Command):
-    """Its arguments may begin with -, as -5 does. Only what has the form of an option is one."""
+    """A command whose arguments may start with a dash, such as -5, unless they match OPTION."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         takes = {name: isinstance(p, click.Option) and not p.is_flag
@@ -79,9 +81,9 @@ class TextCommand(click.Command):
             return super().parse_args(ctx, [*options, "--", *texts])
         except click.NoSuchOption as error:
             if (self.name, error.option_name) == ("get", "--prefix"):
-                raise click.UsageError("`dengine list PREFIX` prints the keys that begin alike.",
+                raise click.UsageError("To read the keys with a prefix, use `dengine list PREFIX`.",
                                        ctx) from None
             if error.possibilities:
                 raise
-            raise click.UsageError(f"No such option: {error.option_name}. If it is a key or a value"
-                                   ", write -- before it, after all options.", ctx) from None
+            raise click.UsageError(f"No such option: {error.option_name}. If it is a key or value, "
+                                   "put -- before it, after all options.", ctx) from None

@@ -1,4 +1,4 @@
-"""`dengine check`: every byte of a data directory, verified. All decisions are `judge`'s."""
+"""`dengine check`: verifies a data directory with `dengine._fsck` and prints the findings."""
 
 import json
 import os
@@ -18,16 +18,18 @@ COLORS = {Severity.FINE: "green", Severity.REPAIRABLE: "yellow", Severity.CORRUP
 
 @click.command()
 @click.argument("directory", metavar="DIR", type=click.Path())
-@click.option("--json", "as_json", is_flag=True, help="One JSON object per line.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
 def check(directory: str, as_json: bool) -> None:
-    """Verify every byte of the data directory DIR, and change nothing.
+    """Verify the integrity of a data directory.
+
+    Reads every byte of DIR and modifies nothing.
 
     \b
     Exit status:
-      0  the directory is whole
-      1  a start opens it, and cuts or repairs what is named
-      2  corrupt: a start refuses it (or wrong usage: then nothing is on stdout)
-      3  it cannot be read, or is of a newer format
+      0  the directory is intact
+      1  the node will truncate or repair the reported items at startup
+      2  corrupt: the node will not start (or invalid usage, with empty stdout)
+      3  the directory is unreadable or has a newer format
     """
     if not as_json:
         require_node(directory)
@@ -36,43 +38,44 @@ def check(directory: str, as_json: bool) -> None:
         found = examine(directory, bar)
     if as_json:
         for finding in found.ordered():
-            said = {"type": "finding", **asdict(finding), "severity": word(finding)}
-            click.echo(json.dumps(said))
+            row = {"type": "finding", **asdict(finding), "severity": severity_name(finding)}
+            click.echo(json.dumps(row))
         click.echo(json.dumps({"type": "summary", "directory": directory, "running_pid": running,
                                **found.summary()}))
     else:
-        click.echo(f"{os.path.abspath(directory)}: {state(running)}")
+        click.echo(f"{os.path.abspath(directory)}: {describe_holder(running)}")
         for finding in found.ordered():
             click.echo(line(finding))
         click.echo(last_line(found))
     click.get_current_context().exit(int(found.verdict))
 
 
-def state(running: int) -> str:
-    return (f"a node has it open (pid {running}): what it is writing now may look unfinished"
-            if running else "no process has it open")
+def describe_holder(running: int) -> str:
+    return (f"in use by a node (pid {running}); writes in progress may appear incomplete"
+            if running else "not in use")
 
 
-def word(finding: Finding) -> str:
+def severity_name(finding: Finding) -> str:
     return finding.severity.name.lower()
 
 
 def line(f: Finding) -> str:
-    """One finding: severity, file, place, what it means, what to do."""
-    place = "".join((f" offset {f.offset}" if f.offset is not None else "",
-                     f" entry {f.index}" if f.index is not None else ""))
+    """Format a finding: severity, file, location, description and remedy."""
+    location = "".join((f" offset {f.offset}" if f.offset is not None else "",
+                        f" entry {f.index}" if f.index is not None else ""))
     todo = f" -> {f.do}" if f.do else ""
     file = f.file if f.file.isprintable() else ascii(f.file)
-    return f"{click.style(f'{word(f):10}', COLORS[f.severity])} {file}{place}: {f.means}{todo}"
+    severity = click.style(f"{severity_name(f):10}", COLORS[f.severity])
+    return f"{severity} {file}{location}: {f.means}{todo}"
 
 
 def last_line(found: Examination) -> str:
     s = found.summary()
     mark = found.mark
-    proves = (f"mark {mark['sequence']} proves entries up to {mark['index']}" if mark["epoch"]
-              else "no mark proves anything")
+    watermark = (f"sync watermark {mark['sequence']} covers entries up to {mark['index']}"
+                 if mark["epoch"] else "no sync watermark")
     entries = f"entries {s['first']} to {s['last']}" if s["first"] else "no entries"
     if s["snapshot"]:
         entries = f"a snapshot of entry {s['snapshot']}, {entries}"
-    return (f"{s['segments']} segments, {entries}, term {s['term']}, {proves}: "
+    return (f"{s['segments']} segments, {entries}, term {s['term']}, {watermark}: "
             f"{click.style(str(s['means']), COLORS[found.verdict])}")

@@ -1,8 +1,7 @@
-"""`dengine cluster`: several nodes on this machine, each a process of its own.
+"""`dengine cluster`: runs several nodes on this machine, each in its own process.
 
-Decides when they start and stop, and whose line is whose. A node that fails at its start stops all;
-a node that dies later is named, and the others go on: that is what a cluster is for. A terminal
-that shows no more (Ctrl-S) holds up nobody.
+If a node fails during startup, all nodes are stopped. If one dies later, that is reported and the
+others keep running. A paused terminal (Ctrl-S) does not block the nodes.
 """
 
 import asyncio
@@ -24,67 +23,70 @@ from dengine._system.log_queue import Spool
 from dengine._system.stdio import has_terminal, write
 from dengine.errors import ConfigError
 
-STOP_SECONDS = 12.0  # beyond the longest request; then what still runs is killed
-POLL_SECONDS = 0.1  # between two looks whether a node is up
-LINE_BYTES = 1 << 16  # of a node's line; what is longer is cut
-LAST_S = 1.0  # for the last lines to be shown
+STOP_SECONDS = 12.0  # added to the request timeout; nodes still running after that are killed
+POLL_SECONDS = 0.1  # interval between checks whether a node is up
+LINE_BYTES = 1 << 16  # longer output lines are split
+FLUSH_S = 1.0  # time allowed for flushing the remaining output at exit
 READY = b"GET /primary HTTP/1.0\r\n\r\n"
 
 
 @click.command()
 @click.argument("files", nargs=-1, metavar="FILE...")
-@click.option("--config", "more", multiple=True, metavar="FILE", help="The same as FILE.")
-@click.option("--log-level", metavar="LEVEL", help="Of each node.")
+@click.option("--config", "more", multiple=True, metavar="FILE",
+              help="Configuration file of a node, as an alternative to FILE. May be repeated.")
+@click.option("--log-level", metavar="LEVEL", help="Log level of all nodes.")
 def cluster(files: tuple[str, ...], more: tuple[str, ...], log_level: str | None) -> None:
-    """Run several nodes on this machine, one for each FILE, until SIGINT or SIGTERM.
+    """Run a local cluster in the foreground.
 
-    Their lines are prefixed [Node1] and so on. Exit status 1 if one fails at its start.
+    Starts one node per configuration FILE and runs until SIGINT or SIGTERM. Output lines are
+    prefixed with [Node1], [Node2] and so on. Exits with status 1 if a node fails to start.
     """
     files = (*files, *more)
     if not files:
-        raise click.UsageError("Name a FILE for each node; `dengine init` writes them.")
+        raise click.UsageError("Specify one FILE per node; `dengine init` creates them.")
     nodes = [Node(file, config.load(file)) for file in files]
     if len({n.name for n in nodes}) < len(nodes):
-        raise ConfigError(f"--config = {', '.join(files)}: one node_id twice; give each its own")
+        raise ConfigError(f"--config = {', '.join(files)}: duplicate node_id; each node needs its "
+                          "own")
     require_distinct(nodes)
     for node in nodes:
         ports.check(node.config)
     arguments = ["--log-level", log_level] if log_level else []
     status = asyncio.run(supervise(nodes, arguments))
-    shown.wait(LAST_S)
+    output.wait(FLUSH_S)
     click.get_current_context().exit(status)
 
 
 def require_distinct(nodes: list["Node"]) -> None:
-    """A file was copied, and not all of it was changed."""
+    """Raise ConfigError if two nodes share a port, as happens when a file is copied."""
     owners: dict[tuple[str, int], str] = {}
     for node in nodes:
         for port in (*ports.http_ports(node.config), ports.raft_port(node.config)):
             here = f"{port.key} in {node.file}"
             other = owners.setdefault((port.host, port.number), here)
             if other != here:
-                raise ConfigError(f"port {port.number} is both {other} and {here}: nothing was "
-                                  "started; give each node its own")
+                raise ConfigError(f"port {port.number} is both {other} and {here}; each node needs "
+                                  "its own ports")
 
 
-def inherited() -> dict[str, str]:
-    """The environment of the nodes: none of them speaks to systemd for this process."""
+def child_environment() -> dict[str, str]:
+    """Return the nodes' environment, without the variables that would let them notify systemd."""
     return {name: value for name, value in os.environ.items() if name not in systemd.VARIABLES}
 
 
 def show(line: str, lost: int) -> None:
-    """In the thread of `shown`."""
+    """Write one output line. Runs in the output queue's thread."""
     if lost:
-        line = f"[cluster] {lost} lines are missing here: they were not read in time\n{line}"
-    with suppress(OSError):  # nobody reads any more: the nodes go on
+        line = f"[cluster] {lost} lines dropped: the output was not read in time\n{line}"
+    with suppress(OSError):  # the reader is gone; keep the nodes running
         write(1, f"{line}\n".encode())
 
 
-shown = Spool(show, "dengine-lines")
+output = Spool(show, "dengine-lines")
 
 
 class Node:
-    """One child: `python -m dengine serve`."""
+    """A child process running `python -m dengine serve`."""
 
     process: asyncio.subprocess.Process | None = None
 
@@ -94,15 +96,15 @@ class Node:
         self.name = f"Node{settings.cluster.node_id}"
 
     async def start(self, arguments: list[str]) -> None:
-        """In a session of its own: a Ctrl-C of the terminal reaches it once, through us."""
+        """Start the node in its own session, so that Ctrl-C reaches it only once, through us."""
         self.process = await asyncio.create_subprocess_exec(
             sys.executable, "-m", "dengine", "serve", "--config-path", self.file, *arguments,
             stdin=asyncio.subprocess.DEVNULL, stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.STDOUT, limit=LINE_BYTES, start_new_session=True,
-            env={**inherited(), "PYTHONUNBUFFERED": "1"})
+            env={**child_environment(), "PYTHONUNBUFFERED": "1"})
 
     async def relay(self) -> None:
-        """Its lines until it closes them, then how it ended."""
+        """Forward the node's output until EOF, then report its exit status."""
         assert self.process is not None
         assert self.process.stdout is not None
         lines = self.process.stdout
@@ -114,19 +116,20 @@ class Node:
             except asyncio.LimitOverrunError as long:
                 line = await lines.read(long.consumed)
             if line:
-                self.say(line.decode(errors="replace").rstrip("\n"))
+                self.print_line(line.decode(errors="replace").rstrip("\n"))
         status = await self.process.wait()
         how = f"status {status}" if status >= 0 else signal.Signals(-status).name
-        again = f"; to start it: dengine serve --config-path {self.file}" if status else ""
-        self.say(f"ended: {how}{again}")
+        again = f"; restart it with: dengine serve --config-path {self.file}" if status else ""
+        self.print_line(f"exited: {how}{again}")
 
-    async def up(self) -> None:
-        """Returns when its health port takes connections."""
-        while not await self.asked():  # noqa: ASYNC110 - another process
+    async def wait_until_up(self) -> None:
+        """Wait until the health port accepts connections."""
+        while not await self.probe():  # noqa: ASYNC110 - another process
             await asyncio.sleep(POLL_SECONDS)
 
-    async def asked(self, request: bytes = b"") -> bytes:
-        """The first line of the answer of its health port; without a request: is it there?"""
+    async def probe(self, request: bytes = b"") -> bytes:
+        """Return the health port's status line, or b"" on failure. Without a request, just connect.
+        """
         try:
             reader, writer = await asyncio.open_connection(
                 self.config.http.host, self.config.http.health_port, ssl=self.context())
@@ -139,7 +142,7 @@ class Node:
             return b""
 
     def context(self) -> ssl.SSLContext | None:
-        """For health checks of our own child. They carry no secret, so it is not verified."""
+        """Return a TLS context for health checks. They send no secret, so it skips verification."""
         tls = self.config.tls
         if not tls.certificate:
             return None
@@ -152,14 +155,14 @@ class Node:
         return context
 
     def url(self) -> str:
-        """Of its HTTP port, as this machine reaches it."""
+        """Return the URL of the node's HTTP port as seen from this machine."""
         http = self.config.http
         host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(http.host, http.host)
         scheme = "https" if self.config.tls.certificate else "http"
         return f"{scheme}://{f'[{host}]' if ':' in host else host}:{http.port}"
 
-    def login(self) -> str:
-        """The options by which the commands of this machine are let in."""
+    def login_options(self) -> str:
+        """Return the command-line options that a local client needs to authenticate."""
         config = self.config
         token = str(Path(config.cluster.db_root_dir, OWN_FILE))
         return (f" --ca {shlex.quote(config.tls.authority)}" if config.tls.certificate else "") + (
@@ -170,16 +173,16 @@ class Node:
             with suppress(ProcessLookupError):
                 self.process.send_signal(number)
 
-    def say(self, text: str) -> None:
-        shown.put(f"[{self.name}] {text}")
+    def print_line(self, text: str) -> None:
+        output.put(f"[{self.name}] {text}")
 
 
 async def supervise(nodes: list[Node], arguments: list[str]) -> int:
-    """0 if asked to stop and all stopped well, else 1."""
+    """Run the nodes. Return 0 if all stopped cleanly on request, otherwise 1."""
     loop = asyncio.get_running_loop()
-    asked = asyncio.Event()
-    listen_to_signals(loop, asked)
-    stop = loop.create_task(asked.wait())
+    stop_requested = asyncio.Event()
+    listen_to_signals(loop, stop_requested)
+    stop = loop.create_task(stop_requested.wait())
     up = loop.create_task(_all_up(nodes))
     ends: list[asyncio.Task[None]] = []
     try:
@@ -187,8 +190,8 @@ async def supervise(nodes: list[Node], arguments: list[str]) -> int:
             await node.start(arguments)
             ends.append(loop.create_task(node.relay()))
         await asyncio.wait({stop, up, *ends}, return_when=asyncio.FIRST_COMPLETED)
-        if up.done():  # until then one that ends has failed to start
-            hint = loop.create_task(_what_next(nodes))
+        if up.done():  # otherwise we were stopped, or a node failed to start
+            hint = loop.create_task(_print_hint(nodes))
             all_ended = loop.create_task(asyncio.wait(ends))
             await asyncio.wait({stop, all_ended}, return_when=asyncio.FIRST_COMPLETED)
             hint.cancel()
@@ -197,42 +200,42 @@ async def supervise(nodes: list[Node], arguments: list[str]) -> int:
         up.cancel()
         for node in nodes:
             node.signal(signal.SIGTERM)
-            patience = STOP_SECONDS + node.config.http.request_timeout_ms / 1000
-            loop.call_later(patience, node.signal, signal.SIGKILL)
+            grace = STOP_SECONDS + node.config.http.request_timeout_ms / 1000
+            loop.call_later(grace, node.signal, signal.SIGKILL)
         await asyncio.gather(*ends)
-    good = (0, -signal.SIGTERM)  # SIGTERM: before it could handle it
-    well = all(node.process and node.process.returncode in good for node in nodes)
-    return 0 if asked.is_set() and well else 1
+    good = (0, -signal.SIGTERM)  # SIGTERM may arrive before the node has installed its handler
+    clean = all(node.process and node.process.returncode in good for node in nodes)
+    return 0 if stop_requested.is_set() and clean else 1
 
 
-def listen_to_signals(loop: asyncio.AbstractEventLoop, asked: asyncio.Event) -> None:
-    """They ask all nodes to stop; a SIGHUP only where it says that the terminal is gone."""
+def listen_to_signals(loop: asyncio.AbstractEventLoop, stop_requested: asyncio.Event) -> None:
+    """Stop the nodes on SIGINT and SIGTERM, and on SIGHUP if it means the terminal was closed."""
     def on_signal(number: signal.Signals, *, stops: bool = True) -> None:
-        shown.put(f"[cluster] {number.name}: " + (
-            "all nodes stop" if stops else "the nodes go on; SIGTERM stops them"))
+        output.put(f"[cluster] {number.name}: " + (
+            "stopping all nodes" if stops else "ignored; use SIGTERM to stop the nodes"))
         if stops:
-            asked.set()
+            stop_requested.set()
 
-    for number in (signal.SIGINT, signal.SIGTERM):  # also after a script's &, which ignores SIGINT
+    for number in (signal.SIGINT, signal.SIGTERM):  # even if a script's & has ignored SIGINT
         loop.add_signal_handler(number, on_signal, number)
-    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # as nohup leaves it
+    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # respect nohup
         stops = has_terminal()
         loop.add_signal_handler(signal.SIGHUP, lambda: on_signal(signal.SIGHUP, stops=stops))
 
 
 async def _all_up(nodes: list[Node]) -> None:
-    await asyncio.gather(*(node.up() for node in nodes))
+    await asyncio.gather(*(node.wait_until_up() for node in nodes))
 
 
-async def _what_next(nodes: list[Node]) -> None:
-    """As soon as there is a leader: what a person may try."""
+async def _print_hint(nodes: list[Node]) -> None:
+    """Wait for a leader, then print an example command."""
     while True:
-        answers = [await node.asked(READY) for node in nodes]
-        if any(b" 200 " in line for line in answers):
+        responses = [await node.probe(READY) for node in nodes]
+        if any(b" 200 " in line for line in responses):
             break
         await asyncio.sleep(POLL_SECONDS)
     first, last = nodes[0].url(), nodes[-1].url()
     example = f"curl -X PUT {first}/kv/hello -d world && curl {last}/kv/hello"
-    if login := nodes[0].login():
+    if login := nodes[0].login_options():
         example = f"dengine put hello world --endpoint {first}{login}"
-    shown.put(f"[cluster] ready; try this in another terminal: {example}")
+    output.put(f"[cluster] ready; try this in another terminal: {example}")

@@ -1,5 +1,4 @@
-"""`dengine config`: what a configuration may say, and whether a file is right, as `dengine serve`
-would read it now."""
+"""`dengine config`: validates configuration files and prints the settings reference."""
 
 import os
 from contextlib import suppress
@@ -17,22 +16,26 @@ from dengine.errors import ConfigError
 
 @click.group()
 def config() -> None:
-    """Look at configurations."""
+    """Validate configuration files and list the settings."""
 
 
 @config.command()
 @click.argument("file", type=click.Path())
 @node_id_option
 def check(file: str, node_id: int | None) -> None:
-    """Say whether a node would start with FILE and the environment, or what is wrong."""
+    """Validate a configuration file without starting the node.
+
+    Applies environment variables to FILE as `dengine serve` does. Ports in use and directory
+    permissions are reported as warnings.
+    """
     from dengine._server import service
 
     c = load(file, {"cluster.node_id": node_id})
     service.check(c)
     if (owner := owner_of(c.cluster.db_root_dir)) not in (0, c.cluster.node_id):
         raise ConfigError(f"cluster.db_root_dir = {c.cluster.db_root_dir}: belongs to node {owner},"
-                          f" not to node {c.cluster.node_id}; name the directory of this node")
-    for warning in obstacles(c):
+                          f" not to node {c.cluster.node_id}; use this node's own directory")
+    for warning in startup_warnings(c):
         click.echo(f"warning: {warning}", err=True)
     host = f"[{c.http.host}]" if ":" in c.http.host else c.http.host
     click.echo(
@@ -44,34 +47,38 @@ def check(file: str, node_id: int | None) -> None:
 
 
 def owner_of(directory: str) -> int:
-    """The node whose data it holds; 0: none, or it cannot be read."""
+    """Return the ID of the node that owns the directory, or 0 if there is none or it is unreadable.
+    """
     with suppress(OSError, ValueError), open(os.path.join(directory, "meta"), "rb") as meta:
-        for _ in range(2):  # copies
-            fault, said = slot(meta.read(PAGE))
+        for _ in range(2):  # `meta` has two slots
+            fault, fields = slot(meta.read(PAGE))
             if not fault:
-                return int(said["node"])
+                return int(fields["node"])
     return 0
 
 
-def obstacles(c: Config) -> list[str]:
-    """What would stop this user from starting the node now. Another user, or the same one on
-    another machine or later, may succeed with the same file."""
+def startup_warnings(c: Config) -> list[str]:
+    """Return problems that would prevent startup for this user, on this machine, right now.
+
+    They are only warnings, because the same file may work elsewhere or later.
+    """
     found = []
     directory = os.path.abspath(c.cluster.db_root_dir)
     nearest = next(path for path in ancestors(directory) if os.path.lexists(path))
     if not os.path.isdir(nearest):
         found.append(f"cluster.db_root_dir = {directory}: {nearest} is not a directory")
     elif not os.access(nearest, os.W_OK | os.X_OK):
-        found.append(f"cluster.db_root_dir = {directory}: this user may not write to {nearest}")
+        found.append(f"cluster.db_root_dir = {directory}: no permission to write to {nearest}")
     try:
         ports.check(c)
     except ConfigError as error:
-        if isinstance(error, ports.NoAddressError) or not holder(directory):  # else it is running
+        # A running node holds its own ports.
+        if isinstance(error, ports.NoAddressError) or not holder(directory):
             found.append(str(error))
     return found
 
 
 @config.command()
 def keys() -> None:
-    """Explain every key, with its default and its range."""
+    """List all settings with their defaults and ranges."""
     click.echo(reference(), nl=False)

@@ -1,7 +1,7 @@
-"""How a command opens a data directory in which it writes.
+"""Opens a data directory for commands that write to it.
 
-A command that fails leaves no half-made directory. A command that root runs leaves no file that the
-user of the directory cannot open.
+A failed command leaves no partially created directory behind. A command run as root leaves no files
+that the directory's owner cannot open.
 """
 from __future__ import annotations
 
@@ -16,72 +16,75 @@ from contextlib import contextmanager, suppress
 
 from dengine._node.datadir import Directory, has_node
 from dengine._system.dirlock import ancestors
-from dengine.cli.output import complain
+from dengine.cli.output import print_error
 
-FOLDERS = ("log", "snapshot")
+SUBDIRECTORIES = ("log", "snapshot")
 
 
 @contextmanager
 def writable(path: str, *, like: str = "") -> Iterator[Directory]:
-    """Opens and locks the directory, and makes it if there is none. A new one gets the owner of the
-    directory `like`, or of the folder in which it is made. Raises LockedError, StorageError."""
+    """Open and lock the directory, creating it if needed. Raise LockedError or StorageError.
+
+    A new directory gets the owner of the data directory `like`, or else of its parent.
+    """
     path = os.path.abspath(path)
     above = ancestors(path)
     owner = next(os.stat(each) for each in (
         f"{path}/meta", f"{path}/log", path, *([f"{like}/meta"] if like else []), *above)
         if os.path.exists(each))
-    new_folders = [each for each in above if not os.path.lexists(each)]
-    new_parts = [f"{path}/{name}" for name in (*FOLDERS, "lock")
+    new_directories = [each for each in above if not os.path.lexists(each)]
+    new_parts = [f"{path}/{name}" for name in (*SUBDIRECTORIES, "lock")
                  if not os.path.lexists(f"{path}/{name}")]
     with signals_raise():
         directory = Directory(path)
         try:
             yield directory
         except BaseException:
-            if not has_node(path):  # while it is locked, so that nobody else is using it
-                remove(new_parts, new_folders)
+            if not has_node(path):  # clean up while we still hold the lock
+                remove(new_parts, new_directories)
             raise
         finally:
             directory.close()
             if os.geteuid() == 0 and owner.st_uid != 0 and os.path.isdir(path):
-                hand_over(path, new_folders, owner)
+                chown_tree(path, new_directories, owner)
 
 
-def remove(parts: list[str], folders: list[str]) -> None:
-    """Removes the parts with all that is in them, and the folders if they are empty then."""
+def remove(parts: list[str], directories: list[str]) -> None:
+    """Remove `parts` recursively, then those of `directories` that are empty."""
     for part in parts:
         shutil.rmtree(part, ignore_errors=True)
         with suppress(OSError):
             os.unlink(part)
-    for folder in folders:
+    for directory in directories:
         with suppress(OSError):
-            os.rmdir(folder)
+            os.rmdir(directory)
 
 
-def hand_over(path: str, new_folders: list[str], owner: os.stat_result) -> None:
-    """Gives what root has made in the directory to `owner`, or says how to."""
+def chown_tree(path: str, new_directories: list[str], owner: os.stat_result) -> None:
+    """Transfer the files that root created to `owner`. On failure, print the chown command."""
     try:
         with descriptor(path) as top:
             for name in filter(lambda name: name.startswith(("lock", "meta")), os.listdir(top)):
-                give(name, top, owner)
-            for name in {*FOLDERS} & {*os.listdir(top)}:
-                give(name, top, owner)
-                with descriptor(name, top) as folder:
-                    if os.fstat(folder).st_uid == owner.st_uid:  # a link may lead anywhere
-                        for file in os.listdir(folder):
-                            give(file, folder, owner)
-        for each in new_folders:
-            give(each, None, owner)
+                chown_entry(name, top, owner)
+            for name in {*SUBDIRECTORIES} & {*os.listdir(top)}:
+                chown_entry(name, top, owner)
+                with descriptor(name, top) as directory:
+                    if os.fstat(directory).st_uid == owner.st_uid:  # a symlink could point anywhere
+                        for file in os.listdir(directory):
+                            chown_entry(file, directory, owner)
+        for each in new_directories:
+            chown_entry(each, None, owner)
     except OSError as error:
-        complain(f"files in {path} belong to root, and could not be given to its user "
-                 f"({error.strerror}): run `chown -R {owner.st_uid}:{owner.st_gid} {path}` before "
-                 "the node starts")
+        print_error(f"cannot change the owner of root's files in {path} ({error.strerror}); run "
+                    f"`chown -R {owner.st_uid}:{owner.st_gid} {path}` before starting the node")
 
 
-def give(name: str, folder: int | None, owner: os.stat_result) -> None:
-    """Changes the owner of a folder or a file of root. It follows no link, neither a symbolic nor a
-    hard one, since the user of the directory could have made that."""
-    with descriptor(name, folder, os.O_PATH | os.O_NOFOLLOW) as fd:
+def chown_entry(name: str, directory: int | None, owner: os.stat_result) -> None:
+    """Change the owner of a file or directory that belongs to root.
+
+    Symbolic and hard links are skipped, because the directory's owner could have planted them.
+    """
+    with descriptor(name, directory, os.O_PATH | os.O_NOFOLLOW) as fd:
         found = os.fstat(fd)
         if found.st_uid == 0 and (stat.S_ISDIR(found.st_mode) or (
                 stat.S_ISREG(found.st_mode) and found.st_nlink == 1)):
@@ -89,9 +92,9 @@ def give(name: str, folder: int | None, owner: os.stat_result) -> None:
 
 
 @contextmanager
-def descriptor(name: str, folder: int | None = None,
-                  flags: int = os.O_RDONLY | os.O_DIRECTORY) -> Iterator[int]:
-    fd = os.open(name, flags, dir_fd=folder)
+def descriptor(name: str, directory: int | None = None,
+               flags: int = os.O_RDONLY | os.O_DIRECTORY) -> Iterator[int]:
+    fd = os.open(name, flags, dir_fd=directory)
     try:
         yield fd
     finally:
@@ -100,12 +103,12 @@ def descriptor(name: str, folder: int | None = None,
 
 @contextmanager
 def signals_raise() -> Iterator[None]:
-    """So that nothing half done is left behind, as with Ctrl-C."""
+    """Turn SIGTERM and SIGHUP into SystemExit, so that cleanup code runs as it does on Ctrl-C."""
     def leave(number: int, _: object) -> None:
         sys.exit(128 + number)
 
     numbers = [number for number in (signal.SIGTERM, signal.SIGHUP)
-               if signal.getsignal(number) == signal.SIG_DFL  # under nohup one is ignored
+               if signal.getsignal(number) == signal.SIG_DFL  # nohup ignores SIGHUP
                and threading.current_thread() is threading.main_thread()]
     for number in numbers:
         signal.signal(number, leave)

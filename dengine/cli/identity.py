@@ -1,6 +1,6 @@
-"""The options by which each command that asks nodes says who it is, and whom it trusts.
+"""Adds the token and TLS options to every command that connects to a node.
 
-They go where clients look for them by default, into the environment: see dengine/client/_auth.py.
+Their values are stored in the environment, where `dengine.client._auth` looks for its defaults.
 """
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ import click
 
 from dengine.client._auth import CA, CERTIFICATE, KEY, TOKEN, TOKEN_FILE
 
-ASKING = {"endpoint", "health"}  # parameters of commands that ask nodes
-ASKS = {"backup"}  # by a URL that is an argument
+ENDPOINT_PARAMETERS = {"endpoint", "health"}  # a command with one of these connects to a node
+URL_COMMANDS = {"backup"}  # these take the node's URL as an argument
 
 
-def note(ctx: click.Context, param: click.Parameter, value: str | None) -> None:
+def export(ctx: click.Context, param: click.Parameter, value: str | None) -> None:
     if value is not None:
         os.environ[NAMES[param.name or ""]] = value
         if param.name == "token_file":
@@ -25,21 +25,22 @@ NAMES = {"token_file": TOKEN_FILE, "ca": CA, "certificate": CERTIFICATE, "certif
 
 
 def options() -> list[click.Option]:
-    def option(name: str, metavar: str, says: str) -> click.Option:
-        return click.Option([name], metavar=metavar, help=f"{says}  [env var: "
+    def option(name: str, metavar: str, text: str) -> click.Option:
+        return click.Option([name], metavar=metavar, help=f"{text}  [env var: "
                             f"{NAMES[name.strip('-').replace('-', '_')]}]", expose_value=False,
-                            callback=note, type=click.Path(exists=True))
+                            callback=export, type=click.Path(exists=True))
 
-    return [option("--token-file", "FILE", "The token of `dengine token new`."),
-            option("--ca", "FILE", "For https: the authority of the nodes' certificates."),
-            option("--certificate", "FILE", "For https: that of this client."),
-            option("--certificate-key", "FILE", "Its key, if --certificate has it not.")]
+    return [option("--token-file", "FILE", "File with an access token (see `dengine token new`)."),
+            option("--ca", "FILE", "CA bundle for verifying the nodes' TLS certificates."),
+            option("--certificate", "FILE", "TLS client certificate."),
+            option("--certificate-key", "FILE",
+                   "Private key of the client certificate, if it is in a separate file.")]
 
 
 def with_login(command: click.Command) -> click.Command:
-    """The same command, and all below it, with these options where it asks nodes."""
+    """Add the options to the command and its subcommands, if they connect to a node."""
     names = {param.name for param in command.params}
-    if (names & ASKING or command.name in ASKS) and "token_file" not in names:
+    if (names & ENDPOINT_PARAMETERS or command.name in URL_COMMANDS) and "token_file" not in names:
         command.params += [each for each in options() if each.name not in names]
     if isinstance(command, click.Group):
         for each in command.commands.values():

@@ -1,7 +1,7 @@
-"""`dengine init`: from the installed package to nodes that run.
+"""`dengine init`: generates configuration and deployment files.
 
-Decides what is asked, what is said, and that nothing is written which a node would refuse. Which
-files there are, `dengine._deploy` decides.
+This module handles the options, prompts and output, and validates each node's configuration before
+writing it. `dengine._deploy` generates the files.
 """
 from __future__ import annotations
 
@@ -19,17 +19,17 @@ from dengine._deploy import program
 from dengine._deploy.plan import (
     COMPOSE,
     CONTAINERS,
-    FRONT,
     HEALTH,
     HTTP,
     KUBERNETES,
     LOCAL,
+    PROXY_PORTS,
     RAFT,
     SYSTEMD,
-    WAYS,
+    TARGETS,
     Plan,
 )
-from dengine._deploy.targets import STATE, Way, ways
+from dengine._deploy.targets import STATE, Target, targets
 from dengine._deploy.templates import write
 from dengine._model.names import OWN_FILE
 from dengine.client._auth import CA
@@ -39,173 +39,178 @@ CERTIFICATE_DAYS = 825
 STRATEGIES = get_args(Strategy)
 DEFAULT = Plan()
 ONLY_FOR = {"image": ("--image", CONTAINERS), "binary": ("--program", (SYSTEMD,))}
-HOW = {
-    LOCAL: "processes in this terminal", SYSTEMD: "services of systemd",
-    COMPOSE: "containers on this machine", KUBERNETES: "pods in a cluster",
+DESCRIPTIONS = {
+    LOCAL: "processes in this terminal", SYSTEMD: "systemd services",
+    COMPOSE: "containers on this machine", KUBERNETES: "pods in a Kubernetes cluster",
 }
 
 
 @click.command()
-@click.argument("folder", default=".", type=click.Path())
-@click.option("--for", "way", multiple=True, type=click.Choice(WAYS),
-              help="How the nodes run; may be given several times.  [default: local; with --hosts: "
-                   "systemd]")
-@click.option("--nodes", type=int, metavar="1|3|5", help="How many.  [default: 3]")
+@click.argument("directory", default=".", metavar="[DIR]", type=click.Path())
+@click.option("--for", "target", multiple=True, type=click.Choice(TARGETS),
+              help="Deployment target. May be repeated.  [default: local, or systemd with --hosts]")
+@click.option("--nodes", type=int, metavar="1|3|5", help="Number of nodes.  [default: 3]")
 @click.option("--hosts", default="", metavar="HOST[,HOST...]",
-              help="The machines, as they reach each other.  [default: all nodes run on this one]")
+              help="Host of each node, as reachable from the others.  [default: all nodes on this "
+                   "machine]")
 @click.option("--strategy", default=DEFAULT.strategy, show_default=True,
               type=click.Choice(STRATEGIES, case_sensitive=False), metavar="|".join(STRATEGIES),
-              help="A write is acknowledged on the disks, or in the page caches, of a majority.")
+              help="Acknowledge a write once a majority has it on disk (DiskFirst) or in the page "
+                   "cache (MemFirst).")
 @click.option("--data", default="", metavar="DIRECTORY",
-              help="Where the nodes keep their data.  [default: FOLDER/db; of services: "
-                   "/var/lib/dengine]")
-@click.option("--proxy", multiple=True, type=click.Choice([*FRONT]),
-              help="Also the configuration of a proxy before the nodes.")
-@click.option("--name", default=DEFAULT.name, show_default=True, help="Of the cluster.")
-@click.option("--port", default=HTTP, show_default=True, help="For reads and writes.")
-@click.option("--health-port", default=HEALTH, show_default=True, help="For health checks.")
-@click.option("--raft-port", default=RAFT, show_default=True, help="For the other nodes.")
+              help="Parent of the nodes' data directories.  [default: DIR/db, or /var/lib/dengine "
+                   "for systemd]")
+@click.option("--proxy", multiple=True, type=click.Choice([*PROXY_PORTS]),
+              help="Also generate a configuration for this reverse proxy. May be repeated.")
+@click.option("--name", default=DEFAULT.name, show_default=True, help="Cluster name.")
+@click.option("--port", default=HTTP, show_default=True, help="HTTP port for client requests.")
+@click.option("--health-port", default=HEALTH, show_default=True,
+              help="Port for health checks, metrics and admin requests.")
+@click.option("--raft-port", default=RAFT, show_default=True, help="Port for peer traffic.")
 @click.option("--etcd-port", "etcd", default=0,
-              help="For clients of etcd's JSON gateway, which expect 2379.  [default: none]")
-@click.option("--image", default=DEFAULT.image, show_default=True, help="Of containers.")
+              help="Port of the etcd JSON gateway; etcd clients expect 2379.  [default: disabled]")
+@click.option("--image", default=DEFAULT.image, show_default=True, help="Container image.")
 @click.option("--program", "binary", default="", metavar="PATH",
-              help="The command that systemd starts.  [default: this one, or one in "
-                   f"{program.FOR_ALL} where services may not read it]")
-@click.option("--secure", is_flag=True, help="TLS on all ports, with certificates of a private "
-              "authority, and access only with a token.")
+              help="Path of the dengine executable in the systemd unit.  [default: this "
+                   f"executable, or one in {program.SYSTEM_PREFIX} if services cannot read it]")
+@click.option("--secure", is_flag=True, help="Enable TLS on all ports, with certificates from a "
+              "private CA, and require access tokens.")
 @click.option("--names", default="", metavar="HOST[,HOST...]",
-              help="More names by which clients reach the nodes, such as that of a proxy: for the "
-                   "certificates, and for http.names.")
-@click.option("--yes", is_flag=True, help="Ask nothing: take the defaults.")
+              help="Additional host names that clients use, such as a proxy's. They are added to "
+                   "the certificates and to http.names.")
+@click.option("--yes", is_flag=True, help="Accept the defaults without prompting.")
 @click.option("--force", is_flag=True,
-              help="Replace files that are there, and take ports that are in use.")
-def init(folder: str, *, yes: bool, force: bool, **chosen: Any) -> None:
-    """Write the files with which nodes run into FOLDER, and say how to start them.
+              help="Overwrite existing files, and allow ports that are in use.")
+def init(directory: str, *, yes: bool, force: bool, **chosen: Any) -> None:
+    """Generate configuration and deployment files.
 
-    Without flags it asks, in a terminal. Where several nodes are on one machine, each has the next
-    port numbers.
+    Writes the files to DIR (default: the current directory) and prints the commands that start the
+    cluster. In a terminal, and without options, it prompts for the main settings. Nodes that share
+    a machine get consecutive port numbers.
     """
     source = click.get_current_context().get_parameter_source
     flags = [name for name in chosen if source(name) is not ParameterSource.DEFAULT]
     if not yes and not flags and sys.stdin.isatty() and sys.stdout.isatty():
-        chosen |= asked()
-    plan = planned(folder, **chosen)
+        chosen |= prompt()
+    plan = make_plan(directory, **chosen)
     plan.check(free=not force)
-    made = ways(plan)
-    texts = {name: text for way in made for name, text in way.files.items()}
+    outputs = targets(plan)
+    texts = {name: text for target in outputs for name, text in target.files.items()}
     for name, text in texts.items():
         if name.endswith(".toml"):
             config.loads(text, name, {} if "node_id" in text else {"cluster.node_id": 1})
     if plan.secure:
-        texts |= certificates(plan, made)
-    write(folder, texts, force=force)
+        texts |= certificates(plan, outputs)
+    write(directory, texts, force=force)
     for name, (flag, users) in ONLY_FOR.items():
-        if name in flags and not {*users} & {*plan.ways}:
+        if name in flags and not {*users} & {*plan.targets}:
             click.echo(f"warning: {flag} has no effect without --for {' or '.join(users)}",
                        err=True)
-    say(folder, plan, made, [*texts])
+    print_next_steps(directory, plan, outputs, [*texts])
 
 
-def asked() -> dict[str, Any]:
-    """The questions that matter; everything else has a flag."""
-    click.echo("How are the nodes to run?")
-    for way, what in HOW.items():
-        click.echo(f"  {way:<11} {what}")
-    way = click.prompt("Choose", type=click.Choice(WAYS), default=LOCAL, show_choices=False)
+def prompt() -> dict[str, Any]:
+    """Prompt for the main choices. All others are available only as options."""
+    click.echo("How should the nodes run?")
+    for target, what in DESCRIPTIONS.items():
+        click.echo(f"  {target:<11} {what}")
+    target = click.prompt("Choose", type=click.Choice(TARGETS), default=LOCAL, show_choices=False)
     hosts = ""
-    if way == SYSTEMD:
-        hosts = click.prompt("On which machines? Names or addresses with commas between them; "
-                             "nothing: on this one", default="", show_default=False)
+    if target == SYSTEMD:
+        hosts = click.prompt("Hosts (comma-separated names or addresses; empty for this machine)",
+                             default="", show_default=False)
     count = None if hosts else click.prompt(
-        "How many nodes? Three go on without one of them, five without two",
+        "Number of nodes (3 tolerate one failure, 5 tolerate two)",
         type=click.Choice(["1", "3", "5"]), default="3", show_choices=False)
     strategy = click.prompt(
-        "When is a write acknowledged? On disk (DiskFirst), or sooner, in memory that the loss of "
-        "power empties (MemFirst)", default=DEFAULT.strategy, show_choices=False,
+        "Acknowledge writes once they are on disk (DiskFirst), or once they are in memory, which "
+        "is faster but not safe against power loss (MemFirst)",
+        default=DEFAULT.strategy, show_choices=False,
         type=click.Choice(STRATEGIES, case_sensitive=False))
-    return {"way": (way,), "hosts": hosts, "nodes": count and int(count), "strategy": strategy}
+    return {"target": (target,), "hosts": hosts, "nodes": count and int(count),
+            "strategy": strategy}
 
 
-def planned(folder: str, *, way: tuple[str, ...], nodes: int | None, hosts: str, data: str,
-            proxy: tuple[str, ...], port: int, health_port: int, raft_port: int, binary: str,
-            names: str, **same: Any) -> Plan:
-    machines = listed(hosts)
-    way = tuple(dict.fromkeys(way)) or ((SYSTEMD,) if machines else (LOCAL,))
+def make_plan(directory: str, *, target: tuple[str, ...], nodes: int | None, hosts: str, data: str,
+              proxy: tuple[str, ...], port: int, health_port: int, raft_port: int, binary: str,
+              names: str, **same: Any) -> Plan:
+    machines = split_list(hosts)
+    target = tuple(dict.fromkeys(target)) or ((SYSTEMD,) if machines else (LOCAL,))
     if nodes is not None and machines and nodes != len(machines):
-        raise click.UsageError(f"--nodes = {nodes}, and --hosts names {len(machines)}: leave "
-                               "--nodes out.")
+        raise click.UsageError(f"--nodes = {nodes}, but --hosts lists {len(machines)}; omit "
+                               "--nodes.")
     count = len(machines) or (DEFAULT.count if nodes is None else nodes)
-    return Plan(count=count, hosts=machines, ways=way, names=listed(names),
+    return Plan(count=count, hosts=machines, targets=target, names=split_list(names),
                 proxies=tuple(dict.fromkeys(proxy)), http=port, health=health_port, raft=raft_port,
-                program=binary, data=os.path.expanduser(data), folder=folder, **same)
+                program=binary, data=os.path.expanduser(data), directory=directory, **same)
 
 
-def listed(text: str) -> tuple[str, ...]:
+def split_list(text: str) -> tuple[str, ...]:
     return tuple(each.strip() for each in text.split(",") if each.strip())
 
 
-def certificates(plan: Plan, made: list[Way]) -> dict[str, str]:
-    """The files to write. The folder's authority stays, and so does each certificate that fits."""
-    from dengine._security.ca import Wanted, is_usable, issue  # few need them
+def certificates(plan: Plan, outputs: list[Target]) -> dict[str, str]:
+    """Return the certificate files to write, reusing the existing CA and usable certificates."""
+    from dengine._security.ca import Wanted, is_usable, issue  # rarely needed
 
     hosts: dict[str, tuple[str, ...]] = {}
-    for way in made:
-        for name, own in way.hosts.items():
+    for target in outputs:
+        for name, own in target.hosts.items():
             hosts[name] = hosts.get(name, ()) + own
     wanted = [Wanted(name, own + plan.names) for name, own in hosts.items()]
     if plan.proxies:
         wanted.append(Wanted("proxy", plan.proxy_hosts, peer=False))
-    missing = [each for each in wanted if not is_usable(Path(plan.folder), each)]
-    return issue(Path(plan.folder), missing, CERTIFICATE_DAYS) if missing else {}
+    missing = [each for each in wanted if not is_usable(Path(plan.directory), each)]
+    return issue(Path(plan.directory), missing, CERTIFICATE_DAYS) if missing else {}
 
 
-def looking(plan: Plan) -> dict[str, list[str]]:
-    """Commands ask 127.0.0.1 unless they are told where the nodes are."""
+def environment_step(plan: Plan) -> dict[str, list[str]]:
+    """Return the step that points the CLI at the nodes, since it defaults to 127.0.0.1."""
     nodes = plan.nodes()
-    told = {"DENGINE_ENDPOINT": ",".join(node.url for node in nodes),
-            "DENGINE_HEALTH": ",".join(node.url_of(node.health) for node in nodes)}
+    variables = {"DENGINE_ENDPOINT": ",".join(node.url for node in nodes),
+                 "DENGINE_HEALTH": ",".join(node.url_of(node.health) for node in nodes)}
     if plan.secure:
-        told[CA] = os.path.abspath(os.path.join(plan.folder, "ca.crt"))
-    return {"Tell the commands where the nodes are; the cluster begins when all of them run": [
-        *(f"export {name}={shlex.quote(value)}" for name, value in told.items()),
-        f"{program.typed()} status"]}
+        variables[CA] = os.path.abspath(os.path.join(plan.directory, "ca.crt"))
+    return {"Point the CLI at the nodes; the cluster forms once all of them are running": [
+        *(f"export {name}={shlex.quote(value)}" for name, value in variables.items()),
+        f"{program.shell_command()} status"]}
 
 
-def trying(plan: Plan) -> tuple[str, str] | None:
-    """What stands before and behind `put KEY VALUE` in a command that reaches the new nodes."""
+def example_command(plan: Plan) -> tuple[str, str] | None:
+    """Return the text before and after `put KEY VALUE` in an example, or None for remote nodes."""
     first = plan.nodes()[0]
-    if not plan.here:
+    if not plan.is_local:
         return None
-    if {*plan.ways} <= {*CONTAINERS} and (plan.secure or COMPOSE not in plan.ways):
-        return ("docker compose exec n1 dengine" if COMPOSE in plan.ways
+    if {*plan.targets} <= {*CONTAINERS} and (plan.secure or COMPOSE not in plan.targets):
+        return ("docker compose exec n1 dengine" if COMPOSE in plan.targets
                 else f"kubectl exec {plan.name}-1 -- dengine"), ""
-    if plan.secure:  # the token of a node's operator counts on that node
-        there = os.path.abspath(plan.folder)
-        data = os.path.abspath(plan.data or (f"{there}/db" if LOCAL in plan.ways else STATE))
-        return program.typed(), " " + shlex.join([
-            "--endpoint", first.url, "--ca", f"{there}/ca.crt", "--token-file",
+    if plan.secure:  # an admin token is valid only on its own node
+        directory = os.path.abspath(plan.directory)
+        data = os.path.abspath(plan.data or (f"{directory}/db" if LOCAL in plan.targets else STATE))
+        return program.shell_command(), " " + shlex.join([
+            "--endpoint", first.url, "--ca", f"{directory}/ca.crt", "--token-file",
             f"{data}/n1/{OWN_FILE}"])
     urls = shlex.quote(",".join(node.url for node in plan.nodes()))
-    return program.typed(), f" --endpoint {urls}" * (first.url != DEFAULT.nodes()[0].url)
+    return program.shell_command(), f" --endpoint {urls}" * (first.url != DEFAULT.nodes()[0].url)
 
 
-def say(folder: str, plan: Plan, made: list[Way], names: list[str]) -> None:
-    steps = {what: commands for way in made for what, commands in way.steps.items()}
-    inside = os.path.normpath(folder)
+def print_next_steps(directory: str, plan: Plan, outputs: list[Target], names: list[str]) -> None:
+    steps = {what: commands for target in outputs for what, commands in target.steps.items()}
+    inside = os.path.normpath(directory)
     if inside == ".":
         click.echo(f"Wrote {', '.join(names)}.")
     else:
         click.echo(f"Wrote {', '.join(names)} into {inside}.")
-        steps = {"Go there": [f"cd {shlex.quote(inside)}"], **steps}
-    if around := trying(plan):
-        steps["Try it, in another terminal"] = [around[0] + words + around[1] for words in (
+        steps = {"Change to that directory": [f"cd {shlex.quote(inside)}"], **steps}
+    if around := example_command(plan):
+        steps["Try it in another terminal"] = [around[0] + words + around[1] for words in (
             " put greeting hello", " get greeting")]
     if plan.hosts:
-        steps |= looking(plan)
+        steps |= environment_step(plan)
     for what, commands in steps.items():
         click.echo(f"\n{what}:\n")
         for command in commands:
             click.echo(f"    {command}")
     if "ca.key" in names:
-        click.echo("\nKeep ca.key away from the nodes and out of version control: it can sign for "
-                   "any of them.")
+        click.echo("\nKeep ca.key off the nodes and out of version control: anyone who has it can "
+                   "impersonate a node.")

@@ -1,4 +1,4 @@
-"""`dengine put|get|delete`: one request each, over HTTP. All decisions are the Client's."""
+"""`dengine put`, `get` and `delete`, and the options shared by all commands that use a Client."""
 
 import sys
 import threading
@@ -11,47 +11,51 @@ import click
 from dengine import errors
 from dengine._system import stdio
 from dengine.cli.arguments import SECONDS, TextCommand, bytes_of
-from dengine.cli.output import complain, standard_output
+from dengine.cli.output import print_error, standard_output
 from dengine.client import Client, Consistency
 
 F = TypeVar("F", bound=Callable[..., Any])
-TELL_S = 1.0
+SLOW_S = 1.0
 ENDPOINTS = "http://127.0.0.1:8081,http://127.0.0.1:8082,http://127.0.0.1:8083"
 
 
-def connecting(waits: str) -> Callable[[F], F]:
-    """The options that say whom to ask; `waits`: what the time-out is for."""
+def client_options(waits: str) -> Callable[[F], F]:
+    """Return a decorator that adds --endpoint and --timeout, with `waits` as the timeout's help."""
     endpoint = click.option(
         "--endpoint", envvar="DENGINE_ENDPOINT", default=ENDPOINTS, show_envvar=True,
         show_default="ports 8081, 8082, 8083 of 127.0.0.1", metavar="URL[,URL...]",
-        help="The nodes' HTTP ports; the next is asked if one fails.")
+        help="HTTP endpoints of the nodes. If one fails, the next is tried.")
     timeout = click.option("--timeout", default=6.0, show_default=True, metavar="SECONDS",
                            type=SECONDS, help=waits)
     return lambda command: endpoint(timeout(command))
 
 
-connection = connecting("In all; above the nodes' own deadline of 5 s.")
+connection = client_options("Total timeout, including retries. Keep it above the nodes' request "
+                            "timeout (5 s by default).")
 consistency_option = click.option(
     "--consistency", type=click.Choice(["linearizable", "lease", "eventual"]),
-    help="Default: that of the node.")
+    help="Read consistency.  [default: the node's default policy]")
 if_match = click.option("--if-match", type=int, metavar="REVISION",
-                        help="Only if the key was last changed at this revision.")
+                        help="Proceed only if the key was last modified at this revision.")
 
 
 @click.command(cls=TextCommand)
 @click.argument("key")
 @click.argument("value")
 @if_match
-@click.option("--if-none-match", is_flag=True, help="Only if there is no such key.")
-@click.option("--ttl", type=SECONDS, metavar="SECONDS", help="The key ends after this time.")
-@click.option("--lease", type=int, metavar="ID", help="The key ends with this lease.")
+@click.option("--if-none-match", is_flag=True, help="Proceed only if the key does not exist.")
+@click.option("--ttl", type=SECONDS, metavar="SECONDS", help="Expire the key after this time.")
+@click.option("--lease", type=int, metavar="ID", help="Attach the key to this lease.")
 @connection
 def put(key: str, value: str, if_match: int | None, if_none_match: bool, endpoint: str,
-        timeout: float, **ends: float | int | None) -> None:
-    """Set KEY to VALUE (-: standard input) and print the revision."""
+        timeout: float, **expiry: float | int | None) -> None:
+    """Set KEY to VALUE and print the new revision.
+
+    If VALUE is -, it is read from standard input.
+    """
     data = standard_input() if value == "-" else bytes_of(value)
-    more: dict[str, Any] = {name: said for name, said in ends.items() if said is not None}
-    with asking(endpoint, timeout, write=True) as client:
+    more: dict[str, Any] = {name: given for name, given in expiry.items() if given is not None}
+    with open_client(endpoint, timeout, write=True) as client:
         revision = client.put(bytes_of(key), data, if_match=if_match, if_none_match=if_none_match,
                               **more)
     click.echo(revision)
@@ -62,8 +66,12 @@ def put(key: str, value: str, if_match: int | None, if_none_match: bool, endpoin
 @consistency_option
 @connection
 def get(key: str, consistency: Consistency | None, endpoint: str, timeout: float) -> None:
-    """Print the value of KEY: its bytes, and a line end on a terminal only."""
-    with asking(endpoint, timeout, write=False) as client:
+    """Print the value of KEY.
+
+    The value is written as raw bytes, followed by a newline only on a terminal. Exits with status 1
+    if the key does not exist.
+    """
+    with open_client(endpoint, timeout, write=False) as client:
         value = client.get(bytes_of(key), consistency=consistency)
         if value is None:
             _missing(client, key)
@@ -73,27 +81,29 @@ def get(key: str, consistency: Consistency | None, endpoint: str, timeout: float
 @click.command(cls=TextCommand)
 @click.argument("key")
 @if_match
-@click.option("--prefix", is_flag=True, help="All keys that begin with KEY; prints how many.")
+@click.option("--prefix", is_flag=True,
+              help="Delete all keys that start with KEY, and print how many were deleted.")
 @connection
 def delete(key: str, if_match: int | None, prefix: bool, endpoint: str, timeout: float) -> None:
-    """Remove KEY."""
+    """Delete KEY, or all keys with a prefix."""
     if prefix:
-        if not key or if_match is not None:  # empty: a variable that is not set would delete all
-            raise click.UsageError("--prefix needs a KEY that is not empty, and no --if-match.")
-        with asking(endpoint, timeout, write=True) as client:
+        if not key or if_match is not None:  # an unset shell variable must not delete every key
+            raise click.UsageError("--prefix needs a non-empty KEY and cannot be combined with "
+                                   "--if-match.")
+        with open_client(endpoint, timeout, write=True) as client:
             deleted = client.delete_range(bytes_of(key))
         click.echo(deleted)
         return
-    with asking(endpoint, timeout, write=True) as client:
+    with open_client(endpoint, timeout, write=True) as client:
         if not client.delete(bytes_of(key), if_match=if_match):
             _missing(client, key)
 
 
 @contextmanager
-def asking(endpoint: str, timeout: float, *, write: bool) -> Iterator[Client]:
-    """A client that may be interrupted. Who waits at a terminal is told for what."""
-    waiting = threading.Timer(TELL_S, complain, [
-        f"no answer yet from {endpoint}; asking again until {timeout:g} s are over"])
+def open_client(endpoint: str, timeout: float, *, write: bool) -> Iterator[Client]:
+    """Yield a Client. Report a slow request on a terminal, and an interrupted write as unknown."""
+    waiting = threading.Timer(SLOW_S, print_error, [
+        f"no response yet from {endpoint}; retrying for up to {timeout:g} s"])
     waiting.daemon = True
     with Client(endpoint, timeout) as client:
         if sys.stderr is not None and sys.stderr.isatty():
@@ -103,32 +113,31 @@ def asking(endpoint: str, timeout: float, *, write: bool) -> Iterator[Client]:
         except KeyboardInterrupt:
             if not write:
                 raise
-            raise errors.OutcomeUnknownError("interrupted: it may or may not be applied; read the "
-                                             "key before you repeat it") from None
+            raise errors.OutcomeUnknownError("interrupted: the write may or may not be applied; "
+                                             "read the key before retrying") from None
         finally:
             waiting.cancel()
 
 
 def standard_input() -> bytes:
-    """All of it, for a value of -."""
+    """Read all of standard input, for a VALUE of -."""
     if "stdin" in stdio.closed:
-        raise click.UsageError("-: standard input is closed; give the value itself, or a file with "
-                               "< FILE")
+        raise click.UsageError("-: standard input is closed; pass the value as an argument, or "
+                               "redirect a file with < FILE")
     try:
         return sys.stdin.buffer.read()
-    except OSError as error:  # a folder, say
-        raise click.UsageError(f"-: standard input cannot be read: {error.strerror}; nothing was "
-                               "changed") from None
+    except OSError as error:  # e.g. it is a directory
+        raise click.UsageError(f"-: cannot read standard input: {error.strerror}") from None
 
 
 def _missing(client: Client, key: str) -> None:
-    """Ends with status 1. Names the key that was probably meant, if there is one."""
-    meant = ""
+    """Exit with status 1, suggesting a key that differs only in case or surrounding spaces."""
+    hint = ""
     with suppress(errors.Error):
         found = (other for other in dict.fromkeys((key.strip(), key.lower(), key.strip().lower()))
                  if other != key and other and client.get(
                      bytes_of(other), consistency="eventual") is not None)
         if other := next(found, ""):
-            meant = f"; there is {other!r}: capital letters and spaces count"
-    complain(f"no such key: {key}{meant}")
+            hint = f"; did you mean {other!r}? Keys are sensitive to case and whitespace"
+    print_error(f"no such key: {key}{hint}")
     click.get_current_context().exit(1)

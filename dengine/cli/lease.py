@@ -1,7 +1,4 @@
-"""`dengine lease`: leases as an operator or a script uses them, without a process that renews.
-
-Each command is one request, or a few; all decisions are the Client's.
-"""
+"""`dengine lease`: manages leases with one-off requests, without a background keep-alive."""
 from __future__ import annotations
 
 import json
@@ -12,14 +9,14 @@ from rich.table import Table
 
 from dengine._recipes.leases import LONGEST_S, SHORTEST_S
 from dengine.cli.arguments import Group, Seconds
-from dengine.cli.kv import asking, connection
-from dengine.cli.listing import shown
-from dengine.cli.output import complain, console
+from dengine.cli.kv import connection, open_client
+from dengine.cli.listing import escape
+from dengine.cli.output import console, print_error
 from dengine.client._commands import leases
 
 
 class LeaseId(click.IntRange):
-    name = "lease, which is a number"
+    name = "lease ID"
 
 
 ID = click.argument("lease", metavar="ID", type=LeaseId(1, 2**63 - 1))
@@ -27,15 +24,21 @@ ID = click.argument("lease", metavar="ID", type=LeaseId(1, 2**63 - 1))
 
 @click.group(cls=Group)
 def lease() -> None:
-    """Make, renew and end leases: keys on one go when its time is over."""
+    """Manage leases.
+
+    When a lease expires or is revoked, all keys attached to it are deleted.
+    """
 
 
 @lease.command()
 @click.argument("ttl", metavar="SECONDS", type=Seconds(SHORTEST_S, LONGEST_S))
 @connection
 def grant(ttl: float, endpoint: str, timeout: float) -> None:
-    """Make a lease and print its id. It ends after SECONDS, unless it is renewed."""
-    with asking(endpoint, timeout, write=True) as client:
+    """Create a lease and print its ID.
+
+    The lease expires after SECONDS unless it is renewed.
+    """
+    with open_client(endpoint, timeout, write=True) as client:
         click.echo(client._ask(leases.grant(ttl), None))
 
 
@@ -43,46 +46,51 @@ def grant(ttl: float, endpoint: str, timeout: float) -> None:
 @click.argument("ids", metavar="ID...", nargs=-1, required=True, type=LeaseId(1, 2**63 - 1))
 @connection
 def renew(ids: tuple[int, ...], endpoint: str, timeout: float) -> None:
-    """Let the time of leases begin anew."""
-    with asking(endpoint, timeout, write=True) as client:
-        gone = client._ask(leases.renew(ids), None)
-    if gone:
-        refuse(*gone)
+    """Renew leases once, resetting their TTLs."""
+    with open_client(endpoint, timeout, write=True) as client:
+        missing = client._ask(leases.renew(ids), None)
+    if missing:
+        exit_not_found(*missing)
 
 
 @lease.command()
 @ID
 @connection
 def end(lease: int, endpoint: str, timeout: float) -> None:
-    """End a lease now, and delete its keys."""
-    with asking(endpoint, timeout, write=True) as client:
+    """Revoke a lease and delete its keys."""
+    with open_client(endpoint, timeout, write=True) as client:
         if not client._ask(leases.revoke(lease), None):
-            refuse(lease)
+            exit_not_found(lease)
 
 
 @lease.command()
 @ID
 @connection
 def keys(lease: int, endpoint: str, timeout: float) -> None:
-    """Print the keys of a lease, a line each, as `dengine list` does."""
-    with asking(endpoint, timeout, write=False) as client:
+    """List the keys attached to a lease.
+
+    Prints one key per line, in the same format as `dengine list`.
+    """
+    with open_client(endpoint, timeout, write=False) as client:
         found = client._ask(leases.look(lease), None)
     if found is None:
-        refuse(lease)
+        exit_not_found(lease)
     else:
         for key in found:
-            click.echo(shown(key))
+            click.echo(escape(key))
 
 
 @lease.command("list")
-@click.option("--json", "as_json", is_flag=True, help="For programs: a line for each.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
 @connection
 def list_leases(endpoint: str, timeout: float, *, as_json: bool) -> None:
-    """Print all leases by their ids, with what is left of their time and how many keys they have.
+    """List all leases.
+
+    Shows the ID, TTL, remaining time and number of keys of each lease.
     """
     rows: list[dict[str, Any]] = []
     start: int | None = 1
-    with asking(endpoint, timeout, write=False) as client:
+    with open_client(endpoint, timeout, write=False) as client:
         while start is not None:
             some, start = client._ask(leases.page(start), None)
             rows += some
@@ -97,7 +105,7 @@ def list_leases(endpoint: str, timeout: float, *, as_json: bool) -> None:
     console().print(table)
 
 
-def refuse(*gone: int) -> None:
-    """Ends with status 1."""
-    complain(f"no such lease: {', '.join(map(str, gone))}; its time was over, or it was ended")
+def exit_not_found(*missing: int) -> None:
+    """Report the missing leases and exit with status 1."""
+    print_error(f"no such lease: {', '.join(map(str, missing))}; it has expired or was revoked")
     click.get_current_context().exit(1)

@@ -1,7 +1,4 @@
-"""`dengine list`: the keys and values of a range, a line for each, as they come.
-
-Decides how bytes look in a line. What a range is, and whether all of it came, the Client knows.
-"""
+"""`dengine list`: streams a range of keys and values, one per line."""
 from __future__ import annotations
 
 from contextlib import closing
@@ -10,50 +7,53 @@ from typing import Any
 import click
 
 from dengine import errors
-from dengine.cli.arguments import TextCommand, bytes_of, needless_prefix
-from dengine.cli.kv import asking, connecting, consistency_option
+from dengine.cli.arguments import TextCommand, bytes_of, ignored_prefix_option
+from dengine.cli.kv import client_options, consistency_option, open_client
 from dengine.cli.output import standard_output
 from dengine.client import Consistency, Items
 from dengine.client._commands.ranges import bounds
 
-MOST = 10**18  # the highest limit that a node takes
-LITERALS = ("b'", 'b"')  # how bytes begin that are written as Python has them
+MAX_LIMIT = 10**18  # the largest limit that a node accepts
+LITERALS = ("b'", 'b"')  # prefixes of a Python bytes literal
 
 
 @click.command(cls=TextCommand)
 @click.argument("prefix", default="")
-@needless_prefix
-@click.option("--start", default="", metavar="KEY", help="Only keys that are not below it.")
-@click.option("--end", default="", metavar="KEY", help="Only keys that are below it.")
-@click.option("--limit", type=click.IntRange(0, MOST), metavar="N", help="At most so many keys.")
-@click.option("--reverse", is_flag=True, help="The last key first; --start stays the lower bound.")
-@click.option("--keys", is_flag=True, help="Without their values.")
-@click.option("--count", is_flag=True, help="Only how many keys there are.")
+@ignored_prefix_option
+@click.option("--start", default="", metavar="KEY", help="Lower bound of the range (inclusive).")
+@click.option("--end", default="", metavar="KEY", help="Upper bound of the range (exclusive).")
+@click.option("--limit", type=click.IntRange(0, MAX_LIMIT), metavar="N",
+              help="Maximum number of keys.")
+@click.option("--reverse", is_flag=True,
+              help="List in descending order. --start is still the lower bound.")
+@click.option("--keys", is_flag=True, help="Print only the keys.")
+@click.option("--count", is_flag=True, help="Print only the number of keys.")
 @consistency_option
-@connecting("For the first key, and for each silence after it.")
+@client_options("Time to wait for the first key, and for each further part of the response.")
 def list(prefix: str, start: str, end: str, limit: int | None, reverse: bool, keys: bool,
          count: bool, consistency: Consistency | None, endpoint: str, timeout: float) -> None:
-    """Print the keys that begin with PREFIX, or all: a line each, with a tab and the value.
+    """List keys and values, optionally by PREFIX or range.
 
-    They come in the order of their bytes, all of one state of the store. A key or value that is no
-    printable text is shown as Python writes bytes, as b'\\xff\\n'. So is a text that itself begins
-    with b' or b". `dengine get` prints a value as it is.
+    Prints one line per key, with a tab before the value. Keys are sorted bytewise and come from a
+    single revision. A key or value that is not printable text, or that starts with b' or b", is
+    shown as a Python bytes literal such as b'\\xff\\n'. Use `dengine get` for the raw value.
 
-    Exit status 3: no node answered, or the rest did not come; stderr names the last key that did.
+    Exits with status 3 if no node responds or the response is cut off. In that case stderr shows
+    the last key received.
     """
     if keys and count:
-        raise click.UsageError("--keys and --count are two questions: ask one of them.")
-    asked: dict[str, Any] = {
+        raise click.UsageError("--keys and --count are mutually exclusive.")
+    query: dict[str, Any] = {
         "prefix": bytes_of(prefix), "start": bytes_of(start), "end": bytes_of(end), "limit": limit,
         "reverse": reverse, "consistency": consistency}
-    if bounds(**asked).apart:
-        raise click.UsageError("No key can lie between these bounds: --start is the lower one and "
-                               "--end the upper one, also with --reverse, and PREFIX counts too.")
-    with asking(endpoint, timeout, write=False) as client:
+    if bounds(**query).apart:
+        raise click.UsageError("The range is empty: --start is the lower bound and --end the upper "
+                               "bound, even with --reverse, and both are combined with PREFIX.")
+    with open_client(endpoint, timeout, write=False) as client:
         if count:
-            number = client.count(**asked)
-        else:  # what has begun to come goes on without the client
-            found: Items[Any] = client.keys(**asked) if keys else client.items(**asked)
+            number = client.count(**query)
+        else:  # a response stream stays readable after the client is closed
+            found: Items[Any] = client.keys(**query) if keys else client.items(**query)
     if count:
         click.echo(b"%d" % number, standard_output())
     else:
@@ -61,23 +61,23 @@ def list(prefix: str, start: str, end: str, limit: int | None, reverse: bool, ke
 
 
 def write(found: Items[Any], reverse: bool) -> None:
-    """A line for each; never more than a piece of them is in memory."""
+    """Print one line per item, holding only one chunk of the response in memory."""
     last: bytes | None = None
     with closing(found):
         output = standard_output()
         try:
             for item in found:
                 fields = item if isinstance(item, tuple) else (item,)
-                output.write(b"\t".join(map(shown, fields)) + b"\n")
+                output.write(b"\t".join(map(escape, fields)) + b"\n")
                 last = fields[0]
         except errors.UnavailableError as error:
-            raise cut_off(error, last, reverse) from None
+            raise truncated_error(error, last, reverse) from None
         finally:
-            output.flush()  # before stderr says why there is no more
+            output.flush()  # before any error message appears on stderr
 
 
-def shown(data: bytes) -> bytes:
-    """Text as it is, unless it could be taken for a literal, end a line or steer a terminal."""
+def escape(data: bytes) -> bytes:
+    """Return text unchanged, or as a bytes literal if it is unprintable or looks like a literal."""
     try:
         text = data.decode()
     except UnicodeDecodeError:
@@ -86,13 +86,13 @@ def shown(data: bytes) -> bytes:
     return data if plain else repr(data).encode()
 
 
-def cut_off(error: errors.UnavailableError, last: bytes | None,
-            reverse: bool) -> errors.UnavailableError:
-    """The advice of the Client is for programs; here it says how the command goes on."""
+def truncated_error(error: errors.UnavailableError, last: bytes | None,
+                    reverse: bool) -> errors.UnavailableError:
+    """Replace the Client's advice, which is meant for Python code, with how to resume the list."""
     what = str(error).rpartition("; ")[0]
     if last is None:
-        return errors.UnavailableError(f"{what}; nothing was printed: ask again")
-    advice = "--end with this key goes on below it" if reverse else (
-        "--start with this key goes on, and begins with it")
-    return errors.UnavailableError(f"{what}; the last key that came is {shown(last).decode()}: "
+        return errors.UnavailableError(f"{what}; nothing was printed, retry the command")
+    advice = "pass it as --end to resume below it" if reverse else (
+        "pass it as --start to resume (it will be printed again)")
+    return errors.UnavailableError(f"{what}; the last key received was {escape(last).decode()}: "
                                    f"{advice}")

@@ -1,4 +1,4 @@
-"""`dengine log dump`: the log of a data directory as it lies, readable. It judges nothing."""
+"""`dengine log dump`: prints the raw contents of a data directory's log."""
 
 import base64
 import json
@@ -13,35 +13,36 @@ from dengine import errors
 from dengine._fsck.findings import DAMAGED, Segment, Severity
 from dengine._fsck.scan import bytes_in, examine, holder
 from dengine._fsck.verify import MAX_INDEX, Examination
-from dengine.cli.check import state
+from dengine.cli.check import describe_holder
 from dengine.cli.folder import require_node
 from dengine.cli.progress import Bar
 
 HEADERS = ("ok", "blank", "damaged", "of a newer format")
 SLOTS = ("ok", "damaged", "of a newer format")
-FLAGS = ((1, "voter"), (2, "voter of the outgoing half"), (4, "learner"))
+FLAGS = ((1, "voter"), (2, "outgoing voter"), (4, "learner"))
 
 
 @click.group()
 def log() -> None:
-    """Look at the log of a data directory."""
+    """Inspect the Raft log in a data directory."""
 
 
 @log.command()
 @click.argument("directory", metavar="DIR", type=click.Path())
 @click.option("--from", "first", type=click.IntRange(1), default=1, metavar="N",
-              help="The first entry.")
+              help="Index of the first entry to print.")
 @click.option("--to", "last", type=click.IntRange(1), default=MAX_INDEX, metavar="N",
-              help="The last entry.")
-@click.option("--json", "as_json", is_flag=True, help="One JSON object per line.")
+              help="Index of the last entry to print.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
 def dump(directory: str, first: int, last: int, as_json: bool) -> None:
-    """Print the log of DIR as it lies: slots of `meta`, segments, marks, records, dead ones too.
+    """Print the Raft log as it is stored on disk.
 
-    Nothing is changed; a node may run meanwhile. Exit status 3 if something cannot be read or is of
-    a newer format.
+    Shows the slots of `meta`, and the segments, sync watermarks and records in DIR, including dead
+    records. Modifies nothing and is safe while the node is running. Exits with status 3 if a file
+    is unreadable or has a newer format.
     """
     if first > last:
-        raise click.UsageError(f"--from {first} is behind --to {last}: that is no entry.")
+        raise click.UsageError(f"--from {first} is greater than --to {last}.")
     if not as_json:
         require_node(directory)
     running = holder(directory)
@@ -49,14 +50,14 @@ def dump(directory: str, first: int, last: int, as_json: bool) -> None:
     with Bar("read", 2 * bytes_in(directory), hidden=terminal) as bar:
         found = examine(directory, bar)
         click.echo(json.dumps({"type": "directory", "path": directory, "running_pid": running})
-                   if as_json else f"{os.path.abspath(directory)}: {state(running)}")
+                   if as_json else f"{os.path.abspath(directory)}: {describe_holder(running)}")
         try:
-            for said in lines(found, first, last):
-                click.echo(json.dumps(plain(said)) if as_json else text(said))
-                bar(said.get("length", 0))
+            for row in lines(found, first, last):
+                click.echo(json.dumps(to_json(row)) if as_json else text(row))
+                bar(row.get("length", 0))
         except FileNotFoundError as error:
-            raise errors.StorageError(f"{os.fsdecode(error.filename)} is gone: a node that runs "
-                                      "removes what its snapshots hold; ask again") from None
+            raise errors.StorageError(f"{os.fsdecode(error.filename)} was removed while the running"
+                                      " node compacted its log; retry the command") from None
     for finding in found.ordered():
         if finding.severity == Severity.UNREADABLE:
             click.echo(f"dengine: {finding.file}: {finding.means}; {finding.do}", err=True)
@@ -64,15 +65,15 @@ def dump(directory: str, first: int, last: int, as_json: bool) -> None:
 
 
 def lines(found: Examination, first: int, last: int) -> Iterator[dict[str, Any]]:
-    """All that is printed, in the order in which it lies."""
-    for number, (fault, said) in enumerate(found.slots):
-        yield {"type": "slot", "slot": number, "state": SLOTS[fault], **({} if fault else said)}
+    """Yield a dict for each output line, in on-disk order."""
+    for number, (fault, row) in enumerate(found.slots):
+        yield {"type": "slot", "slot": number, "state": SLOTS[fault], **({} if fault else row)}
     for s in found.segments:
         if (s.fault == 0 and s.first > last) or (s.state == "live" and s.last < first):
             continue
         header = HEADERS[DAMAGED if s.headless else s.fault]
         yield {"type": "segment", "file": s.name, "epoch": s.epoch, "bytes": s.size,
-               "header": header, "state": s.state, **(said_of(s))}
+               "header": header, "state": s.state, **(header_fields(s))}
         for number, mark in enumerate(s.marks, 1):
             if mark is not None:
                 yield {"type": "mark", "mark": number, **mark, "newest": mark == found.mark}
@@ -80,85 +81,85 @@ def lines(found: Examination, first: int, last: int) -> Iterator[dict[str, Any]]
             yield from found.records(s, first, last)
 
 
-def said_of(s: Segment) -> dict[str, int]:
+def header_fields(s: Segment) -> dict[str, int]:
     return {} if s.fault else {k: s.header[k] for k in (
         "cluster", "incarnation", "anchor_index", "anchor_term", "anchor_crc")}
 
 
-# ------------------------------------------------------------------------------ as text, as JSON
-def text(said: dict[str, Any]) -> str:
+# ------------------------------------------------------------------------------ formatting
+def text(row: dict[str, Any]) -> str:
     return {"slot": slot, "segment": segment, "mark": mark, "record": record,
-            "end": end}[said["type"]](said)
+            "end": end}[row["type"]](row)
 
 
-def slot(said: dict[str, Any]) -> str:
-    what = said["state"] if said["state"] != "ok" else (
-        f"save {said['sequence']}, node {said['node']} of cluster {said['cluster']:016x}, "
-        f"incarnation {said['incarnation']:016x}, term {said['term']}, vote for {said['vote']}"
-        + (", the last run acknowledged from the page cache" if said["dirty"] else "")
-        + (", in doubt" if said["doubt"] else ""))
-    return f"meta slot {said['slot']}: {what}"
+def slot(row: dict[str, Any]) -> str:
+    what = row["state"] if row["state"] != "ok" else (
+        f"save {row['sequence']}, node {row['node']} of cluster {row['cluster']:016x}, "
+        f"incarnation {row['incarnation']:016x}, term {row['term']}, vote for {row['vote']}"
+        + (", the last run acknowledged from the page cache" if row["dirty"] else "")
+        + (", recovering" if row["doubt"] else ""))
+    return f"meta slot {row['slot']}: {what}"
 
 
-def segment(said: dict[str, Any]) -> str:
-    what = f"header {said['header']}" if said["header"] != "ok" else (
-        f"anchored at entry {said['anchor_index']} of term {said['anchor_term']}, "
-        f"crc {said['anchor_crc']:08x}")
-    return (f"\n{said['file']}: epoch {said['epoch']}, {said['bytes']} bytes, {what}: "
-            f"{said['state']}")
+def segment(row: dict[str, Any]) -> str:
+    what = f"header {row['header']}" if row["header"] != "ok" else (
+        f"anchored at entry {row['anchor_index']} of term {row['anchor_term']}, "
+        f"crc {row['anchor_crc']:08x}")
+    return (f"\n{row['file']}: epoch {row['epoch']}, {row['bytes']} bytes, {what}: "
+            f"{row['state']}")
 
 
-def mark(said: dict[str, Any]) -> str:
-    newest = ", the newest: all up to there is proven" if said["newest"] else ""
-    return (f"  mark {said['mark']}: sync {said['sequence']} covered entry {said['index']} of term "
-            f"{said['term']}, epoch {said['epoch']} up to offset {said['offset']}, "
-            f"commit {said['commit']}{newest}")
+def mark(row: dict[str, Any]) -> str:
+    newest = " (newest: all entries up to here are durable)" if row["newest"] else ""
+    return (f"  watermark {row['mark']}: sync {row['sequence']} covered entry {row['index']} of "
+            f"term {row['term']}, epoch {row['epoch']} up to offset {row['offset']}, "
+            f"commit {row['commit']}{newest}")
 
 
-def record(said: dict[str, Any]) -> str:
-    return (f"  {said['index']:>8} term {said['term']} {said['kind']:<7} flags {said['flags']} "
-            f"{said['length']:>5} bytes at {said['offset']:<8} {payload(said)}"
-            f"{' (dead)' if said['dead'] else ''}").rstrip()
+def record(row: dict[str, Any]) -> str:
+    return (f"  {row['index']:>8} term {row['term']} {row['kind']:<7} flags {row['flags']} "
+            f"{row['length']:>5} bytes at {row['offset']:<8} {payload(row)}"
+            f"{' (dead)' if row['dead'] else ''}").rstrip()
 
 
-def payload(said: dict[str, Any]) -> str:
-    if "payload" in said:
-        return str(said["payload"])
-    if "members" in said:
+def payload(row: dict[str, Any]) -> str:
+    if "payload" in row:
+        return str(row["payload"])
+    if "members" in row:
         members = ", ".join(
-            f"{m['id']} {shown(m['address'])} incarnation {m['incarnation']:016x} "
+            f"{m['id']} {quote(m['address'])} incarnation {m['incarnation']:016x} "
             f"({' and '.join(name for bit, name in FLAGS if m['flags'] & bit)})"
-            for m in said["members"])
-        return f"promise {said['promise_ms']} ms, members {members}"
-    if "jump" in said:
-        return f"the revision jumps by {said['jump']}"
-    if "level" in said:
-        return f"the cluster has level {said['level']} from here on"
-    if "op" not in said:
+            for m in row["members"])
+        return f"minimum election timeout {row['promise_ms']} ms, members {members}"
+    if "jump" in row:
+        return f"the revision jumps by {row['jump']}"
+    if "level" in row:
+        return f"the cluster version rises to {row['level']}"
+    if "op" not in row:
         return ""
-    of = f"{said['op']} session {said['session']} sequence {said['sequence']} floor {said['floor']}"
-    if said["op"] == "register":
-        return (f"{of} node {said['node']} incarnation {said['incarnation']:016x} "
-                f"nonce {said['nonce']:016x}")
-    if "changes" in said:
-        return f"{of}: " + ", ".join(f"{c['op']} {change(c)}" for c in said["changes"])
-    return f"{of} {change(said)}" if "key" in said else of
+    prefix = f"{row['op']} session {row['session']} sequence {row['sequence']} floor {row['floor']}"
+    if row["op"] == "register":
+        return (f"{prefix} node {row['node']} incarnation {row['incarnation']:016x} "
+                f"nonce {row['nonce']:016x}")
+    if "changes" in row:
+        return f"{prefix}: " + ", ".join(f"{c['op']} {change(c)}" for c in row["changes"])
+    return f"{prefix} {change(row)}" if "key" in row else prefix
 
 
-def change(said: dict[str, Any]) -> str:
-    value = f" value {said['value_size']} bytes" if "value_size" in said else ""
-    return f"key {shown(said['key'])}{value}"
+def change(row: dict[str, Any]) -> str:
+    value = f" value {row['value_size']} bytes" if "value_size" in row else ""
+    return f"key {quote(row['key'])}{value}"
 
 
-def end(said: dict[str, Any]) -> str:
-    behind = said["bytes_behind"]
-    what = "zeros to the end of the file" if behind is None else f"bytes from offset {behind} on"
-    why = f": entry {said['after'] + 1} {said['why']}" if said["why"] else ""
-    return f"  end at {said['offset']}, after entry {said['after']}{why}; behind it {what}"
+def end(row: dict[str, Any]) -> str:
+    trailing = row["bytes_behind"]
+    what = "zeros to the end of the file" if trailing is None else f"data at offset {trailing}"
+    why = f": entry {row['after'] + 1} {row['why']}" if row["why"] else ""
+    return f"  end at {row['offset']}, after entry {row['after']}{why}; followed by {what}"
 
 
-def shown(data: bytes) -> str:
-    """Text in quotes; whatever could steer a terminal is escaped."""
+def quote(data: bytes) -> str:
+    """Return printable text in quotes, and anything else as an escaped bytes literal."""
     try:
         word = data.decode()
     except UnicodeDecodeError:
@@ -166,10 +167,10 @@ def shown(data: bytes) -> str:
     return f'"{word}"' if word.isprintable() else repr(data)
 
 
-def plain(said: dict[str, Any]) -> dict[str, Any]:
-    """Without bytes: `name` where they are text, else `name_base64`. Random ids are hexadecimal."""
+def to_json(row: dict[str, Any]) -> dict[str, Any]:
+    """Convert for JSON: bytes become text or a `NAME_base64` field, and random IDs become hex."""
     out: dict[str, Any] = {}
-    for name, value in said.items():
+    for name, value in row.items():
         if isinstance(value, bytes):
             try:
                 out[name] = value.decode()
@@ -178,5 +179,5 @@ def plain(said: dict[str, Any]) -> dict[str, Any]:
         elif name in ("cluster", "incarnation", "nonce"):
             out[name] = f"{value:016x}"
         else:
-            out[name] = [plain(v) for v in value] if isinstance(value, list) else value
+            out[name] = [to_json(v) for v in value] if isinstance(value, list) else value
     return out

@@ -1,6 +1,6 @@
-"""`dengine member`: who is in the cluster, and how that changes.
+"""`dengine member`: lists members and changes the cluster's membership.
 
-Each change is asked of the node that leads; the cluster goes on with it by itself.
+Each change is sent to the leader. Once accepted, the cluster completes it on its own.
 """
 from __future__ import annotations
 
@@ -16,29 +16,30 @@ import click
 from rich.table import Column, Table
 
 from dengine import errors
-from dengine.cli.admin import opened
+from dengine.cli.admin import open_response
 from dengine.cli.arguments import SECONDS, Group
 from dengine.cli.output import console
 from dengine.cli.status import HEALTH
 from dengine.cli.transfer import leader
 
-AGAIN_S = 0.2
+RETRY_S = 0.2
 
 
-def shared(command: Callable[..., None]) -> Callable[..., None]:
-    """What every command of the group takes."""
+def common_options(command: Callable[..., None]) -> Callable[..., None]:
+    """Add the options common to all `member` commands."""
     for option in (
         click.option("--timeout", default=30.0, show_default=True, metavar="SECONDS",
-                     type=SECONDS),
+                     type=SECONDS, help="Time to wait for the operation, including retries."),
         click.option("--health", envvar="DENGINE_HEALTH", default=HEALTH, show_default=True,
-                     show_envvar=True, metavar="URL[,URL...]", help="The nodes' health ports."),
+                     show_envvar=True, metavar="URL[,URL...]",
+                     help="Health endpoints of the nodes."),
     ):
         command = option(command)
     return command
 
 
 class NodeId(click.IntRange):
-    name = "node_id, which is a number"
+    name = "node ID"
 
 
 ID = click.argument("node", metavar="ID", type=NodeId(1, 65535))
@@ -46,14 +47,14 @@ ID = click.argument("node", metavar="ID", type=NodeId(1, 65535))
 
 @click.group(cls=Group)
 def member() -> None:
-    """See and change who is in the cluster."""
+    """Manage cluster membership."""
 
 
 @member.command("list")
-@click.option("--json", "as_json", is_flag=True, help="For programs.")
-@shared
+@click.option("--json", "as_json", is_flag=True, help="Print the members as JSON.")
+@common_options
 def list_members(health: str, timeout: float, *, as_json: bool) -> None:
-    """Print every member, as the leader knows it."""
+    """List the members, as seen by the leader."""
     rows = members(health, timeout)
     if as_json:
         click.echo(json.dumps(rows))
@@ -72,13 +73,13 @@ def list_members(health: str, timeout: float, *, as_json: bool) -> None:
 @ID
 @click.argument("address", metavar="HOST:PORT")
 @click.option("--promote", is_flag=True,
-              help="It is to vote, once it has caught up; waits for that.")
-@shared
+              help="Promote the node to voter once it has caught up, and wait for that.")
+@common_options
 def add(node: int, address: str, health: str, timeout: float, *, promote: bool) -> None:
-    """Take in node ID, which listens for its peers at HOST:PORT, as a learner.
+    """Add a node to the cluster as a learner.
 
-    It is started with an empty directory and `role = 4` in its own line of cluster.initial_cluster,
-    before or after this command.
+    HOST:PORT is the Raft address of node ID. Start the node before or after this command, with an
+    empty data directory and `role = 4` in its own entry of cluster.initial_cluster.
     """
     change("add", health, timeout, id=node, address=address, promote=int(promote))
     if promote:
@@ -87,62 +88,69 @@ def add(node: int, address: str, health: str, timeout: float, *, promote: bool) 
 
 @member.command()
 @ID
-@shared
+@common_options
 def promote(node: int, health: str, timeout: float) -> None:
-    """Let learner ID vote, as soon as it has caught up; waits for that."""
+    """Promote a learner to voter.
+
+    Waits until node ID has caught up and has been promoted.
+    """
     change("promote", health, timeout, id=node)
     wait_for_voter(node, health, timeout)
 
 
 @member.command()
 @ID
-@shared
+@common_options
 def remove(node: int, health: str, timeout: float) -> None:
-    """Take node ID out of the cluster: it is told, and stops."""
+    """Remove a node from the cluster.
+
+    Node ID is notified and shuts down.
+    """
     change("remove", health, timeout, id=node)
     click.echo(f"node {node} is removed")
 
 
 @member.command()
 @ID
-@shared
+@common_options
 def replace(node: int, health: str, timeout: float) -> None:
-    """Let node ID, which lost its directory, come back with an empty one.
+    """Readmit a node that has lost its data directory.
 
-    Start it first, with `role = 4` in its own line of cluster.initial_cluster. Its old directory
-    counts no more.
+    First start node ID with an empty directory and `role = 4` in its own entry of
+    cluster.initial_cluster. The cluster no longer accepts its old directory afterwards.
     """
     change("replace", health, timeout, id=node)
     wait_for_voter(node, health, timeout)
 
 
 def change(what: str, health: str, timeout: float, **fields: object) -> None:
-    """Asks whoever leads; again while a leader is elected or another change is under way."""
+    """Send a change to the leader, retrying during an election or another membership change."""
     until = time.monotonic() + timeout
     while True:
         try:
             url = leader(health, timeout)
             request = urllib.request.Request(f"{url}/admin/member/{what}?{urlencode(fields)}",
                                              method="POST")
-            with opened(request, timeout) as answer:
-                answer.read()
+            with open_response(request, timeout) as response:
+                response.read()
             return
         except errors.OutcomeUnknownError:
             raise
         except errors.UnavailableError:
             if time.monotonic() > until:
                 raise
-            time.sleep(AGAIN_S)
+            time.sleep(RETRY_S)
 
 
 def members(health: str, timeout: float) -> list[dict[str, Any]]:
-    """As the leader knows them."""
-    with opened(f"{leader(health, timeout)}/admin/members", timeout) as answer:
-        return list(json.load(answer))
+    """Return the leader's member list."""
+    with open_response(f"{leader(health, timeout)}/admin/members", timeout) as response:
+        return list(json.load(response))
 
 
 def wait_for_voter(node: int, health: str, timeout: float) -> None:
-    """Unless it was a learner that was replaced, and is one again."""
+    """Wait until the node is a voter. A replaced learner stays a learner, which also ends the wait.
+    """
     until = time.monotonic() + timeout
     while time.monotonic() < until:
         rows: list[dict[str, Any]] = []
@@ -151,7 +159,8 @@ def wait_for_voter(node: int, health: str, timeout: float) -> None:
         if rows and (rows[0]["role"] == "voter" or not rows[0]["promoting"]):
             click.echo(f"node {node} {'votes' if rows[0]['role'] == 'voter' else 'is a learner'}")
             return
-        time.sleep(AGAIN_S)
+        time.sleep(RETRY_S)
     raise errors.OutcomeUnknownError(
-        f"node {node} has not caught up within {timeout:g} s: the change is made, and it becomes a "
-        "voter when it has; do not repeat this, see `dengine member list` and the node's log")
+        f"node {node} has not caught up within {timeout:g} s; the change was accepted and the node "
+        "will be promoted when it catches up, so do not retry; check `dengine member list` and the "
+        "node's log")

@@ -1,6 +1,6 @@
-"""What becomes of a command whose words nobody can read: a full disk, a pipe that was closed.
+"""Console output, and handling of output errors such as a full disk or a closed pipe.
 
-Decides its exit status, which still has to be true: not that of an outcome that it did not have.
+A command whose output fails must not exit with a status that suggests its operation failed.
 """
 from __future__ import annotations
 
@@ -18,45 +18,47 @@ if TYPE_CHECKING:
     from rich.console import Console
 
 PIPE_COLUMNS = 1_000_000
-LOST = 5  # the exit status where the command did its work and could not say so
-# What a write to a file or pipe fails with. Where a command opens a file, the error has its name.
+LOST = 5  # exit status: the command succeeded, but its output could not be written
+# Errors from writing to a file or pipe. They have no filename, unlike errors from opening a file.
 FAILED = (errno.EPIPE, errno.ENOSPC, errno.EIO, errno.EDQUOT, errno.EFBIG, errno.EBADF)
 
 
 def standard_output() -> BinaryIO:
-    """For bytes. Raises OSError where it was closed at the start: else all would seem well."""
+    """Return binary stdout. Raise OSError if it was closed at startup, as writes would vanish."""
     if "stdout" in stdio.closed:
         raise OSError(errno.EBADF, "standard output is closed")
     return sys.stdout.buffer
 
 
 def console(*, wide: bool = False) -> Console:
-    """Returns a console that prints text as it is: `[prod]` is no style, and `:id:` no emoji.
-    `wide`: a row stays one line, however long, where a program reads it."""
-    from rich.console import Console  # a node draws no tables
+    """Return a console that prints text literally, without rich's markup or emoji codes.
 
-    made = Console(markup=False, emoji=False)
-    if wide and not made.is_terminal:
-        made.width = PIPE_COLUMNS
-    return made
+    With `wide`, table rows are not wrapped unless the output is a terminal.
+    """
+    from rich.console import Console  # lazy, so that `serve` does not load rich
+
+    result = Console(markup=False, emoji=False)
+    if wide and not result.is_terminal:
+        result.width = PIPE_COLUMNS
+    return result
 
 
-def complain(text: str) -> None:
-    """One line on stderr. If that is lost too, the exit status says enough."""
+def print_error(text: str) -> None:
+    """Print one line on stderr, ignoring write errors."""
     with suppress(OSError):
         click.echo(f"dengine: {text}", err=True)
 
 
 def status_of(error: OSError) -> int:
-    """Of a command that ended with it; says so, unless the reader of a pipe has had enough."""
+    """Report an OSError, unless it is a broken pipe, and return the exit status for it."""
     if error.filename is not None or error.errno not in FAILED:
         where = f"{os.fsdecode(error.filename)}: " if error.filename is not None else ""
-        complain(f"{where}{error.strerror or error}; check path and permissions")
+        print_error(f"{where}{error.strerror or error}; check the path and its permissions")
         return 1
-    with suppress(OSError, ValueError, AttributeError):  # else Python tries again at its end
+    with suppress(OSError, ValueError, AttributeError):  # or Python flushes again at exit
         devnull = os.open(os.devnull, os.O_WRONLY)
         os.dup2(devnull, sys.stdout.fileno())
         os.close(devnull)
     if error.errno != errno.EPIPE:
-        complain(f"the output could not be written: {error.strerror}; what was to be done is done")
+        print_error(f"the command succeeded, but its output could not be written: {error.strerror}")
     return LOST

@@ -1,4 +1,4 @@
-"""How far a long reading is: a bar on stderr, on a terminal only, and only after a second."""
+"""A progress bar on stderr, shown only on a terminal and only after one second."""
 from __future__ import annotations
 
 import time
@@ -11,7 +11,7 @@ AFTER_S = 1.0
 
 
 class Bar:
-    """Called with the bytes that were read. `total` bytes; `hidden` never shows it."""
+    """Tracks progress toward `total` bytes. Call it with the size of each chunk processed."""
 
     def __init__(self, what: str, total: int, *, hidden: bool = False) -> None:
         self.console = Console(stderr=True)

@@ -1,8 +1,8 @@
-"""`dengine rejoin`: a node of a cluster that lost its vote gets a hard state again.
+"""`dengine rejoin`: rebuilds the Raft hard state (term and vote) of a node that lost it.
 
-Whoever it voted for had saved that term before it asked for votes. So in the highest term that any
-other voter has saved, or a later one, this node may say nothing twice: it goes on in that term, as
-if it had voted for itself, and in doubt about its log.
+Any candidate that the node voted for saved its term before requesting votes. The node therefore
+cannot have voted in a term above the highest one saved by another voter. It resumes in that term
+as if it had voted for itself, so it cannot vote twice, and starts in the recovering state.
 """
 import json
 import os
@@ -11,14 +11,14 @@ import click
 
 from dengine import config as configuration
 from dengine import errors
-from dengine._core.node.restore import rejoin as make_meta
+from dengine._core.node.restore import rejoin as write_meta
 from dengine._fsck.findings import Severity
 from dengine._fsck.scan import bytes_in, examine, holder
 from dengine._fsck.verify import Examination
 from dengine._node.datadir import Setup, setup_of
-from dengine.cli.admin import opened, url_of
+from dengine.cli.admin import open_response, url_of
 from dengine.cli.directory import writable
-from dengine.cli.folder import mistaken
+from dengine.cli.folder import diagnose_path
 from dengine.cli.progress import Bar
 
 HEALTH_S = 5.0
@@ -26,67 +26,66 @@ HEALTH_S = 5.0
 
 @click.command()
 @click.argument("directory", metavar="DIR", type=click.Path(exists=True, file_okay=False))
-@click.option("--config-path", required=True, metavar="FILE", help="Of this node.")
+@click.option("--config-path", required=True, metavar="FILE",
+              help="Configuration file of this node.")
 @click.option("--health", required=True, metavar="URL,URL",
-              help="The health ports of all other nodes; each must answer.")
+              help="Health endpoints of all other nodes. Every one must respond.")
 def rejoin(directory: str, config_path: str, health: str) -> None:
-    """Give the node in DIR its hard state again, where `meta` is lost, damaged or too old.
+    """Rebuild a node's lost term and vote from its peers.
 
-    The node must be stopped, all others must run: they say which terms there were. Log and
-    snapshots stay. It starts recovering: its vote helps nobody until it has caught up.
+    Use this if the `meta` file in DIR is missing, damaged or stale. The node must be stopped and
+    all other nodes must be running. The log and snapshots are kept. The node restarts as
+    recovering: its vote does not count toward a quorum until it has caught up.
     """
-    if why := mistaken(directory):
-        raise errors.StorageError(f"{directory} {why}; nothing was changed")
+    if why := diagnose_path(directory):
+        raise errors.StorageError(f"{directory} {why}")
     if running := holder(directory):
-        raise errors.LockedError(f"{directory} is open in process {running}: nothing was changed; "
-                                 "stop it first")
+        raise errors.LockedError(f"{directory} is open in process {running}; stop it first")
     setup = setup_of(configuration.load(config_path, {"cluster.db_root_dir": directory}))
     with Bar("check", bytes_in(directory)) as bar:
         found = examine(directory, bar)
     if found.meta is not None and found.term <= found.meta["term"]:
-        click.echo(f"{directory} has its hard state: a start needs nothing else")
+        click.echo(f"{directory} has a valid hard state; just start the node")
         return
     if any(f.file == "meta" and f.severity == Severity.UNREADABLE for f in found.findings):
-        raise errors.FormatError(f"{directory}/meta cannot be read, or is of a newer format: "
-                                 "nothing was changed; `dengine check` says which")
+        raise errors.FormatError(f"{directory}/meta is unreadable or has a newer format; run "
+                                 "`dengine check` for details")
     identify(directory, found, setup)
-    said = [heard(url, setup) for url in health.split(",") if url.strip()]
-    terms = {node: term for node, term, *_ in said}
-    voters = set.union(*(voters for *_, voters in said)) - {setup.node}
+    info = [query_peer(url, setup) for url in health.split(",") if url.strip()]
+    terms = {node: term for node, term, *_ in info}
+    voters = set.union(*(voters for *_, voters in info)) - {setup.node}
     if not voters <= set(terms):
         raise errors.UnavailableError(
-            f"nodes {sorted(terms)} answered, the other voters of this cluster are "
-            f"{sorted(voters)}: nothing was changed; name the health ports of all of them")
+            f"only nodes {sorted(terms)} responded, but the other voters are {sorted(voters)}; "
+            "pass the health ports of all of them")
     term = max([found.term, *terms.values()])
     with writable(directory) as lock:
-        make_meta(os.fsencode(lock.path), setup, term, max(start for _, _, start, _ in said))
-    click.echo(f"node {setup.node} is in term {term} again; start it: it recovers what it may have "
-               "forgotten from the leader")
+        write_meta(os.fsencode(lock.path), setup, term, max(start for _, _, start, _ in info))
+    click.echo(f"node {setup.node} is restored to term {term}; start it, and it recovers any "
+               "missing entries from the leader")
 
 
 def identify(directory: str, found: Examination, setup: Setup) -> None:
-    """The log says whose it is; the setup takes over the ids of the directory."""
+    """Copy the cluster ID and incarnation from the log into `setup`."""
     if not found.incarnation:
         raise errors.CorruptionError(
-            f"{directory} holds no log that says whose it is: nothing was changed; the cluster has "
-            "to go on without this node")
+            f"{directory} has no log that identifies its node, so it cannot rejoin; remove or "
+            "replace it with `dengine member`")
     setup.incarnation = found.incarnation
     setup.cluster = found.cluster
 
 
-def heard(url: str, setup: Setup) -> tuple[int, int, int, set[int]]:
-    """A node, the newest term that it has saved, the newest start of this one it knows of, and who
-    votes."""
-    with opened(f"{url_of(url)}/admin/status", HEALTH_S) as answer:
-        said = json.load(answer)
-    if said.get("cluster_id") != f"{setup.cluster:016x}":
-        raise errors.FormatError(f"{url} is of cluster {said.get('cluster_id')}, not of "
-                                 f"{setup.cluster:016x}: nothing was changed; name the nodes of "
-                                 "this cluster")
-    if not said["formed"]:                      # with an empty directory: it forgot its terms
+def query_peer(url: str, setup: Setup) -> tuple[int, int, int, set[int]]:
+    """Return a peer's ID, its term, the latest start of our node known to it, and the voters."""
+    with open_response(f"{url_of(url)}/admin/status", HEALTH_S) as response:
+        info = json.load(response)
+    if info.get("cluster_id") != f"{setup.cluster:016x}":
+        raise errors.FormatError(f"{url} belongs to cluster {info.get('cluster_id')}, not "
+                                 f"{setup.cluster:016x}; specify the nodes of this cluster")
+    if not info["formed"]:  # its directory is empty, so it has lost its term too
         raise errors.UnavailableError(
-            f"node {said['node_id']} at {url} has no log, so it cannot say which terms there were: "
-            "nothing was changed; put its directory back first")
-    start = said["starts"].get(str(setup.node), 0)
-    voters = {row["id"] for row in said["members"] if row["role"] != "learner"}
-    return int(said["node_id"]), int(said["term"]), int(start), voters
+            f"node {info['node_id']} at {url} has no log, so its term is unknown; restore its data "
+            "directory first")
+    start = info["starts"].get(str(setup.node), 0)
+    voters = {row["id"] for row in info["members"] if row["role"] != "learner"}
+    return int(info["node_id"]), int(info["term"]), int(start), voters

@@ -1,7 +1,7 @@
-"""`dengine repair`: a node alone goes on with what is left of a damaged directory.
+"""`dengine repair`: makes the damaged directory of a single-node cluster usable again.
 
-What is left, recovery decides, as in a cluster: what comes before the damage. Nobody else has the
-rest, so here it says what that costs, and asks.
+As in a multi-node cluster, recovery keeps the entries before the damage. No peer has the rest, so
+the command reports what will be lost and asks for confirmation.
 """
 import dataclasses
 import itertools
@@ -20,7 +20,7 @@ from dengine._fsck.scan import bytes_in, examine, holder
 from dengine._fsck.verify import Examination
 from dengine._node.datadir import Setup, setup_of
 from dengine._system.paths import typed
-from dengine.cli.backup import synced
+from dengine.cli.backup import fsync_file
 from dengine.cli.check import line
 from dengine.cli.directory import writable
 from dengine.cli.progress import Bar
@@ -28,42 +28,43 @@ from dengine.cli.progress import Bar
 
 @click.command()
 @click.argument("directory", metavar="DIR", type=click.Path())
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--yes", is_flag=True, help="Do not prompt for confirmation.")
 def repair(directory: str, yes: bool) -> None:
-    """Let a node alone go on with what is left of its damaged data directory DIR.
+    """Repair the data directory of a single-node cluster.
 
-    It says first what would be lost, and asks. What does not count any more is kept beside, its
-    name ends in .corrupt. A lost `meta` is made again from log and snapshots. The revision jumps by
-    1,000,000,000 at the next start. A node of a cluster needs no repair: the others have what it
-    lost.
+    Reports which entries in DIR would be lost, and asks for confirmation. Discarded files are kept
+    with the suffix .corrupt. A lost `meta` file is rebuilt from the log and snapshots. The revision
+    jumps by 1,000,000,000 at the next start.
+
+    Nodes of a multi-node cluster do not need this, because they recover lost entries from their
+    peers.
     """
     directory = typed(directory, "data directory")
     if running := holder(directory):
-        raise errors.LockedError(f"{directory} is open in process {running}: nothing was changed; "
-                                 "stop it first")
+        raise errors.LockedError(f"{directory} is open in process {running}; stop it first")
     with Bar("check", bytes_in(directory)) as bar:
         found = examine(directory, bar)
     for finding in found.ordered():
         if finding.severity:
             click.echo(line(finding))
     if found.verdict == Severity.UNREADABLE:
-        raise errors.StorageError(f"{directory} cannot be read: nothing was changed; see above")
+        raise errors.StorageError(f"{directory} cannot be read; see the findings above")
     if found.verdict < Severity.CORRUPT:
-        click.echo(f"{directory} needs no repair: a start opens it")
+        click.echo(f"{directory} needs no repair; the node can start")
         return
     with writable(directory) as opened:
         setup = setup_of(configuration.single(directory), from_directory=True)
         setup.repair = True
         left = opened.left(setup) if found.meta else identify(directory, found, setup)
-        click.echo(cost(found, left))
+        click.echo(describe_loss(found, left))
         if not yes:
-            click.confirm("Go on without them?" if found.meta else "Make it?", abort=True)
-        keep_beside(found, left)
+            click.confirm("Continue without them?" if found.meta else "Rebuild it?", abort=True)
+        back_up_segments(found, left)
         if found.meta is None:
             restore.rejoin(os.fsencode(opened.path), setup, newest_term(found), 0)
         control.close(opened.open_turn(setup))
-    click.echo(f"{directory} is repaired: open it as ever; `dengine check {directory}` says what "
-               "is there")
+    click.echo(f"{directory} is repaired and can be opened; run `dengine check {directory}` to see "
+               "its contents")
 
 
 def newest_term(found: Examination) -> int:
@@ -71,24 +72,26 @@ def newest_term(found: Examination) -> int:
 
 
 def identify(directory: str, found: Examination, setup: Setup) -> int:
-    """Without a `meta` that can be read: a node alone asks nobody for votes, so log and snapshots
-    say all that it needs. The last entry; the setup takes over the ids. Nothing is changed."""
+    """Fill in the IDs of `setup` without `meta`, and return the last index. Modifies no file.
+
+    A single-node cluster exchanges no votes, so the log and snapshots contain all it needs.
+    """
     setup.incarnation, setup.cluster = found.incarnation, found.cluster
-    said = read_without_meta(directory, found, setup) if found.incarnation else {"voters": []}
-    if found.mark.get("shared") or len(said["voters"]) > 1:
+    info = read_without_meta(directory, found, setup) if found.incarnation else {"voters": []}
+    if found.mark.get("shared") or len(info["voters"]) > 1:
         raise errors.CorruptionError(
-            f"{directory} holds no `meta` that can be read, and is of a node of a cluster: nothing "
-            "was changed; let `dengine rejoin` ask the other nodes")
-    if not said["voters"]:
+            f"{directory} has no readable `meta` file and belongs to a multi-node cluster; use "
+            "`dengine rejoin`")
+    if not info["voters"]:
         raise errors.CorruptionError(
-            f"{directory} holds no `meta` that can be read, and nothing else says whose it is: "
-            "nothing was changed; restore a backup into a new directory")
-    setup.node, = said["voters"]
-    return int(said["last"])
+            f"{directory} has no readable `meta` file, and no other file identifies its node; "
+            "restore a backup into a new directory")
+    setup.node, = info["voters"]
+    return int(info["last"])
 
 
 def read_without_meta(directory: str, found: Examination, setup: Setup) -> dict[str, Any]:
-    """What log and snapshots hold, read beside a `meta` that is made for that."""
+    """Summarize the log and snapshots, using a temporary `meta` in a scratch directory."""
     with tempfile.TemporaryDirectory() as scratch:
         for name in ("log", "snapshot"):
             os.symlink(os.path.join(os.path.abspath(directory), name), os.path.join(scratch, name))
@@ -99,40 +102,39 @@ def read_without_meta(directory: str, found: Examination, setup: Setup) -> dict[
                              dataclasses.replace(setup, from_directory=False))
 
 
-def keep_beside(found: Examination, left: int) -> None:
-    """Copies of the segments that hold more than entry `left`: a start removes or ends them."""
+def back_up_segments(found: Examination, left: int) -> None:
+    """Back up the segments that extend past entry `left`, before startup truncates them."""
     copies: list[str] = []
     try:
         for s in found.segments:
             if s.state not in ("prepared", "blank") and (
                     s.fault or s.why != END or max(s.first, s.last) > left):
                 file = os.path.join(os.fsdecode(found.path), s.name)
-                make_way(file + ".corrupt")
+                rotate_copy(file + ".corrupt")
                 copies.append(file + ".corrupt")
-                synced(shutil.copy(file, copies[-1]))
+                fsync_file(shutil.copy(file, copies[-1]))
     except OSError as error:
         for copy in copies:
             os.unlink(copy)
-        raise errors.StorageError(f"a copy of {s.name} could not be written: {error.strerror}; "
-                                  "nothing was changed; make room for what is kept beside"
-                                  ) from None
+        raise errors.StorageError(f"cannot write a copy of {s.name}: {error.strerror}; nothing was "
+                                  "changed; free some space for the .corrupt files") from None
 
 
-def make_way(copy: str) -> None:
-    """What an earlier repair kept there stays, as NAME.1.corrupt or the next that is free."""
+def rotate_copy(copy: str) -> None:
+    """Rename a copy left by an earlier repair to the first unused NAME.N.corrupt."""
     names = (f"{copy.removesuffix('.corrupt')}.{n}.corrupt" for n in itertools.count(1))
     if os.path.lexists(copy):
         os.rename(copy, next(name for name in names if not os.path.lexists(name)))
 
 
-def cost(found: Examination, left: int) -> str:
-    """In plain words: how much was here once, and how much is left."""
+def describe_loss(found: Examination, left: int) -> str:
+    """Describe which entries remain and which are lost."""
     known = found.meta["known"] if found.meta else 0
-    was = max(found.mark["index"], known, found.newest, left)
-    if was == left and found.meta is None:
-        return (f"All entries up to {left} are left; the file `meta` is not, and can be made again "
+    previous = max(found.mark["index"], known, found.newest, left)
+    if previous == left and found.meta is None:
+        return (f"All entries up to {left} are intact. The `meta` file is lost, but can be rebuilt "
                 "from them.")
-    if was == left:
-        return f"All entries up to {left} are left, the node's vote is not."
-    return (f"Entries up to {left} are left. Entries {left + 1} to {was} were on this disk and are "
-            "lost, whatever was acknowledged of them, and any after them.")
+    if previous == left:
+        return f"All entries up to {left} are intact, but the node's vote is lost."
+    return (f"Entries up to {left} are intact. Entries {left + 1} to {previous}, and any later "
+            "ones, are lost, even if they were acknowledged.")

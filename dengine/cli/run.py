@@ -1,7 +1,7 @@
-"""`dengine run --lead`: a command that runs in one process of many.
+"""`dengine run --lead`: runs a command in only one of several processes, by leader election.
 
-Decides when the command is started, and what becomes of its end. Who has the lead, the lock
-decides; when the command has to be dead, and that it is, its keeper (keeper.py).
+A lock elects the leader. A watchdog process (watchdog.py) kills the command before the lock's lease
+can expire.
 """
 from __future__ import annotations
 
@@ -22,142 +22,147 @@ from dengine._recipes.leases import HELD, LONGEST_S, SHORTEST_S
 from dengine._recipes.locks import Lock
 from dengine.cli import watchdog
 from dengine.cli.arguments import Seconds, bytes_of
-from dengine.cli.kv import connecting
-from dengine.cli.output import complain
+from dengine.cli.kv import client_options
+from dengine.cli.output import print_error
 from dengine.client import Client
 from dengine.errors import LeaseLostError
 
-# Of the TTL after the last renewal was sent: then the command is dead. Somebody else may lead after
-# 0.9 of it, if the clock of a leader runs faster by a tenth.
-DEAD = 0.85
-GRACE, GRACE_MOST_S = 0.15, 10.0  # of the TTL, for the command to end by itself
-LOOKS = 20  # in a TTL, whether the lock was renewed
-NOT_FOUND, NOT_EXECUTABLE = 127, 126  # as a shell has it
+# The command must be dead at this fraction of the TTL after the last renewal was sent. Another
+# process may take over at 0.9, if the Raft leader's clock runs 10% fast.
+KILL_AT = 0.85
+GRACE, MAX_GRACE_S = 0.15, 10.0  # time from SIGTERM to SIGKILL, as a fraction of the TTL
+POLLS_PER_TTL = 20  # how often to check whether the lock was renewed
+NOT_FOUND, NOT_EXECUTABLE = 127, 126  # the shell's exit statuses
 
 
 @click.command(context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False})
 @click.option("--lead", "name", required=True, metavar="NAME",
-              help="The lead that the command needs; one process has it at a time.")
+              help="Name of the election. Only one process holds it at a time.")
 @click.option("--ttl", default=10.0, show_default=True, metavar="SECONDS",
               type=Seconds(SHORTEST_S, LONGEST_S),
-              help="So long after this process or its machine has died, another one takes over.")
-@connecting("For each request to the nodes.")
+              help="Lease TTL: how soon another process takes over if this one dies.")
+@client_options("Timeout for each request.")
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 def run(name: str, ttl: float, endpoint: str, timeout: float, command: tuple[str, ...]) -> None:
-    """Run COMMAND while this process has the lead NAME: `dengine run --lead cron -- ./job --all`.
+    """Run a command while holding leadership.
 
-    Waits for the lead. If it is lost COMMAND gets SIGTERM, and SIGKILL before another process can
-    lead; then this one asks for the lead again. Ends when COMMAND ends, with its exit status.
-    COMMAND finds the name of the lock in DENGINE_LOCK and its token in DENGINE_TOKEN.
+    Waits to win the election NAME, runs COMMAND, and exits with its exit status. If leadership is
+    lost, COMMAND receives SIGTERM, then SIGKILL before another process can take over, and this
+    process rejoins the election. COMMAND finds the lock name in DENGINE_LOCK and the fencing token
+    in DENGINE_TOKEN.
+
+    Example: `dengine run --lead cron -- ./job --all`
     """
     context = click.get_current_context()
     if shutil.which(command[0]) is None:
-        there = os.path.exists(command[0])
-        complain(f"{command[0]}: {'it cannot be executed' if there else 'no such command'}; "
-                 "nothing was started")
-        context.exit(NOT_EXECUTABLE if there else NOT_FOUND)
+        exists = os.path.exists(command[0])
+        print_error(f"{command[0]}: {'not executable' if exists else 'command not found'}")
+        context.exit(NOT_EXECUTABLE if exists else NOT_FOUND)
     watchdog.adopt()
-    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))  # and give up the place
+    # Exit through an exception, so that our place in the election queue is released.
+    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     with Client(endpoint, timeout) as client:
         while True:
             status = None
-            asked = client.lock(bytes_of(name), ttl=ttl)
-            asked.patient = True
-            complain(f"waiting for the lead {name!r}")
-            with suppress(LeaseLostError), asked as lock:
-                complain(f"has the lead {name!r}, token {lock.token}")
-                status = Kept(lock, ttl, command).run()
+            candidate = client.lock(bytes_of(name), ttl=ttl)
+            candidate.patient = True
+            print_error(f"waiting for leadership of {name!r}")
+            with suppress(LeaseLostError), candidate as lock:
+                print_error(f"acquired leadership of {name!r}, token {lock.token}")
+                status = Supervisor(lock, ttl, command).run()
             if status is not None:
                 context.exit(status)
-            complain(f"the lead {name!r} was lost, and {command[0]} ended")
+            print_error(f"lost leadership of {name!r} and stopped {command[0]}")
 
 
-class Kept:
-    """A command with its keeper."""
+class Supervisor:
+    """Runs a command under a watchdog, and keeps the watchdog's deadline up to date."""
 
     def __init__(self, lock: Lock, ttl: float, command: tuple[str, ...]) -> None:
         self.lock, self.ttl, self.command = lock, ttl, command
-        self.channel, self.theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        self.told = 0.0
-        self.stopped_by = 0  # the signal that has asked this process to end
+        self.channel, self.child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        self.sent_deadline = 0.0
+        self.stopped_by = 0  # the signal that asked this process to exit
 
     def run(self) -> int | None:
-        """Its exit status; None: the lead was over before."""
-        with self.passing_signals():
+        """Return the command's exit status, or None if leadership was lost first."""
+        with self.forwarding_signals():
             process = self.start()
             try:
                 while not self.has_ended():
-                    self.tell_time()
-                said = self.last_word()
+                    self.update_deadline()
+                report = self.read_report()
             finally:
-                self.channel.close()  # then the keeper ends it all
+                self.channel.close()  # makes the watchdog kill all remaining processes
                 process.wait()
-        if not said:
+        if not report:
             watchdog.kill_all()
-            complain(f"{self.command[0]} was killed, because its keeper was, process {process.pid}")
+            print_error(f"killed {self.command[0]} because its watchdog (pid {process.pid}) died")
             return 128 + signal.SIGKILL
-        how, status = watchdog.ENDED.unpack(said)
+        how, status = watchdog.ENDED.unpack(report)
         if how == watchdog.NOT_STARTED:
-            complain(f"{self.command[0]}: {os.strerror(status)}; nothing was started")
+            print_error(f"cannot start {self.command[0]}: {os.strerror(status)}")
             return NOT_EXECUTABLE
-        if how == watchdog.LATE:
+        if how == watchdog.EXPIRED:
             return 128 + self.stopped_by if self.stopped_by else None
         return int(128 - status if status < 0 else status)
 
     def start(self) -> subprocess.Popen[bytes]:
         name, token = self.lock.fence
-        self.told = self.until()
-        before = signal.pthread_sigmask(signal.SIG_BLOCK, watchdog.PASSED)  # until it is ready
+        self.sent_deadline = self.deadline()
+        # The watchdog inherits this mask and unblocks the signals once its handlers are installed.
+        before = signal.pthread_sigmask(signal.SIG_BLOCK, watchdog.FORWARDED)
         try:
-            with self.theirs:
-                self.theirs.set_inheritable(True)
+            with self.child_end:
+                self.child_end.set_inheritable(True)
                 return subprocess.Popen(
-                    [sys.executable, "-I", "-S", watchdog.__file__, str(self.theirs.fileno()),
-                     str(self.told), str(min(GRACE * self.ttl, GRACE_MOST_S)), *self.command],
+                    [sys.executable, "-I", "-S", watchdog.__file__, str(self.child_end.fileno()),
+                     str(self.sent_deadline), str(min(GRACE * self.ttl, MAX_GRACE_S)),
+                     *self.command],
                     env={**os.environ, "DENGINE_LOCK": os.fsdecode(name),
                          "DENGINE_TOKEN": str(token)}, close_fds=False)
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
-    def until(self) -> float:
-        """When the command has to be dead."""
+    def deadline(self) -> float:
+        """Return the time by which the command must be dead."""
         renewed = self.lock.renewed
         if self.lock.lost and watchdog.now() < renewed + HELD * self.ttl:
-            return 0.0  # somebody has ended the lease: another one may lead already
-        return renewed + DEAD * self.ttl
+            return 0.0  # the lease was revoked, so there may already be another leader
+        return renewed + KILL_AT * self.ttl
 
     def has_ended(self) -> bool:
         poll = select.poll()
         poll.register(self.channel, select.POLLIN)
-        return bool(poll.poll(1000 * min(self.ttl / LOOKS, 1.0)))
+        return bool(poll.poll(1000 * min(self.ttl / POLLS_PER_TTL, 1.0)))
 
-    def last_word(self) -> bytes:
+    def read_report(self) -> bytes:
         try:
             return self.channel.recv(watchdog.ENDED.size)
-        except ConnectionResetError:  # told once, if it ended without reading all that it was told
+        except ConnectionResetError:  # raised once if the watchdog exited with unread messages
             return self.channel.recv(watchdog.ENDED.size)
 
-    def tell_time(self) -> None:
-        """The keeper counts for itself, should this process stand still."""
-        until = self.until()
-        if until != self.told:
-            self.told = until
-            self.tell(watchdog.UNTIL.pack(0, until))
+    def update_deadline(self) -> None:
+        """Send the deadline if it changed. The watchdog enforces it even if we are paused."""
+        deadline = self.deadline()
+        if deadline != self.sent_deadline:
+            self.sent_deadline = deadline
+            self.send(watchdog.UNTIL.pack(0, deadline))
 
-    def tell(self, what: bytes) -> None:
-        with suppress(OSError):  # it has ended
-            self.channel.send(what)
+    def send(self, message: bytes) -> None:
+        with suppress(OSError):  # the watchdog has exited
+            self.channel.send(message)
 
     @contextmanager
-    def passing_signals(self) -> Iterator[None]:
-        """What this process is told, the command is told; unless a terminal has told it already."""
-        def tell(number: int, _: FrameType | None) -> None:
+    def forwarding_signals(self) -> Iterator[None]:
+        """Forward signals to the command, except those that the terminal already sent to it."""
+        def forward(number: int, _: FrameType | None) -> None:
             if number in (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT):
                 self.stopped_by = number
             if number not in (signal.SIGINT, signal.SIGQUIT) or not in_foreground():
-                self.tell(watchdog.SIGNAL.pack(1, number))
+                self.send(watchdog.SIGNAL.pack(1, number))
 
-        before = {number: signal.signal(number, tell) for number in watchdog.PASSED
+        before = {number: signal.signal(number, forward) for number in watchdog.FORWARDED
                   if signal.getsignal(number) is not signal.SIG_IGN}
         try:
             yield
@@ -167,7 +172,7 @@ class Kept:
 
 
 def in_foreground() -> bool:
-    """Does Ctrl-C reach all processes of this group?"""
+    """Return whether this process group is in the terminal's foreground and receives Ctrl-C."""
     try:
         terminal = os.open("/dev/tty", os.O_RDONLY | os.O_NOCTTY)
     except OSError:

@@ -1,7 +1,4 @@
-"""`dengine serve`: one node with its HTTP API, until SIGINT or SIGTERM.
-
-Decides the configuration and that its ports are free. All else is `dengine.server`.
-"""
+"""`dengine serve`: loads the configuration, checks the ports and runs `dengine._server.service`."""
 
 import os
 import re
@@ -16,8 +13,8 @@ from dengine._system import logs
 from dengine.errors import ConfigError
 
 
-def number_of(ctx: click.Context, param: click.Parameter, value: str | None) -> int | None:
-    """Of --node-id. By `hostname`, containers that share one file differ in their names alone."""
+def parse_node_id(ctx: click.Context, param: click.Parameter, value: str | None) -> int | None:
+    """Parse --node-id. The value `hostname` lets containers share one configuration file."""
     if value != "hostname":
         number: int | None = None if value is None else click.INT(value, param, ctx)
         return number
@@ -25,40 +22,42 @@ def number_of(ctx: click.Context, param: click.Parameter, value: str | None) -> 
     found = re.search("[0-9]+$", host.partition(".")[0])
     if found and int(found[0]):
         return int(found[0])
-    why = "ends in 0, and ids begin at 1" if found else "does not end in a number"
+    why = "ends in 0, but node IDs start at 1" if found else "does not end in a number"
     raise ConfigError(
-        f"--node-id = hostname: the name of this machine, {host}, {why}: nothing was started; name "
-        "it node-1, node-2 and so on (a StatefulSet of Kubernetes does with ordinals.start = 1, "
-        "since version 1.27), or give the number")
+        f"--node-id = hostname: the host name {host} {why}; use names such as node-1 and node-2 "
+        "(in a StatefulSet, set ordinals.start = 1, available since Kubernetes 1.27), or pass a "
+        "number")
 
 
 node_id_option = click.option(
-    "--node-id", callback=number_of, metavar="NUMBER|hostname",
-    help="This node; `hostname`: the number at the end of this machine's name.")
+    "--node-id", callback=parse_node_id, metavar="NUMBER|hostname",
+    help="ID of this node, or `hostname` to use the number at the end of the host name.")
 
 
 @click.command()
 @click.argument("file", required=False)
-@click.option("--config-path", metavar="FILE", help="The same as FILE.")
+@click.option("--config-path", metavar="FILE",
+              help="Configuration file, as an alternative to the FILE argument.")
 @node_id_option
-@click.option("--host", help="Where the HTTP and health ports bind.")
-@click.option("--port", type=int, help="HTTP port.")
-@click.option("--health-port", type=int, help="Port of health checks and metrics.")
-@click.option("--listen-address", metavar="HOST:PORT", help="Where the Raft listener binds.")
-@click.option("--db-root-dir", metavar="DIRECTORY", help="Where the data lies.")
+@click.option("--host", help="Address to bind the HTTP and health ports to.")
+@click.option("--port", type=int, help="HTTP port for client requests.")
+@click.option("--health-port", type=int, help="Port for health checks, metrics and admin requests.")
+@click.option("--listen-address", metavar="HOST:PORT", help="Address to listen on for peers.")
+@click.option("--db-root-dir", metavar="DIRECTORY", help="Path of the data directory.")
 @click.option("--log-level", envvar=logs.VARIABLE, metavar="|".join(logs.LEVELS),
-              show_envvar=True)
+              show_envvar=True, help="Log level.")
 def serve(file: str | None, config_path: str | None, node_id: int | None, host: str | None,
           port: int | None, health_port: int | None, listen_address: str | None,
           db_root_dir: str | None, log_level: str | None) -> None:
-    """Run one node, by its configuration FILE (.toml may be left out).
+    """Run a node until SIGINT or SIGTERM.
 
-    Flags win over the environment (DENGINE__SECTION__KEY), which wins over FILE.
+    FILE is the configuration file; the .toml suffix is optional. Options override environment
+    variables (DENGINE__SECTION__KEY), which override FILE.
     """
     files = [each for each in (file, config_path) if each is not None]
     if len(files) != 1:
-        raise click.UsageError("Name one FILE, with or without --config-path; `dengine init` "
-                               "writes it.")
+        raise click.UsageError("Specify exactly one FILE, as an argument or with --config-path; "
+                               "`dengine init` creates one.")
     level = logs.setup(log_level)
     settings = config.load(files[0], {
         "http.host": host, "http.port": port, "http.health_port": health_port,

@@ -1,7 +1,4 @@
-"""`dengine status`: what each node says of itself, in one table, once or redrawn as it changes.
-
-It decides what is worth a line; the nodes know the rest.
-"""
+"""`dengine status`: shows the status of each node in a table, once or continuously."""
 from __future__ import annotations
 
 import json
@@ -22,7 +19,7 @@ from rich.table import Table
 from rich.text import Text
 
 from dengine.cli import admin
-from dengine.cli.admin import why
+from dengine.cli.admin import failure_reason
 from dengine.cli.arguments import SECONDS, Seconds
 from dengine.cli.output import console
 from dengine.client._connection import RAFT
@@ -31,32 +28,33 @@ HEALTH = "http://127.0.0.1:10001,http://127.0.0.1:10002,http://127.0.0.1:10003"
 PORT = "health port"
 COLUMNS = ("node", "role", "term", "level", "commit", "lag", "health", PORT)
 WATCHED = ("node", "role", "term", "lease", "commit", "lag", "per s", "waits", "health")
-# The names of what the short headings show.
+# The field behind each abbreviated column heading.
 LONG = {"lease": "lease_ms", "per s": "entries/s", "waits": "waiting"}
-EVENTS = 10  # the newest of all nodes
+EVENTS = 10  # number of recent events shown, across all nodes
 
 
 @click.command()
 @click.option("--health", envvar="DENGINE_HEALTH", default=HEALTH, show_default=True,
-              show_envvar=True, metavar="URL[,URL...]", help="The nodes' health ports.")
+              show_envvar=True, metavar="URL[,URL...]", help="Health endpoints of the nodes.")
 @click.option("--timeout", default=2.0, show_default=True, metavar="SECONDS",
-              type=SECONDS)
-@click.option("--json", "as_json", is_flag=True, help="All that the nodes say, as JSON.")
-@click.option("--watch", is_flag=True, help="Redraw, with the newest events, until Ctrl-C.")
+              type=SECONDS, help="Time to wait for each node.")
+@click.option("--json", "as_json", is_flag=True, help="Print the full status of each node as JSON.")
+@click.option("--watch", is_flag=True, help="Refresh until interrupted, and show recent events.")
 @click.option("--interval", default=1.0, show_default=True, metavar="SECONDS",
-              type=Seconds(0.05), help="Of --watch.")
+              type=Seconds(0.05), help="Refresh interval for --watch.")
 def status(health: str, timeout: float, as_json: bool, watch: bool, interval: float) -> None:
-    """Show role, term, commit, lag and health of each node, and who does not reach whom.
+    """Show the status of each node.
 
-    Exit status 3 if no node answers. LAG: entries that some node committed and this one has not
-    yet applied. With --watch and --json: one line of JSON for each look.
+    Prints each node's role, term, commit index, lag and health, and any peers it cannot reach. Lag
+    is the number of committed entries that the node has not applied yet. With --watch and --json,
+    prints one line of JSON per refresh. Exits with status 3 if no node responds.
     """
     urls = [url.strip().rstrip("/") for url in health.split(",") if url.strip()]
     admin.refuse_password(health)
     if watch:
-        follow(looks(urls, timeout, interval), as_json)
+        follow(samples(urls, timeout, interval), as_json)
         return
-    nodes = look(urls, timeout)
+    nodes = sample(urls, timeout)
     if as_json:
         click.echo(json.dumps(nodes, indent=2))
     else:
@@ -64,36 +62,36 @@ def status(health: str, timeout: float, as_json: bool, watch: bool, interval: fl
     click.get_current_context().exit(0 if any("term" in n for n in nodes) else 3)
 
 
-def looks(urls: list[str], timeout: float, interval: float) -> Iterator[list[dict[str, Any]]]:
+def samples(urls: list[str], timeout: float, interval: float) -> Iterator[list[dict[str, Any]]]:
     while True:
-        yield look(urls, timeout)
+        yield sample(urls, timeout)
         time.sleep(interval)
 
 
-def follow(all_looks: Iterator[list[dict[str, Any]]], as_json: bool) -> None:
-    """Until they end, or Ctrl-C."""
-    past = Past()
+def follow(all_samples: Iterator[list[dict[str, Any]]], as_json: bool) -> None:
+    """Print or redraw each sample until the iterator ends or the user presses Ctrl-C."""
+    history = History()
     try:
         if as_json:
-            for nodes in all_looks:
+            for nodes in all_samples:
                 print(json.dumps(nodes), flush=True)
             return
         with Live(console=console(), auto_refresh=False, screen=sys.stdout.isatty()) as live:
-            for nodes in all_looks:
-                live.update(past.picture(nodes), refresh=True)
+            for nodes in all_samples:
+                live.update(history.render(nodes), refresh=True)
     except KeyboardInterrupt:
         pass
 
 
 @dataclass
-class Past:
-    """What earlier looks showed: for rates, and what happened between them."""
+class History:
+    """State kept between samples, to compute rates and to list recent events."""
 
     commits: dict[str, tuple[float, int]] = field(default_factory=dict)
     health: dict[str, str] = field(default_factory=dict)
-    events: dict[tuple[float, str], None] = field(default_factory=dict)     # in order of time
+    events: dict[tuple[float, str], None] = field(default_factory=dict)     # oldest first
 
-    def picture(self, nodes: list[dict[str, Any]]) -> Group:
+    def render(self, nodes: list[dict[str, Any]]) -> Group:
         now = time.time()
         for node in nodes:
             url, commit = node["url"], node.get("commit")
@@ -119,26 +117,26 @@ def name(node: dict[str, Any]) -> str:
 
 
 def table(nodes: list[dict[str, Any]], columns: tuple[str, ...]) -> Group:
-    """One row for each node, within 80 columns; below it, what keeps nodes from each other."""
-    drawn = Table(box=MINIMAL, show_edge=False, pad_edge=False)
+    """Return a table with one row per node that fits 80 columns, followed by any problems."""
+    grid = Table(box=MINIMAL, show_edge=False, pad_edge=False)
     for column in columns:
-        drawn.add_column(column, no_wrap=column != PORT, overflow="fold")
+        grid.add_column(column, no_wrap=column != PORT, overflow="fold")
     for node in nodes:
         where = node["url"].rpartition("//")[2]
         row = {**node, PORT: where, "health": node["health"].partition(":")[0],
-               "role": node.get("role", "-").removeprefix("pre")}  # which only tests the water
-        drawn.add_row(*(str(row.get(LONG.get(c, c), "-")) for c in columns))
-    lines = list(dict.fromkeys(line for node in nodes for line in troubles(node)))
+               "role": node.get("role", "-").removeprefix("pre")}  # precandidate -> candidate
+        grid.add_row(*(str(row.get(LONG.get(c, c), "-")) for c in columns))
+    lines = list(dict.fromkeys(line for node in nodes for line in problems(node)))
     lines += advice(nodes)
-    return Group(drawn, Text("\n".join(["", *lines]))) if lines else Group(drawn)
+    return Group(grid, Text("\n".join(["", *lines]))) if lines else Group(grid)
 
 
-def troubles(node: dict[str, Any]) -> Iterator[str]:
-    """Why it is down, or does not reach others, a line for each."""
+def problems(node: dict[str, Any]) -> Iterator[str]:
+    """Yield one line for each problem that the node has or reports."""
     if ":" in node["health"]:
         yield f"{node['url']} is {node['health']}"
     if "denied" in node:
-        yield f"{name(node)} shows only its public state: {node['denied']}"
+        yield f"{name(node)} shows only its public status: {node['denied']}"
     for each in (node.get("tls") or {}).get("expiring", ()):
         left = each["in_s"]
         when = f"expires in {left / 86400:.1f} days" if left > 0 else "has expired"
@@ -147,42 +145,43 @@ def troubles(node: dict[str, Any]) -> Iterator[str]:
         yield (f"{name(node)} has not reached node {other['id']} at {other['address']} for "
                f"{other['for_s']:.0f} s: {other['why']}")
     for other in node.get("level_kept_by", ()):
-        if "version" in other["why"]:       # one that is down stands in the table
+        if "version" in other["why"]:       # a node that is down already shows in the table
             yield f"the cluster stays at level {node['level']}: node {other['id']} {other['why']}"
 
 
 def advice(nodes: list[dict[str, Any]]) -> Iterator[str]:
-    """What only all answers together show, and what to do about it."""
+    """Yield cluster-wide problems found by comparing the nodes' responses, with remedies."""
     up = [node for node in nodes if "term" in node]
     if not up:
-        yield ("no node answers: --health or $DENGINE_HEALTH names their health ports; an Engine "
-               "has one only with health_port=")
+        yield ("no node responded; pass their health ports with --health or $DENGINE_HEALTH (an "
+               "Engine has one only if health_port= is set)")
     if len({node.get("cluster_id") for node in up} - {None}) > 1:
-        yield "these nodes are not of one cluster: " + ", ".join(
-            f"{node['url']} is of {node.get('cluster_id')}" for node in up)
+        yield "these nodes belong to different clusters: " + ", ".join(
+            f"{node['url']} is in {node.get('cluster_id')}" for node in up)
     formed = [node for node in up if node.get("formed")]
     members = {each["id"]: each for node in formed for each in node.get("members", ())}
     for node in up:
         if node.get("formed") is not False:
             continue
         if not formed:
-            yield (f"{name(node)} is in no cluster yet: a new one begins when all nodes of "
-                   "initial_cluster run, and `dengine member` takes a node into one that exists")
+            yield (f"{name(node)} is not in a cluster yet; start all nodes of initial_cluster to "
+                   "form one, or use `dengine member` to join an existing one")
         elif members and node["node"] not in members:
-            yield f"{name(node)} waits for `dengine member add {node['node']} HOST:PORT --promote`"
+            yield (f"{name(node)} is waiting for `dengine member add {node['node']} HOST:PORT "
+                   "--promote`")
         else:
-            yield (f"{name(node)} has no data yet: if it lost its directory, start it with `role = "
-                   "4` in its own line of initial_cluster, and run `dengine member replace "
+            yield (f"{name(node)} has no data yet; if it lost its directory, start it with `role = "
+                   "4` in its own entry of initial_cluster and run `dengine member replace "
                    f"{node['node']}`")
     if len(up) == len(nodes) and (others := sorted(members.keys() - {n["node"] for n in up})):
-        yield (f"not asked: node {', '.join(map(str, others))}; --health or $DENGINE_HEALTH takes "
-               "the health ports of all, with commas between them")
+        yield (f"not queried: node {', '.join(map(str, others))}; list all health ports, separated "
+               "by commas, in --health or $DENGINE_HEALTH")
 
 
-def look(urls: list[str], timeout: float) -> list[dict[str, Any]]:
-    """What all nodes say now, with their lags."""
+def sample(urls: list[str], timeout: float) -> list[dict[str, Any]]:
+    """Query all nodes in parallel and compute each one's lag."""
     with ThreadPoolExecutor(max(1, len(urls))) as pool:
-        nodes = list(pool.map(lambda url: ask(url, timeout), urls))
+        nodes = list(pool.map(lambda url: query(url, timeout), urls))
     newest = max((n["commit"] for n in nodes if "commit" in n), default=0)
     for node in nodes:
         if "applied" in node:
@@ -190,18 +189,17 @@ def look(urls: list[str], timeout: float) -> list[dict[str, Any]]:
     return nodes
 
 
-def ask(url: str, timeout: float) -> dict[str, Any]:
-    """The node's own words, and `health`: ready, recovering, disk full, not ready, or why it is
-    down."""
+def query(url: str, timeout: float) -> dict[str, Any]:
+    """Return a node's status plus `health`: ready, recovering, disk full, not ready or down."""
     where = admin.url_of(url)
     try:
         try:
             node = read(f"{where}/admin/status", timeout)
-        except Refusal as refusal:              # one that says less
+        except HttpError as error:  # fall back to the public endpoint
             node = read(f"{where}/health", timeout)
-            if refusal.status in (401, 403):
-                node["denied"] = str(refusal)
-    except (OSError, ValueError, HTTPException, Refusal) as e:
+            if error.status in (401, 403):
+                node["denied"] = str(error)
+    except (OSError, ValueError, HTTPException, HttpError) as e:
         return {"url": url, "health": f"down: {why_down(e)}"}
     words = ("recovering", "disk_full", "ready")
     state = next((word for word in words if node.get(word)), "not ready")
@@ -210,16 +208,16 @@ def ask(url: str, timeout: float) -> dict[str, Any]:
 
 
 def why_down(error: Exception) -> str:
-    """Another port of a node that runs is easily named instead."""
+    """Explain why a node appears down, recognizing when the wrong port was given."""
     if RAFT.decode() in str(error):
-        return "this is the Raft port of a node; name its http.health_port"
-    if isinstance(error, Refusal) and error.status == 404:
-        return "it answers, but is no health port; name the http.health_port of a node"
-    return why(error)
+        return "this is a node's Raft port; use its http.health_port"
+    if isinstance(error, HttpError) and error.status == 404:
+        return "this is not a health port; use the node's http.health_port"
+    return failure_reason(error)
 
 
-class Refusal(Exception):
-    """An answer that is no success, in the words of the node if it is from one."""
+class HttpError(Exception):
+    """An HTTP error response. The message is the node's `detail` field, if there is one."""
 
     def __init__(self, error: urllib.error.HTTPError) -> None:
         try:
@@ -231,9 +229,9 @@ class Refusal(Exception):
 
 def read(url: str, timeout: float) -> dict[str, Any]:
     try:
-        with admin.ask(url, timeout) as answer:
-            said: dict[str, Any] = json.load(answer)
+        with admin.send(url, timeout) as response:
+            body: dict[str, Any] = json.load(response)
     except urllib.error.HTTPError as error:
         with error:
-            raise Refusal(error) from None
-    return said
+            raise HttpError(error) from None
+    return body

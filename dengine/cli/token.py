@@ -1,6 +1,6 @@
-"""`dengine token`: who may use the ports of the nodes, and for what.
+"""`dengine token`: manages access tokens.
 
-The secret of a token is made here, and no node hears of it. Any node takes these requests.
+Secrets are generated locally and only their hashes are sent. Any node accepts these requests.
 """
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from rich.table import Column, Table
 
 from dengine import errors
 from dengine._security.tokens import OWN, RIGHTS, check_name, hashed, new_token
-from dengine.cli.admin import opened, url_of
+from dengine.cli.admin import open_response, url_of
 from dengine.cli.arguments import SECONDS, Group, bytes_of
 from dengine.cli.output import console
 from dengine.cli.status import HEALTH
@@ -25,26 +25,26 @@ from dengine.client._auth import login
 PATH = "/admin/tokens"
 
 
-def shared(command: Callable[..., None]) -> Callable[..., None]:
-    """What every command of the group takes."""
+def common_options(command: Callable[..., None]) -> Callable[..., None]:
+    """Add the options common to all `token` commands."""
     for option in (
         click.option("--timeout", default=10.0, show_default=True, metavar="SECONDS",
-                     type=SECONDS),
+                     type=SECONDS, help="Time to wait for each node."),
         click.option("--health", envvar="DENGINE_HEALTH", default=HEALTH, show_default=True,
                      show_envvar=True, metavar="URL[,URL...]",
-                     help="The nodes' health ports; the next is asked if one fails."),
+                     help="Health endpoints of the nodes. If one fails, the next is tried."),
     ):
         command = option(command)
     return command
 
 
-def rights(command: Callable[..., None]) -> Callable[..., None]:
-    helps = {"read": "It may read values.", "write": "It may write and delete.",
-             "watch": "It may watch changes.",
-             "admin": "It may do everything: change members and tokens, take backups.",
-             "backup": "It may take backups, which hold all keys."}
+def permission_options(command: Callable[..., None]) -> Callable[..., None]:
+    helps = {"read": "Allow reading keys.", "write": "Allow writing and deleting keys.",
+             "watch": "Allow watching keys.",
+             "admin": "Allow everything, including membership changes, tokens and backups.",
+             "backup": "Allow taking backups, which contain all keys."}
     command = click.option("--prefix", "prefixes", multiple=True, metavar="TEXT",
-                           help="For keys that begin so, only. Several may be given.")(command)
+                           help="Restrict to keys with this prefix. May be repeated.")(command)
     for name in reversed(RIGHTS):
         command = click.option(f"--{name}", is_flag=True, help=helps[name])(command)
     return command
@@ -52,76 +52,77 @@ def rights(command: Callable[..., None]) -> Callable[..., None]:
 
 @click.group(cls=Group)
 def token() -> None:
-    """See and change who may use the nodes, with access.required in their configuration.
+    """Manage access tokens.
 
-    The first token is made with that of a node's operator: --token-file DIR/admin.token, in the
-    directory of its data.
+    Tokens are enforced when access.required is set. To create the first one, authenticate with the
+    admin token in a node's data directory: --token-file DIR/admin.token.
     """
 
 
 @token.command()
 @click.argument("name", metavar="NAME")
-@rights
+@permission_options
 @click.option("--for-certificate", "certificate", metavar="NAME",
-              help="For whoever shows a certificate with this name, instead of a secret.")
-@shared
+              help="Grant the permissions to the client certificate with this name instead of "
+                   "generating a secret.")
+@common_options
 def new(name: str, prefixes: tuple[str, ...], certificate: str | None, health: str, timeout: float,
         **chosen: bool) -> None:
-    """Make the token NAME, and print it: it is not shown again.
+    """Create a token and print its secret.
 
-    Without a right it may only see metrics and the state of the nodes.
+    The secret is shown only once. A token without permissions can only read metrics and status.
     """
-    made = "" if certificate else new_token(check_name(name))
-    said = wanted(prefixes, chosen) | {"made": int(time.time())}
-    said |= {"certificate": certificate} if certificate else {"hash": hashed(made).hex()}
-    ask("PUT", f"/{check_name(name)}", health, timeout, said)
+    secret = "" if certificate else new_token(check_name(name))
+    body = permission_fields(prefixes, chosen) | {"made": int(time.time())}
+    body |= {"certificate": certificate} if certificate else {"hash": hashed(secret).hex()}
+    send("PUT", f"/{check_name(name)}", health, timeout, body)
     if certificate:
-        click.echo(f"whoever shows a certificate for {certificate} is {name}")
+        click.echo(f"clients with a certificate for {certificate} now authenticate as {name}")
     else:
-        click.echo(made)
+        click.echo(secret)
 
 
 @token.command()
 @click.argument("name", metavar="NAME")
-@rights
-@click.option("--all-keys", is_flag=True, help="Remove its prefixes.")
-@shared
+@permission_options
+@click.option("--all-keys", is_flag=True, help="Remove all prefix restrictions.")
+@common_options
 def change(name: str, prefixes: tuple[str, ...], health: str, timeout: float, *, all_keys: bool,
            **chosen: bool) -> None:
-    """Give the token NAME these rights, and no others.
+    """Replace the permissions of a token.
 
-    It keeps its prefixes, unless --prefix, --all-keys or --admin is given.
+    The token keeps its prefixes unless --prefix, --all-keys or --admin is given.
     """
     check_name(name)
     if all_keys and prefixes:
-        raise click.UsageError("--all-keys and --prefix exclude each other.")
-    said = wanted(prefixes, chosen)
+        raise click.UsageError("--all-keys and --prefix are mutually exclusive.")
+    body = permission_fields(prefixes, chosen)
     if all_keys:
-        said["prefixes"] = []
-    elif not (prefixes or chosen["admin"]):  # a node of version 0.2 would drop the prefixes
-        for each in ask("GET", "", health, timeout)["tokens"]:
+        body["prefixes"] = []
+    elif not (prefixes or chosen["admin"]):  # resend the prefixes, or a 0.2 node drops them
+        for each in send("GET", "", health, timeout)["tokens"]:
             if each["name"] == name and each["prefixes"]:
                 field = "prefixes_base64" if "prefixes_base64" in each else "prefixes"
-                said[field] = each[field]
-    ask("POST", f"/{name}", health, timeout, said)
+                body[field] = each[field]
+    send("POST", f"/{name}", health, timeout, body)
     click.echo(f"{name} is changed")
 
 
 @token.command()
 @click.argument("name", metavar="NAME")
-@shared
+@common_options
 def revoke(name: str, health: str, timeout: float) -> None:
-    """Let the token NAME be worth nothing, on all nodes at once."""
-    ask("DELETE", f"/{check_name(name)}", health, timeout)
+    """Revoke a token on all nodes."""
+    send("DELETE", f"/{check_name(name)}", health, timeout)
     click.echo(f"{name} is revoked")
 
 
 @token.command("list")
-@click.option("--json", "as_json", is_flag=True, help="For programs.")
-@shared
+@click.option("--json", "as_json", is_flag=True, help="Print the tokens as JSON.")
+@common_options
 def list_tokens(health: str, timeout: float, *, as_json: bool) -> None:
-    """Print all tokens with their rights."""
-    found = ask("GET", "", health, timeout)["tokens"]
+    """List all tokens and their permissions."""
+    found = send("GET", "", health, timeout)["tokens"]
     if as_json:
         click.echo(json.dumps(found))
         return
@@ -136,30 +137,30 @@ def list_tokens(health: str, timeout: float, *, as_json: bool) -> None:
 
 
 def as_word(text: str) -> str:
-    """Quotes a text that has spaces or control characters."""
+    """Quote the text if it contains spaces or control characters."""
     return text if text.isprintable() and " " not in text else repr(text)
 
 
-def wanted(prefixes: tuple[str, ...], chosen: dict[str, bool]) -> dict[str, Any]:
+def permission_fields(prefixes: tuple[str, ...], chosen: dict[str, bool]) -> dict[str, Any]:
     return {"rights": [name for name in RIGHTS if chosen[name]],
             "prefixes_base64": [b64encode(bytes_of(prefix)).decode() for prefix in prefixes]}
 
 
-def ask(method: str, path: str, health: str, timeout: float, said: Any = None) -> dict[str, Any]:
-    """Of the first node that answers. The same change may be asked of several."""
-    lost: errors.Error | None = None
+def send(method: str, path: str, health: str, timeout: float, body: Any = None) -> dict[str, Any]:
+    """Try each node in turn and return the first response. The requests are safe to repeat."""
+    first_error: errors.Error | None = None
     for url in [url_of(text) for text in health.split(",") if text.strip()]:
         request = urllib.request.Request(
-            f"{url}{PATH}{path}", None if said is None else json.dumps(said).encode(),
+            f"{url}{PATH}{path}", None if body is None else json.dumps(body).encode(),
             {"Content-Type": "application/json"}, method=method)
         try:
-            with opened(request, timeout) as answer:
-                found: dict[str, Any] = json.load(answer)
+            with open_response(request, timeout) as response:
+                found: dict[str, Any] = json.load(response)
                 return found
         except errors.UnavailableError as error:
-            lost = lost or error
+            first_error = first_error or error
         except errors.AccessError as error:
-            if not login().token.startswith(f"{OWN}."):  # else it may be that of the next node
+            if not login().token.startswith(f"{OWN}."):  # it may be the next node's admin token
                 raise
-            lost = lost or error
-    raise lost or errors.ConfigError("--health names no node: nothing was changed")
+            first_error = first_error or error
+    raise first_error or errors.ConfigError("--health must list at least one node")

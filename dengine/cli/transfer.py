@@ -1,7 +1,4 @@
-"""`dengine transfer`: hands the lead of a cluster to another node.
-
-It finds out which node leads, and asks that one; the rest is the cluster's.
-"""
+"""`dengine transfer`: finds the leader and asks it to transfer leadership."""
 from __future__ import annotations
 
 import json
@@ -10,43 +7,45 @@ import urllib.request
 import click
 
 from dengine import errors
-from dengine.cli.admin import opened, url_of
+from dengine.cli.admin import open_response, url_of
 from dengine.cli.arguments import SECONDS
 from dengine.cli.status import HEALTH
 
-LOOK_S = 2.0  # for one node to say whether it leads, which it does at once
+PROBE_S = 2.0  # timeout for reading one node's role; a healthy node responds immediately
 
 
 @click.command()
 @click.option("--to", type=click.IntRange(min=1), metavar="ID",
-              help="The node that is to lead; else the one that is ahead.")
+              help="ID of the new leader.  [default: the most up-to-date follower]")
 @click.option("--health", envvar="DENGINE_HEALTH", default=HEALTH, show_default=True,
-              show_envvar=True, metavar="URL[,URL...]", help="The nodes' health ports.")
-@click.option("--timeout", default=10.0, show_default=True, metavar="SECONDS", type=SECONDS)
+              show_envvar=True, metavar="URL[,URL...]", help="Health endpoints of the nodes.")
+@click.option("--timeout", default=10.0, show_default=True, metavar="SECONDS", type=SECONDS,
+              help="Time to wait for the transfer.")
 def transfer(to: int | None, health: str, timeout: float) -> None:
-    """Hand the lead to another node, before this machine is stopped, say.
+    """Transfer leadership to another node.
 
-    Writes wait meanwhile, some milliseconds. Exit status 3: it leads on, nothing was lost.
+    Use this before stopping the leader's machine, for example. Writes pause for a few milliseconds.
+    Exits with status 3 if the transfer fails; the current leader then remains, and no data is lost.
     """
     request = urllib.request.Request(
         f"{leader(health, timeout)}/admin/transfer{f'?to={to}' if to else ''}", method="POST")
-    with opened(request, timeout) as answer:
-        click.echo(f"node {json.load(answer)['leader']} leads")
+    with open_response(request, timeout) as response:
+        click.echo(f"node {json.load(response)['leader']} leads")
 
 
 def leader(health: str, timeout: float) -> str:
-    """The health port of the node that leads."""
-    said: list[str] = []
+    """Return the URL of the leader's health port. Raise UnavailableError if none is found."""
+    seen: list[str] = []
     for url in [url_of(text) for text in health.split(",") if text.strip()]:
         try:
-            with opened(f"{url}/health", min(timeout, LOOK_S)) as answer:
-                state = json.load(answer)
-                role, led = state["role"], state.get("leader")
+            with open_response(f"{url}/health", min(timeout, PROBE_S)) as response:
+                state = json.load(response)
+                role, leader_id = state["role"], state.get("leader")
             if role == "leader":
                 return url
-            said.append(f"{url}: {role}" + (f" of node {led}" if led else ""))
+            seen.append(f"{url}: {role}" + (f" of node {leader_id}" if leader_id else ""))
         except errors.Error as error:
-            said.append(str(error).partition(";")[0].removesuffix(": nothing was changed"))
+            seen.append(str(error).partition(";")[0].removesuffix(": nothing was changed"))
     raise errors.UnavailableError(
-        f"none of the nodes that were asked leads ({', '.join(said)}): nothing was changed; name "
-        "the health ports of all with --health, or wait for an election")
+        f"no leader found ({', '.join(seen)}); pass the health ports of all nodes with --health, "
+        "or wait for an election")

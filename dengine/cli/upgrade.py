@@ -1,7 +1,4 @@
-"""`dengine upgrade`: lets a cluster use what only this version knows.
-
-It asks one node, which knows what members are missing. Or it opens the directory of a single node.
-"""
+"""`dengine upgrade`: raises the cluster version, through a running node or in a closed store."""
 from __future__ import annotations
 
 import json
@@ -11,9 +8,9 @@ import click
 
 from dengine._core.calls.store import rise
 from dengine._core.node.status import HIGHEST_LEVEL, level
-from dengine.cli.admin import opened, url_of
+from dengine.cli.admin import open_response, url_of
 from dengine.cli.arguments import SECONDS
-from dengine.cli.backup import stored
+from dengine.cli.backup import open_store
 from dengine.cli.status import HEALTH
 from dengine.errors import UnavailableError
 
@@ -22,26 +19,27 @@ from dengine.errors import UnavailableError
 @click.argument("directory", required=False)
 @click.option("--health", envvar="DENGINE_HEALTH", default=HEALTH, show_default=True,
               show_envvar=True, metavar="URL[,URL...]",
-              help="The nodes' health ports; the first is asked.")
-@click.option("--timeout", default=10.0, show_default=True, metavar="SECONDS", type=SECONDS)
+              help="Health endpoints of the nodes. Only the first is contacted.")
+@click.option("--timeout", default=10.0, show_default=True, metavar="SECONDS", type=SECONDS,
+              help="Time to wait for the upgrade.")
 def upgrade(directory: str | None, health: str, timeout: float) -> None:
-    """Finish the upgrade of a cluster: let it use what this version adds.
+    """Finalize an upgrade by raising the cluster version.
 
-    The first operation that needs it does the same. From then on older versions cannot join, and
-    cannot open the directories. Exit status 3: nothing was changed, as nodes are missing; the
-    message names them.
+    This enables the features of the installed release. It also happens automatically when one of
+    them is first used. Afterwards, older releases can neither join the cluster nor open its data
+    directories. If nodes are unavailable, lists them and exits with status 3, changing nothing.
 
-    With DIRECTORY it upgrades that embedded store, which must be closed.
+    With DIRECTORY, upgrades that embedded store, which must be closed.
     """
     if directory is not None:
-        with stored(directory) as (_, store):
+        with open_store(directory) as (_, store):
             rise(store)
             click.echo(f"the store has level {level(store.turn)}")
         return
     request = urllib.request.Request(f"{url_of(health)}/admin/upgrade", method="POST")
-    with opened(request, timeout) as answer:
-        reached = json.load(answer)["level"]
+    with open_response(request, timeout) as response:
+        reached = json.load(response)["level"]
     if reached < HIGHEST_LEVEL:
-        raise UnavailableError(f"the cluster has level {reached}, not {HIGHEST_LEVEL}: the node "
-                               "that was asked runs an older version; upgrade all nodes first")
+        raise UnavailableError(f"the cluster has level {reached}, not {HIGHEST_LEVEL}, because the "
+                               "contacted node runs an older release; upgrade all nodes first")
     click.echo(f"the cluster has level {reached}")

@@ -1,7 +1,4 @@
-"""`dengine watch`: the changes of a key or of a range, a line for each, as they are made.
-
-Decides what a line looks like. Where a watch goes on, and what it has missed, the Client knows.
-"""
+"""`dengine watch`: streams the changes to a key or range, one per line."""
 from __future__ import annotations
 
 from itertools import islice
@@ -10,9 +7,9 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from dengine import errors
-from dengine.cli.arguments import TextCommand, bytes_of, needless_prefix
-from dengine.cli.kv import connecting
-from dengine.cli.listing import shown
+from dengine.cli.arguments import TextCommand, bytes_of, ignored_prefix_option
+from dengine.cli.kv import client_options
+from dengine.cli.listing import escape
 from dengine.cli.output import standard_output
 from dengine.client import Client, Watch
 from dengine.client._commands.ranges import bounds
@@ -23,34 +20,33 @@ if TYPE_CHECKING:
 
 @click.command(cls=TextCommand)
 @click.argument("prefix", default="")
-@needless_prefix
-@click.option("--key", default="", metavar="KEY", help="Only this key, instead of a range.")
-@click.option("--start", default="", metavar="KEY", help="Only keys that are not below it.")
-@click.option("--end", default="", metavar="KEY", help="Only keys that are below it.")
+@ignored_prefix_option
+@click.option("--key", default="", metavar="KEY", help="Watch a single key instead of a range.")
+@click.option("--start", default="", metavar="KEY", help="Lower bound of the range (inclusive).")
+@click.option("--end", default="", metavar="KEY", help="Upper bound of the range (exclusive).")
 @click.option("--since", type=click.IntRange(0), metavar="REVISION",
-              help="The changes after this revision first; else only those from now on.")
+              help="Start with the changes after this revision.  [default: only new changes]")
 @click.option("--limit", type=click.IntRange(1), metavar="N",
-              help="End after so many revisions, whatever each of them changed.")
-@connecting("For a node to answer, not for a change.")
+              help="Exit after N revisions, however many keys each one changed.")
+@client_options("Time to wait for a node to respond. Does not limit the wait for changes.")
 def watch(prefix: str, key: str, start: str, end: str, since: int | None, limit: int | None,
           endpoint: str, timeout: float) -> None:
-    """Print each change of the keys that begin with PREFIX, or of all, until Ctrl-C.
+    """Watch keys for changes, optionally by PREFIX or range.
 
-    A line has the revision, `put` or `delete`, the key and the value that was put, with tabs
-    between them. What is no printable text looks as `dengine list` shows it.
+    Prints one tab-separated line per change until interrupted: the revision, `put` or `delete`, the
+    key, and the value of a put. Unprintable data is escaped as in `dengine list`.
 
-    Exit status 3: no node answers any more. 1: changes are not kept any more. Both times stderr
-    names the revision to go on from.
+    Exits with status 3 if no node responds, and with status 1 if the requested history is no longer
+    available. In both cases stderr shows the revision to resume from.
     """
     if key and (prefix or start or end):
-        raise click.UsageError("--key is for one key, PREFIX, --start and --end for a range: give "
-                               "either.")
+        raise click.UsageError("--key cannot be combined with PREFIX, --start or --end.")
     if bounds(bytes_of(prefix), bytes_of(start), bytes_of(end), None, False, None).apart:
-        raise click.UsageError("No key can lie between these bounds: --start is the lower one and "
-                               "--end the upper one, and PREFIX counts too.")
-    asked: dict[str, Any] = {"key": bytes_of(key)} if key else {
+        raise click.UsageError("The range is empty: --start is the lower bound and --end the upper "
+                               "bound, and both are combined with PREFIX.")
+    query: dict[str, Any] = {"key": bytes_of(key)} if key else {
         "prefix": bytes_of(prefix), "start": bytes_of(start), "end": bytes_of(end)}
-    with Client(endpoint, timeout) as client, client.watch(**asked, since=since) as found:
+    with Client(endpoint, timeout) as client, client.watch(**query, since=since) as found:
         follow(found, limit)
 
 
@@ -61,11 +57,11 @@ def follow(found: Watch, limit: int | None) -> None:
             output.write(lines(event))
             output.flush()
     except errors.UnavailableError as error:
-        raise errors.UnavailableError(f"{error}; --since {found.revision} goes on") from None
+        raise errors.UnavailableError(f"{error}; resume with --since {found.revision}") from None
 
 
 def lines(event: Event) -> bytes:
     return b"".join(b"\t".join([
-        b"%d" % event.revision, b"delete" if change.value is None else b"put", shown(change.key),
-        *([] if change.value is None else [shown(change.value)])]) + b"\n"
+        b"%d" % event.revision, b"delete" if change.value is None else b"put", escape(change.key),
+        *([] if change.value is None else [escape(change.value)])]) + b"\n"
         for change in event.changes)

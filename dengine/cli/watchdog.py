@@ -1,10 +1,12 @@
-"""Ends a command, and all that it has started, when the lead that it needs is over.
+"""Kills a command and all its descendants when its leadership expires.
 
-A program of its own, `python -I -S keeper.py FD UNTIL GRACE COMMAND...`: `dengine run` starts it,
-and may be killed or stand still itself. It decides by what it was told last, and by the clock.
+`dengine run` starts this file as a separate process, so that the deadline holds even if
+`dengine run` is killed or paused. It imports nothing from dengine.
 
-On FD it is told by when all has to be dead (UNTIL), and which signals the command gets (SIGNAL).
-There it says how the command ended (ENDED). It loads nothing of dengine.
+    python -I -S watchdog.py FD UNTIL GRACE COMMAND...
+
+On the socket FD it receives new deadlines (UNTIL) and signals to forward (SIGNAL), and reports how
+the command ended (ENDED).
 """
 from __future__ import annotations
 
@@ -20,29 +22,29 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 
-UNTIL = struct.Struct("=Bd")  # 0: by then all has to be dead, as CLOCK_BOOTTIME; 0.0: now
-SIGNAL = struct.Struct("=Bi")  # 1: the command gets this signal
-ENDED = struct.Struct("=Bi")  # how: BY_ITSELF with its exit status, NOT_STARTED with an errno, LATE
-BY_ITSELF, NOT_STARTED, LATE = range(3)
-AGAIN_S = 0.01  # between two looks whether all that was killed is dead
-PASSED = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1,
-          signal.SIGUSR2)
-DEATH_SIGNAL, SUBREAPER = 1, 36  # of prctl
+UNTIL = struct.Struct("=Bd")  # tag 0, deadline on CLOCK_BOOTTIME; 0.0 means immediately
+SIGNAL = struct.Struct("=Bi")  # tag 1, signal number
+ENDED = struct.Struct("=Bi")  # EXITED and exit status, NOT_STARTED and errno, or EXPIRED
+EXITED, NOT_STARTED, EXPIRED = range(3)
+POLL_S = 0.01  # interval between checks whether the signalled processes have exited
+FORWARDED = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1,
+             signal.SIGUSR2)
+DEATH_SIGNAL, SUBREAPER = 1, 36  # PR_SET_PDEATHSIG, PR_SET_CHILD_SUBREAPER
 prctl = ctypes.CDLL(None).prctl
 
 
 def now() -> float:
-    """Goes on while the machine sleeps."""
+    """Return a monotonic time that keeps advancing while the machine is suspended."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
 def adopt() -> None:
-    """From now on a process whose parent has ended becomes a child of this one."""
+    """Become a subreaper, so that orphaned descendants are reparented to this process."""
     prctl(SUBREAPER, 1, 0, 0, 0)
 
 
-def started_here() -> list[int]:
-    """The children of this process, their children, and so on."""
+def descendants() -> list[int]:
+    """Return the pids of all live descendants of this process."""
     parents: dict[int, int] = {}
     for name in os.listdir("/proc"):
         if name.isdigit():
@@ -56,67 +58,69 @@ def started_here() -> list[int]:
     return found[1:]
 
 
-def tell_all(number: int) -> bool:
-    """Gives all of them a signal. Whether there was one that could be given it."""
-    told = False
-    for pid in started_here():
-        with suppress(ProcessLookupError, PermissionError):  # it may have become another user's
+def signal_all(number: int) -> bool:
+    """Send a signal to all descendants. Return whether any of them received it."""
+    sent = False
+    for pid in descendants():
+        with suppress(ProcessLookupError, PermissionError):  # it may have changed its user
             os.kill(pid, number)
-            told = True
-    return told
+            sent = True
+    return sent
 
 
 def kill_all() -> None:
-    """Returns when all are dead, also those that were started meanwhile."""
-    while tell_all(signal.SIGKILL):
-        time.sleep(AGAIN_S)
+    """Kill all descendants, including any forked meanwhile, and wait until they are dead."""
+    while signal_all(signal.SIGKILL):
+        time.sleep(POLL_S)
 
 
-class Keeper:
+class Watchdog:
     def __init__(self, channel: socket.socket, until: float, grace: float,
                  command: list[str]) -> None:
-        """`grace`: seconds from SIGTERM to SIGKILL."""
+        """Start the command. `grace` is the time from SIGTERM to SIGKILL, in seconds."""
         self.channel, self.until, self.grace = channel, until, grace
-        self.status: int | None = None  # of the command, as waitpid has it
-        self.orphaned = False  # `dengine run` has ended
+        self.status: int | None = None  # the command's exit code; negative for a signal
+        self.orphaned = False  # `dengine run` has exited
         self.command = subprocess.Popen(command, close_fds=False, preexec_fn=die_with(os.getpid()))
 
-    def run(self, woken: int) -> int:
-        """To the end of the command and all that it has started. `woken`: readable after a signal.
-        Gives how it ended."""
-        how = BY_ITSELF
-        while self.status is None and how == BY_ITSELF:
-            select.select([self.channel.fileno(), woken], [], [], max(0.0, min(
+    def run(self, wakeup_fd: int) -> int:
+        """Run until the command and its descendants are dead, and return EXITED or EXPIRED.
+
+        `wakeup_fd` is a file descriptor that becomes readable when a signal arrives.
+        """
+        how = EXITED
+        while self.status is None and how == EXITED:
+            select.select([self.channel.fileno(), wakeup_fd], [], [], max(0.0, min(
                 self.until - self.grace - now(), 1.0)))
-            self.hear()
-            self.reap(woken)
+            self.receive()
+            self.reap(wakeup_fd)
             if self.status is None and (self.orphaned or now() >= self.until - self.grace):
-                how = LATE
-        killed = min(self.until, now() + self.grace)
-        if tell_all(signal.SIGTERM):
-            while now() < killed and started_here():
-                time.sleep(AGAIN_S)
-                self.hear()  # it may have to be sooner
-                killed = min(killed, self.until)
-                self.reap(woken)
+                how = EXPIRED
+        kill_at = min(self.until, now() + self.grace)
+        if signal_all(signal.SIGTERM):
+            while now() < kill_at and descendants():
+                time.sleep(POLL_S)
+                self.receive()  # the deadline may now be earlier
+                kill_at = min(kill_at, self.until)
+                self.reap(wakeup_fd)
             kill_all()
-        self.reap(woken)
+        self.reap(wakeup_fd)
         return how
 
-    def hear(self) -> None:
+    def receive(self) -> None:
         with suppress(BlockingIOError):
             while not self.orphaned:
-                told = self.channel.recv(UNTIL.size)
-                if not told:
+                message = self.channel.recv(UNTIL.size)
+                if not message:
                     self.orphaned = True
-                elif told[0] == 0:
-                    self.until = UNTIL.unpack(told)[1]
+                elif message[0] == 0:
+                    self.until = UNTIL.unpack(message)[1]
                 elif self.status is None:
-                    os.kill(self.command.pid, SIGNAL.unpack(told)[1])
+                    os.kill(self.command.pid, SIGNAL.unpack(message)[1])
 
-    def reap(self, woken: int) -> None:
+    def reap(self, wakeup_fd: int) -> None:
         with suppress(BlockingIOError):
-            os.read(woken, 4096)
+            os.read(wakeup_fd, 4096)
         with suppress(ChildProcessError):
             while (ended := os.waitpid(-1, os.WNOHANG))[0]:
                 if ended[0] == self.command.pid:
@@ -124,7 +128,7 @@ class Keeper:
 
 
 def die_with(parent: int) -> Callable[[], None]:
-    """For the command, before it is what it is: it dies with its keeper, however that ends."""
+    """Return a preexec_fn that makes the command receive SIGKILL when the watchdog dies."""
     def prepare() -> None:
         prctl(DEATH_SIGNAL, int(signal.SIGKILL), 0, 0, 0)
         if os.getppid() != parent:
@@ -139,22 +143,22 @@ def main() -> None:
     os.set_inheritable(channel.fileno(), False)
     channel.setblocking(False)
     adopt()
-    woken, wakes = os.pipe()
-    os.set_blocking(woken, False)
-    os.set_blocking(wakes, False)
-    signal.set_wakeup_fd(wakes, warn_on_full_buffer=False)
-    for number in (signal.SIGCHLD, signal.SIGTSTP, *PASSED):  # those are for the command
+    wakeup_fd, wakeup_writer = os.pipe()
+    os.set_blocking(wakeup_fd, False)
+    os.set_blocking(wakeup_writer, False)
+    signal.set_wakeup_fd(wakeup_writer, warn_on_full_buffer=False)
+    for number in (signal.SIGCHLD, signal.SIGTSTP, *FORWARDED):  # meant for the command
         if signal.getsignal(number) is not signal.SIG_IGN or number == signal.SIGCHLD:
             signal.signal(number, lambda *_: None)
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, PASSED)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, FORWARDED)
     try:
-        keeper = Keeper(channel, float(until), float(grace), command)
+        watchdog = Watchdog(channel, float(until), float(grace), command)
     except OSError as error:
         channel.send(ENDED.pack(NOT_STARTED, error.errno or 0))
         return
-    how = keeper.run(woken)
+    how = watchdog.run(wakeup_fd)
     with suppress(OSError):
-        channel.send(ENDED.pack(how, keeper.status or 0))
+        channel.send(ENDED.pack(how, watchdog.status or 0))
 
 
 if __name__ == "__main__":

@@ -1,9 +1,10 @@
-"""A configuration from a file, the environment and flags, in rising order.
+"""Loads and validates a node's configuration.
 
-Decides where each value comes from, and refuses what `dengine.config._schema` does not allow with one
-`ConfigError` that names the source, the key, the value and the fix. A `Config` can be made in code
-as well; whoever uses it checks it (`checked`). Knows nothing of how a value is used, nor of what a
-data directory holds. `python -m dengine.config` prints docs/configuration.md.
+Environment variables override the file, and command-line flags override both. An invalid setting
+raises a `ConfigError` that names the source, the key, the value and the fix. A `Config` can also be
+built in code; it is then validated when the node starts.
+
+`python -m dengine.config` prints the settings reference.
 """
 
 import contextlib
@@ -18,7 +19,8 @@ from typing import Any, NamedTuple
 import msgspec
 
 from dengine._system.paths import typed
-from dengine.config._normalize import decoded, fitting, key_of, table_of, toml_value
+from dengine.config._normalize import coerce, decode_file, normalize_key, parse_toml, toml_value
+from dengine.config._reference import reference
 from dengine.config._schema import (
     FIELDS,
     FLUSH,
@@ -30,7 +32,6 @@ from dengine.config._schema import (
     Cluster,
     Config,
     Election,
-    Field,
     Http,
     Limits,
     Log,
@@ -41,54 +42,60 @@ from dengine.config._schema import (
     Raft,
     ReadConsistency,
     Replication,
-    Section,
     Snapshot,
     Strategy,
     Tls,
     Watch,
+    show,
     split_address,
 )
 from dengine.errors import ConfigError
 
 __all__ = ["Batch", "BatchPolicy", "Cluster", "Config", "Election", "Http", "Limits", "Log",
            "Member", "Mmap", "Persistence", "Policy", "Raft", "ReadConsistency", "Replication",
-           "Snapshot", "Strategy", "Tls", "Watch", "load", "loads", "single", "split_address"]
+           "Snapshot", "Strategy", "Tls", "Watch", "load", "loads", "reference", "single",
+           "split_address"]
 
 ENVIRONMENT = "DENGINE__"  # + SECTION__KEY
-ONE_LINE = {f"DENGINE_{key.upper().replace('.', '_')}": key for key in FIELDS}  # as others have it
+# Variable names with single underscores are a common mistake and cause a warning.
+MISSPELLED = {f"DENGINE_{key.upper().replace('.', '_')}": key for key in FIELDS}
 
 log = logging.getLogger("dengine")
 
 
 def load(path: str | bytes | os.PathLike[str] | os.PathLike[bytes],
          overrides: Mapping[str, object] = {}, environ: Mapping[str, str] | None = None) -> Config:
-    """The file, overridden by the environment, overridden by `overrides` ({"http.port": 8081}).
+    """Load a TOML configuration file. Raise `ConfigError` if it is unreadable or invalid.
 
-    `.toml` may be left out of the path; an override of None is none. `environ`: by default that of
-    this process.
+    The `.toml` suffix of `path` is optional. `DENGINE__SECTION__KEY` variables in `environ` (by
+    default `os.environ`) override the file. `overrides`, such as `{"http.port": 8081}`, override
+    both; entries whose value is None are ignored.
     """
     file = Path(typed(path, "configuration"))
     try:
         if not file.is_file():
             if file.is_dir():
-                raise ConfigError(f"{file}: a folder; give the path of a .toml file" + in_it(file))
+                raise ConfigError(f"{file}: is a directory; specify a .toml file" + _example(file))
             file = file.parent / (file.name.removesuffix(".toml") + ".toml")
         data = file.read_bytes()
     except OSError as e:
-        raise ConfigError(f"{file}: {e.strerror}; give the path of a .toml file") from None
-    return loads(decoded(data, str(file)), str(file), overrides,
+        raise ConfigError(f"{file}: {e.strerror}; specify a .toml file") from None
+    return loads(decode_file(data, str(file)), str(file), overrides,
                  os.environ if environ is None else environ)
 
 
-def in_it(folder: Path) -> str:
+def _example(folder: Path) -> str:
     names = sorted(file.name for file in folder.glob("*.toml"))
     return f", such as {folder / names[0]}" if names else ""
 
 
 def loads(text: str, name: str, overrides: Mapping[str, object] = {},
           environ: Mapping[str, str] = {}) -> Config:
-    """Like `load`, from the text of a file that errors call `name`."""
-    config = _check(name, table_of(text, name), overrides, environ)
+    """Like `load`, but parse a string. `name` is the file name to use in error messages.
+
+    Environment variables apply only if `environ` is passed.
+    """
+    config = _check(name, parse_toml(text, name), overrides, environ)
     if any(m.status == 2 for m in config.cluster.initial_cluster):
         log.warning("%s: status = 2 is read as 3 (active)", name)
     return config
@@ -97,11 +104,13 @@ def loads(text: str, name: str, overrides: Mapping[str, object] = {},
 def single(directory: str | bytes | os.PathLike[str] | os.PathLike[bytes], *,
            strategy: Strategy = "DiskFirst", flush_policy: object = None,
            overrides: Mapping[str, object] = {}) -> Config:
-    """One embedded node in `directory`. MemFirst without a policy is synced every 20 ms.
+    """Return the configuration of an embedded single-node cluster with its data in `directory`.
 
-    A lower threshold than 10,000 would keep a lone writer syncing without a pause, and its writes
-    wait for the pages under a sync: 3.0 instead of 1.8 us a put, measured with 100.
+    `strategy` and `flush_policy` are the settings of `[raft.persistence]`. By default, MemFirst
+    syncs every 20 ms or 10,000 entries. `overrides` sets other keys, as in `load`.
     """
+    # With a lower threshold, a single writer would sync continuously and its writes would block on
+    # pages under writeback: a put takes 3.0 us with a threshold of 100, and 1.8 us with this one.
     if flush_policy is None and strategy == "MemFirst":
         flush_policy = {"Batch": {"threshold": 10_000, "interval_ms": 20}}
     name = typed(directory, "data directory")
@@ -112,9 +121,9 @@ def single(directory: str | bytes | os.PathLike[str] | os.PathLike[bytes], *,
 
 
 def checked(config: Config) -> Config:
-    """One that was made in code: the same must hold as for a file."""
+    """Validate a `Config` that was built in code, by the same rules as a file, and return it."""
     table = msgspec.to_builtins(config, enc_hook=str)
-    if not config.cluster.listen_address:  # this node is not in initial_cluster, which is refused
+    if not config.cluster.listen_address:  # node_id is not in initial_cluster; a rule reports that
         del table["cluster"]["listen_address"]
     return _check("Config", table, {}, {})
 
@@ -122,7 +131,7 @@ def checked(config: Config) -> Config:
 class Setting(NamedTuple):
     value: object
     origin: str  # file, environment variable or flag
-    written: str = ""  # of a file: the key as it stands there
+    written: str = ""  # the key as spelled in the file
 
 
 def _check(name: str, table: Mapping[str, object], overrides: Mapping[str, object],
@@ -131,14 +140,14 @@ def _check(name: str, table: Mapping[str, object], overrides: Mapping[str, objec
     for path, setting in _from_table(table, name):
         if path in settings:
             odd = next(w for w in (setting.written, settings[path].written) if w != path)
-            raise _error(f"{name}: {odd}: did you mean {path}? That is given as well; remove one "
+            raise _error(f"{name}: {odd}: did you mean {path}? That key is already set; remove one "
                          "of the two")
         settings[path] = setting
     settings |= _from_environment(environ)
     settings |= _from_overrides(overrides)
     nested: dict[str, Any] = {}
     for path, setting in settings.items():
-        setting = settings[path] = setting._replace(value=fitting(setting.value, path))
+        setting = settings[path] = setting._replace(value=coerce(setting.value, path))
         _check_type(path, setting)
         if path == "cluster.db_root_dir":
             setting = setting._replace(value=typed(str(setting.value), "data directory"))
@@ -149,16 +158,16 @@ def _check(name: str, table: Mapping[str, object], overrides: Mapping[str, objec
         node[key] = setting.value
     for path, field in FIELDS.items():
         if field.default is msgspec.NODEFAULT and path not in settings:
-            raise ConfigError(f"{name}: {path} is missing; set it: {field.range}")
+            raise ConfigError(f"{name}: {path} is missing; expected {field.range}")
     config = msgspec.convert(nested, Config)
     for rule in RULES:
         value, other = _value(config, rule.key), _value(config, rule.other)
         if not rule.holds(value, other):
             origins = [settings[k].origin for k in (rule.key, rule.other) if k in settings]
             origin = next((o for o in origins if o != name), name)
-            than = f" {rule.than} = {show(other)}" if rule.other else ""
+            than = f" {rule.other_label} = {show(other)}" if rule.other else ""
             raise _error(
-                f"{origin}: {rule.key} = {show(value)}: must be {rule.law}{than}; {rule.fix}")
+                f"{origin}: {rule.key} = {show(value)}: must {rule.requirement}{than}; {rule.fix}")
     return config
 
 
@@ -173,7 +182,7 @@ def _from_table(table: Mapping[str, object], origin: str,
                 prefix: str = "") -> Iterator[tuple[str, Setting]]:
     for key, value in table.items():
         written = prefix + key
-        path = key_of(written)
+        path = normalize_key(written)
         if path not in KEYS:
             raise _unknown(origin, path, value)
         if path in FIELDS:
@@ -181,17 +190,17 @@ def _from_table(table: Mapping[str, object], origin: str,
         elif isinstance(value, dict):
             yield from _from_table(value, origin, written + ".")
         else:
-            raise _error(f"{origin}: {path} = {show(value)}: is a section; write [{path}]")
+            raise _error(f"{origin}: {path} = {show(value)}: is a section; use [{path}]")
 
 
 def _from_environment(environ: Mapping[str, str]) -> Iterator[tuple[str, Setting]]:
-    """An empty variable is none: that is how Compose and shells pass on what is not set."""
+    """Yield the settings in `environ`. Empty variables count as unset, as in Compose and shells."""
     for name in sorted(n for n in environ if n.startswith("DENGINE_") and environ[n].strip()):
         if not name.startswith(ENVIRONMENT):
-            if (path := ONE_LINE.get(name)) is not None:
-                log.warning("$%s is not read: the variable of %s is %s", name, path, variable(path))
+            if (path := MISSPELLED.get(name)) is not None:
+                log.warning("$%s is ignored; to set %s, use %s", name, path, variable(path))
             continue
-        path = key_of(name.removeprefix(ENVIRONMENT).replace("__", "."))
+        path = normalize_key(name.removeprefix(ENVIRONMENT).replace("__", "."))
         value: object = environ[name].strip()
         if path not in FIELDS:
             raise _unknown(f"${name}", path.lower(), value)
@@ -225,17 +234,17 @@ def _check_type(path: str, setting: Setting) -> None:
             near = difflib.get_close_matches(unknown[1], names, 1)
             fix = "".join(f"did you mean {n}? " for n in near) + fix
         key = path + inside.removesuffix("`")
-        message = f"{setting.origin}: {key} = {show(value)}: {in_words(what, value)}; {fix}"
+        message = f"{setting.origin}: {key} = {show(value)}: {_explain(what, value)}; {fix}"
         raise _error(message.replace("`", "")) from None
 
 
 def variable(path: str) -> str:
-    """The environment variable of a key."""
+    """Return the name of the environment variable for a key."""
     return ENVIRONMENT + path.upper().replace(".", "__")
 
 
 def _error(message: str) -> ConfigError:
-    """Control characters from the user's text are escaped as in TOML."""
+    """Return a ConfigError with control characters escaped as in TOML."""
     return ConfigError("".join(
         c if c.isprintable() else f"\\u{ord(c):04X}" if ord(c) <= 0xFFFF else f"\\U{ord(c):08X}"
         for c in message))
@@ -252,114 +261,47 @@ def _unknown(origin: str, path: str, value: object) -> ConfigError:
         leaves[k] for k in difflib.get_close_matches(path.rpartition(".")[2], leaves, 1)]
     fix = f"did you mean {near[0]}?" if near else "remove it: this version has no such key"
     if near and origin.startswith("$") and near[0] in FIELDS:
-        fix += f" Its variable is {variable(near[0])}"
+        fix += f" Its environment variable is {variable(near[0])}"
     return _error(f"{origin}: {path} = {show(value)}: unknown key; {fix}")
 
 
-# -------------------------------------------------------------------------------- words
-KINDS = {"int": "a whole number", "float": "a number with a point", "str": "text",
-         "bool": "true or false", "array": "a list", "object": "a table"}
+# -------------------------------------------------------------------------------- error messages
+KINDS = {"int": "an integer", "float": "a float", "str": "a string", "bool": "a boolean",
+         "array": "an array", "object": "a table"}
 
 
-def in_words(what: str, value: Any) -> str:
-    """What msgspec says of a value, for those who know TOML but no Python."""
+def _explain(what: str, value: Any) -> str:
+    """Rephrase a msgspec validation error in TOML's terms instead of Python's."""
     if found := re.fullmatch("Expected `(.+)`, got `(.+)`", what):
         wanted = " or ".join(KINDS.get(kind, kind) for kind in found[1].split(" | "))
-        return f"is {KINDS.get(found[2], found[2])}, not {wanted}"
+        return f"expected {wanted}, got {KINDS.get(found[2], found[2])}"
     if found := re.fullmatch("Expected `int` ([<>])= (.+)", what):
-        return f"is {'below' if found[1] == '>' else 'above'} {found[2]}"
+        return f"must be at {'least' if found[1] == '>' else 'most'} {found[2]}"
     if found := re.fullmatch("Expected `array` of length ([<>])= (.+)", what):
-        return "is empty" if found[1] == ">" else f"has more than {found[2]} members"
+        return "must not be empty" if found[1] == ">" else f"has more than {found[2]} items"
     if found := re.fullmatch("Expected `str` matching regex '(.+)'", what):
-        return slip_in_address(value) if "{1,5}" in found[1] else slip_in_text(value, found[1])
-    return what.replace("Invalid enum value", "there is no such choice as").replace(
-        "Object missing required field", "lacks").replace("Object contains unknown field",
-                                                          "has an unknown key")
+        return explain_address(value) if "{1,5}" in found[1] else explain_text(value, found[1])
+    return what.replace("Invalid enum value", "invalid choice").replace(
+        "Object missing required field", "missing key").replace(
+        "Object contains unknown field", "unknown key")
 
 
-def slip_in_text(text: str, pattern: str) -> str:
-    """Why it does not match a pattern that says which characters there may be, and how many."""
+def explain_text(text: str, pattern: str) -> str:
+    """Explain why `text` does not match a pattern that limits its characters and length."""
     odd = [c for c in dict.fromkeys(text) if not re.fullmatch(pattern, c)]
     if odd:
         names = ["a space" if c == " " else c if c.isprintable() else repr(c) for c in odd]
-        return f"must not have {', '.join(names)} in it"
-    return f"has {len(text)} characters" if text else "is empty"
+        return f"must not contain {', '.join(names)}"
+    return f"has {len(text)} characters" if text else "must not be empty"
 
 
-def slip_in_address(text: str) -> str:
-    """Why it is no host:port."""
+def explain_address(text: str) -> str:
+    """Explain why `text` is not a valid host:port."""
     host, colon, port = text.rpartition(":")
     if "://" in text:
         return "is a URL"
     if not colon or not port.isdecimal():
         return "has no port"
     if ":" in host and not host.startswith("["):
-        return f"is an IPv6 address without brackets, [{host}]:{port}"
-    return slip_in_text(host, "[A-Za-z0-9._-]+")
-
-
-def show(value: object) -> str:
-    """A value as TOML writes it."""
-    match value:
-        case bool():
-            return str(value).lower()
-        case str():
-            return f'"{value}"'
-        case dict():
-            return "{ " + ", ".join(f"{k} = {show(v)}" for k, v in value.items()) + " }"
-        case list() | tuple():
-            return "[" + ", ".join(map(show, value)) + "]"
-        case Section():
-            return show(msgspec.to_builtins(value))
-    return str(value)
-
-
-REFERENCE = """\
-# Configuration
-
-*Generated by `python -m dengine.config > docs/configuration.md` from `dengine/config/_schema.py`.*
-
-A file is TOML; `config/` has one for each of three nodes and one for a single node. The environment
-overrides the file, `DENGINE__SECTION__KEY` with a value as TOML or JSON has it, and flags of
-`dengine serve` override both: `DENGINE__RAFT__ELECTION__ELECTION_TIMEOUT_MIN_MS=900`. An empty
-variable is none. Capital and small letters make no difference in keys and in words like `MemFirst`.
-A `Config` can be [made in code](python.md#config) as well.
-
-An unknown key, a value outside its range and a broken rule are refused at the start, with exit
-status 2 and one message: source, key, value and the fix.
-
-`dengine config check FILE` reports the same without starting the node. It also loads the TLS files,
-the state machines and the tracing modules, so run it where the node runs. Addresses, ports and the
-permissions of the data directory depend on the moment and the user: problems with those are
-warnings. It does not read the log, as `dengine check DIR` does. For a file that all nodes share,
-add `--node-id`.
-"""
-
-
-def reference() -> str:
-    """docs/configuration.md"""
-    lines = [REFERENCE]
-    for section, definition in SECTIONS.items():
-        rows = [_row(p, f) for p, f in FIELDS.items() if p.rpartition(".")[0] == section]
-        if rows:
-            lines += [f"## `[{section}]`", "", f"{definition.__doc__}", "",
-                      "| key | default | unit | range | meaning |", "|---|---|---|---|---|",
-                      *rows, ""]
-    for path, field in FIELDS.items():
-        if "." not in path:  # a table whose keys its user chooses
-            lines += [f"## `[{path}]`", "", f"{field.meta.description}: `NAME = "
-                      f"{field.range.strip('`')}`.", ""]
-    lines += ["## Rules between keys", ""]
-    for rule in RULES:
-        other = f"`{rule.other}`" if rule.other in FIELDS else rule.than
-        lines.append(f"- `{rule.key}` must be {rule.law} {other}".rstrip() + f"; {rule.fix}")
-    return "\n".join(lines) + "\n"
-
-
-def _row(path: str, field: Field) -> str:
-    default = field.extra("default") or (
-        "required" if field.default is msgspec.NODEFAULT else f"`{show(field.default)}`")
-    flag = f"; flag `{f}`" if (f := field.extra("flag")) else ""
-    cells = (f"`{path.rpartition('.')[2]}`", default, field.extra("unit"), field.range,
-             f"{field.meta.description}{flag}")
-    return "| " + " | ".join(cells) + " |"
+        return f"an IPv6 address needs brackets, as in [{host}]:{port}"
+    return explain_text(host, "[A-Za-z0-9._-]+")

@@ -1,7 +1,7 @@
-"""What a configuration may say: every key with its default, unit, range and reason, and every rule
-between keys, each in one table.
+"""The configuration schema: every setting with its default, unit, range and description, and the
+constraints between settings.
 
-Knows nothing of files, environment or flags (`dengine.config`), nor of how a value is used.
+The settings reference is generated from these definitions.
 """
 
 import re
@@ -14,9 +14,9 @@ import msgspec
 from msgspec.structs import force_setattr, replace
 
 KIB, MIB = 1024, 1024 * 1024
-ETCD_BYTES = 3 * MIB // 2  # the largest request of etcd
+ETCD_BYTES = 3 * MIB // 2  # etcd's maximum request size
 HOUR_MS = 3_600_000
-IMMEDIATE_UNFLUSHED_MS = 200  # ten of the shipped intervals
+IMMEDIATE_UNFLUSHED_MS = 200  # ten times the flush interval of the files in config/
 ADDRESS = r"^(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+):[0-9]{1,5}$"
 
 Strategy = Literal["DiskFirst", "MemFirst"]
@@ -34,7 +34,7 @@ def _text(meaning: str, pattern: str | None = None, **extra: str) -> msgspec.Met
 
 # -------------------------------------------------------------------------------- sections
 class Section(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A table of the file."""
+    """Base class of the configuration's TOML tables."""
 
 
 FOLLOWER, LEARNER = 1, 4
@@ -46,36 +46,37 @@ class Member(Section, frozen=True, kw_only=True):
     id: Annotated[int, msgspec.Meta(ge=1, le=65535)]
     address: Annotated[str, msgspec.Meta(pattern=ADDRESS)]
     role: Literal[1, 4] = 1  # follower, learner
-    status: Literal[2, 3] = 3  # active; 2 is the same
+    status: Literal[2, 3] = 3  # active; 2 is treated as 3
 
 
 class Cluster(Section, frozen=True, kw_only=True):
-    """Who this node is, and whom it forms a cluster with."""
+    """Node identity, initial membership and data directory."""
 
-    name: Annotated[str, _text("Only nodes that say the same name form a cluster",
+    name: Annotated[str, _text("Cluster name. Only nodes with the same name form a cluster",
                                "^[A-Za-z0-9._-]{1,64}$",
                                range="1 to 64 letters, digits, . _ -")] = "dengine"
-    node_id: Annotated[int, _int("", 1, 65535, "This node: an id of `initial_cluster`",
+    node_id: Annotated[int, _int("", 1, 65535, "ID of this node. Must appear in `initial_cluster`",
                                  flag="--node-id")]
     listen_address: Annotated[str, _text(
-        "Where its Raft listener binds; another host than the others dial is for wildcards, "
-        "containers and proxies", ADDRESS, range="`host:port`", flag="--listen-address",
-        default="its address in `initial_cluster`")] = ""
+        "Address to listen on for peer traffic. May differ from the address that peers connect to, "
+        "for wildcard binds, containers and proxies", ADDRESS, range="`host:port`",
+        flag="--listen-address", default="its address in `initial_cluster`")] = ""
     initial_cluster: Annotated[tuple[Member, ...], msgspec.Meta(
         min_length=1, max_length=14,
-        description="The nodes that form the cluster, and this one: role 1 is a follower, 4 a "
-        "learner, which waits to be taken in; status 3 is active (2 is read as 3)",
+        description="Initial members, including this node. Role 1 is a voter; role 4 is a learner "
+        "that waits to be added. Status 3 means active (2 is treated as 3)",
         extra={"range": '1 to 14 of `{ id = 1, address = "host:port", role = 1, status = 3 }`'})]
     join: Annotated[bool, _text(
-        "Never form a new cluster: with an empty directory, wait for `dengine member` or "
-        "`dengine restore`. The same as role 4 in this node's own line, for a file that all nodes "
-        "share", range="`true`, `false`")] = False
+        "Never bootstrap a new cluster: if the data directory is empty, wait for `dengine member` "
+        "or `dengine restore`. Equivalent to role 4 in this node's own entry, but usable in a file "
+        "shared by all nodes", range="`true`, `false`")] = False
     db_root_dir: Annotated[str, _text(
-        "Directory of the data, relative to where the node is started; `~` is the home directory",
+        "Path of the data directory, relative to the working directory. `~` is expanded",
         "^[^\0]+$", range="path", flag="--db-root-dir")]
     lock_timeout_ms: Annotated[int, _int(
-        "ms", 0, HOUR_MS, "How long a start waits for a directory that another process has open: a "
-        "server that is reloaded starts its new worker before the old one has ended")] = 10_000
+        "ms", 0, HOUR_MS, "Time to wait at startup for another process to release the data "
+        "directory, as when a reloading server starts a new worker before the old one exits")
+    ] = 10_000
 
     def __post_init__(self) -> None:
         own = [m.address for m in self.initial_cluster if m.id == self.node_id]
@@ -96,38 +97,43 @@ class Cluster(Section, frozen=True, kw_only=True):
 
 
 class ReadConsistency(Section, frozen=True, kw_only=True):
-    """What a read promises that names no consistency of its own."""
+    """Consistency of reads that do not request a specific level."""
 
     default_policy: Annotated[Policy, _text(
-        "Fresh by a round to a majority, fresh by the leader's lease, or local")
+        "`LinearizableRead` confirms leadership with a quorum, `LeaseRead` relies on the leader "
+        "lease, and `EventualRead` reads local state, which may be stale")
     ] = "LinearizableRead"
     lease_duration_ms: Annotated[int, _int(
-        "ms", 1, HOUR_MS, "How long a leader relies on the last round it completed")] = 500
+        "ms", 1, HOUR_MS, "Duration of the leader lease: how long the leader serves lease reads on "
+        "the strength of its last completed heartbeat round")] = 500
 
 
 class Batch(Section, frozen=True, kw_only=True):
-    """A sync after so many entries or so much time, whichever comes first."""
+    """Sync after `threshold` entries or `interval_ms` milliseconds, whichever comes first."""
 
     threshold: Annotated[int, msgspec.Meta(ge=1, le=1_000_000)]
     interval_ms: Annotated[int, msgspec.Meta(ge=1, le=60_000)]
 
 
 class BatchPolicy(Section, frozen=True, kw_only=True):
-    """`{ Batch = { … } }`"""
+    """The flush policy `{ Batch = { threshold = ..., interval_ms = ... } }`."""
 
     batch: Batch = msgspec.field(name="Batch")
 
 
 class Persistence(Section, frozen=True, kw_only=True):
-    """What an acknowledgement survives, if it is alike on every node: see the README."""
+    """Durability of acknowledged writes. The guarantees require the same settings on all nodes."""
 
     strategy: Annotated[Strategy, _text(
-        "Acknowledged on the disks, or in the page caches, of a majority")] = "DiskFirst"
+        "Acknowledge a write once a majority has it on disk (`DiskFirst`) or in the page cache "
+        "(`MemFirst`)")] = "DiskFirst"
     flush_policy: Annotated[Literal["Immediate"] | BatchPolicy, _text(
-        "When MemFirst syncs what it acknowledged; DiskFirst always syncs at once",
+        "When MemFirst syncs acknowledged writes to disk: immediately, or after `threshold` "
+        "entries or `interval_ms`, whichever comes first. DiskFirst always syncs immediately",
         range='`"Immediate"`, `{ Batch = { threshold = 100, interval_ms = 20 } }`')] = "Immediate"
     max_unflushed_ms: Annotated[int, _int(
-        "ms", 1, HOUR_MS, "MemFirst stops acknowledging while an older entry is not synced",
+        "ms", 1, HOUR_MS, "MemFirst stops acknowledging writes while an entry older than this has "
+        "not been synced",
         default=f"10 intervals; {IMMEDIATE_UNFLUSHED_MS} with Immediate")] = 0
 
     def __post_init__(self) -> None:
@@ -137,47 +143,56 @@ class Persistence(Section, frozen=True, kw_only=True):
 
     @property
     def batch(self) -> Batch | None:
-        """None: synced at once."""
+        """The batch limits, or None if every write is synced immediately."""
         return self.flush_policy.batch if isinstance(self.flush_policy, BatchPolicy) else None
 
 
 class Election(Section, frozen=True, kw_only=True):
-    """When a follower gives its leader up. The minimum is fixed when the cluster is formed."""
+    """Raft election timeouts. The minimum is fixed when the cluster is formed."""
 
     election_timeout_min_ms: Annotated[int, _int(
-        "ms", 10, HOUR_MS, "The promise: so long a follower that heard a leader grants no vote. "
-        "It belongs to the cluster: a node with another value does not start")
+        "ms", 10, HOUR_MS, "Minimum election timeout. A follower grants no vote for this long "
+        "after hearing from the leader. A node whose value differs from the cluster's refuses to "
+        "start")
     ] = 600
     election_timeout_max_ms: Annotated[int, _int(
-        "ms", 10, HOUR_MS, "A silent leader is given up after a time drawn between the two")
+        "ms", 10, HOUR_MS, "Maximum election timeout. A follower starts an election if the leader "
+        "is silent for a random time between the minimum and the maximum")
     ] = 1200
 
 
 class Replication(Section, frozen=True, kw_only=True):
-    """How a leader keeps its followers."""
+    """Heartbeats and reconnection between peers."""
 
-    heartbeat_ms: Annotated[int, _int("ms", 1, HOUR_MS, "Longest silence of a leader")] = 100
+    heartbeat_ms: Annotated[int, _int(
+        "ms", 1, HOUR_MS, "Interval between the heartbeats of an idle leader")] = 100
     reconnect_min_ms: Annotated[int, _int(
-        "ms", 1, HOUR_MS, "First wait before a lost peer is dialled again; doubles, jittered")
+        "ms", 1, HOUR_MS, "Initial delay before reconnecting to a peer. Doubles on each attempt, "
+        "with jitter")
     ] = 20
-    reconnect_max_ms: Annotated[int, _int("ms", 1, HOUR_MS, "Longest such wait")] = 500
+    reconnect_max_ms: Annotated[int, _int(
+        "ms", 1, HOUR_MS, "Maximum delay before reconnecting to a peer")] = 500
 
 
 class Snapshot(Section, frozen=True, kw_only=True):
-    """When the state is written to a file, so that the log before it can go."""
+    """When to take a snapshot and compact the log."""
 
     entries: Annotated[int, _int(
-        "", 1, 1 << 40, "Entries applied since the last snapshot; a node's first may come up to "
-        "twice as late, so that not all nodes write theirs at once")] = 1_000_000
+        "", 1, 1 << 40, "Number of applied entries that triggers a snapshot. A node's first "
+        "snapshot may take up to twice as many, so that nodes do not all snapshot at once")
+    ] = 1_000_000
     bytes: Annotated[int, _int(
-        "bytes", 64 * KIB, 1 << 40, "Log written since the last one, and at least as much as "
-        "that one has: a large store is not written again for a small log")] = 256 * MIB
+        "bytes", 64 * KIB, 1 << 40, "Log growth that triggers a snapshot. The log must also have "
+        "grown by the size of the last snapshot, so that a large store is not rewritten for a "
+        "small log")] = 256 * MIB
     keep_bytes: Annotated[int, _int(
-        "bytes", 0, 1 << 40, "Log that a snapshot holds already, kept for nodes that lag: one that "
-        "needs older entries gets the snapshot")] = 64 * MIB
+        "bytes", 0, 1 << 40, "Amount of log to retain after compaction for lagging followers. A "
+        "follower that needs older entries receives the snapshot instead")] = 64 * MIB
 
 
 class Raft(Section, frozen=True, kw_only=True):
+    """The `[raft.*]` sections."""
+
     read_consistency: ReadConsistency = msgspec.field(default_factory=ReadConsistency)
     persistence: Persistence = msgspec.field(default_factory=Persistence)
     election: Election = msgspec.field(default_factory=Election)
@@ -186,146 +201,164 @@ class Raft(Section, frozen=True, kw_only=True):
 
 
 class Http(Section, frozen=True, kw_only=True):
-    """The ports for clients and for health checks, and what one client may cost."""
+    """The client and health ports, and limits on connections and requests."""
 
-    host: Annotated[str, _text("Where both ports bind", "^[0-9A-Za-z.:_-]+$",
-                               range="a name or address, without port and brackets",
+    host: Annotated[str, _text("Address to bind the client and health ports to",
+                               "^[0-9A-Za-z.:_-]+$",
+                               range="a host name or IP address, without port or brackets",
                                flag="--host")] = "127.0.0.1"
     names: Annotated[tuple[str, ...], msgspec.Meta(
         max_length=64,
-        description="Names under which browsers reach this node, such as that of a proxy, beside "
-                    "those that it knows; a page under another name is refused",
-        extra={"default": "none", "range": "names, without port"})] = ()
-    port: Annotated[int, _int("", 1, 65535, "Reads and writes", flag="--port")] = 8081
-    health_port: Annotated[int, _int("", 1, 65535, "Health checks and metrics",
+        description="Additional host names at which browsers reach this node, such as a proxy's. "
+                    "Requests from web pages under an unknown name are rejected",
+        extra={"default": "none", "range": "host names, without port"})] = ()
+    port: Annotated[int, _int("", 1, 65535, "Port for client requests", flag="--port")] = 8081
+    health_port: Annotated[int, _int("", 1, 65535,
+                                     "Port for health checks, metrics and admin requests",
                                      flag="--health-port")] = 10001
     request_timeout_ms: Annotated[int, _int(
-        "ms", 1, HOUR_MS, "Deadline of a request; without a leader it ends in 503 or 504")] = 5000
+        "ms", 1, HOUR_MS, "Request timeout. A request that finds no leader in this time fails with "
+        "503 or 504")] = 5000
     idempotency_retention_ms: Annotated[int, _int(
         "ms", 20_000, HOUR_MS,
-        "How long a repeated Idempotency-Key is answered with the first result; with less than the "
-        "default the time-outs of proxies must be shorter by as much")
+        "How long a retry with the same Idempotency-Key returns the original result. If you lower "
+        "it, shorten the timeouts of your proxies accordingly")
     ] = 55_000
     idle_timeout_ms: Annotated[int, _int(
-        "ms", 1, HOUR_MS, "A connection on which nothing arrives is closed, at the latest after "
-        "28 % of idempotency_retention_ms; longer than proxies keep theirs")] = 15_000
+        "ms", 1, HOUR_MS, "Time after which an idle connection is closed, capped at 28% of "
+        "`idempotency_retention_ms`. Keep it above the idle timeout of your proxies")] = 15_000
     header_timeout_ms: Annotated[int, _int(
-        "ms", 1, HOUR_MS, "From the first byte of a request to its last: 408 above")] = 10_000
+        "ms", 1, HOUR_MS, "Time allowed for receiving a request, from its first byte to its last "
+        "(408 if exceeded)")] = 10_000
     max_connections: Annotated[int, _int(
-        "", 1, 65536, "Open connections of clients; the health port takes 128")] = 1024
+        "", 1, 65536, "Maximum number of client connections. The health port has a separate limit "
+        "of 128")] = 1024
     max_pipeline: Annotated[int, _int(
-        "", 1, 4096, "Unanswered requests of one connection before it is no longer read")] = 64
+        "", 1, 4096, "Maximum number of pipelined requests per connection. At the limit, the node "
+        "stops reading from it")] = 64
     max_line_bytes: Annotated[int, _int(
-        "bytes", 64, 64 * KIB, "Request line: 414 above; a key of 4 KiB takes up to 12 KiB")
+        "bytes", 64, 64 * KIB, "Maximum size of the request line (414 if exceeded). A 4 KiB key "
+        "takes up to 12 KiB when percent-encoded")
     ] = 16 * KIB
     max_header_bytes: Annotated[int, _int(
-        "bytes", 256, 256 * KIB, "Headers of one request: 431 above")] = 16 * KIB
-    max_headers: Annotated[int, _int("", 8, 1024, "Headers of one request: 431 above")] = 100
+        "bytes", 256, 256 * KIB, "Maximum total size of the request headers (431 if exceeded)")
+    ] = 16 * KIB
+    max_headers: Annotated[int, _int(
+        "", 8, 1024, "Maximum number of request headers (431 if exceeded)")] = 100
     max_body_bytes: Annotated[int, _int(
-        "bytes", KIB, 64 * MIB, "Body of one request: 413 above",
+        "bytes", KIB, 64 * MIB, "Maximum size of a request body (413 if exceeded)",
         default="1.5 times `limits.value_bytes`, at least 1.5 MiB")] = 0
 
 
 class Limits(Section, frozen=True, kw_only=True):
-    """What one node holds at most. At a limit: back-pressure or a clear error."""
+    """Size and queue limits of a node. Reaching one causes backpressure or an error."""
 
     key_bytes: Annotated[int, _int(
-        "bytes", 1, 4 * KIB, "One key; it is compared at every level of the tree")] = 4 * KIB
+        "bytes", 1, 4 * KIB, "Maximum key size. Long keys are slower, because they are compared at "
+        "every level of the tree")] = 4 * KIB
     value_bytes: Annotated[int, _int(
-        "bytes", 1, 16 * MIB, "One value of a served node; an embedded one always takes 16 MiB. "
-        "Above 1 MiB it needs cluster level 3", default="1 MiB; 1.5 MiB with `etcd.port`")] = 0
-    waiting_writes: Annotated[int, _int("", 1, 1 << 20, "Writes that wait to be proposed")] = 16_384
+        "bytes", 1, 16 * MIB, "Maximum value size on a server; an embedded node always accepts "
+        "16 MiB. Values above 1 MiB require cluster version (`level`) 3",
+        default="1 MiB; 1.5 MiB with `etcd.port`")] = 0
+    waiting_writes: Annotated[int, _int(
+        "", 1, 1 << 20, "Maximum number of writes waiting to be proposed")] = 16_384
     waiting_reads: Annotated[int, _int(
-        "", 1, 1 << 20, "Reads that wait for a round, a lease or a leader")] = 65_536
+        "", 1, 1 << 20, "Maximum number of reads waiting for a heartbeat round, a lease or a "
+        "leader")] = 65_536
     waiting_bytes: Annotated[int, _int(
-        "bytes", 64 * KIB, 16 << 30, "Keys and values of the writes that wait")] = 64 * MIB
+        "bytes", 64 * KIB, 16 << 30, "Maximum total size of the keys and values of waiting writes")
+    ] = 64 * MIB
 
 
 class Log(Section, frozen=True, kw_only=True):
-    """The files of the log."""
+    """Storage of the Raft log."""
 
     segment_bytes: Annotated[int, _int(
-        "bytes", MIB, 64 * MIB, "Largest file; the first has 64 KiB and each next one doubles. A "
-        "larger value gets a file of its own size")] = 64 * MIB
+        "bytes", MIB, 64 * MIB, "Maximum size of a log segment. Segments start at 64 KiB and "
+        "double up to this size. A larger value gets a segment sized to fit")] = 64 * MIB
     mmap: Annotated[Mmap, _text(
-        "Whether the newest files are memory-mapped, for MemFirst writes and for reads. `Auto`: on "
-        "ext4, XFS, tmpfs and overlayfs; `/health` reports what is in use")] = "Auto"
+        "Whether to memory-map the newest segments for reads and MemFirst writes. `Auto` enables "
+        "it on ext4, XFS, tmpfs and overlayfs. `/health` reports the mode in use")] = "Auto"
 
 
 class Watch(Section, frozen=True, kw_only=True):
-    """Watches: who is told of changes."""
+    """Change history and limits for watches."""
 
     history_bytes: Annotated[int, _int(
-        "bytes", 0, 1 << 40, "The newest changes, with the values before them; a watch that needs "
-        "older ones has to read its keys again. 0: nobody can watch")] = 16 * MIB
+        "bytes", 0, 1 << 40, "Size of the history of recent changes, including previous values. A "
+        "watcher that needs older changes must reread its keys. 0 disables watches")] = 16 * MIB
     max_connections: Annotated[int, _int(
-        "", 1, 65536, "Open watches over HTTP; they do not count for http.max_connections")] = 1024
+        "", 1, 65536, "Maximum number of HTTP watches. They do not count toward "
+        "`http.max_connections`")] = 1024
 
 
 class Etcd(Section, frozen=True, kw_only=True):
-    """The JSON gateway of etcd v3, for programs that were written for etcd."""
+    """The etcd v3 JSON gateway, for existing etcd clients."""
 
     port: Annotated[int, _int(
-        "", 0, 65535, "Where it listens, on http.host; etcd itself has 2379. 0: it is off")] = 0
+        "", 0, 65535, "Port of the gateway on `http.host`; etcd uses 2379. 0 disables the gateway")
+    ] = 0
     client_urls: Annotated[tuple[str, ...], msgspec.Meta(
         max_length=14,
-        description="The gateways of all nodes as clients reach them, in the order of the nodes' "
-                    "ids: clients ask for this list, and go on at another node",
+        description="Gateway URLs of all nodes, in order of node ID. They are advertised to "
+                    "clients, which use them for failover",
         extra={"default": "the host of each member's address, with this port",
                "range": "`http://host:port`"})] = ()
 
 
 class Tls(Section, frozen=True, kw_only=True):
-    """TLS on all ports, also between the nodes. The files are read again when they change."""
+    """TLS for all ports, including peer traffic. The files are reloaded when they change."""
 
     certificate: Annotated[str, _text(
-        "PEM file of this node's certificate, with those between it and its authority", "^[^\0]*$",
-        range="path", default="none: no TLS")] = ""
-    key: Annotated[str, _text("PEM file of its key", "^[^\0]*$", range="path",
-                              default="`certificate` has it too")] = ""
+        "PEM file with this node's certificate and any intermediate certificates", "^[^\0]*$",
+        range="path", default="none (TLS disabled)")] = ""
+    key: Annotated[str, _text("PEM file with the private key of `certificate`", "^[^\0]*$",
+                              range="path", default="read from `certificate`")] = ""
     peer_certificate: Annotated[str, _text(
-        "A separate certificate for connections between nodes; `certificate` is then shown to "
-        "clients only, and may come from any authority", "^[^\0]*$", range="path",
+        "Separate certificate for peer connections. If set, `certificate` is presented only to "
+        "clients and may be issued by any CA", "^[^\0]*$", range="path",
         default="`certificate`")] = ""
-    peer_key: Annotated[str, _text("PEM file of its key", "^[^\0]*$", range="path",
-                                   default="`peer_certificate` has it too")] = ""
+    peer_key: Annotated[str, _text("PEM file with the private key of `peer_certificate`",
+                                   "^[^\0]*$", range="path",
+                                   default="read from `peer_certificate`")] = ""
     authority: Annotated[str, _text(
-        "PEM file of the authorities, root or intermediate, that signed the certificates which "
-        "nodes show each other, each for the host in its address", "^[^\0]*$", range="path",
-        default="required")] = ""
+        "PEM file with the root or intermediate CAs for verifying peers. A peer's certificate must "
+        "be valid for the host in its address", "^[^\0]*$", range="path",
+        default="required with `certificate`")] = ""
     client_authority: Annotated[str, _text(
-        "The same for certificates of clients", "^[^\0]*$", range="path",
+        "PEM file with the CAs for verifying client certificates", "^[^\0]*$", range="path",
         default="`authority`")] = ""
     client_certificates: Annotated[Literal["Optional", "Required"], _text(
-        "Whether a client has to show a certificate; health checks, too")] = "Optional"
+        "Whether clients must present a certificate. Also applies to health checks")] = "Optional"
     mixed: Annotated[bool, _text(
-        "For the time in which TLS is switched on node by node: the ports take plain connections "
-        "too, and a node that speaks no TLS yet is dialled without", range="`true`, `false`")
+        "Also accept plaintext connections, and connect in plaintext to peers without TLS. Use "
+        "this while enabling TLS one node at a time", range="`true`, `false`")
     ] = False
 
 
 class Access(Section, frozen=True, kw_only=True):
-    """Who may use the ports for clients: see [security](security.md)."""
+    """Client authentication and audit logging."""
 
     required: Annotated[bool, _text(
-        "Whether a request needs a token, or a certificate that `dengine token` was told of",
+        "Require a token, or a client certificate registered with `dengine token`, for requests",
         range="`true`, `false`")] = False
     audit_file: Annotated[str, _text(
-        "Who changed members, tokens or the lead, or took a backup, as lines of JSON", "^[^\0]*$",
-        range="path", default="the log of the node")] = ""
+        "File for the audit log, which records membership changes, token changes, leadership "
+        "transfers and backups as JSON lines", "^[^\0]*$",
+        range="path", default="the node's log")] = ""
 
 
 class Tracing(Section, frozen=True, kw_only=True):
-    """Spans of OpenTelemetry for the requests of clients."""
+    """OpenTelemetry tracing of client requests."""
 
     enabled: Annotated[bool, _text(
-        "Each request over HTTP gives a span; needs `pip install 'dengine[tracing]'`. Where spans "
-        "go, and how many, the environment says: `OTEL_EXPORTER_OTLP_ENDPOINT` and others",
+        "Emit a span for each HTTP request. Requires `pip install 'dengine[tracing]'`. Configure "
+        "export and sampling with the standard variables, such as `OTEL_EXPORTER_OTLP_ENDPOINT`",
         range="`true`, `false`")] = False
 
 
 class Config(Section, frozen=True, kw_only=True):
-    """All that a node is told at its start."""
+    """The complete configuration of a node, with one attribute per section of the file."""
 
     cluster: Cluster
     raft: Raft = msgspec.field(default_factory=Raft)
@@ -338,54 +371,57 @@ class Config(Section, frozen=True, kw_only=True):
     access: Access = msgspec.field(default_factory=Access)
     tracing: Tracing = msgspec.field(default_factory=Tracing)
     machines: Annotated[dict[str, str], msgspec.Meta(
-        description="State machines of your own, each by a name: the class, as Python imports it. "
-                    "All nodes must have the same",
+        description="User-defined state machines, as a mapping from name to the import path of the "
+                    "class. Must be the same on all nodes",
         extra={"range": '`"module:Class"`', "default": "none"})] = msgspec.field(
             default_factory=dict)
 
     def __post_init__(self) -> None:
-        """Fills in the defaults that depend on other keys."""
+        """Fill in the defaults that depend on other settings."""
         value, body = self.limits.value_bytes, self.http.max_body_bytes
         if not value:
             wanted = ETCD_BYTES if self.etcd.port else MIB
             value = max(MIB, min(wanted, body or wanted, self.limits.waiting_bytes // 2))
             force_setattr(self, "limits", replace(self.limits, value_bytes=value))
-        if not body:  # JSON carries a value in base64
+        if not body:  # leave room for base64 in JSON bodies
             force_setattr(self, "http", replace(self.http, max_body_bytes=max(value, MIB) * 3 // 2))
 
 
 # -------------------------------------------------------------------------------- rules
 class Rule(NamedTuple):
-    """A sentence: `key` must be `law` `other`, else `fix`; `holds` is given both values.
-    Without `other`, its second argument is the whole configuration."""
+    """A constraint, which reads "`key` must `requirement` `other`; `fix`".
+
+    `holds` receives the values of `key` and `other`. If `other` is empty, its second argument is
+    the whole configuration.
+    """
 
     key: str
-    law: str
+    requirement: str
     other: str
     fix: str
     holds: Callable[[Any, Any], bool]
 
     @property
-    def than(self) -> str:
-        """`other` in the words of the file, which has no key for it"""
+    def other_label(self) -> str:
+        """`other` for messages, or a description if it is a derived value rather than a key."""
         return {"cluster.peers": "another node in cluster.initial_cluster",
-                "cluster.me.address": "its own in cluster.initial_cluster"}.get(
+                "cluster.me.address": "its own address in cluster.initial_cluster"}.get(
                     self.other, self.other)
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """"[::1]:9081" -> ("::1", 9081)"""
+    """Split host:port into host and port: "[::1]:9081" becomes ("::1", 9081)."""
     host, _, port = address.rpartition(":")
     return host.strip("[]"), int(port)
 
 
 def is_address(text: str) -> bool:
-    """host:port, with a port that there is"""
+    """Return whether the text is host:port with a valid port number."""
     return re.fullmatch(ADDRESS, text) is not None and 0 < split_address(text)[1] < 65536
 
 
 def is_host(text: str) -> bool:
-    """A DNS name or an IP address, without port, brackets or zone."""
+    """Return whether the text is a DNS name or IP address, without port, brackets or zone."""
     with suppress(ValueError):
         return ip_address(text) is not None and "%" not in text
     labels = text.removesuffix(".").split(".")
@@ -394,11 +430,12 @@ def is_host(text: str) -> bool:
 
 
 def _only_with(key: str, other: str, fix: str) -> Rule:
-    return Rule(key, "unset without", other, fix, lambda value, needed: bool(needed or not value))
+    return Rule(key, "not be set without", other, fix,
+                lambda value, needed: bool(needed or not value))
 
 
 def _schemes_fit(urls: tuple[str, ...], config: Config) -> bool:
-    """Only a URL of this node's own port is judged: any other may be that of a proxy."""
+    """Check the scheme of this node's own gateway URL only. Other URLs may belong to a proxy."""
     wrong = "http" if config.tls.certificate else "https"
     hosts = config.cluster.me.address.rpartition(":")[0], config.http.host
     return config.tls.mixed or not any(
@@ -409,96 +446,99 @@ def _distinct(values: list[object]) -> bool:
     return len(set(values)) == len(values)
 
 
-PROMISE, LEASE, BEAT = ("raft.election.election_timeout_min_ms",
-                        "raft.read_consistency.lease_duration_ms", "raft.replication.heartbeat_ms")
+MIN_ELECTION = "raft.election.election_timeout_min_ms"
+LEASE, HEARTBEAT = "raft.read_consistency.lease_duration_ms", "raft.replication.heartbeat_ms"
 MEMBERS, LISTEN, FLUSH = ("cluster.initial_cluster", "cluster.listen_address",
                           "raft.persistence.flush_policy")
-NO_TLS = "without a certificate the node serves plain HTTP: set tls.certificate, or remove this"
+NO_TLS = "the node serves plain HTTP without a certificate; set tls.certificate or remove this key"
 RULES = (
-    Rule("cluster.node_id", "the id of a member of", MEMBERS, "add this node there",
+    Rule("cluster.node_id", "be the ID of a member of", MEMBERS, "add this node there",
          lambda me, members: me in [m.id for m in members]),
-    Rule(MEMBERS, "without an id given twice", "", "give each member its own id",
+    Rule(MEMBERS, "not contain duplicate IDs", "", "give each member its own ID",
          lambda members, _: _distinct([m.id for m in members])),
-    Rule(MEMBERS, "without an address given twice", "", "give each member its own address",
+    Rule(MEMBERS, "not contain duplicate addresses", "", "give each member its own address",
          lambda members, _: _distinct([m.address for m in members])),
-    Rule(MEMBERS, "without a port above 65535 or of 0", "", "correct the port",
+    Rule(MEMBERS, "use ports from 1 to 65535", "", "correct the port",
          lambda members, _: all(0 < split_address(m.address)[1] < 65536 for m in members)),
-    Rule(MEMBERS, "with a node of role 1", "", "name the nodes of the cluster, or form one",
+    Rule(MEMBERS, "contain a node with role 1", "", "list the voters of the cluster",
          lambda members, config: config.cluster.join or any(m.role == FOLLOWER for m in members)),
-    Rule(LISTEN, "on a port from 1 to 65535", "", "correct the port",
+    Rule(LISTEN, "use a port from 1 to 65535", "", "correct the port",
          lambda listen, _: 0 < split_address(listen)[1] < 65536),
-    Rule(LISTEN, "no address of", "cluster.peers", "use this node's own, or correct node_id",
+    Rule(LISTEN, "not be the address of", "cluster.peers",
+         "use this node's own address, or correct node_id",
          lambda listen, peers: listen not in [m.address for m in peers]),
-    Rule(LISTEN, "on the same port where it has the same host as", "cluster.me.address",
-         "change that too, on every node",  # one host, two ports: a slip of the pen
+    Rule(LISTEN, "have the same port if it has the same host as", "cluster.me.address",
+         "change that address too, on every node",  # same host but another port is likely a typo
          lambda listen, own: listen == own or split_address(listen)[0] != split_address(own)[0]),
-    Rule("http.host", "without a port", "", "write that into http.port",
+    Rule("http.host", "not include a port", "", "set http.port instead",
          lambda host, _: re.fullmatch("[^:]+:[0-9]*", host) is None),
-    Rule("http.health_port", "another port than", "http.port", "change one of them",
+    Rule("http.health_port", "differ from", "http.port", "change one of them",
          lambda health, port: health != port),
-    Rule("etcd.port", "another port than", "http.port", "change one of them",
+    Rule("etcd.port", "differ from", "http.port", "change one of them",
          lambda etcd, port: etcd != port),
-    Rule("etcd.port", "another port than", "http.health_port", "change one of them",
+    Rule("etcd.port", "differ from", "http.health_port", "change one of them",
          lambda etcd, port: etcd != port),
-    Rule("etcd.client_urls", "URLs such as http://10.0.0.1:2379", "", "correct them",
+    Rule("etcd.client_urls", "be URLs such as http://10.0.0.1:2379", "", "correct them",
          lambda urls, _: all(re.fullmatch(r"https?://[^/:]+(:[0-9]+)?|https?://\[[^]]+\](:[0-9]+)?",
                                           url) for url in urls)),
-    Rule(LISTEN, "on another port than", "http.port", "change one of them",
+    Rule(LISTEN, "not use the same port as", "http.port", "change one of them",
          lambda listen, port: split_address(listen)[1] != port),
-    Rule(LISTEN, "on another port than", "http.health_port", "change one of them",
+    Rule(LISTEN, "not use the same port as", "http.health_port", "change one of them",
          lambda listen, port: split_address(listen)[1] != port),
-    Rule("raft.persistence.strategy", '"MemFirst" with a', FLUSH,
-         'DiskFirst always syncs at once: remove flush_policy, or set strategy = "MemFirst"',
+    Rule("raft.persistence.strategy", 'be "MemFirst" to use a batched', FLUSH,
+         'DiskFirst always syncs immediately, so remove flush_policy or set strategy = "MemFirst"',
          lambda strategy, flush: strategy == "MemFirst" or flush == "Immediate"),
-    Rule("raft.persistence.max_unflushed_ms", "at least two intervals of", FLUSH,
-         "ten intervals are usual",
+    Rule("raft.persistence.max_unflushed_ms", "be at least two intervals of", FLUSH,
+         "ten intervals is typical",
          lambda limit, flush: flush == "Immediate" or limit >= 2 * flush.batch.interval_ms),
-    Rule(PROMISE, "less than", "raft.election.election_timeout_max_ms",
-         "make the maximum twice the minimum", lambda low, high: low < high),
-    Rule(BEAT, "at most a third of", PROMISE, "a lost heartbeat must not cost the leader",
-         lambda beat, promise: 3 * beat <= promise),
-    Rule(LEASE, "at most 0.9 of", PROMISE, "a lease must end before another leader can rise",
-         lambda lease, promise: 10 * lease <= 9 * promise),
-    Rule(LEASE, "more than", BEAT, "the heartbeats of an idle leader renew its lease",
-         lambda lease, beat: lease > beat),
-    Rule("raft.replication.reconnect_min_ms", "at most", "raft.replication.reconnect_max_ms",
+    Rule(MIN_ELECTION, "be less than", "raft.election.election_timeout_max_ms",
+         "set the maximum to twice the minimum", lambda low, high: low < high),
+    Rule(HEARTBEAT, "be at most a third of", MIN_ELECTION,
+         "otherwise one lost heartbeat could trigger an election",
+         lambda heartbeat, timeout: 3 * heartbeat <= timeout),
+    Rule(LEASE, "be at most 0.9 of", MIN_ELECTION,
+         "the lease must expire before another leader can be elected",
+         lambda lease, timeout: 10 * lease <= 9 * timeout),
+    Rule(LEASE, "be greater than", HEARTBEAT, "an idle leader renews its lease with heartbeats",
+         lambda lease, heartbeat: lease > heartbeat),
+    Rule("raft.replication.reconnect_min_ms", "be at most", "raft.replication.reconnect_max_ms",
          "raise the maximum", lambda low, high: low <= high),
-    Rule("http.max_body_bytes", "at least", "limits.value_bytes", "lower limits.value_bytes too",
+    Rule("http.max_body_bytes", "be at least", "limits.value_bytes", "lower limits.value_bytes too",
          lambda body, value: body >= value),
-    Rule("http.idempotency_retention_ms", "at least four times", "http.request_timeout_ms",
-         "raise it: a repeated request must not outlive the result of the first",
+    Rule("http.idempotency_retention_ms", "be at least four times", "http.request_timeout_ms",
+         "raise it, so that a result is retained for as long as retries can arrive",
          lambda retention, timeout: retention >= 4 * timeout),
-    Rule("tls.authority", "set, with", "tls.certificate",
-         "name the file of the authority that signed the nodes' certificates",
+    Rule("tls.authority", "be set together with", "tls.certificate",
+         "specify the CA that signed the nodes' certificates",
          lambda authority, certificate: bool(authority) or not certificate),
-    Rule("tls.certificate", "set, with", "tls.authority",
-         "name the file of this node's own certificate, or remove both",
+    Rule("tls.certificate", "be set together with", "tls.authority",
+         "specify this node's certificate, or remove both",
          lambda certificate, authority: bool(certificate) or not authority),
-    Rule("tls.client_certificates", '"Optional" without', "tls.certificate", NO_TLS,
+    Rule("tls.client_certificates", 'be "Optional" without', "tls.certificate", NO_TLS,
          lambda clients, certificate: clients == "Optional" or bool(certificate)),
     *(_only_with(f"tls.{key}", "tls.certificate", NO_TLS)
       for key in ("key", "peer_certificate", "client_authority", "mixed")),
-    _only_with("tls.peer_key", "tls.peer_certificate", "set both, or remove this"),
-    Rule("tls.client_certificates", '"Optional" with', "tls.mixed",
-         "plain connections have no certificate: remove tls.mixed first",
+    _only_with("tls.peer_key", "tls.peer_certificate", "set both, or remove this key"),
+    Rule("tls.client_certificates", 'be "Optional" with', "tls.mixed",
+         "plaintext connections have no certificate, so remove tls.mixed first",
          lambda clients, mixed: clients == "Optional" or not mixed),
-    Rule("etcd.client_urls", "https:// for this node if it has tls.certificate, else http://", "",
-         "correct the scheme", _schemes_fit),
-    Rule("machines", "without control characters", "", "remove them",
+    Rule("etcd.client_urls", "use https:// for this node if tls.certificate is set, else http://",
+         "", "correct the scheme", _schemes_fit),
+    Rule("machines", "not contain control characters", "", "remove them",
          lambda machines, _: "".join([*machines, *machines.values()]).isprintable()),
-    Rule("limits.waiting_bytes", "at least twice", "limits.value_bytes", "raise it",
+    Rule("limits.waiting_bytes", "be at least twice", "limits.value_bytes", "raise it",
          lambda waiting, value: waiting >= 2 * value),
-    Rule("log.segment_bytes", "a power of two", "", "the default is 64 MiB: 67108864",
+    Rule("log.segment_bytes", "be a power of two", "", "the default is 67108864 (64 MiB)",
          lambda size, _: size.bit_count() == 1),
 )
 
 
 # -------------------------------------------------------------------------------- keys
 class Field(NamedTuple):
-    """One key, as its definition says it."""
+    """The definition of one setting."""
 
     type: Any
-    default: object  # msgspec.NODEFAULT: required
+    default: object  # msgspec.NODEFAULT if the setting is required
     meta: msgspec.Meta
 
     def extra(self, name: str) -> str:
@@ -510,6 +550,22 @@ class Field(NamedTuple):
             return f"{self.meta.ge} to {self.meta.le}"
         choices = get_args(get_args(self.type)[0])
         return self.extra("range") or ", ".join(f'`"{c}"`' for c in choices) or "text"
+
+
+def show(value: object) -> str:
+    """Format a value as TOML."""
+    match value:
+        case bool():
+            return str(value).lower()
+        case str():
+            return f'"{value}"'
+        case dict():
+            return "{ " + ", ".join(f"{k} = {show(v)}" for k, v in value.items()) + " }"
+        case list() | tuple():
+            return "[" + ", ".join(map(show, value)) + "]"
+        case Section():
+            return show(msgspec.to_builtins(value))
+    return str(value)
 
 
 def _keys(section: type[Section], prefix: str = "") -> Iterator[tuple[str, type[Section] | Field]]:

@@ -1,11 +1,11 @@
-# What an operator of dengine has to know, for Prometheus: name this file under `rule_files`.
-# Each cluster is a job of its own. docs/run.md has the whole configuration.
+# Prometheus alerting rules for dengine. List this file under `rule_files`.
+# Scrape each cluster as a separate job. See docs/run.md for a complete configuration.
 groups:
   - name: dengine
     rules:
       - alert: DengineNoLeader
-        # When no node answers there are no roles either. A job is a cluster if one of its nodes
-        # said so within a day, or for as long as it has targets and this alert fires.
+        # If all nodes are down, there are no role metrics. A job then counts as a cluster if it
+        # reported dengine_build_info within a day, or while it has targets and this alert fires.
         expr: max by (job) (dengine_role{role="leader"}) == 0
           or (group by (job) (last_over_time(dengine_build_info[1d])
                               or ALERTS{alertname="DengineNoLeader"} and on (job) up)
@@ -13,31 +13,31 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }} has no leader: writes wait, and fail after some seconds"
-          description: "Start or connect nodes until a majority is connected; `dengine status` names
-            those that are missing."
+          summary: "{{ $labels.job }} has no leader; writes are timing out"
+          description: "Start or reconnect nodes until there is a quorum. `dengine status` shows
+            which nodes are missing."
           runbook: docs/trouble.md#denginenoleader
 
       - alert: DengineNodeDown
-        # A job is a cluster if one of its nodes said so within a day.
+        # A job counts as a cluster if it reported dengine_build_info within a day.
         expr: up == 0 and on (job) group by (job) (last_over_time(dengine_build_info[1d]))
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.job }} does not answer"
-          description: "Look at the last line of its log, and start it again. The others go on while
-            they are a majority."
+          summary: "{{ $labels.instance }} of {{ $labels.job }} is down"
+          description: "Check the end of the node's log and restart it. The cluster stays available
+            while it has a quorum."
           runbook: docs/trouble.md#denginenodedown
 
       - alert: DengineLag
-        # Not in entries: nodes are asked at different moments, between which many may come.
+        # Measured in time, not entries, because the nodes are scraped at different moments.
         expr: dengine_applied < on (job) group_left () max by (job) (dengine_commit offset 1m)
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} is more than a minute behind"
-          description: "Look whether the other nodes reach it, and whether its disk or its processor
-            is busy with something else."
+          description: "Check that its peers can reach it, and that its disk and CPU are not
+            overloaded."
           runbook: docs/trouble.md#denginelag
 
       - alert: DengineDiskFull
@@ -46,8 +46,8 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.instance }} of {{ $labels.job }} is full"
-          description: "Make room, but delete none of the files of dengine. Writes go on without a
-            restart."
+          description: "Free some space, but do not delete any dengine files. Writes resume without
+            a restart."
           runbook: docs/trouble.md#denginediskfull
 
       - alert: DengineSnapshotFailing
@@ -55,17 +55,17 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} cannot write a snapshot"
-          description: "Its log says why: there is no room, or the disk is bad. Until one succeeds the
-            log grows, and a start takes longer."
+          description: "Check the node's log: the disk is full or faulty. Until a snapshot succeeds,
+            the Raft log keeps growing and restarts take longer."
           runbook: docs/trouble.md#denginesnapshotfailing
 
       - alert: DengineCertificateExpires
         expr: dengine_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
-          summary: "A certificate of {{ $labels.instance }} of {{ $labels.job }} ends in
+          summary: "A certificate of {{ $labels.instance }} of {{ $labels.job }} expires in
             {{ $value | humanizeDuration }}"
-          description: "Put a new one in its place before that: afterwards nobody connects."
+          description: "Replace the certificate. Connections will fail once it has expired."
           runbook: docs/trouble.md#denginecertificateexpires
 
       - alert: DengineSlowSyncs
@@ -73,10 +73,10 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "One of ten syncs of {{ $labels.instance }} of {{ $labels.job }} takes more than
-            {{ $value | humanizeDuration }}"
-          description: "Look for other programs that write to this disk, and for a throttled volume.
-            Writes wait for the syncs of a majority."
+          summary: "The 90th percentile fsync latency of {{ $labels.instance }} of {{ $labels.job }}
+            is {{ $value | humanizeDuration }}"
+          description: "Check for other writers on this disk and for volume throttling. Writes wait
+            for an fsync on a majority of the nodes."
           runbook: docs/trouble.md#dengineslowsyncs
 
       - alert: DengineRecovering
@@ -84,18 +84,18 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.job }} may have forgotten what it
-            acknowledged, and does not catch up"
-          description: "Start all nodes of the cluster, and look whether they reach each other."
+          summary: "{{ $labels.instance }} of {{ $labels.job }} may have lost acknowledged entries
+            and is not catching up"
+          description: "Start all nodes of the cluster and check that they can reach each other."
           runbook: docs/trouble.md#denginerecovering
 
       - alert: DengineDiverged
         expr: dengine_diverged == 1
         labels: {severity: critical}
         annotations:
-          summary: "The log of {{ $labels.instance }} of {{ $labels.job }} is not the one of its
-            leader"
-          description: "Replace the node: it acknowledges nothing, and does not vote."
+          summary: "The log of {{ $labels.instance }} of {{ $labels.job }} has diverged from the
+            leader's"
+          description: "Replace the node. It no longer acknowledges writes or votes."
           runbook: docs/trouble.md#denginediverged
 
       - alert: DengineLevelKept
@@ -103,8 +103,8 @@ groups:
         for: 1h
         labels: {severity: info}
         annotations:
-          summary: "Node {{ $labels.node }} keeps {{ $labels.job }} at an older level: it
+          summary: "Node {{ $labels.node }} holds {{ $labels.job }} at an older cluster version: it
             {{ $labels.why }}"
-          description: "Upgrade or start it, or remove it from the cluster, to use what only the newer
-            version knows."
+          description: "Upgrade, start or remove the node to enable the features of the newer
+            release."
           runbook: docs/trouble.md#denginelevelkept
