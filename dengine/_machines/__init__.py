@@ -1,1 +1,15 @@
-"""Replicated state machines that users define."""
+"""User-defined replicated state machines.
+
+base            `Machine`, `command` and `query`, and the encoding of arguments
+serialization   the default `save` and `load`
+results         results, errors, and the result cache for retries
+versions        negotiation of command versions between nodes
+state           a node's machines and their replicated metadata
+runner          running commands in log order, rollback and saving
+verdicts        the protocol by which nodes agree on failed commands
+agreement       sending that protocol's messages
+divergence      detection of nondeterministic commands
+sync_runner     machines in a `Store`
+async_runner    machines in an `Engine` or a server
+worker          the thread that runs a server's machines
+"""

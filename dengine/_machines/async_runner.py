@@ -1,16 +1,16 @@
-"""State machines in an event loop: where an Engine's user can look at them between two awaits.
+"""Runs state machines in an event loop, so that tasks can safely read them between awaits.
 
-It decides when the loop runs their commands, which version of a command is asked for while a
-cluster is upgraded, and which loop is told of a result.
+This module schedules the runner, submits commands in a version that all members support, and
+delivers results to callers in any event loop.
 """
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 import time
 import weakref
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from dengine._core.calls.machines import (
@@ -22,317 +22,232 @@ from dengine._core.calls.machines import (
     order_once,
     orders,
     serve,
-    voters,
 )
+from dengine._machines.agreement import POLL_S, STUCK_S, Agreement
 from dengine._machines.base import ENCODER, Machine, Method
-from dengine._machines.divergence import Comparison
-from dengine._machines.runner import ANNOUNCE, Runner, answer, key_of, lost, method_of
-from dengine._machines.verdicts import CONFIRM, PIECE, PIECE_BYTES, REQUEST, VOTE
+from dengine._machines.divergence import DivergenceDetector, run_in_child
+from dengine._machines.results import outcome_unknown, run_query
+from dengine._machines.runner import Runner
+from dengine._machines.verdicts import CONFIRM
+from dengine._machines.versions import ANNOUNCE, key_of
 from dengine._model.outcomes import failure
-from dengine._system import fork
 from dengine.errors import CLOSED, ClosedError, Error, RequestError, UnavailableError
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Consistency, Gate
     from dengine._core.node.driver import Turn
 
-SLICE_S = 0.005                 # then others in the loop have a turn
-FRESH_S = 1.0                   # how long it is known which versions all members have
-AGAIN_S = 0.5                   # between two attempts to tell the others
-LOOK_S = 0.25                   # between two looks at outcomes that are not final
-VOTE_S = 1.0                    # then a majority of the votes is enough
-STUCK_S = 5.0                   # then callers stop waiting for a final outcome
-
-log = logging.getLogger("dengine.machines")
+SLICE_S = 0.005                 # run commands this long before yielding to the event loop
+VERSIONS_TTL_S = 1.0            # how long the agreed command versions are cached
+ANNOUNCE_RETRY_S = 0.5
+TICK_S = 0.25                   # timer interval while an outcome is not final
 
 
 class AsyncRunner:
-    """The machines of one Engine. They run in the loop that it was made in."""
+    """Runs the machines of one Engine in the event loop in which it was created."""
 
     def __init__(self, machines: Mapping[str, Machine]) -> None:
         self.runner = Runner(machines)
-        self.runner.wake = self.told
+        self.runner.wake = self.schedule_step
+        self.versions = self.runner.versions
         self.loop = asyncio.get_running_loop()
-        self.results: dict[int, asyncio.Future[Any]] = {}
-        self.waiting: dict[asyncio.Future[None], int] = {}      # for the order of this number
-        self.called = False                     # `step` is
+        self.agreement = Agreement(self.runner, self.loop, self.send, self.schedule_step)
+        self.results: dict[int, asyncio.Future[Any]] = {}       # callers, by command number
+        self.waiting: dict[asyncio.Future[None], int] = {}      # see `wait_settled`
+        self.scheduled = False                  # a call to `step` is pending
         self.ended = False                      # the engine was closed, or its node has stopped
-        self._gate: Callable[[], Gate | None] = nobody
-        self.fresh_until = 0.0
-        self.agreed: dict[str, int] = {}        # from which `chosen` was made
+        self._gate: Callable[[], Gate | None] = not_started
+        # The cache of `choose_version`, the agreed versions it is based on, and its expiry time.
         self.chosen: dict[tuple[str, Method[Any, Any]], tuple[bytes, Method[Any, Any]]] = {}
-        self.telling: asyncio.Task[None] | None = None
-        self.comparison: Comparison | None = None
-        self.current = False                    # it has seen the whole log once since its start
+        self.agreed: dict[str, int] = {}
+        self.fresh_until = 0.0
+        self.announcing: asyncio.Task[None] | None = None
+        self.detector: DivergenceDetector | None = None
         self.timer: asyncio.TimerHandle | None = None
-        self.sending: asyncio.Task[None] | None = None      # its state, to another node
-        self.voted = self.confirmed = (0, 0)    # `resets` of the runner, and the last order covered
-        self.waits_for, self.waits_since = 0, 0.0           # the first undecided order
-        self.asked_at = 0.0                     # for the state of another node
-        self.error: Exception | None = None     # that has stopped the node
+        self.error: Exception | None = None     # the error that stopped the node
 
-    # -------------------------------------------------------------------------- from the node
+    # ---------------------------------------------------------------------------------- life cycle
     def attach(self, turn: Turn) -> None:
-        self.turn = turn
-        serve(turn, self.told)
+        self.turn = self.agreement.turn = turn
+        serve(turn, self.schedule_step)
 
-    def told(self) -> None:
-        """From any thread: there are orders, or a state was saved."""
-        if not self.called:
-            self.called = True
+    async def replay(self, gate: Gate) -> None:
+        """Run the commands that the node has applied. Raise if the program cannot replay them."""
+        if len(members(self.turn)) < 2:         # a single node commits its whole log right away
+            with contextlib.suppress(UnavailableError):
+                await gate.pin(consistency="linearizable")
+        count = orders(self.turn).count
+        while self.runner.number < count and not (self.error or self.ended or self.runner.stuck
+                                                  or self.runner.missing[0]):
+            self.step()
+            await asyncio.sleep(0)
+        if self.error is not None:
+            raise self.error
+        if self.runner.stuck and len(members(self.turn)) < 2:
+            self.step()                         # the log may contain a state that unblocks it
+            if self.runner.stuck:
+                raise self.runner.replay_error()
+
+    def start(self, gate: Gate, node: int) -> None:
+        """Announce this program's commands and start comparing states, once the node serves."""
+        self._gate = weakref.ref(gate)          # weak, so that a dropped engine stops its node
+        self.node = self.agreement.node = node
+        self.runner.peers = lambda: [each for each in members(self.turn) if each != node]
+        self.announcing = asyncio.ensure_future(self.announce())
+        self.detector = DivergenceDetector(
+            self.runner, node, self.agreement.report, partial(run_in_child, self.loop),
+            is_alone=lambda: len(members(self.turn)) < 2)
+
+    async def announce(self) -> None:
+        announcement = self.versions.announcement()
+        while True:
+            try:
+                await self.gate.pin(consistency="linearizable")
+                self.agreement.caught_up = True
+                self.schedule_step()
+                await self.catch_up()
+                if self.versions.known.get(self.node) == announcement:
+                    return
+                await self.wait_settled(await self.send(ANNOUNCE, (self.node, announcement)))
+            except Error as error:
+                if not isinstance(error, UnavailableError) and error.outcome != "NOT_UPGRADED":
+                    return                      # the engine is closed
+                await asyncio.sleep(ANNOUNCE_RETRY_S)
+
+    async def save(self) -> None:
+        """Replace the commands so far by the saved state, so that a snapshot can omit them."""
+        def begin() -> int:
+            self.step()
+            if not (self.runner.saving or self.runner.stuck or self.ended or self.error):
+                self.runner.save()
+                if not self.runner.verdicts.is_final(self.runner.number):
+                    self.agreement.confirm()
+            return self.runner.number
+
+        number, end = await self.in_loop(begin), time.monotonic() + STUCK_S
+        while orders(self.turn).kept < number and not self.runner.save_error and (  # noqa: ASYNC110
+                self.runner.saving or time.monotonic() < end) and not self.ended:
+            await asyncio.sleep(POLL_S)
+
+    async def leave(self) -> None:
+        """Try briefly to confirm the last commands before the engine closes."""
+        if not self.ended and not self.runner.verdicts.is_final(self.runner.settled):
+            with contextlib.suppress(Error):
+                await order_once(self.gate, self.encode(CONFIRM, b""), None, TICK_S)
+
+    def close(self) -> None:
+        if self.announcing is not None:
+            self.announcing.cancel()
+        self.end()
+
+    def node_ended(self) -> None:
+        """Called in the node's thread when the node stops."""
+        with contextlib.suppress(RuntimeError):
+            self.loop.call_soon_threadsafe(self.end)
+
+    def end(self) -> None:
+        """Stop running commands, and fail all pending calls."""
+        self.ended = True
+        self.runner.close()
+        if self.timer is not None:
+            self.timer.cancel()
+        self.agreement.close()
+        gate = self._gate()
+        self.fail_waiters(outcome_unknown("had not run on this node when the engine was closed"),
+                          ClosedError(CLOSED) if gate is None else gate.refusal())
+
+    def fail_waiters(self, command_error: Error, query_error: Exception) -> None:
+        for number in [*self.results]:
+            resolve(self.results.pop(number), command_error.again(), ok=False)
+        for waiter in [*self.waiting]:
+            del self.waiting[waiter]
+            resolve(waiter, query_error, ok=False)
+
+    # ---------------------------------------------------------------------------------- scheduling
+    def schedule_step(self) -> None:
+        """Schedule `step`, because commands have arrived or a save has finished. Thread-safe."""
+        if not self.scheduled:
+            self.scheduled = True
             with contextlib.suppress(RuntimeError):         # the loop was closed with its engine
                 self.loop.call_soon_threadsafe(self.step)
 
     def step(self) -> None:
-        """Runs what there is, for a while."""
-        self.called = False
-        if self.ended:                          # and somebody has asked since
+        """Run queued commands for one time slice, and wake the callers that are done."""
+        self.scheduled = False
+        if self.ended:                          # fail calls made since then
             self.end()
             return
         if self.error is not None:              # the node is stopping
             return
         runner = self.runner
         try:
-            more = runner.run(orders(self.turn), time.monotonic() + SLICE_S, self.results, settle,
+            more = runner.run(orders(self.turn), time.monotonic() + SLICE_S, self.results, resolve,
                               self.loop)
-            if self.current and (runner.undecided or runner.verdicts.ballots
-                                 or runner.verdicts.requests):
-                self.take_part()
+            if self.agreement.caught_up and (runner.undecided or runner.verdicts.ballots
+                                             or runner.verdicts.requests):
+                self.agreement.participate()
         except Exception as error:
             self.error = error
             give_up(self.turn, error)
             return
-        except BaseException:                   # Ctrl+C, in a loop that takes it so
-            runner.begin_again()
-            self.told()
+        except BaseException:                   # Ctrl-C, if the loop has no signal handler
+            runner.invalidate()
+            self.schedule_step()
             raise
         while self.results and (number := next(iter(self.results))) <= runner.settled:
-            settle(self.results.pop(number), lost("came with the state of another node"),
-                   well=False)
-        for waiter, number in [*self.waiting.items()]:          # other threads add some
+            resolve(self.results.pop(number), outcome_unknown(
+                "arrived as part of another node's state, without its result"), ok=False)
+        for waiter, number in [*self.waiting.items()]:          # copied: other threads add entries
             if number <= runner.settled:
                 del self.waiting[waiter]
-                settle(waiter, None, well=True)
+                resolve(waiter, None, ok=True)
         if self.timer is None and (runner.stuck or not runner.verdicts.is_final(runner.number)):
-            self.timer = self.loop.call_later(LOOK_S, self.look)
+            self.timer = self.loop.call_later(TICK_S, self.tick)
         if more:
-            self.told()
+            self.schedule_step()
         if more or runner.undecided:
             self.turn.go_on()
 
-    async def replay(self, gate: Gate) -> None:
-        """Runs the commands that the node has applied. Raises what its program cannot replay."""
-        if len(members(self.turn)) < 2:         # its whole log is committed within a moment
-            with contextlib.suppress(UnavailableError):
-                await gate.pin(consistency="linearizable")
-        count = orders(self.turn).count
-        while self.runner.number < count and not (self.error or self.ended or self.runner.stuck
-                                                  or self.runner.lacking[0]):
-            self.step()
-            await asyncio.sleep(0)
-        if self.error is not None:
-            raise self.error
-        if self.runner.stuck and len(members(self.turn)) < 2:
-            self.step()                         # the log may hold a state that gets it further
-            if self.runner.stuck:
-                raise self.runner.cannot_replay()
-
-    # ----------------------------------------------------------- agreeing on outcomes: verdicts.py
-    def take_part(self) -> None:
-        """Sends what the other nodes need from this one. Raises FormatError if none can go on."""
-        runner, verdicts = self.runner, self.runner.verdicts
-        if runner.stuck:
-            if level(self.turn) < 3 or {*runner.peers()} <= {*verdicts.requests}:
-                raise runner.cannot_replay()
-            if time.monotonic() > self.asked_at + STUCK_S:
-                self.asked_at = time.monotonic()
-                log.error("%s; this node waits for the state of another one", runner.mismatch())
-                self.report(REQUEST, (self.node, runner.stuck))
-            return
-        self.asked_at = 0.0
-        if runner.undecided and (runner.resets, next(reversed(runner.undecided))) > self.voted:
-            above = self.voted[1] if self.voted[0] == runner.resets else 0
-            self.vote([node for node, up in voters(self.turn).items() if up], above)
-        if any(number <= runner.settled for number in verdicts.open_ballots()):
-            self.confirm()
-        if self.sending is None and any(number <= runner.settled
-                                        for number in verdicts.requests.values()):
-            self.sending = self.loop.create_task(self.send_state())
-
-    def vote(self, needed: list[int], above: int) -> None:
-        """Votes on the undecided orders after `above`. All voters are needed, unless `needed` has
-        a majority of them."""
-        all_voters = {*voters(self.turn)}
-        quorum = {self.node, *needed}
-        if 2 * len(quorum & all_voters) <= len(all_voters):
-            quorum |= all_voters
-        vote = self.runner.vote(self.node, sorted(quorum), above)
-        if numbers := vote[1] + vote[2]:
-            self.voted = max(self.voted, (self.runner.resets, max(numbers)))
-            self.report(VOTE, vote)
-
-    def confirm(self) -> None:
-        if (self.runner.resets, self.runner.settled) > self.confirmed:
-            self.confirmed = self.runner.resets, self.runner.settled
-            self.report(CONFIRM, ())
-
-    async def leave(self) -> None:
-        """Confirms the last commands before the engine is closed, if that is quick."""
-        if not self.ended and not self.runner.verdicts.is_final(self.runner.settled):
-            with contextlib.suppress(Error):
-                await order_once(self.gate, self.order(CONFIRM, b""), None, LOOK_S)
-
-    def look(self) -> None:
-        """Repeats what may have been lost, and ends the waits that take too long."""
-        self.timer, runner, now = None, self.runner, time.monotonic()
+    def tick(self) -> None:
+        """Resend votes and confirmations, and time out callers whose outcome is overdue."""
+        self.timer = None
         if self.ended:
             return
-        first = next(iter(runner.undecided), 0)
-        if first != self.waits_for:
-            self.waits_for, self.waits_since = first, now
-        if self.current and first and not runner.stuck and now > self.waits_since + VOTE_S:
-            ballot = runner.verdicts.ballots.get(first)
-            self.vote([] if ballot is None else [*ballot.voters], 0)
-        if first and now > self.waits_since + STUCK_S:
-            self.release(lost("has no final outcome yet"), failure("NO_LEADER", what=(
-                "the state machines of this node wait for the other nodes")))
-        if self.current and not runner.verdicts.is_final(runner.settled):
-            self.confirmed = 0, 0
-            self.confirm()
+        if self.agreement.resend():
+            self.fail_waiters(outcome_unknown("has no final outcome yet"), failure(
+                "NO_LEADER", what="this node's state machines are waiting for the other nodes"))
         self.step()
 
-    async def send_state(self) -> None:
-        runner = self.runner
-        try:
-            head, state = (self.node, runner.settled, runner.verdicts.read), runner.settled_state()
-            for at in range(0, len(state), PIECE_BYTES):
-                number = await self.send(PIECE, (*head, at, len(state), state[at:at + PIECE_BYTES]))
-            while runner.verdicts.read < number and not self.ended:  # noqa: ASYNC110
-                await asyncio.sleep(SLICE_S)
-        except (Exception, SystemExit) as error:        # of the cluster, or of the program's `save`
-            log.error("the state of the machines could not be sent to another node: %r", error)
-            await asyncio.sleep(STUCK_S)
-        finally:
-            self.sending = None
-            self.told()
-
-    async def save(self) -> None:
-        """Replaces the commands so far by the state, so that a snapshot needs none of them."""
-        def begin() -> int:
-            self.step()
-            if not (self.runner.saving or self.runner.stuck or self.ended or self.error):
-                self.runner.save()
-                if not self.runner.verdicts.is_final(self.runner.number):
-                    self.confirm()
-            return self.runner.number
-
-        number, end = await self.between(begin), time.monotonic() + STUCK_S
-        while orders(self.turn).kept < number and not self.runner.unsaved and (  # noqa: ASYNC110
-                self.runner.saving or time.monotonic() < end) and not self.ended:
-            await asyncio.sleep(SLICE_S)
-
-    # ------------------------------------------------------------------------------ the calls
-    def start(self, gate: Gate, node: int) -> None:
-        """Once the node serves: tells the others which commands this program has."""
-        self._gate, self.node = weakref.ref(gate), node     # a forgotten engine ends its node
-        self.runner.peers = lambda: [each for each in members(self.turn) if each != node]
-        self.telling = asyncio.ensure_future(self.announce())
-        self.comparison = Comparison(self.runner, node, self.report, self.apart,
-                                     alone=lambda: len(members(self.turn)) < 2)
-
-    async def announce(self) -> None:
-        versions = self.runner.versions()
-        while True:
-            try:
-                await self.gate.pin(consistency="linearizable")
-                self.current = True
-                self.told()
-                await self.reach()
-                if self.runner.known.get(self.node) == versions:
-                    return
-                await self.ran(await self.send(ANNOUNCE, (self.node, versions)))
-            except Error as error:
-                if not isinstance(error, UnavailableError) and error.outcome != "NOT_UPGRADED":
-                    return                      # the engine is closed
-                await asyncio.sleep(AGAIN_S)
-
-    def report(self, key: bytes, args: Any) -> None:
-        """From any thread, and whatever comes of it."""
-        def send() -> None:
-            with contextlib.suppress(Error):
-                self.send(key, args).add_done_callback(seen)
-
-        if self.current:                        # else it concerns a past that had another program
-            with contextlib.suppress(RuntimeError):
-                self.loop.call_soon_threadsafe(send)
-
-    def apart(self, work: Callable[[], bytes], done: Callable[[bytes], object]) -> None:
-        def ended(result: bytes | None, why: str) -> None:
-            if result is None:
-                log.error("the states of two nodes could not be compared: %s", why)
-                return
-            with contextlib.suppress(RuntimeError):
-                self.loop.call_soon_threadsafe(done, result)
-
-        try:
-            fork.fork(work, ended)
-        except OSError as error:
-            log.error("the states of two nodes could not be compared: %s", error)
-
+    # ------------------------------------------------------------------------ commands and queries
     @property
     def gate(self) -> Gate:
         gate = self._gate()
         if gate is None:
-            raise ClosedError(CLOSED if self._gate is not nobody else
-                              "the engine is not started: nothing was changed; use `async with`")
+            raise ClosedError(CLOSED if self._gate is not not_started else
+                              "the engine is not started; use `async with`")
         return gate
 
-    def order(self, key: bytes, args: bytes, is_kept: bool = False) -> bytes:
-        return made(key, args, is_kept, 0, 0,
+    def encode(self, key: bytes, args: bytes, cache_result: bool = False) -> bytes:
+        """Build the log payload of a command."""
+        return made(key, args, cache_result, 0, 0,
                     self.runner.settled if level(self.turn) >= 3 else None)
 
     def send(self, key: bytes, args: Any) -> asyncio.Future[int]:
-        return order_once(self.gate, self.order(key, ENCODER.encode(args)))
+        """Append an internal command to the log. The future resolves to its number."""
+        return order_once(self.gate, self.encode(key, ENCODER.encode(args)))
 
-    def close(self) -> None:
-        if self.telling is not None:
-            self.telling.cancel()
-        self.end()
+    def choose_version(self, machine: str,
+                       method: Method[Any, Any]) -> tuple[bytes, Method[Any, Any]]:
+        """Return the key and method of the newest version of a command that all members support.
 
-    def node_ended(self) -> None:
-        """In the node's thread: it serves no more."""
-        with contextlib.suppress(RuntimeError):
-            self.loop.call_soon_threadsafe(self.end)
-
-    def end(self) -> None:
-        """Nothing is run here any more: who waits is told."""
-        self.ended = True
-        self.runner.close()
-        if self.timer is not None:
-            self.timer.cancel()
-        if self.sending is not None:
-            self.sending.cancel()
-        gate = self._gate()
-        self.release(lost("was not run here before the engine was closed"),
-                     ClosedError(CLOSED) if gate is None else gate.refusal())
-
-    def release(self, of_commands: Error, of_queries: Exception) -> None:
-        """Ends all calls that wait, with these errors."""
-        for number in [*self.results]:
-            settle(self.results.pop(number), of_commands.again(), well=False)
-        for waiter in [*self.waiting]:
-            del self.waiting[waiter]
-            settle(waiter, of_queries, well=False)
-
-    def newest(self, machine: str, method: Method[Any, Any]) -> tuple[bytes, Method[Any, Any]]:
-        """Returns the key and the newest version of a command that all members have. Raises
-        RequestError where there is none."""
-        if self.runner.unsaved:
-            self.runner.check_room()
-        agreed = self.runner.agreed
+        Raise RequestError if there is none.
+        """
+        if self.runner.save_error:
+            self.runner.check_backlog()
+        agreed = self.versions.agreed
         if agreed is not self.agreed or not agreed or time.monotonic() > self.fresh_until:
-            self.fresh_until, self.chosen = time.monotonic() + FRESH_S, {}
-            agreed = self.agreed = self.runner.agree(self.node, members(self.turn))
+            self.fresh_until, self.chosen = time.monotonic() + VERSIONS_TTL_S, {}
+            agreed = self.agreed = self.versions.agree(self.node, members(self.turn))
         if (found := self.chosen.get((machine, method))) is not None:
             return found
         for name in (method.name, *method.formerly):
@@ -341,83 +256,81 @@ class AsyncRunner:
                 self.chosen[machine, method] = found
                 return found
         raise RequestError(f"not all nodes have a version of {machine}.{method.name} that this "
-                           "program has: nothing was changed; ask again when all run the new "
-                           "program")
+                           "program supports; retry once all nodes run the new program")
 
-    async def ask(self, machine: str, name: str, args: Sequence[Any], named: Mapping[str, Any],
-                  consistency: Consistency | None, once: bytes) -> Any:
-        """A call that came from elsewhere. `once`: of a command that may come again, see
-        `order_once`; else empty."""
-        method = method_of(self.runner, machine, name)
+    async def call(self, machine: str, name: str, args: Sequence[Any], named: Mapping[str, Any],
+                   consistency: Consistency | None, idempotency: bytes) -> Any:
+        """Run a command or query for a remote client.
+
+        `idempotency` identifies a command that may be retried (see `order_once`), or is empty.
+        """
+        method = self.runner.method(machine, name)
         if not method.changes:
-            return await self.read(method, machine, method.natural(args, named), consistency)
-        key, method = self.newest(machine, method)
-        what = self.order(key, method.encode(method.natural(args, named), {},
-                                             self.runner.unknown[key]), bool(once))
-        if not once:
-            return await order(self.gate, self.results, what)
-        number = await order_once(self.gate, what, once)
+            return await self.read(method, machine, method.from_json(args, named), consistency)
+        key, method = self.choose_version(machine, method)
+        payload = self.encode(key, method.encode(method.from_json(args, named), {},
+                                                 self.versions.unknown[key]), bool(idempotency))
+        if not idempotency:
+            return await order(self.gate, self.results, payload)
+        number = await order_once(self.gate, payload, idempotency)
         try:
-            await self.ran(number)
+            await self.wait_settled(number)
         except Error:
-            raise lost("has no final outcome on this node") from None
-        return await self.between(lambda: self.runner.result_of(number))
+            raise outcome_unknown("has no final outcome on this node") from None
+        return await self.in_loop(lambda: self.runner.cache.get(number))
 
     async def read(self, method: Method[Any, Any], machine: str, args: Sequence[Any],
                    consistency: Consistency | None,
                    timeout: float | None = None) -> Any:  # noqa: ASYNC109
-        """Runs a query. A result that depends on undecided orders waits until they are final."""
+        """Run a query. If its result depends on undecided commands, wait until they are final."""
         runner = self.runner
         while True:
-            await self.reach(consistency, timeout)
-            value, number, resets = await self.between(lambda: (
-                answer(runner.machines[machine], method, args), runner.number, runner.resets))
+            await self.catch_up(consistency, timeout)
+            value, number, resets = await self.in_loop(lambda: (
+                run_query(runner.machines[machine], method, args), runner.number, runner.resets))
             if consistency == "eventual":
                 return value
-            await self.ran(number)
+            await self.wait_settled(number)
             if resets == runner.resets:
                 return value
 
-    async def between(self, look: Callable[[], Any]) -> Any:
-        """What that gives in the loop of the machines, where no order is half done."""
-        async def ask() -> Any:
-            return look()
+    async def in_loop(self, function: Callable[[], Any]) -> Any:
+        """Call `function` in the machines' event loop, where no command is in progress."""
+        async def call() -> Any:
+            return function()
 
         if asyncio.get_running_loop() is self.loop:
-            return look()
-        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(ask(), self.loop))
+            return function()
+        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(call(), self.loop))
 
-    async def reach(self, consistency: Consistency | None = "linearizable",
-                    timeout: float | None = None) -> None:  # noqa: ASYNC109
-        """Waits until the machines are as new as this consistency demands."""
+    async def catch_up(self, consistency: Consistency | None = "linearizable",
+                       timeout: float | None = None) -> None:  # noqa: ASYNC109
+        """Wait until the machines are as up to date as `consistency` requires."""
         if consistency == "eventual":
             return
         await self.gate.pin(consistency=consistency, timeout=timeout)
-        await self.ran(orders(self.turn).count)
+        await self.wait_settled(orders(self.turn).count)
 
-    async def ran(self, number: int) -> None:
-        """Waits until the outcome of this order is final. Raises what stopped the node."""
+    async def wait_settled(self, number: int) -> None:
+        """Wait until the outcome of command `number` is final. Raise if the node stops first."""
         if number > self.runner.settled:
             waiter = asyncio.get_running_loop().create_future()
             self.waiting[waiter] = number
-            self.told()
+            self.schedule_step()
             await waiter
 
 
 class AsyncCalls:
-    """A machine as tasks call it: `await engine.machine("ledger").transfer("ann", "bob", 5)`."""
+    """An async proxy for a machine: `await engine.machine("ledger").transfer("ann", "bob", 5)`."""
 
     def __init__(self, runner: AsyncRunner, name: str) -> None:
-        if name not in runner.runner.machines:
-            known = ", ".join(runner.runner.machines) or "none"
-            raise RequestError(f"there is no machine {name!r}: nothing was changed; there is "
-                               f"{known}")
+        runner.runner.require_machine(name)
         self._runner, self._name = runner, name
 
     def __getattr__(self, name: str) -> Callable[..., Awaitable[Any]]:
         if name.startswith("__"):
             raise AttributeError(name)
-        method = method_of(self._runner.runner, self._name, name)
+        method = self._runner.runner.method(self._name, name)
         call = self._command(method) if method.changes else self._query(method)
         self.__dict__[name] = call
         return call
@@ -427,9 +340,9 @@ class AsyncCalls:
             self._runner, self._runner.gate, self._runner.results, self._name)
 
         def call(*args: Any, timeout: float | None = None, **named: Any) -> Awaitable[Any]:
-            key, chosen = runner.newest(machine, method)
-            data = chosen.encode(args, named, runner.runner.unknown[key])
-            return order(gate, results, runner.order(key, data), timeout)
+            key, chosen = runner.choose_version(machine, method)
+            data = chosen.encode(args, named, runner.versions.unknown[key])
+            return order(gate, results, runner.encode(key, data), timeout)
 
         return call
 
@@ -438,32 +351,26 @@ class AsyncCalls:
 
         async def call(*args: Any, consistency: Consistency | None = None,
                        timeout: float | None = None, **named: Any) -> Any:  # noqa: ASYNC109
-            given = method.decoder.decode(method.encode(args, named))
-            return await runner.read(method, machine, given, consistency, timeout)
+            decoded = method.decoder.decode(method.encode(args, named))
+            return await runner.read(method, machine, decoded, consistency, timeout)
 
         return call
 
 
-def nobody() -> None:
-    """In place of a gate: the engine is not started."""
+def not_started() -> None:
+    """Stand in for the weak reference to the engine until it is started."""
 
 
-def seen(done: asyncio.Future[Any]) -> None:
-    """An exception that is nobody's business."""
-    if not done.cancelled():
-        done.exception()
-
-
-def settle(waiter: asyncio.Future[Any], value: Any, well: bool) -> None:
-    """Tells a future of any loop."""
+def resolve(waiter: asyncio.Future[Any], value: Any, ok: bool) -> None:
+    """Set the result of a future that belongs to any loop, or its exception if not `ok`."""
     loop = waiter.get_loop()
     if loop is asyncio._get_running_loop():
-        if waiter.done():                       # cancelled meanwhile
+        if waiter.done():                       # it was cancelled
             return
-        if well:
+        if ok:
             waiter.set_result(value)
         else:
             waiter.set_exception(value)
         return
-    with contextlib.suppress(RuntimeError):     # that loop was closed: nobody waits any more
-        loop.call_soon_threadsafe(settle, waiter, value, well)
+    with contextlib.suppress(RuntimeError):     # that loop is closed, so nobody is waiting
+        loop.call_soon_threadsafe(resolve, waiter, value, ok)

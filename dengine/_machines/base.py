@@ -1,4 +1,4 @@
-"""What a program writes to have an object of its own on every node: a class with commands.
+"""The API for defining a replicated state machine: a class with commands and queries.
 
     class Ledger(dengine.Machine):
         def __init__(self):
@@ -10,8 +10,7 @@
         @dengine.query
         def balance(self, account: str) -> int: ...
 
-It decides what a command is, which arguments it takes, and how they lie in bytes. Where it runs is
-the runner's (dengine/runner).
+This module validates such classes and encodes call arguments. `runner.py` runs the commands.
 """
 from __future__ import annotations
 
@@ -51,24 +50,23 @@ T_co = TypeVar("T_co", covariant=True)
 ENCODER = msgspec.msgpack.Encoder()
 DECODER = msgspec.msgpack.Decoder()
 KINDS = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
-TAKEN = ("timeout", "consistency")      # arguments of every call
+RESERVED = ("timeout", "consistency")      # reserved: every call accepts these
 ATOMS = frozenset((int, str, bytes, float, bool, type(None)))
 
 
 @dataclass
 class Attachment:
-    """What dengine keeps about a machine. It is not stored in the object, whose attributes all
-    belong to the user."""
+    """dengine's data about a machine, stored separately because the user owns all attributes."""
 
     initial: bytes                      # the state before the first command
     moment: Moment | None = None
 
 
-attachments: dict[int, Attachment] = {}     # by id: a machine need not be hashable
+attachments: dict[int, Attachment] = {}     # keyed by id(), as machines need not be hashable
 
 
 def attachment(machine: Machine) -> Attachment:
-    """Returns the attachment of a machine; the first call saves its initial state."""
+    """Return the machine's attachment. The first call saves its initial state."""
     if id(machine) not in attachments:
         attachments[id(machine)] = Attachment(machine.save())
         weakref.finalize(machine, attachments.pop, id(machine)).atexit = False
@@ -81,43 +79,60 @@ def moment_of(machine: Machine) -> Moment | None:
 
 
 class Machine:
-    """The base of a state machine. Its commands run on every node, in one order, once each; so
-    they may look at nothing but their arguments, the object itself, `now` and `random`."""
+    """Base class of replicated state machines.
+
+    Decorate methods that modify the state with `@dengine.command`, and methods that only read it
+    with `@dengine.query`. Every node runs each command exactly once, in the same order. Commands
+    must therefore be deterministic: they may use only their arguments, the machine's own state,
+    `self.now` and `self.random`.
+    """
 
     @property
     def now(self) -> datetime:
-        """When this command was asked for, by the clock of the node that was asked; it never goes
-        back. The same on all nodes."""
+        """The time at which the current command was submitted, in UTC.
+
+        It is taken from the clock of the node that received the command, is the same on all nodes,
+        and never decreases. Outside a node, as in a unit test, it is the current time.
+        """
         moment = moment_of(self)
-        if moment is None:                      # outside of a node, as in a test
+        if moment is None:                      # not attached to a node
             return datetime.now(UTC)
         return datetime.fromtimestamp(moment.at_ms / 1000, UTC)
 
     @property
     def random(self) -> Random:
-        """Random numbers that are the same on all nodes."""
+        """A random number generator that yields the same sequence on all nodes."""
         moment = moment_of(self)
         if moment is None:
             return Random()
-        if moment.drawn is None:                # by this command
+        if moment.drawn is None:                # first use in this command
             moment.drawn = Random(moment.seed)
         return moment.drawn
 
     def save(self) -> bytes:
-        """Returns the whole state. Override it, together with `load`, unless all attributes are
-        plain data. Equal states must give equal bytes: sort what has no order, such as sets."""
+        """Serialize the whole state.
+
+        The default handles attributes that are plain data. For anything else, override both `save`
+        and `load`. Equal states must produce equal bytes, so sort unordered collections like sets.
+        """
         return serialization.dumps(vars(self))
 
     def load(self, data: bytes) -> None:
-        """Replaces the state. An attribute that the data lacks gets its initial value."""
+        """Replace the state with `data`, as returned by `save`.
+
+        By default, attributes that `data` lacks are reset to their initial values.
+        """
         initial = attachment(self).initial if id(self) in attachments else data
         vars(self).clear()
         vars(self).update(serialization.loads(initial), **serialization.loads(data))
 
 
 class Call(Protocol[P, T_co]):
-    """A command or query as a type checker sees it. `timeout` and `consistency` cannot be added to
-    a ParamSpec, so the other arguments of a call that has one of them are not checked."""
+    """The static type of a bound command or query.
+
+    `timeout` and `consistency` cannot be added to a ParamSpec, so the other arguments of a call
+    that passes one of them are not type-checked.
+    """
 
     @overload
     def __call__(self, *args: P.args, **named: P.kwargs) -> T_co: ...
@@ -128,15 +143,15 @@ class Call(Protocol[P, T_co]):
 
 
 class Method(Generic[P, T]):
-    """What a decorated method is on its class."""
+    """The descriptor that `command` and `query` put in place of a method."""
 
-    changes = True
-    outdated = False                    # a newer version follows it
+    changes = True                      # False for a query
+    outdated = False                    # True for an old version registered with `was`
     retired = False
     formerly: tuple[str, ...] = ()
 
     if TYPE_CHECKING:
-        # An awaited machine is typed as the class itself, so its calls arrive here.
+        # An async proxy is typed as the machine's class, so its calls are checked against these.
         @overload
         def __call__(self, *args: P.args, **named: P.kwargs) -> Awaitable[T]: ...
         @overload
@@ -160,27 +175,29 @@ class Method(Generic[P, T]):
         return self if machine is None else MethodType(self.function, machine)
 
     def prepare(self) -> None:
-        """Once all names of the module are known. Raises ConfigError."""
+        """Resolve the annotations and build the decoders. Raise ConfigError for a bad signature.
+
+        This cannot happen at decoration time, when the module's names may not all exist yet.
+        """
         title, inner = self.function.__qualname__, inspect.unwrap(self.function)
         if (inspect.iscoroutinefunction(inner) or inspect.isasyncgenfunction(inner)
                 or (self.changes and inspect.isgeneratorfunction(self.function))):
-            raise ConfigError(f"{title} is async or a generator, so calling it would not run it: "
-                              "nothing was started; write it as a plain method")
+            raise ConfigError(f"{title} must be a regular method, not async or a generator")
         _, *parameters = inspect.signature(self.function).parameters.values()
         hints = get_type_hints(self.function)
         for each in parameters:
             if each.kind not in KINDS:
-                raise ConfigError(f"{title} takes {each}: nothing was started; give each argument "
-                                  "a name and a position of its own")
-            if each.name in TAKEN:
-                raise ConfigError(f"{title} has an argument {each.name}, which each call has "
-                                  "already: nothing was started; name it otherwise")
+                raise ConfigError(f"{title} takes {each}; variadic and keyword-only parameters are "
+                                  "not supported")
+            if each.name in RESERVED:
+                raise ConfigError(f"{title} has a parameter {each.name}, which is reserved for "
+                                  "calls; rename it")
         self.names = [each.name for each in parameters]
         self.defaults = {each.name: each.default for each in parameters
                          if each.default is not each.empty}
         kinds = tuple(hints.get(name, Any) for name in self.names)
         self.kinds = tuple.__class_getitem__(kinds or ())
-        self.exact = kinds if {*kinds} <= ATOMS else None   # else the decoder looks
+        self.exact = kinds if {*kinds} <= ATOMS else None  # these types need no trial decoding
         records = [*records_in(msgspec.inspect.type_info(self.kinds), set())]
         self.fields = {field.encode_name for each in records for field in each.fields}
         self.omitted = {field.encode_name for each in records for field in each.fields
@@ -191,7 +208,7 @@ class Method(Generic[P, T]):
         self.returns = hints.get("return", Any)
         self.result_decoder = None
         if not any(self.returns is kind for kind in (Any, *ATOMS)):
-            with suppress(TypeError):           # msgspec does not know the annotation
+            with suppress(TypeError):           # msgspec does not support the annotation
                 self.result_decoder = msgspec.msgpack.Decoder(self.returns)
         self.takes = ", ".join(f"{name}: {getattr(kind, '__name__', kind)}"
                                for name, kind in zip(self.names, kinds, strict=True))
@@ -199,24 +216,27 @@ class Method(Generic[P, T]):
             older.prepare()
 
     def with_defaults(self, kinds: tuple[Any, ...]) -> Any:
-        """Returns a tuple type that also decodes calls from before optional arguments existed."""
-        places = [f"a{place}" for place in range(len(kinds))]
-        kind: Any = namedtuple("Arguments", places,  # type: ignore[misc]
+        """Return a tuple type that also decodes calls logged before optional arguments existed."""
+        fields = [f"a{position}" for position in range(len(kinds))]
+        kind: Any = namedtuple("Arguments", fields,  # type: ignore[misc]
                                defaults=[*self.defaults.values()])
-        kind.__annotations__ = dict(zip(places, kinds, strict=True))
+        kind.__annotations__ = dict(zip(fields, kinds, strict=True))
         return kind
 
     @property
     def shape(self) -> list[str]:
-        """The positions of the arguments and the names of their fields, for other nodes."""
+        """The argument positions and the field names within them, as announced to other nodes."""
         return sorted({*map(str, range(len(self.names))), *self.fields})
 
     def encode(self, args: Sequence[Any], named: Mapping[str, Any],
                unknown: Collection[str] = ()) -> bytes:
-        """Returns the arguments as all nodes get them. `unknown` is the part of `shape` that the
-        program of some member lacks; it must have its default. Raises RequestError."""
+        """Validate and encode a call's arguments. Raise RequestError if they are invalid.
+
+        `unknown` lists the parts of `shape` that some member's program lacks. These must have their
+        default values.
+        """
         if named or len(args) != len(self.names):
-            args = self.bound(args, named)
+            args = self.bind(args, named)
         try:
             data = ENCODER.encode(args)
             if unknown or tuple(map(type, args)) != self.exact:
@@ -225,68 +245,73 @@ class Method(Generic[P, T]):
                 if unknown:
                     data = self.without(unknown, decoded)
         except (TypeError, OverflowError, ValueError, RecursionError) as error:
-            raise self.refused(f": {error}") from None
+            raise self.argument_error(f": {error}") from None
         return data
 
     def check_fields(self, given: Sequence[Any], decoded: Sequence[Any]) -> None:
-        """Raises ValueError if decoding has dropped a field, such as that of a subclass."""
+        """Raise ValueError if decoding dropped a field, such as one added by a subclass."""
         if self.fields and (names := {*dropped(builtins(given), builtins(decoded))} - self.omitted):
             raise ValueError(f"the annotated type has no field {min(names)}")
 
     def without(self, unknown: Collection[str], decoded: Sequence[Any]) -> bytes:
-        """Encodes the arguments for older programs. Raises ValueError if these would lose data."""
-        known = [value for place, value in enumerate(decoded) if str(place) not in unknown]
+        """Encode the arguments for older programs. Raise ValueError if they would lose data."""
+        known = [value for position, value in enumerate(decoded) if str(position) not in unknown]
         with suppress(msgspec.ValidationError):
             reduced = ENCODER.encode(stripped(builtins(known), unknown))
             if tuple(self.decoder.decode(reduced)) == tuple(decoded):
                 return ENCODER.encode(known)
         raise ValueError("not all nodes run a program that has the new arguments or fields yet")
 
-    def natural(self, args: Sequence[Any], named: Mapping[str, Any]) -> Sequence[Any]:
-        """Arguments as they come from JSON, which has no bytes and no dates. Raises RequestError.
+    def from_json(self, args: Sequence[Any], named: Mapping[str, Any]) -> Sequence[Any]:
+        """Convert JSON arguments to the annotated types, such as bytes or dates.
+
+        Raise RequestError if they are invalid.
         """
         if named or len(args) != len(self.names):
-            args = self.bound(args, named)
+            args = self.bind(args, named)
         try:
             converted = tuple(msgspec.convert(args, self.kinds, str_keys=True))
             self.check_fields(args, converted)
         except (TypeError, ValueError, RecursionError) as error:
-            raise self.refused(f": {error}") from None
+            raise self.argument_error(f": {error}") from None
         return converted
 
     def result(self, value: Any) -> Any:
-        """Returns a copy of a result, of the annotated type if it fits. Raises TypeError."""
+        """Copy a result, converting it to the annotated type if possible. May raise TypeError."""
         if self.result_decoder is not None:
             with suppress(msgspec.ValidationError):
                 return self.result_decoder.decode(ENCODER.encode(value))
         return plain(value)
 
-    def refused(self, why: str) -> RequestError:
-        until = (f" (version {self.version}, until all nodes have told that they know a newer one)"
+    def argument_error(self, why: str) -> RequestError:
+        until = (f" (version {self.version}, until all nodes have announced a newer one)"
                  if self.outdated else "")
-        return RequestError(f"the call {self.name}({self.takes}){until}{why}: nothing was changed; "
-                            "give these arguments, as plain data of these types")
+        return RequestError(f"invalid arguments for {self.name}({self.takes}){until}{why}; pass "
+                            "plain data of these types")
 
-    def bound(self, args: Sequence[Any], named: Mapping[str, Any]) -> list[Any]:
-        """All arguments by their places."""
+    def bind(self, args: Sequence[Any], named: Mapping[str, Any]) -> list[Any]:
+        """Return all arguments in positional order, with defaults filled in."""
         given = dict(zip(self.names, args, strict=False))
-        left = [name for name in self.names if name not in {**self.defaults, **given, **named}]
+        missing = [name for name in self.names if name not in {**self.defaults, **given, **named}]
         twice = given.keys() & named
-        if left or twice or len(args) > len(self.names) or not named.keys() <= {*self.names}:
-            raise self.refused(f": {left[0]} is missing" if left else " was given others")
+        if missing or twice or len(args) > len(self.names) or not named.keys() <= {*self.names}:
+            raise self.argument_error(
+                f": {missing[0]} is missing" if missing else ": unexpected arguments")
         return [{**self.defaults, **given, **named}[name] for name in self.names]
 
 
 class Command(Method[P, T]):
-    """Changes the state, on all nodes."""
+    """A method that modifies the state. It runs on every node."""
 
     def was(self, version: int) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-        """Decorates what the command did in an older version of the program: the log may hold
-        some, and nodes that are still to be upgraded know no other."""
+        """Return a decorator that registers the implementation of an older `version`.
+
+        The old code is needed to replay the log, and while some nodes still run the old program.
+        """
         def add(function: Callable[..., Any]) -> Callable[..., Any]:
             if version >= self.version or version in self.older:
-                raise ConfigError(f"{self.name} is version {self.version}, and "
-                                  f"{function.__qualname__} cannot be version {version}")
+                raise ConfigError(f"{function.__qualname__} cannot be version {version} of "
+                                  f"{self.name}; use an unused version below {self.version}")
             self.older[version] = older = Method(function, version)
             older.name, older.outdated = self.name, True
             return function
@@ -295,7 +320,7 @@ class Command(Method[P, T]):
 
 
 class Query(Method[P, T]):
-    """Reads the state, on one node."""
+    """A method that only reads the state. It runs on one node."""
 
     changes = False
 
@@ -307,11 +332,16 @@ def command(*, version: int = 1, formerly: str | Sequence[str] = (), retired: bo
             ) -> Callable[[Callable[Concatenate[Any, P], T]], Command[P, T]]: ...
 def command(function: Any = None, *, version: int = 1, formerly: str | Sequence[str] = (),
             retired: bool = False) -> Any:
-    """Marks a method that changes the state.
+    """Mark a method of a `Machine` as a command, which modifies the state on every node.
 
-    version: raise it when the command takes or does something else, and keep the old code under
-    `was`. formerly: the names that it had before. retired: new calls are refused, and those in the
-    log are still replayed.
+    To reject a call, raise `dengine.Refused` before modifying anything. Any other exception rolls
+    the command back.
+
+    Args:
+        version: Increase it when the command's arguments or behavior change, and keep the old code
+            under `@NAME.was(OLD_VERSION)`.
+        formerly: The previous name or names of a renamed command.
+        retired: Reject new calls, but keep replaying those that are in the log.
     """
     def mark(given: Any) -> Command[Any, Any]:
         made: Command[Any, Any] = Command(given, version)
@@ -323,46 +353,44 @@ def command(function: Any = None, *, version: int = 1, formerly: str | Sequence[
 
 
 def query(function: Callable[Concatenate[Any, P], T]) -> Query[P, T]:
-    """A method that only reads."""
+    """Mark a method of a `Machine` as a query, which runs on one node and must not modify it."""
     return Query(function)
 
 
 def methods_of(kind: type) -> dict[str, Method[Any, Any]]:
-    """Returns the commands and queries of a class, also by their former names. Raises ConfigError.
-    """
+    """Return a class's commands and queries by current and former name. May raise ConfigError."""
     found = {each: value for each in dir(kind) if isinstance(value := getattr(kind, each), Method)}
     for method in [*found.values()]:
         method.prepare()
         for name in method.formerly:
             if found.setdefault(name, method) is not method:
                 raise ConfigError(f"{kind.__name__}.{method.name} was formerly {name}, which is in "
-                                  "use: nothing was started; a name cannot be used again")
+                                  "use; a former name cannot be reused")
     return found
 
 
 def methods(machine: Machine, name: str) -> dict[str, Method[Any, Any]]:
-    """Checks a machine, and returns its commands and queries. Raises ConfigError."""
+    """Validate a machine and return its commands and queries. Raise ConfigError if invalid."""
     kind = type(machine)
     if not isinstance(machine, Machine):
-        raise ConfigError(f"the machine {name} is {kind.__name__}: nothing was started; give an "
-                          "object of a class that is derived from dengine.Machine")
+        raise ConfigError(f"the machine {name} is a {kind.__name__}; expected an instance of a "
+                          "class derived from dengine.Machine")
     missing = [each for each in ("save", "load") if getattr(kind, each) is getattr(Machine, each)]
     has_slots = any(vars(base).get("__slots__") for base in kind.__mro__)
     if len(missing) == 1 or (missing and (has_slots or isinstance(machine, (dict, list, set)))):
-        raise ConfigError(f"{kind.__name__} has no {missing[0]}: nothing was started; write both "
-                          "save() -> bytes and load(data), or neither if the whole state is plain "
-                          "data in ordinary attributes")
+        raise ConfigError(f"{kind.__name__} has no {missing[0]} method; define both save() -> "
+                          "bytes and load(data), or neither if the whole state is plain data in "
+                          "ordinary attributes")
     for each in dir(kind) if missing else ():
         if (isinstance(getattr(kind, each), (dict, list, set)) and each not in vars(machine)
                 and not (each.isupper() or each.startswith("__"))):
-            raise ConfigError(f"{kind.__name__}.{each} belongs to the class, so it would not be "
-                              "saved: nothing was started; set it in __init__, or write its name "
-                              "in capitals if it is a constant")
+            raise ConfigError(f"{kind.__name__}.{each} is a class attribute and would not be "
+                              "saved; set it in __init__, or use an uppercase name for a constant")
     return methods_of(kind)
 
 
 def records_in(kind: Any, seen: set[int]) -> Iterator[Any]:
-    """Yields the dataclasses, structs and other types with fields within a type of msgspec."""
+    """Yield the dataclasses, structs and other types with fields in a `msgspec.inspect` type."""
     if isinstance(kind, (tuple, msgspec.Struct)) and id(kind) not in seen:
         seen.add(id(kind))
         if hasattr(kind, "fields"):
@@ -372,7 +400,7 @@ def records_in(kind: Any, seen: set[int]) -> Iterator[Any]:
 
 
 def builtins(value: Any) -> Any:
-    """Returns the value as dicts, lists and atoms, unless it has keys that have no such form."""
+    """Convert the value to dicts, lists and scalars, or return it as is if its keys prevent it."""
     try:
         return DECODER.decode(ENCODER.encode(value))
     except TypeError:
@@ -380,7 +408,7 @@ def builtins(value: Any) -> Any:
 
 
 def dropped(given: Any, kept: Any) -> Iterator[str]:
-    """Yields the names of the fields that `given` has and `kept` lacks."""
+    """Yield the names of the fields that `given` has and `kept` lacks."""
     if isinstance(given, dict) and isinstance(kept, dict):
         for name, value in given.items():
             if name in kept:
@@ -393,12 +421,12 @@ def dropped(given: Any, kept: Any) -> Iterator[str]:
 
 
 def stripped(value: Any, names: Collection[str]) -> Any:
-    """Returns the value without the fields that have these names."""
+    """Return the value with the named fields removed at every depth."""
     if isinstance(value, dict):
         return {name: stripped(each, names) for name, each in value.items() if name not in names}
     return [stripped(each, names) for each in value] if isinstance(value, list) else value
 
 
 def plain(value: Any) -> Any:
-    """A result as its caller gets it: never a part of the state itself. Raises TypeError."""
+    """Copy a result so that it shares nothing with the state. Raise TypeError if unencodable."""
     return value if type(value) in ATOMS else DECODER.decode(ENCODER.encode(value))

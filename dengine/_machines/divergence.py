@@ -1,12 +1,15 @@
-"""Whether the machines of all nodes have the same state, and if not, since which order.
+"""Detects when the state machines of two nodes diverge, and finds the command responsible.
 
-A command that looks at a clock, a file or the order of a set gives each node another state, and
-nobody notices for long. So all nodes save their state at the same orders, and tell each other a
-hash of it, by the log. Where two differ, both run the orders since the last common state again, in
-a child, and compare hashes on the way, until one order is left: its command is named in the log.
+A command that depends on a clock, a file or set iteration order silently gives each node a
+different state. To catch this, all nodes save their state at the same checkpoints and exchange its
+hash through the log. If two hashes differ, both nodes replay the commands since the last common
+checkpoint in a child process, and compare intermediate hashes until one command remains. That
+command is reported in an error message.
 """
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import logging
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -15,144 +18,169 @@ from hashlib import blake2b
 from typing import TYPE_CHECKING, Any
 
 from dengine._machines.base import DECODER
-from dengine._machines.runner import STATE, WAY
+from dengine._machines.state import SAMPLES, STATE, label
+from dengine._system import fork
 
 if TYPE_CHECKING:
     from dengine._machines.runner import Runner
 
-SAMPLES = 32                    # hashes of one round
-HASH = 8                        # bytes
-TRAILS = 2                      # that are kept: others may be late
-ORDERS = 8                      # after which states were compared, likewise
+SAMPLES_PER_ROUND = 32          # hashes exchanged in each round of the search
+HASH_BYTES = 8
+MAX_INTERVALS = 2               # intervals kept, because other nodes may lag
+MAX_CHECKPOINTS = 8             # checkpoints whose hashes are kept, for the same reason
 
 log = logging.getLogger("dengine.machines")
 
 
 @dataclass
-class Trail:
-    """What leads from one state that was compared to the next."""
+class Interval:
+    """The state at one checkpoint and the commands that lead to the next."""
 
-    first: int                  # the order before it
-    state: bytes = b""          # empty: it is still being saved
-    orders: list[bytes] = field(default_factory=list)
+    first: int                  # number of the last command before the checkpoint
+    state: bytes = b""          # empty while it is being saved
+    commands: list[bytes] = field(default_factory=list)     # b"" for one that was rolled back
 
 
-class Comparison:
-    """Of one node. `send` puts an order of the nodes into the log; `apart` runs what it is given in
-    a child, and hands its result on. `alone` says whether the node is the only member now."""
+class DivergenceDetector:
+    """Compares this node's state with those of its peers.
+
+    `send` appends an internal command to the log. `in_child(work, done)` runs `work` in a child
+    process and passes the result to `done`. `is_alone` returns whether the node is the only member.
+    """
 
     def __init__(self, runner: Runner, node: int, send: Callable[[bytes, Any], object],
-                 apart: Callable[[Callable[[], bytes], Callable[[bytes], object]], object],
-                 alone: Callable[[], bool] = lambda: False) -> None:
-        self.runner, self.node, self.send, self.apart = runner, node, send, apart
-        self.alone = alone
-        self.trails: deque[Trail] = deque(maxlen=TRAILS)
-        self.states: dict[int, dict[int, bytes]] = {}       # by order, then by node
-        self.ways: dict[tuple[int, int, int], dict[int, bytes]] = {}
-        self.asked: set[tuple[int, int]] = set()
-        self.named: list[int] = []              # orders after which a state differed
+                 in_child: Callable[[Callable[[], bytes], Callable[[bytes], object]], object],
+                 is_alone: Callable[[], bool] = lambda: False) -> None:
+        self.runner, self.node, self.send, self.in_child = runner, node, send, in_child
+        self.is_alone = is_alone
+        self.intervals: deque[Interval] = deque(maxlen=MAX_INTERVALS)
+        self.states: dict[int, dict[int, bytes]] = {}       # command number -> node -> hash
+        # (first, last, step) -> node -> concatenated hashes.
+        self.samples: dict[tuple[int, int, int], dict[int, bytes]] = {}
+        self.searched: set[tuple[int, int]] = set()         # ranges that this node has sampled
+        self.reported: list[int] = []           # commands already reported as the cause
         runner.handlers[STATE] = self.compare, DECODER.decode
-        runner.handlers[WAY] = self.narrow, DECODER.decode
-        runner.on_point = self.point
+        runner.handlers[SAMPLES] = self.narrow, DECODER.decode
+        runner.on_checkpoint = self.checkpoint
 
-    def point(self) -> None:
-        if self.alone():                        # it keeps no orders, and saves no state for this
-            self.trails.clear()
-            self.runner.on_order = None
+    def checkpoint(self) -> None:
+        """Start a new interval, and publish the hash of the current state."""
+        if self.is_alone():                     # there is nothing to compare with
+            self.intervals.clear()
+            self.runner.on_command = None
             return
-        trail = Trail(self.runner.number)
-        self.trails.append(trail)
-        self.runner.on_order = trail.orders.append          # empty: one that was undone
+        interval = Interval(self.runner.number)
+        self.intervals.append(interval)
+        self.runner.on_command = interval.commands.append
 
         def saved(state: bytes) -> None:
-            trail.state = state
-            self.send(STATE, (self.node, trail.first, hashed(self.runner.comparable(state))))
+            interval.state = state
+            self.send(STATE, (self.node, interval.first, digest(self.runner.comparable(state))))
 
         if not self.runner.saving:
             self.runner.save(saved)
 
     def compare(self, node: int, number: int, hash: bytes) -> None:
+        """Handle a STATE command, and start a search if the hashes differ."""
         if self.machines_of(node) != self.machines_of(self.node):
-            return                              # while nodes are upgraded to a new program
+            return                              # expected during a rolling upgrade
         states = self.states.setdefault(number, {})
         states[node] = hash
         if self.node in states and self.differ_at(number):
-            trail = next((each for each in self.trails
-                          if each.first < number <= each.first + len(each.orders)), None)
-            if trail is None:
-                log.error("the machines of this node and of another one differ at order %d, and "
-                          "what led there is not known any more", number)
-            elif not self.differ_at(trail.first):       # else what did it came before, and was told
-                self.look(trail.first, number)
-        if len(self.states) > ORDERS:
-            gone = min(self.states)
-            del self.states[gone]
-            self.asked = {each for each in self.asked if each[1] > gone}
-            self.ways = {each: found for each, found in self.ways.items() if each[1] > gone}
+            interval = next((each for each in self.intervals
+                             if each.first < number <= each.first + len(each.commands)), None)
+            if interval is None:
+                log.error("the state machines of this node and another differ at command %d; the "
+                          "preceding commands are no longer available to find the cause", number)
+            elif not self.differ_at(interval.first):    # otherwise an earlier search covered it
+                self.search(interval.first, number)
+        if len(self.states) > MAX_CHECKPOINTS:
+            oldest = min(self.states)
+            del self.states[oldest]
+            self.searched = {each for each in self.searched if each[1] > oldest}
+            self.samples = {each: found for each, found in self.samples.items() if each[1] > oldest}
 
     def differ_at(self, number: int) -> bool:
         return len({*self.states.get(number, {}).values()}) > 1
 
     def machines_of(self, node: int) -> set[str]:
-        """Those that its program has, by what it has told."""
-        return {command.partition(".")[0] for command in self.runner.known.get(node, ())}
+        """Return the names of the machines that the node has announced."""
+        return {command.partition(".")[0] for command in self.runner.versions.known.get(node, ())}
 
-    # ------------------------------------------------------------------------------ the search
-    def look(self, first: int, last: int) -> None:
-        """Hashes of some states behind order `first`, up to `last`."""
-        if (first, last) in self.asked:
+    # --------------------------------------------------------------------------- finding the cause
+    def search(self, first: int, last: int) -> None:
+        """Publish the hashes of evenly spaced states after command `first`, up to `last`."""
+        if (first, last) in self.searched:
             return
-        self.asked.add((first, last))
-        trail = next((each for each in self.trails
-                      if each.state and each.first <= first
-                      and last <= each.first + len(each.orders)), None)
-        if trail is None:
+        self.searched.add((first, last))
+        interval = next((each for each in self.intervals
+                         if each.state and each.first <= first
+                         and last <= each.first + len(each.commands)), None)
+        if interval is None:
             return
-        step = -(-(last - first) // SAMPLES)
-        self.apart(lambda: self.sampled(trail, first, last, step),
-                   lambda hashes: self.send(WAY, (self.node, first, last, step, hashes)))
+        step = -(-(last - first) // SAMPLES_PER_ROUND)
+        self.in_child(lambda: self.sample(interval, first, last, step),
+                      lambda hashes: self.send(SAMPLES, (self.node, first, last, step, hashes)))
 
-    def sampled(self, trail: Trail, first: int, last: int, step: int) -> bytes:
-        """Changes the state: in a child."""
+    def sample(self, interval: Interval, first: int, last: int, step: int) -> bytes:
+        """Replay the interval and return the hashes. Overwrites the state, so run it in a child."""
         runner, hashes = self.runner, []
-        runner.load(trail.state)
-        for place, order in enumerate(trail.orders[:last - trail.first], trail.first + 1):
-            if order:
-                runner.repeat(place, order)
-            if place > first and ((place - first) % step == 0 or place == last):
-                hashes.append(hashed(runner.comparable(runner.saved())))
+        runner.load(interval.state)
+        for number, command in enumerate(interval.commands[:last - interval.first],
+                                         interval.first + 1):
+            if command:
+                runner.replay(number, command)
+            if number > first and ((number - first) % step == 0 or number == last):
+                hashes.append(digest(runner.comparable(runner.dump())))
         return b"".join(hashes)
 
     def narrow(self, node: int, first: int, last: int, step: int, hashes: bytes) -> None:
-        ways = self.ways.setdefault((first, last, step), {})
-        ways[node] = hashes
-        own = ways.get(self.node)
-        for other, theirs in ways.items() if own is not None else ():
-            place = differ(own, theirs)
-            if place < 0:
+        """Handle a SAMPLES command: search the first range that differs, or report its command."""
+        samples = self.samples.setdefault((first, last, step), {})
+        samples[node] = hashes
+        own = samples.get(self.node)
+        for other, theirs in samples.items() if own is not None else ():
+            index = first_difference(own, theirs)
+            if index < 0:
                 continue
-            low, high = first + place * step, min(first + (place + 1) * step, last)
+            low, high = first + index * step, min(first + (index + 1) * step, last)
             if step > 1:
-                self.look(low, high)
-            elif high not in self.named:
-                self.named.append(high)
-                log.error("the machines of node %d and node %d differ since order %d, %s: it looks "
-                          "at something that only one node has; use its arguments, self.now and "
-                          "self.random", self.node, other, high, self.said(high))
+                self.search(low, high)
+            elif high not in self.reported:
+                self.reported.append(high)
+                log.error("the state machines of node %d and node %d differ since command %d, %s; "
+                          "it is not deterministic: use only its arguments, self.now and "
+                          "self.random", self.node, other, high, self.label_of(high))
 
-    def said(self, number: int) -> str:
-        for trail in self.trails:
-            if trail.first < number <= trail.first + len(trail.orders):
-                return self.runner.said(trail.orders[number - trail.first - 1])
-        return "which is not known any more"
-
-
-def hashed(state: bytes) -> bytes:
-    return blake2b(state, digest_size=HASH).digest()
+    def label_of(self, number: int) -> str:
+        for interval in self.intervals:
+            if interval.first < number <= interval.first + len(interval.commands):
+                return label(interval.commands[number - interval.first - 1])
+        return "which is no longer available"
 
 
-def differ(one: Sequence[int] | None, two: Sequence[int]) -> int:
-    """The first hash that does; -1: none."""
+def run_in_child(loop: asyncio.AbstractEventLoop, work: Callable[[], bytes],
+                 done: Callable[[bytes], object]) -> None:
+    """Run `work` in a forked process, then call `done` with its result in `loop`."""
+    def on_exit(result: bytes | None, error: str) -> None:
+        if result is None:
+            log.error("cannot compare the states of two nodes: %s", error)
+            return
+        with contextlib.suppress(RuntimeError):
+            loop.call_soon_threadsafe(done, result)
+
+    try:
+        fork.fork(work, on_exit)
+    except OSError as error:
+        log.error("cannot compare the states of two nodes: %s", error)
+
+
+def digest(state: bytes) -> bytes:
+    return blake2b(state, digest_size=HASH_BYTES).digest()
+
+
+def first_difference(one: Sequence[int] | None, two: Sequence[int]) -> int:
+    """Return the index of the first hash that differs, or -1."""
     assert one is not None
-    return next((at // HASH for at in range(0, min(len(one), len(two)), HASH)
-                 if one[at:at + HASH] != two[at:at + HASH]), -1)
+    return next((at // HASH_BYTES for at in range(0, min(len(one), len(two)), HASH_BYTES)
+                 if one[at:at + HASH_BYTES] != two[at:at + HASH_BYTES]), -1)

@@ -22,7 +22,7 @@ from uuid import UUID
 import msgspec
 
 PROTOCOL = 5
-DIGEST = 8  # bytes at the start, which are equal for equal attributes; the pickle need not be
+DIGEST = 8  # size of the leading hash, which is equal for equal data even if the pickles differ
 PLAIN = frozenset((
     type(None), bool, int, float, complex, str, bytes, bytearray, list, tuple, dict, set, frozenset,
     Counter, OrderedDict, defaultdict, deque, date, datetime, time, timedelta, timezone, Decimal,
@@ -31,14 +31,14 @@ PLAIN = frozenset((
 
 @cache
 def is_plain(kind: object) -> bool:
-    """Returns whether objects of this class count as plain data."""
+    """Return whether instances of this class count as plain data."""
     return isinstance(kind, type) and (kind in PLAIN or issubclass(kind, Enum) or (
         field_names(kind) is not None))  # type: ignore[arg-type]
 
 
 @cache
 def field_names(kind: type) -> tuple[str, ...] | None:
-    """Returns the fields of a dataclass, a struct or a named tuple; None for other classes."""
+    """Return the field names of a dataclass, struct or named tuple, or None for other classes."""
     if dataclasses.is_dataclass(kind) and not issubclass(kind, (dict, list, set, Enum)):
         return tuple(each.name for each in dataclasses.fields(kind))
     if issubclass(kind, msgspec.Struct):
@@ -47,7 +47,7 @@ def field_names(kind: type) -> tuple[str, ...] | None:
 
 
 def record(kind: Any, values: dict[str, Any]) -> Any:
-    """Makes an object from its fields by name. A field that is new gets its default."""
+    """Build an object from its fields, using defaults for new ones. Pickles refer to this name."""
     names = field_names(kind)
     if names is None:
         raise TypeError(f"{kind} has no fields")
@@ -66,7 +66,7 @@ def record(kind: Any, values: dict[str, Any]) -> Any:
 
 
 class ByName(pickle.Pickler):
-    """Writes fields by name, so that a later program can add some."""
+    """Pickles fields by name, so that a later version of the program can add fields."""
 
     def reducer_override(self, value: object) -> Any:
         names = field_names(type(value))  # type: ignore[arg-type]
@@ -77,7 +77,7 @@ class ByName(pickle.Pickler):
 
 
 class Canonical(ByName):
-    """Writes equal bytes for equal data, and refuses everything that is not plain."""
+    """Produces equal bytes for equal data, and rejects anything that is not plain data."""
 
     def persistent_id(self, value: object) -> object:
         if type(value) in (set, frozenset):  # their order differs between processes
@@ -88,7 +88,7 @@ class Canonical(ByName):
 
 
 class Restricted(pickle.Unpickler):
-    """Finds only plain classes, and imports nothing."""
+    """An unpickler that resolves only plain data classes and imports nothing."""
 
     def find_class(self, module: str, name: str) -> Any:
         if module.startswith("dengine.") and name == record.__name__:
@@ -110,13 +110,13 @@ def canonical(value: object) -> bytes:
 
 
 def dumps(attributes: dict[str, Any]) -> bytes:
-    """Raises TypeError, which names the attribute that cannot be saved."""
+    """Serialize the attributes. Raise TypeError, naming the attribute, if one is not plain data."""
     digest = blake2b(digest_size=DIGEST)
     for name, value in sorted(attributes.items()):
         try:
             digest.update(canonical((name, value)))
         except (TypeError, ValueError, AttributeError, RecursionError, pickle.PickleError) as error:
-            raise TypeError(f"the attribute {name} cannot be saved, {error}") from None
+            raise TypeError(f"the attribute {name} cannot be saved: {error}") from None
     out = io.BytesIO()
     out.write(digest.digest())
     ByName(out, PROTOCOL).dump(attributes)

@@ -1,7 +1,4 @@
-"""State machines of a Store: whichever thread calls one runs what is due.
-
-It decides who runs commands, and who gets which result.
-"""
+"""Runs the state machines of a Store. Each calling thread runs all commands that are pending."""
 from __future__ import annotations
 
 import math
@@ -12,8 +9,10 @@ from typing import TYPE_CHECKING, Any
 
 from dengine._core.calls.machines import give_up, level, made, order_here, orders, serve
 from dengine._machines.base import ENCODER, Machine
-from dengine._machines.runner import Runner, answer, key_of, lost, method_of
+from dengine._machines.results import outcome_unknown, run_query
+from dengine._machines.runner import Runner
 from dengine._machines.verdicts import CONFIRM, VOTE
+from dengine._machines.versions import key_of
 from dengine.client._commands.kv import check_policy
 from dengine.errors import Error, RequestError
 
@@ -22,8 +21,11 @@ if TYPE_CHECKING:
     from dengine._core.node.driver import Turn
 
 
-class Every(dict[int, Any]):
-    """Somebody waits for each result behind that of order `after`, or will in a moment."""
+class AllWaiters(dict[int, Any]):
+    """A waiter map that contains every command number after `after`, mapped to itself.
+
+    Each of these commands has a caller, who may not have started waiting yet.
+    """
 
     def __init__(self, after: int) -> None:
         super().__init__()
@@ -40,44 +42,48 @@ class Every(dict[int, Any]):
 
 
 class ThreadRunner:
-    """The machines of one Store."""
+    """Runs the machines of one Store in the threads that call them."""
 
     def __init__(self, machines: Mapping[str, Machine]) -> None:
         self.runner = Runner(machines)
-        self.lock = RLock()                     # a query may call others
-        self.runs = 0                           # the thread that runs orders
-        self.wanted: Every | None = None        # until all that the log had is run
-        self.results: dict[int, tuple[Any, bool]] = {}      # that nobody has taken yet
+        self.lock = RLock()                     # reentrant, because a query may call others
+        self.running_thread = 0                 # ident of the thread that is running commands
+        self.waiters: AllWaiters | None = None  # None until the log has been replayed
+        self.results: dict[int, tuple[Any, bool]] = {}      # not yet collected by their callers
 
     def attach(self, turn: Turn) -> None:
         self.turn = turn
-        serve(turn, self.told)
+        serve(turn, self.on_commands)
 
-    def told(self) -> None:
-        """In a turn. While the log is read nobody else runs its orders, of which no more are
-        applied than may wait."""
-        if self.wanted is None:
+    def on_commands(self) -> None:
+        """Called by the node when it has queued commands.
+
+        During replay there is no caller to run them, and the node stops applying the log when the
+        queue is full, so they are run here.
+        """
+        if self.waiters is None:
             self.run_until(0)
 
     def begin(self, store: LocalStore) -> None:
-        """Runs the rest of the log: from now on somebody waits for each result."""
+        """Finish replaying the log. Every later command has a caller that waits for its result."""
         self.run_until(0, store)
-        self.wanted = Every(self.runner.number)
+        self.waiters = AllWaiters(self.runner.number)
 
     def close(self) -> None:
         self.runner.close()
 
-    def order(self, key: bytes, args: bytes) -> bytes:
+    def encode(self, key: bytes, args: bytes) -> bytes:
+        """Build the log payload of a command."""
         return made(key, args, False, 0, 0, self.runner.settled if level(self.turn) >= 3 else None)
 
     def confirm(self, store: LocalStore) -> None:
-        """Records in the log that the commands so far have succeeded. Raises what a write does."""
+        """Record in the log that the commands so far have succeeded. May fail like any write."""
         with self.lock:
             if not self.in_command and not self.runner.verdicts.is_final(self.runner.settled):
-                self.run_until(order_here(store, self.order(CONFIRM, b"")), store)
+                self.run_until(order_here(store, self.encode(CONFIRM, b"")), store)
 
     def leave(self, store: LocalStore) -> None:
-        """Confirms before the store is closed, unless another thread is in a command."""
+        """Confirm the last commands before the store closes, unless another thread is busy."""
         if self.lock.acquire(blocking=False):
             try:
                 with suppress(Error):
@@ -86,18 +92,21 @@ class ThreadRunner:
                 self.lock.release()
 
     def save(self, store: LocalStore) -> None:
-        """Replaces the commands so far by the state, so that a snapshot needs none of them."""
+        """Replace the commands so far by the saved state, so that a snapshot can omit them."""
         with self.lock:
             if not self.in_command:
                 self.run_until(0, store)
-                if (state := self.runner.saved_here()) is not None:
-                    self.runner.keep(self.runner.number, state)
-                with suppress(Error):           # a full disk is what a snapshot may help with
+                if (state := self.runner.try_dump()) is not None:
+                    self.runner.add_save(self.runner.number, state)
+                with suppress(Error):           # the disk may be full, which the snapshot can fix
                     self.confirm(store)
 
     def run_until(self, number: int, store: LocalStore | None = None) -> None:
-        """Runs all that there is, and at least up to this order. With a `store` it also records
-        failures in the log. Raises OutcomeUnknownError if the store was closed meanwhile."""
+        """Run all pending commands, at least up to `number`.
+
+        With a `store`, also record failures in the log. Raise OutcomeUnknownError if the store was
+        closed in the meantime.
+        """
         with self.lock:
             if store is not None:
                 try:
@@ -105,95 +114,93 @@ class ThreadRunner:
                 except Error:
                     if number == 0:
                         raise
-                    raise lost("was not run before the store was closed") from None
+                    raise outcome_unknown("had not run when the store was closed") from None
             self.run(number)
             while store is not None and self.runner.undecided:
                 if self.runner.stuck:
-                    give_up(self.turn, error := self.runner.cannot_replay())
+                    give_up(self.turn, error := self.runner.replay_error())
                     raise error
                 try:
-                    number = order_here(store, self.order(
+                    number = order_here(store, self.encode(
                         VOTE, ENCODER.encode(self.runner.vote(0, [0]))))
-                except Error:                   # the next call tries again
+                except Error:                   # the next call retries
                     return
                 self.run(number)
 
     def run(self, number: int) -> None:
-        def keep(place: int, value: Any, well: bool) -> None:
-            self.results[place] = value, well
+        def store_result(waiter: int, value: Any, ok: bool) -> None:
+            self.results[waiter] = value, ok
 
         runner = self.runner
-        self.runs = get_ident()
+        self.running_thread = get_ident()
         try:
-            while (runner.run(orders(self.turn), math.inf, self.wanted or {}, keep)
+            while (runner.run(orders(self.turn), math.inf, self.waiters or {}, store_result)
                    or runner.verdicts.read < number):
                 pass
         except Exception as error:
             give_up(self.turn, error)
             raise
-        except BaseException:                   # Ctrl+C: whoever comes next goes on
-            told = runner.begin_again()
-            if self.wanted is not None:
-                self.wanted = Every(max(self.wanted.after, told))
+        except BaseException:                   # Ctrl-C: the next caller resumes the work
+            delivered = runner.invalidate()
+            if self.waiters is not None:
+                self.waiters = AllWaiters(max(self.waiters.after, delivered))
             raise
         finally:
-            self.runs = 0
+            self.running_thread = 0
 
     @property
     def in_command(self) -> bool:
-        """Is it a command that asks?"""
-        return self.runs == get_ident()
+        """Whether the current thread is inside a command."""
+        return self.running_thread == get_ident()
 
-    def command(self, store: LocalStore, order: bytes) -> Any:
+    def command(self, store: LocalStore, payload: bytes) -> Any:
+        """Append a command to the log, run it, and return its result."""
         if self.in_command:
-            raise RequestError("a command of a machine cannot give another one: nothing was "
-                               "changed; call the method of that machine's object")
-        if self.runner.unsaved:
-            self.runner.check_room()
-        number = order_here(store, order)
+            raise RequestError("a command cannot submit another command; call the method on that "
+                               "machine's object directly")
+        if self.runner.save_error:
+            self.runner.check_backlog()
+        number = order_here(store, payload)
         self.run_until(number, store)
         with self.lock:
             self.runner.held.pop(number, None)
             found = self.results.pop(number, None)
         if found is None:
-            raise lost("is in the log, and was interrupted before its outcome was recorded")
-        value, well = found
-        if not well:
+            raise outcome_unknown("is in the log, but its outcome could not be recorded")
+        value, ok = found
+        if not ok:
             raise value
         return value
 
 
 class ThreadCalls:
-    """A machine as threads call it: `store.machine("ledger").transfer("ann", "bob", 5)`."""
+    """A blocking proxy for a machine: `store.machine("ledger").transfer("ann", "bob", 5)`."""
 
     def __init__(self, store: LocalStore, runner: ThreadRunner, name: str) -> None:
-        if name not in runner.runner.machines:
-            known = ", ".join(runner.runner.machines) or "none"
-            raise RequestError(f"there is no machine {name!r}: nothing was changed; there is "
-                               f"{known}")
+        runner.runner.require_machine(name)
         self._store, self._runner, self._name = store, runner, name
 
     def __getattr__(self, name: str) -> Callable[..., Any]:
         if name.startswith("__"):
             raise AttributeError(name)
         runner, store = self._runner, self._store
-        method = method_of(runner.runner, self._name, name)
+        method = runner.runner.method(self._name, name)
         machine = runner.runner.machines[self._name]
         key = key_of(self._name, method.name, method.version)
 
-        # A store has no other node to wait for, so `timeout` and `consistency` change nothing.
+        # A Store has no peers to wait for, so `timeout` and `consistency` have no effect.
         def command(*args: Any, timeout: float | None = None, **named: Any) -> Any:
-            return runner.command(store, runner.order(key, method.encode(args, named)))
+            return runner.command(store, runner.encode(key, method.encode(args, named)))
 
         def query(*args: Any, consistency: str | None = None, timeout: float | None = None,
                   **named: Any) -> Any:
             check_policy(consistency)
-            given = method.decoder.decode(method.encode(args, named))
+            decoded = method.decoder.decode(method.encode(args, named))
             store.check()
             with runner.lock:
                 if not runner.in_command:
                     runner.run_until(0, store)
-                return answer(machine, method, given)
+                return run_query(machine, method, decoded)
 
         call = command if method.changes else query
         self.__dict__[name] = call

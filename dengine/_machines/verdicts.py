@@ -1,17 +1,17 @@
-"""How the nodes agree on which commands of a state machine failed, from cluster level 3 on.
+"""The protocol by which nodes agree on which commands failed, from cluster version 3 on.
 
-A success is reported at once. A failure or refusal is reported only when the log records it, so no
-later version of the program can replay it as a success:
+A success is reported immediately. A failure or refusal is reported only once the log records it,
+so that no later version of the program can replay it as a success:
 
-- A node on which a command raises appends a VOTE, which names the nodes whose votes it waits for.
-  The failure is final once all of these have voted. Replays skip the command from then on.
-- Every order says up to which number the outcomes were final on the node that made it. A command
-  that this covers before its failure is final has succeeded. A node that has nothing else to
-  append sends CONFIRM.
-- A node whose program cannot repeat such a success sends REQUEST, and another node answers with
-  its state, in PIECEs.
+- When a command raises on a node, that node appends a VOTE listing the nodes whose votes it needs.
+  The failure is final once all of them have voted, and replays then skip the command.
+- Every command carries the number up to which outcomes were final on the node that submitted it.
+  A command covered by such a number before its failure is final counts as successful. A node with
+  nothing else to append sends CONFIRM.
+- A node whose program cannot reproduce such a success sends REQUEST, and another node responds
+  with its state, split into PIECE commands.
 
-All of this follows from the log alone, so every node reaches the same verdict.
+Verdicts depend only on the log, so all nodes reach the same ones.
 """
 from __future__ import annotations
 
@@ -20,43 +20,46 @@ from typing import NamedTuple
 
 from dengine._machines.base import DECODER
 
-VOTE = b"@vote"                 # node, refused orders, failed orders, nodes whose votes are needed
-CONFIRM = b"@confirm"           # nothing: it only carries the number
-REQUEST = b"@request"           # node, the order that it cannot run
-PIECE = b"@piece"               # node, last order of the state, last order read, offset, size, data
+VOTE = b"@vote"                 # node, refused commands, failed commands, nodes that must vote
+CONFIRM = b"@confirm"           # no arguments; it only carries the number of final outcomes
+REQUEST = b"@request"           # node, the command that it cannot run
+PIECE = b"@piece"               # node, last command in the state, last one read, offset, size, data
 PIECE_BYTES = 512 << 10
 
 
 class Failure(NamedTuple):
     refused: bool               # the command raised Refused
-    position: int               # of the vote that made it final
+    position: int               # number of the vote that made the failure final
 
 
 @dataclass
 class Ballot:
+    """The votes on one failure. It is final once all nodes in one of `quorums` have voted."""
+
     voters: set[int] = field(default_factory=set)
     quorums: list[set[int]] = field(default_factory=list)
 
 
 class Verdicts:
-    """The result of reading the log ahead of the runner, which `look_ahead` in the core does."""
+    """The outcomes recorded in the log. The core's `look_ahead` updates it ahead of the runner."""
 
     def __init__(self, start: int) -> None:
-        self.read = start                       # the outcomes up to `start` are in the saved state
-        self.confirmed = start                  # up to here all outcomes are final
-        self.last = start                       # the newest order that is a command
+        self.read = start                       # last command read; `start` is the saved state's
+        self.confirmed = start                  # outcomes are final up to this command
+        self.last = start                       # the newest command that is not internal
         self.failed: dict[int, Failure] = {}
-        self.new: list[int] = []                # of these, which the runner has not looked at
-        self.ballots: dict[int, Ballot] = {}    # of failures that are not final
-        self.requests: dict[int, int] = {}      # unanswered, by node
+        self.new: list[int] = []                # failures that the runner has not processed
+        self.ballots: dict[int, Ballot] = {}    # failures that are not final yet
+        self.requests: dict[int, int] = {}      # pending state requests: node -> command number
         self.pieces: dict[tuple[int, int, int], bytearray] = {}
-        self.state: tuple[int, bytes] | None = None     # the newest that a node has sent
+        self.state: tuple[int, bytes] | None = None     # the newest complete state received
 
     def is_final(self, number: int) -> bool:
-        """Returns whether no outcome up to this order can change any more."""
+        """Return whether all outcomes up to command `number` are final."""
         return min(number, self.last) <= self.confirmed
 
     def take(self, key: bytes, data: bytes) -> None:
+        """Process an internal command."""
         if key == VOTE:
             node, refused, failed, needed = DECODER.decode(data)
             for numbers in (refused, failed):
@@ -82,7 +85,8 @@ class Verdicts:
 
     def collect(self, node: int, number: int, read: int, offset: int, size: int,
                 data: bytes) -> None:
-        if offset == 0:                         # an earlier state of this node stays incomplete
+        """Add a PIECE to the state that it belongs to."""
+        if offset == 0:                         # discard this node's earlier, incomplete transfer
             self.pieces = {name: each for name, each in self.pieces.items() if name[0] != node}
             self.pieces[node, number, read] = bytearray()
         state = self.pieces.get((node, number, read))
@@ -93,13 +97,13 @@ class Verdicts:
             return
         del self.pieces[node, number, read]
         if any(each <= number and failure.position > read for each, failure in self.failed.items()):
-            return                              # it may contain a command that has failed since
+            return                              # the state may include a command that failed later
         if self.state is None or self.state[0] < number:
             self.state = number, bytes(state)
         self.requests = {other: each for other, each in self.requests.items() if each > number}
 
     def forget(self, kept: int) -> None:
-        """Drops what concerns only the orders up to `kept`, which are never replayed."""
+        """Drop data about the commands up to `kept`, which will never be replayed."""
         self.failed = {number: each for number, each in self.failed.items() if number > kept}
         if self.state is not None and self.state[0] <= kept:
             self.state = None

@@ -1,6 +1,6 @@
-"""State machines in a thread of their own, for a node that only serves: `[machines]` of its file.
+"""Loads the state machines in a server's `[machines]` section and runs them in a separate thread.
 
-It decides how a class is found by its name, and that a slow command delays no heartbeat.
+The separate thread keeps a slow command from delaying heartbeats.
 """
 from __future__ import annotations
 
@@ -15,31 +15,30 @@ from dengine._machines.base import Machine
 from dengine.errors import ConfigError
 
 
-def named(places: Mapping[str, str]) -> dict[str, Machine]:
-    """A machine of each class. Raises ConfigError."""
-    if "" not in sys.path:                      # as `python -m` has it: where the program lies
+def load_machines(paths: Mapping[str, str]) -> dict[str, Machine]:
+    """Import and instantiate each "module:Class". Raise ConfigError on failure."""
+    if "" not in sys.path:                      # search the working directory, like `python -m`
         sys.path.insert(0, "")
-    return {name: made(name, place) for name, place in places.items()}
+    return {name: load_machine(name, path) for name, path in paths.items()}
 
 
-def made(name: str, place: str) -> Machine:
-    module, colon, kind = place.partition(":")
-    where = f'machines.{name} = "{place}"'
+def load_machine(name: str, path: str) -> Machine:
+    module, colon, kind = path.partition(":")
+    where = f'machines.{name} = "{path}"'
     try:
         found = getattr(importlib.import_module(module), kind)
         machine = found()
-    except Exception as error:                  # the module may do anything
-        why = f"{type(error).__name__}: {error}" if colon else "there is no colon in it"
-        raise ConfigError(f"{where}: {why}: nothing was started; write module:Class, such as "
-                          "shop.ledger:Ledger, and start the node where Python finds it") from error
+    except Exception as error:                  # user code can raise anything
+        why = f"{type(error).__name__}: {error}" if colon else "missing colon"
+        raise ConfigError(f"{where}: {why}; use module:Class, such as shop.ledger:Ledger, and make "
+                          "sure that the node can import the module") from error
     if not isinstance(machine, Machine):
-        raise ConfigError(f"{where}: is no state machine: nothing was started; derive it from "
-                          "dengine.Machine")
+        raise ConfigError(f"{where}: not a state machine; derive it from dengine.Machine")
     return machine
 
 
-class Workshop:
-    """The thread, from its start to its end."""
+class Worker:
+    """A thread with its own event loop and an AsyncRunner."""
 
     def __init__(self, machines: Mapping[str, Machine]) -> None:
         self.loop = asyncio.new_event_loop()

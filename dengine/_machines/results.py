@@ -1,0 +1,132 @@
+"""Converts the results and exceptions of commands and queries, and caches results for retries."""
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from functools import cache
+from typing import Any, NamedTuple
+
+from dengine._machines.base import DECODER, ENCODER, Machine, Method, plain
+from dengine.errors import Error, OutcomeUnknownError, Refused, RequestError
+
+RETENTION_MS = 60_000           # how long a result is kept for retries, at most
+MAX_RESULTS, MAX_RESULT_BYTES = 50_000, 16 << 20    # beyond these, the oldest are evicted
+MAX_ERROR_CHARS = 1000          # longer exception messages are truncated
+
+ENDS_COROUTINES = StopIteration, StopAsyncIteration
+
+
+class Typed(NamedTuple):
+    """A command's result that still has to be converted to its annotated return type."""
+
+    convert: Callable[[Any], Any]
+    value: Any
+
+
+class ResultCache:
+    """The results of commands that clients may retry.
+
+    The entries are part of the replicated state. They must be identical on all nodes and in all
+    releases, including the text of their error messages.
+    """
+
+    def __init__(self) -> None:
+        # Command number -> (command timestamp in ms, encoded result), oldest first.
+        self.entries: OrderedDict[int, tuple[int, bytes]] = OrderedDict()
+        self.size = 0                           # of the encoded results, in bytes
+        self.details: dict[int, str] = {}       # full error messages; not replicated
+
+    def load(self, entries: Iterable[tuple[int, Any]]) -> None:
+        self.entries = OrderedDict((number, tuple(rest)) for number, rest in entries)
+        self.size = sum(len(result) for _, result in self.entries.values())
+
+    def add(self, number: int, at_ms: int, value: Any, ok: bool) -> None:
+        """Store a command's result, or its exception if not `ok`, and evict old entries."""
+        value, ok = for_caller(value, ok)
+        kind = "" if ok else "refused" if isinstance(value, Refused) else "failed"
+        try:
+            result = ENCODER.encode((kind, value if ok else message_of(value)))
+        except Exception as error:              # e.g. an integer too large for MessagePack
+            result = ENCODER.encode(("failed", message_of(unencodable_result(error))))
+        self.size -= len(self.entries.pop(number, (0, b""))[1])
+        self.entries[number] = at_ms, result
+        self.size += len(result)
+        while self.entries and (
+                len(self.entries) > MAX_RESULTS or self.size > MAX_RESULT_BYTES
+                or next(iter(self.entries.values()))[0] < at_ms - RETENTION_MS):
+            oldest, (_, evicted) = self.entries.popitem(last=False)
+            self.details.pop(oldest, None)
+            self.size -= len(evicted)
+
+    def get(self, number: int) -> Any:
+        """Return a command's result or raise its error. Raise OutcomeUnknownError if evicted."""
+        entry = self.entries.get(number)
+        if entry is None:
+            raise outcome_unknown("was applied, but its result has expired")
+        kind, value = DECODER.decode(entry[1])
+        if kind:
+            raise (Refused if kind == "refused" else RequestError)(self.details.get(number, value))
+        return value
+
+
+def for_caller(value: Any, ok: bool) -> tuple[Any, bool]:
+    """Return (copy of the result, True), or (exception, False) if it failed or is unencodable."""
+    if not ok:
+        return value, False
+    try:
+        return value.convert(value.value) if type(value) is Typed else plain(value), True
+    except Exception as error:                  # encoding a user's object can raise anything
+        return unencodable_result(error), False
+
+
+def run_query(machine: Machine, method: Method[Any, Any], args: Any) -> Any:
+    """Run a query. Its exceptions are re-raised as RequestError, which is what a client sees.
+
+    Where possible, the new exception is also an instance of the original class.
+    """
+    try:
+        return method.result(method.function(machine, *args))
+    except (Error, KeyboardInterrupt):
+        raise
+    except BaseException as error:
+        raised: Exception = RequestError(f"the query {method.name} failed with {describe(error)}")
+        if isinstance(error, Exception) and not isinstance(error, ENDS_COROUTINES):
+            with suppress(TypeError, ValueError, AttributeError):   # not all can be subclassed
+                reduced: Any = error.__reduce__()
+                both = also_request_error(reduced[0])(*reduced[1])
+                vars(both).update(vars(error), summary=str(raised))
+                raised = both
+        raise raised from error
+
+
+@cache
+def also_request_error(kind: Any) -> Any:
+    return type(kind.__name__, (kind, RequestError), {})
+
+
+def outcome_unknown(reason: str) -> OutcomeUnknownError:
+    """Return the error for a command that is in the log, but whose result this node lacks."""
+    error = OutcomeUnknownError(f"the command {reason}; it runs exactly once on every node, so "
+                                "query the machine for its effect instead of retrying")
+    error.outcome = "OUTCOME_UNKNOWN"
+    return error
+
+
+def unencodable_result(error: Exception) -> RequestError:
+    # This message is stored in the ResultCache and must not change.
+    return RequestError(f"the command was done, and what it returned is no plain data: {error}; "
+                        "return numbers, text, bytes, lists and dicts")
+
+
+def message_of(error: BaseException) -> str:
+    """Return the exception's message as valid Unicode."""
+    try:
+        return str(error).encode(errors="replace").decode()
+    except (Exception, SystemExit):             # its __str__ is user code
+        return "(no message)"
+
+
+def describe(error: BaseException) -> str:
+    """Return the exception's class name and truncated message."""
+    return f"{type(error).__name__}: {message_of(error)[:MAX_ERROR_CHARS]}".removesuffix(": ")

@@ -1,0 +1,223 @@
+"""The replicated state of a node's machines: saving it, loading it, and applying one command.
+
+`runner.py` builds on this to follow the log.
+"""
+from __future__ import annotations
+
+import logging
+import sys
+import time
+import traceback
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from reprlib import repr as shortened
+from typing import Any
+
+from dengine._core.calls.machine_loop import Moment
+from dengine._machines import serialization
+from dengine._machines.base import DECODER, ENCODER, Machine, Method, attachment, methods
+from dengine._machines.results import MAX_ERROR_CHARS, ResultCache, Typed, describe
+from dengine._machines.verdicts import CONFIRM, PIECE, REQUEST, VOTE
+from dengine._machines.versions import ANNOUNCE, Versions, key_of
+from dengine.errors import ConfigError, FormatError, Refused, RequestError
+
+QUICK_BYTES = 1 << 20           # a loaded state below this size is assumed to be quick to save
+SAVE_RETRY_S = 10.0             # delay after a failed save
+
+# The keys of internal commands start with @, so they cannot collide with those of user commands.
+STATE = b"@state"               # node, command number, hash of the state after that command
+SAMPLES = b"@way"               # node, first, last, step, hashes of the states in that range
+
+KEEP_OLD_CODE = ("run the previous program, or give the command a new version and keep the old "
+                 "code under @NAME.was(VERSION)")
+
+log = logging.getLogger("dengine.machines")
+
+
+class MachineSet:
+    """An application's state machines and the metadata replicated with them. Not thread-safe."""
+
+    def __init__(self, machines: Mapping[str, Machine]) -> None:
+        """Raise ConfigError if a machine is invalid or already in use."""
+        self.machines = dict(sorted(machines.items()))      # all nodes must save in the same order
+        self.methods = {name: methods(machine, name) for name, machine in machines.items()}
+        self.moment = Moment()
+        self.initial = {name: reset(machine, name) for name, machine in self.machines.items()}
+        if len({id(machine) for machine in machines.values()}) < len(machines):
+            raise ConfigError("the same machine object is registered under two names; create one "
+                              "object per name")
+        # Command key -> (function, argument decoder).
+        self.handlers: dict[bytes, tuple[Callable[..., Any], Callable[[bytes], Any]]] = {}
+        for name, machine in machines.items():
+            attachment(machine).moment = self.moment
+            for method in self.methods[name].values():
+                for each in (method, *method.older.values()) if method.changes else ():
+                    for alias in (method.name, *method.formerly):
+                        self.handlers[key_of(name, alias, each.version)] = (
+                            handler_of(machine, each), each.decoder.decode)
+        self.cache = ResultCache()
+        self.versions = Versions(self.methods)
+        self.handlers[ANNOUNCE] = self.versions.record, DECODER.decode
+        # These are handled elsewhere or by some nodes only, and must not count as unknown commands.
+        for key in (STATE, SAMPLES, VOTE, CONFIRM, REQUEST, PIECE):
+            self.handlers[key] = ignore, lambda _: ()
+        self.quick = True                       # whether the state can be saved without forking
+        self.save_error = ""                    # why the last save failed; empty after a success
+        self.next_save_at = 0.0                 # monotonic time before which a save is not retried
+        self.check_refusals = sys.flags.dev_mode    # verify that refused commands change nothing
+
+    @property
+    def number(self) -> int:
+        """The number of the last command that was run."""
+        return self.moment.number
+
+    def method(self, machine: str, name: str) -> Method[Any, Any]:
+        """Return a command or query. Raise RequestError if it is unknown or retired."""
+        found = self.methods.get(machine, {}).get(name)
+        if found is not None and found.retired:
+            raise RequestError(f"the command {machine}.{name} is retired")
+        if found is None:
+            known = ", ".join(self.methods.get(machine, ())) or "none"
+            raise RequestError(f"the machine {machine!r} has no command {name!r}; available: "
+                               f"{known}")
+        return found
+
+    def require_machine(self, name: str) -> None:
+        """Raise RequestError if there is no machine with this name."""
+        if name not in self.machines:
+            known = ", ".join(self.machines) or "none"
+            raise RequestError(f"there is no machine {name!r}; available: {known}")
+
+    # ------------------------------------------------------------------------------- serialization
+    def dump(self) -> bytes:
+        """Serialize all machines and their metadata."""
+        return ENCODER.encode((1, self.moment.at_ms, self.moment.since, self.moment.next_ms,
+                               [*self.cache.entries.items()], self.versions.known,
+                               {name: each.save() for name, each in self.machines.items()}))
+
+    def try_dump(self) -> bytes | None:
+        """Like `dump`, but log a failure and return None."""
+        try:
+            return self.dump()
+        except (Exception, SystemExit):         # raised by the application's `save`
+            self.report_save_error(traceback.format_exc())
+            return None
+
+    def report_save_error(self, trace: str) -> None:
+        self.next_save_at = time.monotonic() + SAVE_RETRY_S
+        self.save_error = trace.strip().rpartition("\n")[2][:MAX_ERROR_CHARS]
+        log.error("the state machines could not be saved; retrying in %d s and keeping all "
+                  "commands in memory and in the log until then: %s", SAVE_RETRY_S, trace)
+
+    def comparable(self, state: bytes) -> bytes:
+        """Return a canonical form of a serialized state, so that equal states give equal bytes."""
+        automatic = [name for name, each in self.machines.items()
+                     if type(each).save is Machine.save]
+        if not automatic:
+            return state
+        *rest, states = DECODER.decode(state)
+        return ENCODER.encode((*rest, states | {name: states[name][:serialization.DIGEST]
+                                                for name in automatic}))
+
+    def load(self, state: bytes) -> None:
+        """Replace the state. Raise FormatError if this program cannot load it.
+
+        Machines that `state` lacks are reset to their initial state, so b"" resets all of them.
+        """
+        fields: Any = DECODER.decode(state) if state else (1, 0, 0, 0, [], {}, {})
+        version, at_ms, since, next_ms, results, known, states = fields
+        if version != 1 or not states.keys() <= self.machines.keys():
+            missing = sorted(states.keys() - self.machines.keys()) or "a newer version of dengine"
+            raise FormatError(f"this node's data requires {missing}, which this program lacks; the "
+                              "data is intact; run a program that has all of the cluster's state "
+                              "machines")
+        self.moment.since, self.moment.next_ms, self.moment.at_ms = since, next_ms, at_ms
+        self.versions.known, self.versions.agreed = known, {}
+        self.cache.load(results)
+        for name, machine in self.machines.items():
+            try:
+                machine.load(states.get(name, self.initial[name]))
+            except (Exception, SystemExit) as error:
+                raise FormatError(f"the machine {name} cannot load its saved state: "
+                                  f"{describe(error)}; the data is intact; run a program that can "
+                                  "load it") from error
+        self.quick = len(state) < QUICK_BYTES
+
+    # ------------------------------------------------------------------------------------ commands
+    def execute(self, command: bytes) -> Any:
+        """Run a command without advancing `number`. Raise its exception, or FormatError."""
+        cache_result = self.moment.enter(command)[1]
+        handler, args = self.decode(command)
+        before = (self.try_dump() or b"") if self.check_refusals else b""
+        try:
+            result = handler(*args)
+        except Refused as error:
+            if before and self.comparable(self.dump()) != self.comparable(before):
+                log.error("a command changed the state before raising Refused (%s), so the nodes "
+                          "may diverge; validate first, then modify", error)
+            if cache_result:
+                self.remember(error, ok=False)
+            raise
+        if cache_result:
+            self.remember(result, ok=True)
+        return result
+
+    def replay(self, number: int, command: bytes) -> None:
+        """Run an earlier command again to rebuild the state."""
+        self.moment.number = number
+        with suppress(Refused):
+            self.execute(command)
+
+    def decode(self, command: bytes) -> tuple[Callable[..., Any], Any]:
+        """Return a command's function and arguments. Raise FormatError if they do not decode."""
+        key, _, args = Moment().enter(command)
+        handler, decode = self.handlers[key]
+        try:
+            return handler, decode(args)
+        except Exception as error:              # a __post_init__ may raise anything
+            raise FormatError(f"this program cannot decode the arguments of {label(command)}: "
+                              f"{describe(error)}; the data is intact; {KEEP_OLD_CODE}") from error
+
+    def remember(self, value: Any, ok: bool) -> None:
+        """Cache the current command's result for retries."""
+        self.cache.add(self.number, self.moment.at_ms, value, ok)
+
+
+def label(command: bytes) -> str:
+    """Return a command's key and abbreviated arguments, for messages."""
+    key, _, args = Moment().enter(command)
+    try:
+        return f"{key.decode()} {shortened(DECODER.decode(args))}"
+    except (TypeError, ValueError, RecursionError):     # e.g. dict keys that are dataclasses
+        return key.decode()
+
+
+def handler_of(machine: Machine, method: Method[Any, Any]) -> Callable[..., Any]:
+    function = method.function.__get__(machine)
+    if method.result_decoder is None:
+        return function  # type: ignore[no-any-return]
+    return lambda *args: Typed(method.result, function(*args))
+
+
+def reset(machine: Machine, name: str) -> bytes:
+    """Return the machine's initial state, and restore it if the object was used before.
+
+    Raise ConfigError if the machine cannot be saved or is still in use.
+    """
+    try:
+        known = attachment(machine)
+    except TypeError as error:
+        if type(machine).save is not Machine.save:
+            raise
+        raise ConfigError(f"{type(machine).__name__} has no save method, and {error}; define "
+                          "save() -> bytes and load(data)") from None
+    if known.moment is not None and not known.moment.over:
+        raise ConfigError(f"the machine {name} is in use by another engine or store; close that "
+                          "first, or create a separate object")
+    if known.moment is not None:
+        machine.load(known.initial)
+    return known.initial
+
+
+def ignore(*_: Any) -> None:
+    """Do nothing."""
