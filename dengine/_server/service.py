@@ -281,9 +281,9 @@ def patient(port: socket.socket, idle_timeout_ms: int) -> None:
 
 def runner_of(config: Config, held: contextlib.ExitStack) -> "AsyncRunner":
     """Raises ConfigError."""
-    from dengine._machines.worker import Workshop, named  # few nodes have one
+    from dengine._machines.worker import Worker, load_machines  # few nodes have one
 
-    workshop = Workshop(named(config.machines))
+    workshop = Worker(load_machines(config.machines))
     held.callback(workshop.close)
     return workshop.runner
 

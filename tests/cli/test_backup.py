@@ -62,7 +62,7 @@ def test_a_store_that_is_open_gives_a_snapshot(directory: Path, tmp_path: Path) 
         assert run("restore", store.snapshot(), tmp_path / "new").exit_code == 0
         refused = run("backup", directory, tmp_path / "file")
         assert refused.exit_code == 1
-        assert "name the node's health port" in refused.output
+        assert "use the node's health port" in refused.output
     with dengine.open(tmp_path / "new") as store:
         assert store["k1"] == b"more"
 
@@ -94,13 +94,15 @@ def test_what_is_not_a_backup_is_refused(directory: Path, tmp_path: Path) -> Non
     assert "checksum" in refused.output
     assert not (tmp_path / "new" / "meta").exists()
     assert run("restore", tmp_path / "file", tmp_path / "new").exit_code == 0
-    for words in (("backup", directory, tmp_path / "file"), ("backup", tmp_path / "no", "x"),
-                  ("backup", tmp_path, tmp_path / "y"),
-                  ("restore", tmp_path / "no", tmp_path / "z"),
-                  ("restore", tmp_path / "file", directory), ("snapshot", "--health", ":1")):
+    for says, *words in (("exists; choose another", "backup", directory, tmp_path / "file"),
+                         ("does not exist", "backup", tmp_path / "no", "x"),
+                         ("is not a data directory", "backup", tmp_path, tmp_path / "y"),
+                         ("does not exist", "restore", tmp_path / "no", tmp_path / "z"),
+                         ("is not empty", "restore", tmp_path / "file", directory),
+                         ("no response from", "snapshot", "--health", ":1")):
         refused = run(*words)
         assert refused.exit_code in (1, 3), words
-        assert "nothing was changed" in refused.output, words
+        assert says in refused.output, words
     assert not (tmp_path / "y").exists()
 
 
@@ -121,7 +123,7 @@ def test_a_backup_through_a_pipe(directory: Path, tmp_path: Path) -> None:
     assert cut.returncode == 1
     with open("/dev/full", "wb") as full:
         lost = program("backup", directory, "-", stdout=full)
-    assert (lost.returncode, b"is not whole" in lost.stderr) == (1, True)
+    assert (lost.returncode, b"is incomplete" in lost.stderr) == (1, True)
     assert sorted(p.name for p in tmp_path.iterdir() if p.name != "cut") == ["data", "new"]
 
 
@@ -146,22 +148,22 @@ def test_a_backup_of_a_node_through_a_pipe(peer: Peer) -> None:
     assert (saved.returncode, saved.stdout) == (0, b"all of it")
     cut = program("backup", node_with(peer, b"all of it", 10), "-")
     assert cut.returncode == 3
-    assert b"1 of 10 bytes are missing: there is no backup" in cut.stderr
+    assert b"1 of 10 bytes missing; the backup failed" in cut.stderr
 
 
 def test_a_source_that_is_mistyped(directory: Path, tmp_path: Path) -> None:
     """Is a folder that does not exist, and no machine of that name."""
     (tmp_path / "a file").touch()
-    for source, says in ((tmp_path / "dtaa", "there is no such folder"),
-                         ("localhost", "there is no such folder"),
-                         (tmp_path / "a file", "is a file"), (tmp_path, "do; name one")):
+    for source, says in ((tmp_path / "dtaa", "does not exist"),
+                         ("localhost", "does not exist"),
+                         (tmp_path / "a file", "is a file"), (tmp_path, "specify one of")):
         refused = run("backup", source, tmp_path / "b")
         assert (refused.exit_code, says in refused.output) == (1, True), refused.output
-        assert "nothing was changed" in refused.output
-    assert "name a new file in it" in run("backup", directory, tmp_path).output
+        assert not (tmp_path / "b").exists()
+    assert "is a directory; specify a new file" in run("backup", directory, tmp_path).output
     assert "does not exist" in run("restore", tmp_path / "b", tmp_path / "new").output
-    assert f"no folder {tmp_path / 'no'}" in run("backup", directory, tmp_path / "no" / "b").output
-    assert "is no backup" in run("restore", directory / "meta", tmp_path / "new").output
+    assert f"no such directory: {tmp_path / 'no'}" in run("backup", directory, tmp_path / "no" / "b").output
+    assert "is not a dengine backup" in run("restore", directory / "meta", tmp_path / "new").output
     for command in (("recover",), ("rejoin", "--config-path", "a", "--health", "b")):
         refused = run(*command, tmp_path / "dtaa")
         assert (refused.exit_code, "does not exist" in refused.output) == (2, True)
@@ -176,7 +178,7 @@ def test_a_file_that_appears_meanwhile_stays(directory: Path, tmp_path: Path,
 
     from_directory = backup.from_directory
     monkeypatch.setattr(backup, "from_directory", write_and_save)
-    assert "exists by now" in run("backup", directory, tmp_path / "file").output
+    assert "was created during the backup" in run("backup", directory, tmp_path / "file").output
     assert (tmp_path / "file").read_text() == "precious"
     monkeypatch.setattr(backup, "from_directory", lambda *_: os.kill(os.getpid(), signal.SIGTERM))
     assert run("backup", directory, tmp_path / "other").exit_code == 128 + signal.SIGTERM

@@ -97,10 +97,10 @@ def test_a_directory_that_is_whole(directory: Path) -> None:
     result = looked(directory)
     assert result.exit_code == 0
     first, *lines, last = result.stdout.splitlines()
-    assert first == f"{directory}: no process has it open"
+    assert first == f"{directory}: not in use"
     assert all(line.startswith("fine ") for line in lines)
-    assert f"entries 1 to {KEYS + 4}, term 1, mark " in last
-    assert last.endswith(f"proves entries up to {KEYS + 4}: whole")
+    assert f"entries 1 to {KEYS + 4}, term 1, sync watermark " in last
+    assert last.endswith(f"covers entries up to {KEYS + 4}: whole")
 
 
 def test_json_has_one_object_per_line(directory: Path) -> None:
@@ -119,11 +119,11 @@ def test_a_running_node_is_named_and_not_disturbed(tmp_path: Path) -> None:
             store[b"%d" % i] = b"v"
             result = run("check", tmp_path / "d")
             assert result.exit_code <= 1, result.stdout     # a mark may be half written
-            assert f"a node has it open (pid {os.getpid()})" in result.stdout
+            assert f"in use by a node (pid {os.getpid()})" in result.stdout
         dump = run("log", "dump", tmp_path / "d").stdout
-        assert f"a node has it open (pid {os.getpid()})" in dump.splitlines()[0]
+        assert f"in use by a node (pid {os.getpid()})" in dump.splitlines()[0]
         store["still"] = "open"
-    assert run("check", tmp_path / "d").stdout.splitlines()[0].endswith("no process has it open")
+    assert run("check", tmp_path / "d").stdout.splitlines()[0].endswith("not in use")
 
 
 def test_nodes_of_a_cluster(tmp_path: Path) -> None:
@@ -133,7 +133,7 @@ def test_nodes_of_a_cluster(tmp_path: Path) -> None:
             result = run("check", node.data)
             assert result.exit_code <= 1, result.stdout
             assert node.process
-            assert f"a node has it open (pid {node.process.pid})" in result.stdout
+            assert f"in use by a node (pid {node.process.pid})" in result.stdout
     for node in cluster.nodes.values():
         assert run("check", node.data).exit_code <= 1       # killed, or stopped well
         text = run("log", "dump", node.data).stdout
@@ -384,12 +384,12 @@ def test_a_folder_above_or_inside_is_not_taken_for_the_directory(directory: Path
     """It would be called empty, and to be repaired by a start."""
     for command in (("check",), ("log", "dump")):
         above = run(*command, directory.parent)
-        assert (above.exit_code, f"name one: {directory}" in above.output) == (3, True)
+        assert (above.exit_code, f"specify one of: {directory}" in above.output) == (3, True)
         inside = run(*command, directory / "log")
-        assert (inside.exit_code, f"{directory}: name that one" in inside.output) == (3, True)
+        assert (inside.exit_code, f"{directory}; specify that instead" in inside.output) == (3, True)
         assert above.stdout == inside.stdout == ""
-    assert "name one" in run("recover", directory.parent).output
-    assert "is behind" in run("log", "dump", directory, "--from", "9", "--to", "3").output
+    assert "specify one of" in run("recover", directory.parent).output
+    assert "is greater than" in run("log", "dump", directory, "--from", "9", "--to", "3").output
 
 
 def test_rubbish_is_named_and_weighs_nothing(directory: Path) -> None:
@@ -429,14 +429,14 @@ def test_dump_prints_all_that_lies_there(directory: Path) -> None:
     assert "meta slot 0: save " in text
     assert "meta slot 1: save " in text
     assert "0001.seg: epoch 1, 65536 bytes, anchored at entry 0 of term 0, crc " in text
-    assert text.count(", the newest: all up to there is proven") == 1
+    assert text.count(" (newest: all entries up to here are durable)") == 1
     records = [line.split() for line in lines if " bytes at " in line]
     assert [int(words[0]) for words in records] == list(range(1, KEYS + 5))
     assert [words[3] for words in records[:4]] == ["config", "switch", "noop", "command"]
-    assert 'promise 600 ms, members 1 "127.0.0.1:9081" incarnation ' in text
+    assert 'minimum election timeout 600 ms, members 1 "127.0.0.1:9081" incarnation ' in text
     assert 'put session 0 sequence 1 floor 1 key "key 00" value 5 bytes' in text
     assert f'delete session 0 sequence {KEYS + 1} floor {KEYS + 1} key "key 00"' in text
-    assert f"after entry {KEYS + 4}; behind it zeros to the end of the file\n" in text
+    assert f"after entry {KEYS + 4}; followed by zeros to the end of the file\n" in text
 
 
 def test_dump_of_a_range(directory: Path) -> None:
@@ -503,7 +503,7 @@ def test_dump_ends_where_the_chain_does(directory: Path) -> None:
     record_damaged(directory)
     result = run("log", "dump", directory)
     assert result.exit_code == 0
-    assert "after entry 10: entry 11 does not match its checksum; behind it bytes" in result.stdout
+    assert "after entry 10: entry 11 does not match its checksum; followed by data" in result.stdout
 
 
 # ----------------------------------------------------------------------------------- the bar

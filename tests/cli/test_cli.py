@@ -77,7 +77,7 @@ def test_a_typing_error_is_not_taken_for_a_value(peer):
     for word in ("--force", "-x"):
         refused = dengine("put", "k", word, "--endpoint", peer.url)
         assert refused.exit_code == 2
-        assert "write -- before it" in refused.stderr
+        assert "put -- before it" in refused.stderr
     assert "--if-match" in dengine("put", "k", "v", "--if-mach", "3").stderr
     assert not peer.requests
 
@@ -108,16 +108,16 @@ def test_capital_letters_and_spaces(peer):
         for key in ("Greeting", " greeting"):
             missing = dengine(command, key, "--endpoint", peer.url)
             assert (missing.exit_code, missing.stdout) == (1, "")
-            assert "there is 'greeting'" in missing.stderr
+            assert "did you mean 'greeting'" in missing.stderr
     assert dengine("get", "other", "--endpoint", peer.url).stderr == "dengine: no such key: other\n"
 
 
 def test_who_waits_at_a_terminal_is_told_for_what(closed, capsys, monkeypatch):
-    monkeypatch.setattr(kv, "TELL_S", 0.0)
+    monkeypatch.setattr(kv, "SLOW_S", 0.0)
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True, raising=False)
-    with kv.asking(closed, 0.3, write=False) as client, pytest.raises(errors.UnavailableError):
+    with kv.open_client(closed, 0.3, write=False) as client, pytest.raises(errors.UnavailableError):
         client.get("k")
-    assert f"no answer yet from {closed}; asking again until 0.3 s" in capsys.readouterr().err
+    assert f"no response yet from {closed}; retrying for up to 0.3 s" in capsys.readouterr().err
 
 
 # ------------------------------------------------------------------- output that nobody can read
@@ -162,19 +162,19 @@ def test_a_health_port_is_meant(peer, closed):
     snapshot = ("snapshot", "--timeout", "5", "--health")
     refused = dengine(*snapshot, closed)
     assert refused.exit_code == 3
-    assert f"no answer from {closed}: Connection refused; nothing was changed" in refused.stderr
+    assert f"no response from {closed}: Connection refused; specify the health port" in refused.stderr
     peer.fail = lambda h: h.wfile.write(problem(Problem.NOT_FOUND)) and drop(h)
     refused = dengine(*snapshot, f"{peer.url}/health")
     assert refused.exit_code == 1
-    assert f"{peer.url} is the HTTP port of a node: nothing was changed; name its health port" in (
+    assert f"{peer.url} is the HTTP port of a node; use its health port" in (
         refused.stderr)
     peer.fail = lambda h: h.wfile.write(b"\x50\0\0" + RAFT) and drop(h)
-    assert "hears the others (Raft)" in dengine(*snapshot, peer.url).stderr
+    assert "is the Raft port of a node" in dengine(*snapshot, peer.url).stderr
     for status, body in ((200, b"<html>"), (200, b"{}"), (404, b"<html>")):
         peer.fail = lambda h, s=status, b=body: h.answer(s, b) or True
         said = dengine(*snapshot, peer.url)
         assert said.exit_code in (1, 3)
-        assert "node of dengine" in said.stderr
+        assert "dengine node" in said.stderr
         assert "<html>" not in said.stderr
 
 
@@ -182,7 +182,7 @@ def test_who_leads_is_asked_of_all(peer, closed):
     peer.health = {"role": "follower", "node_id": 2}
     said = dengine("transfer", "--health", f"{peer.url}, {closed}")
     assert said.exit_code == 3
-    assert f"({peer.url}: follower, no answer from {closed}: Connection refused)" in said.stderr
+    assert f"({peer.url}: follower, no response from {closed}: Connection refused)" in said.stderr
 
 
 @pytest.mark.parametrize("address", [
@@ -372,7 +372,7 @@ def test_cluster_stops_all_on_a_signal(tmp_path, number):
         rest = process.stdout.read()  # ends when no child holds it any more
         assert process.wait() == 0, rest
     assert {line.split()[0] for line in lines} == {"[Node1]", "[Node2]", "[Node3]"}
-    assert rest.count("ended: status 0") == 3
+    assert rest.count("exited: status 0") == 3
 
 
 def test_cluster_outlives_its_terminal_under_nohup(tmp_path):
@@ -394,8 +394,8 @@ def test_cluster_ends_when_a_node_fails_at_its_start(tmp_path):
     with start_cluster(tmp_path, failing=2) as process:
         output = process.stdout.read()
         assert process.wait() == 1
-    assert "[Node2] ended: status 5" in output
-    assert output.count("ended: ") == 3
+    assert "[Node2] exited: status 5" in output
+    assert output.count("exited: ") == 3
 
 
 # ------------------------------------------------------------------------------ members
@@ -439,4 +439,4 @@ def test_a_line_has_time_level_node_and_term():
 def test_cluster_needs_one_id_each():
     result = dengine("cluster", "--config", NODES[0], "--config", NODES[0])
     assert result.exit_code == 2
-    assert "one node_id twice" in result.stderr
+    assert "duplicate node_id" in result.stderr

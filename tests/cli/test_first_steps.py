@@ -68,15 +68,15 @@ def test_habits_of_etcdctl_and_wrong_ports(tmp_path: Path) -> None:
         assert "`dengine list" in said("get", "a/", "--prefix", *there, status=2)
         assert said("list", "--prefix", "a/", "--keys", *there) == "a/1 a/2"
         assert said("watch", "--prefix", "b", "--since", 1, "--limit", 1, *there) == "3 put b v"
-        assert "not empty" in said("delete", "", "--prefix", *there, status=2)
+        assert "non-empty" in said("delete", "", "--prefix", *there, status=2)
         assert said("delete", "a/", "--prefix", *there) == "2"
         assert said("list", "--keys", *there) == "b"
-        assert "is no health port" in said("status", "--health", url, status=3)
+        assert "is not a health port" in said("status", "--health", url, status=3)
 
 
 def test_status_tells_clusters_apart() -> None:
     nodes = [{"url": url, "node": 1, "term": 1, "formed": True, "cluster_id": url} for url in "ab"]
-    assert [*advice(nodes)] == ["these nodes are not of one cluster: a is of a, b is of b"]
+    assert [*advice(nodes)] == ["these nodes belong to different clusters: a is in a, b is in b"]
     assert not [*advice(nodes[:1])]
 
 
@@ -98,7 +98,7 @@ def test_a_backup_becomes_a_cluster_as_the_page_says(tmp_path: Path) -> None:
             said("member", "add", node.id, f"127.0.0.1:{node.raft}", "--promote", *health)
         assert f"127.0.0.1:{first.raft}" in said("member", "list", *health)
         assert cluster.get(3, "k").json == {"value": "v"}
-        assert "not asked: node 2, 3" in said("status", "--health", f"127.0.0.1:{first.health}")
+        assert "not queried: node 2, 3" in said("status", "--health", f"127.0.0.1:{first.health}")
         assert "Raft port" in said("status", "--health", f"127.0.0.1:{first.raft}", status=3)
         cluster.kill(3)
         shutil.rmtree(cluster.nodes[3].data)

@@ -39,21 +39,21 @@ def test_what_is_asked(at: tuple[str, str], peer: Peer) -> None:
     options = ("--start", "b/1", "--end=b/\udcff", "--limit", "3", "--reverse")
     assert dengine("list", "b/", *options, "--keys", *at).output == "b/2\nb/1\n"
     assert dengine("list", "b/", *options, "--count", "--consistency", "lease", *at).output == "2\n"
-    asked = "GET /kv?prefix=b%2F&start=b%2F1&end=b%2F%FF&limit=3&reverse=1"
-    assert peer.requests == [f"{asked}&keys=1", f"{asked}&consistency=lease&count=1"]
+    query = "GET /kv?prefix=b%2F&start=b%2F1&end=b%2F%FF&limit=3&reverse=1"
+    assert peer.requests == [f"{query}&keys=1", f"{query}&consistency=lease&count=1"]
 
 
 @given(st.binary() | st.text().map(str.encode))
 def test_what_is_shown_has_one_meaning(data: bytes) -> None:
-    text = listing.shown(data).decode()
+    text = listing.escape(data).decode()
     assert text.isprintable(), "so there is no tab and no line end in it"
     assert (ast.literal_eval(text) if text.startswith(listing.LITERALS) else text.encode()) == data
 
 
 @pytest.mark.parametrize(("options", "says"), [
-    (("--keys", "--count"), "ask one of them"),
-    (("b/", "--start", "c"), "No key can lie between these bounds"),
-    (("--start", "b", "--end", "a", "--reverse"), "--start is the lower one"),
+    (("--keys", "--count"), "are mutually exclusive"),
+    (("b/", "--start", "c"), "The range is empty"),
+    (("--start", "b", "--end", "a", "--reverse"), "--start is the lower bound"),
     (("--limit", "-1"), "--limit"),
 ], ids=["two questions", "prefix", "bounds", "limit"])
 def test_a_mistake_is_explained(at: tuple[str, str], peer: Peer, options: tuple[str, ...],
@@ -76,10 +76,10 @@ LATE = {"revision": 1, "next": "k2", "code": "too_slow", "detail": "The time is 
 
 
 @pytest.mark.parametrize(("lines", "options", "printed", "says"), [
-    ([ITEM], (), "k\tv\n", "the last key that came is k: --start with this key goes on"),
-    ([ITEM], ("--reverse",), "k\tv\n", "the last key that came is k: --end with this key goes on"),
-    ([ITEM, LATE], ("--keys",), "k\n", "The time is over; the last key that came is k"),
-    ([], (), "", "nothing was printed: ask again"),
+    ([ITEM], (), "k\tv\n", "the last key received was k: pass it as --start to resume"),
+    ([ITEM], ("--reverse",), "k\tv\n", "the last key received was k: pass it as --end to resume"),
+    ([ITEM, LATE], ("--keys",), "k\n", "The time is over; the last key received was k"),
+    ([], (), "", "nothing was printed, retry the command"),
 ], ids=["forward", "reverse", "too slow", "nothing"])
 def test_a_list_that_breaks_off_says_so(
         peer: Peer, lines: list[object], options: tuple[str, ...], printed: str, says: str) -> None:

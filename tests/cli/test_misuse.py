@@ -113,7 +113,7 @@ def test_text_in_the_environment_may_be_quoted(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("text", ["a = " + "[" * 5000, "a = " + "9" * 5000])
 def test_a_file_that_the_parser_cannot_take(text: str) -> None:
-    with pytest.raises(ConfigError, match=r"n1.toml: not TOML"):
+    with pytest.raises(ConfigError, match=r"n1.toml: invalid TOML"):
         config.loads(text, "n1.toml")
 
 

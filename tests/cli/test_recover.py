@@ -76,7 +76,7 @@ def test_what_is_refused(survivor: Path, tmp_path: Path) -> None:
     assert (said.exit_code, "is not empty" in said.output) == (1, True)
     (survivor / "meta").unlink()
     said = run(survivor)
-    assert (said.exit_code, "holds no `meta`" in said.output) == (1, True)
+    assert (said.exit_code, "has no readable `meta`" in said.output) == (1, True)
 
 
 def test_it_asks(survivor: Path, tmp_path: Path) -> None:

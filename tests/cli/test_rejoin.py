@@ -98,7 +98,7 @@ def test_a_node_without_its_vote_comes_back(
     cluster.kill(gone)                          # it counts again: two of three go on
     put(cluster, cluster.wait_leader(other_than=[gone]), "c")
     again = rejoin(cluster, gone, victim, next(i for i in others if i != gone))
-    assert (again.exit_code, "needs nothing else" in again.output) == (0, True)
+    assert (again.exit_code, "has a valid hard state" in again.output) == (0, True)
 
 
 def test_an_older_copy_of_a_directory(cluster: Cluster, tmp_path: Path) -> None:
@@ -174,5 +174,5 @@ def test_of_another_cluster(cluster: Cluster, tmp_path: Path) -> None:
             "rejoin", str(own.data), "--config-path", str(own.config), "--health",
             ",".join(f"127.0.0.1:{n.health}" for n in other.nodes.values())])
     assert refused.exit_code == 1
-    assert "is of cluster" in refused.output
+    assert "belongs to cluster" in refused.output
     assert not meta.exists()

@@ -131,7 +131,7 @@ def test_an_older_meta(directory: Path, tmp_path: Path) -> None:
         dengine.open(directory)
     done = run("repair", directory, "--yes")
     assert done.exit_code == 0, done.output
-    assert "the node's vote is not" in done.output
+    assert "the node's vote is lost" in done.output
     with dengine.open(directory) as store:
         assert dict(store.items()) == whole
 
@@ -194,7 +194,7 @@ def test_without_meta(directory: Path, damage: Callable[[Path], None], saved: bo
         dengine.open(directory)
     before = contents(directory) if damage is zeros_for_meta else {}
     refused = run("repair", directory, typed="n\n")
-    assert "can be made again from them" in refused.output
+    assert "can be rebuilt from them" in refused.output
     assert not before or contents(directory) == before
     done = run("repair", directory, "--yes")
     assert done.exit_code == 0, done.output
@@ -211,7 +211,7 @@ def test_without_meta_in_a_cluster(tmp_path: Path) -> None:
     (tmp_path / "n1" / "meta").unlink()
     done = run("repair", tmp_path / "n1", "--yes")
     assert done.exit_code == 1
-    assert "is of a node of a cluster" in done.output
+    assert "belongs to a multi-node cluster" in done.output
     assert not (tmp_path / "n1" / "meta").exists()
 
 
@@ -223,7 +223,7 @@ def test_without_anything(directory: Path) -> None:
         file.write_bytes(b"rubbish")
     done = run("repair", directory, "--yes")
     assert done.exit_code == 1
-    assert "nothing else says whose it is" in done.output
+    assert "no other file identifies its node" in done.output
     flip_beginning(kept, 0)
     before = contents(kept)
     done = run("repair", kept, "--yes")

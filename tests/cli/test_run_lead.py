@@ -16,7 +16,7 @@ import pytest
 
 from dengine import Client
 from dengine.cli import watchdog
-from dengine.cli.run import Kept
+from dengine.cli.run import Supervisor
 from tests.support.cluster import ROOT, Cluster, eventually
 from tests.support.processes import finish
 
@@ -116,7 +116,7 @@ def test_nothing_goes_on_beside_the_next_leader(url: str, tmp_path: Path) -> Non
         assert len(keepers) == 1
         os.kill(int(keepers[0]), signal.SIGKILL)
         status, _, said = finish(first)
-        assert (status, "its keeper was" in said) == (137, True)
+        assert (status, "because its watchdog" in said) == (137, True)
         finish(second)
         before = log.stat().st_size
         assert tokens() == sorted(tokens()), "none wrote after the next one had begun"
@@ -126,12 +126,12 @@ def test_nothing_goes_on_beside_the_next_leader(url: str, tmp_path: Path) -> Non
 
 def test_ctrl_c_is_for_the_command(url: str) -> None:
     """Once, although all processes of a terminal hear it."""
-    ours, theirs = pty.openpty()
+    ours, child_end = pty.openpty()
     run = start(url, "terminal", "--", "sh", "-c",
                 "trap 'echo int; exit 5' INT; echo ready; while :; do sleep 0.02; done",
-                stdin=theirs, stdout=theirs, stderr=theirs, start_new_session=True,
-                preexec_fn=lambda: os.close(os.open(os.ttyname(theirs), os.O_RDWR)))
-    os.close(theirs)
+                stdin=child_end, stdout=child_end, stderr=child_end, start_new_session=True,
+                preexec_fn=lambda: os.close(os.open(os.ttyname(child_end), os.O_RDWR)))
+    os.close(child_end)
     said = b""
     try:
         while b"ready" not in said:
@@ -149,10 +149,10 @@ def test_ctrl_c_is_for_the_command(url: str) -> None:
 
 
 def test_a_keeper_may_end_while_it_is_told_of_a_renewal() -> None:
-    kept = Kept(None, 1.0, ("true",))
-    ended = watchdog.ENDED.pack(watchdog.BY_ITSELF, 7)
+    kept = Supervisor(None, 1.0, ("true",))
+    ended = watchdog.ENDED.pack(watchdog.EXITED, 7)
     with kept.channel:
-        with kept.theirs:
-            kept.tell(watchdog.UNTIL.pack(0, 1.0))
-            kept.theirs.send(ended)
-        assert kept.last_word() == ended
+        with kept.child_end:
+            kept.send(watchdog.UNTIL.pack(0, 1.0))
+            kept.child_end.send(ended)
+        assert kept.read_report() == ended

@@ -164,7 +164,7 @@ def operate(nodes: Secured) -> None:
     state = json.loads(nodes.do("status", "--json"))
     assert [(node["cluster_name"], node["tls"]["mixed"]) for node in state] == [
         ("dengine", False)] * 3
-    assert "only its public state" in nodes.do("status", token="a.b")
+    assert "only its public status" in nodes.do("status", token="a.b")
     assert "has level" in nodes.do("upgrade")
     heir = nodes.wait_leader() % 3 + 1
     assert nodes.do("transfer", "--to", heir) == f"node {heir} leads"

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from rich.console import Console
 
-from dengine.cli.status import COLUMNS, WATCHED, Past, table
+from dengine.cli.status import COLUMNS, WATCHED, History, table
 
 HOST = "kv-node-2.storage.internal.example-company.com"
 NODES: list[dict[str, Any]] = [
@@ -34,5 +34,5 @@ def test_nothing_is_cut_off(columns: tuple[str, ...]) -> None:
 
 def test_the_events_stand_below() -> None:
     console = Console(width=80, record=True, file=io.StringIO())
-    console.print(Past().picture([{**NODES[1], "events": [{"at": 1.0, "what": "it began"}]}]))
+    console.print(History().render([{**NODES[1], "events": [{"at": 1.0, "what": "it began"}]}]))
     assert console.export_text().rstrip().endswith("node 14: it began")

@@ -26,7 +26,7 @@ def test_it_says_where_to_go_on(peer: Peer) -> None:
     peer.fail = once
     done = dengine("watch", "--key", "k", "--timeout", "0.2", "--endpoint", peer.url)
     assert (done.exit_code, done.stdout) == (3, "5\tput\tk\tv\n")
-    assert "--since 5 goes on" in done.stderr
+    assert "resume with --since 5" in done.stderr
     peer.fail = says(at(3), compacted(9))
     done = dengine("watch", "--since", "3", "--endpoint", peer.url)
     assert done.exit_code == 1

@@ -95,7 +95,7 @@ def test_single():
     immediate = config.single("d", strategy="MemFirst", flush_policy="Immediate")
     assert immediate.raft.persistence.batch is None
     assert config.single("d", strategy="MemFirst", flush_policy=BATCH).raft.persistence.batch
-    with pytest.raises(ConfigError, match="DiskFirst always syncs at once"):
+    with pytest.raises(ConfigError, match="DiskFirst always syncs immediately"):
         config.single("d", flush_policy=BATCH)
 
 
@@ -131,7 +131,7 @@ def test_values_in_small_letters():
     assert c.raft.persistence.batch == _schema.Batch(threshold=5, interval_ms=9)
     assert c.raft.read_consistency.default_policy == "LeaseRead"
     for twice in ("[http]\nport = 1\nPORT = 2", "[HTTP]\nPORT = 1\n[http]\nport = 2"):
-        assert "PORT: did you mean http.port? That is given as well" in refusal(twice)
+        assert "PORT: did you mean http.port? That key is already set" in refusal(twice)
 
 
 def test_the_environment_as_people_fill_it(caplog):
@@ -147,7 +147,7 @@ def test_the_environment_as_people_fill_it(caplog):
     assert c.cluster.name == "7"
     assert c.raft.persistence.batch == _schema.Batch(threshold=5, interval_ms=9)
     assert [r.getMessage() for r in caplog.records] == [
-        "$DENGINE_HTTP_PORT is not read: the variable of http.port is DENGINE__HTTP__PORT"]
+        "$DENGINE_HTTP_PORT is ignored; to set http.port, use DENGINE__HTTP__PORT"]
 
 
 def test_a_home_directory(monkeypatch):
@@ -162,7 +162,7 @@ def test_made_in_code():
                                                 db_root_dir=Path("db/n1")))
     assert config.checked(made) == config.loads(FILE.replace("./db", "db"), "")
     for wrong, why in (({"http": config.Http(port=10001)}, "http.port = 10001"),
-                       ({"http": config.Http(port="x")}, 'Config: http.port = "x": is text, not a'),
+                       ({"http": config.Http(port="x")}, 'Config: http.port = "x": expected an integer, got a string'),
                        ({"cluster": config.Cluster(node_id=3, initial_cluster=members,
                                                    db_root_dir="d")}, "add this node there")):
         with pytest.raises(ConfigError, match=why):
@@ -170,16 +170,16 @@ def test_made_in_code():
 
 
 @pytest.mark.parametrize(("old", "new", "why"), [
-    ('"./db/n1"', "\u201c./db/n1\u201d", "line 8 has curly quotation marks; write straight ones"),
+    ('"./db/n1"', "\u201c./db/n1\u201d", "line 8 has curly quotation marks; use straight ones"),
     ("node_id =", "node_id\u00a0=", "line 3 has a no-break space"),
-    ("node_id =", "node_id:", "a key and its value have = between them"),
-    ("\n[cluster]", "```toml\n[cluster]", "remove the lines with ```"),
-    ('"./db/n1"', "./db/n1", "text stands in quotes"),
+    ("node_id =", "node_id:", "separate keys and values with an equals sign"),
+    ("\n[cluster]", "```toml\n[cluster]", "remove the Markdown fence lines"),
+    ('"./db/n1"', "./db/n1", "strings must be quoted"),
     ('"./db/n1"', '"C:\\data"', "in single quotes"),
 ])
 def test_the_likely_slip_is_named(old, new, why):
     message = refusal(file=FILE.replace(old, new))
-    assert "not TOML" in message
+    assert "invalid TOML" in message
     assert why in message
 
 
@@ -192,19 +192,19 @@ def test_the_likely_slip_is_named(old, new, why):
     ("[auth]", ["n1.toml: auth", "unknown"]),
     ("[raft.snapshot]\nx = 1", ["n1.toml: raft.snapshot", "unknown"]),
     ("[http]\nport = 99999", ["http.port = 99999", "1 to 65535"]),
-    ("[http]\nport = 'eight'", ['http.port = "eight"', "text, not a whole number", "to 65535"]),
+    ("[http]\nport = 'eight'", ['http.port = "eight"', "expected an integer, got a string", "to 65535"]),
     ("[http]\nport = true", ["http.port = true"]),
     ("[raft]\npersistence = 3", ["raft.persistence = 3", "[raft.persistence]"]),
-    ("[raft.persistence]\nstrategy = 'disk'", ["no such choice as 'disk'", '"MemFirst"']),
+    ("[raft.persistence]\nstrategy = 'disk'", ["invalid choice 'disk'", '"MemFirst"']),
     ("[raft.persistence]\nflush_policy = 'Batch'", ["flush_policy", '"Batch"', "threshold = 100"]),
     ("[raft.persistence]\nflush_policy = { Batch = { thresold = 1, interval_ms = 20 } }",
      ["raft.persistence.flush_policy.Batch", "did you mean threshold?"]),
     ("[raft.persistence]\nflush_policy = { Batch = { threshold = 0, interval_ms = 20 } }",
-     ["raft.persistence.flush_policy.Batch.threshold = 0: is below 1"]),
+     ["raft.persistence.flush_policy.Batch.threshold = 0: must be at least 1"]),
     ("[limits]\nkey_bytes = 4097", ["limits.key_bytes = 4097", "1 to 4096"]),
     ("[limits]\nvalue_bytes = 16777217", ["limits.value_bytes = 16777217", "1 to 16777216"]),
     ("[log]\nsegment_bytes = 1000", ["log.segment_bytes = 1000", "1048576"]),
-    ("[http\n", ["n1.toml: not TOML", "line 9"]),
+    ("[http\n", ["n1.toml: invalid TOML", "line 9"]),
 ])  # fmt: skip
 def test_wrong_key_or_value(text, parts):
     message = refusal(text)
@@ -219,14 +219,14 @@ def test_wrong_key_or_value(text, parts):
     ("cluster.listen_address", "0.0.0.0:70000", ["1 to 65535"]),
     ("cluster.listen_address", "0.0.0.0", ['"0.0.0.0"', "has no port", "use host:port"]),
     ("cluster.listen_address", "http://a:1", ["is a URL", "use host:port"]),
-    ("cluster.listen_address", "::1:9081", ["without brackets, [::1]:9081"]),
-    ("cluster.listen_address", "a b:1", ["must not have a space in it"]),
+    ("cluster.listen_address", "::1:9081", ["needs brackets, as in [::1]:9081"]),
+    ("cluster.listen_address", "a b:1", ["must not contain a space"]),
     ("cluster.listen_address", "0.0.0.0:8081", ["http.port = 8081"]),
     ("cluster.listen_address", "0.0.0.0:10001", ["http.health_port = 10001"]),
-    ("cluster.name", "a b", ['cluster.name = "a b"', "must not have a space in it", "64 letters"]),
+    ("cluster.name", "a b", ['cluster.name = "a b"', "must not contain a space", "64 letters"]),
     ("cluster.name", "a" * 65, ["has 65 characters"]),
-    ("http.host", "0.0.0.0:8081", ["without a port; write that into http.port"]),
-    ("http.host", "[::]", ["must not have [, ] in it", "without port and brackets"]),
+    ("http.host", "0.0.0.0:8081", ["must not include a port; set http.port instead"]),
+    ("http.host", "[::]", ["must not contain [, ]", "without port or brackets"]),
     ("cluster.db_root_dir", "", ['cluster.db_root_dir = ""']),
     ("http.idempotency_retention_ms", 19_999, ["20000 to"]),
     ("http.request_timeout_ms", 13_751, ["retention_ms = 55000", "at least four times"]),
@@ -254,13 +254,13 @@ def test_unflushed_limit_below_the_interval():
 
 
 @pytest.mark.parametrize(("old", "new", "parts"), [
-    ("id = 2", "id = 1", ["an id given twice"]),
-    ("9082", "9081", ["an address given twice"]),
-    ("9082", "0", ["a port above 65535 or of 0"]),
+    ("id = 2", "id = 1", ["duplicate IDs"]),
+    ("9082", "9081", ["duplicate addresses"]),
+    ("9082", "0", ["must use ports from 1 to 65535"]),
     ("id = 2", "role = 2, id = 2", [f"{MEMBERS}[1].role = 2"]),
     ("id = 2", "rol = 1, id = 2", [f"{MEMBERS}[1]", "did you mean role?"]),
     ("127.0.0.1:9082", "nowhere", [f'{MEMBERS}[1].address = "nowhere"']),
-    ("id = 2, ", "", [f"{MEMBERS}[1]", "lacks id"]),
+    ("id = 2, ", "", [f"{MEMBERS}[1]", "missing key id"]),
     ("node_id = 1", "", ["cluster.node_id is missing"]),
 ])  # fmt: skip
 def test_wrong_members(old, new, parts):
@@ -288,8 +288,8 @@ def test_file_that_cannot_be_read(tmp_path):
     (tmp_path / "sqlite.toml").write_bytes(b"SQLite format 3\0\x10\0")
     (tmp_path / "bytes.toml").write_bytes(b"\n\xff")
     for path, reason in ((tmp_path / "none", "No such file"), (tmp_path / "utf16", "as UTF-16"),
-                         (tmp_path / "mark", "as UTF-16"), (tmp_path / "sqlite", "no text"),
-                         (tmp_path / "bytes", "byte 1, in line 2, is not UTF-8; save it as")):
+                         (tmp_path / "mark", "as UTF-16"), (tmp_path / "sqlite", "not a text file"),
+                         (tmp_path / "bytes", "invalid UTF-8 at byte 1, line 2; save it as")):
         with pytest.raises(ConfigError, match=reason) as e:
             config.load(path, environ={})
         assert f"{path}.toml" in str(e.value)
@@ -297,7 +297,7 @@ def test_file_that_cannot_be_read(tmp_path):
 
 def test_a_folder_of_configurations(tmp_path):
     (tmp_path / "n1.toml").write_text(FILE)
-    with pytest.raises(ConfigError, match=r"a folder; give the path of a .toml file, such as .*n1"):
+    with pytest.raises(ConfigError, match=r"is a directory; specify a .toml file, such as .*n1"):
         config.load(tmp_path, environ={})
 
 

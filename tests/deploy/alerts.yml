@@ -42,9 +42,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: a}
             exp_annotations:
-              summary: "a has no leader: writes wait, and fail after some seconds"
-              description: "Start or connect nodes until a majority is connected; `dengine status`
-                names those that are missing."
+              summary: "a has no leader; writes are timing out"
+              description: "Start or reconnect nodes until there is a quorum. `dengine status` shows which
+                nodes are missing."
               runbook: docs/trouble.md#denginenoleader
 
   - name: no node answers, or none is a target any more; not a job of something else
@@ -121,9 +121,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: a, instance: 1}
             exp_annotations:
-              summary: "One of ten syncs of 1 of a takes more than 300ms"
-              description: "Look for other programs that write to this disk, and for a throttled
-                volume. Writes wait for the syncs of a majority."
+              summary: "The 90th percentile fsync latency of 1 of a is 300ms"
+              description: "Check for other writers on this disk and for volume throttling. Writes wait
+                for an fsync on a majority of the nodes."
               runbook: docs/trouble.md#dengineslowsyncs
 
   - name: a member that keeps the level for an hour, said by each node

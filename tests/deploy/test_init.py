@@ -167,11 +167,11 @@ def test_the_unit_is_good(tmp_path: Path) -> None:
 
 
 def test_a_service_is_given_a_program_that_it_may_read(tmp_path: Path) -> None:
-    assert program.is_open("/usr/bin/env")
+    assert program.is_world_accessible("/usr/bin/env")
     (tmp_path / "own").mkdir(mode=0o700)
     (tmp_path / "own" / "dengine").touch(0o755)
-    assert not program.is_open(str(tmp_path / "own" / "dengine"))
-    assert not program.is_open("/home/somebody/venv/bin/dengine")
+    assert not program.is_world_accessible(str(tmp_path / "own" / "dengine"))
+    assert not program.is_world_accessible("/home/somebody/venv/bin/dengine")
 
 
 # ------------------------------------------------------------------------------ containers
@@ -298,14 +298,14 @@ def test_its_page_has_the_commands_that_it_prints(
 @pytest.mark.parametrize(("flags", "says"), [
     ("--nodes 4", "--nodes = 4: use 1, 3 or 5 (an even number"),
     ("--hosts a,b", "--nodes = 2"),
-    ("--hosts a,b,a", "a:9081 is there twice; name each machine once"),
-    ("--hosts a,b,'c d'", "--hosts = c d: must not have a space in it"),
+    ("--hosts a,b,a", "a:9081 is listed twice; list each host once"),
+    ("--hosts a,b,'c d'", "--hosts = c d: must not contain a space"),
     ("--hosts a,b,c:x", "--hosts = c:x:"),
-    ("--hosts a,b,127.0.0.1", "127.0.0.1 is another machine for each of them"),
-    ("--hosts a,b,c --nodes 5", "leave --nodes out"),
-    ("--hosts a,b,c --for compose", "leave --hosts out"),
-    ("--name 'my shop'", "--name = my shop: must not have a space in it"),
-    ("--data 'a\nb'", "files of text cannot name it"),
+    ("--hosts a,b,127.0.0.1", "127.0.0.1 is a loopback address"),
+    ("--hosts a,b,c --nodes 5", "omit --nodes"),
+    ("--hosts a,b,c --for compose", "omit --hosts"),
+    ("--name 'my shop'", "--name = my shop: must not contain a space"),
+    ("--data 'a\nb'", "must not contain control characters"),
     ("--name Shop --for kubernetes", "--name = Shop: containers are named after it"),
     ("--image 'a b' --for compose", "--image = a b"),
     ("--port 65534", "--port = 65536: use a port"),
@@ -313,7 +313,7 @@ def test_its_page_has_the_commands_that_it_prints(
     ("--for local --for systemd", "choose one"),
     ("--for systemd --program 'my dengine'", "--program = my dengine: a service needs"),
     ("--for systemd --data db", "--data = db: a service needs an absolute path"),
-    ("--for kubernetes --proxy nginx", "a Service does that"),
+    ("--for kubernetes --proxy nginx", "uses a Service instead"),
     ("--nodes 0", "--nodes = 0"),
     ("--hosts a,b,-oProxyCommand", "neither a host name nor an IP address"),
     ("--hosts a,b,10.0.0.256 --secure", "neither a host name nor an IP address"),
@@ -367,7 +367,7 @@ def test_all_files_or_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
     with pytest.raises(ConfigError, match="No space left on device; nothing was written"):
         templates.write(str(tmp_path), {"first": "1", "second": "2", "third": "3"}, force=False)
     assert [path.name for path in tmp_path.iterdir()] == ["old"]
-    with pytest.raises(ConfigError, match="name a folder where this user may write"):
+    with pytest.raises(ConfigError, match="choose a writable directory"):
         templates.write(str(tmp_path / "old" / "new"), {"first": "1"}, force=False)
 
 

@@ -162,7 +162,7 @@ def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Path, di
     http, health, raft, etcd, *fronts = free_ports(8)
     ports = {"nginx": fronts[:2], "haproxy": fronts[2:]}
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(plan.Plan, "fronts", lambda _, kind: ports[kind])
+        patch.setattr(plan.Plan, "proxy_ports", lambda _, kind: ports[kind])
         written(folder, "--secure", "--nodes", 1, "--proxy", "nginx", "--proxy", "haproxy",
                 "--port", http, "--health-port", health, "--raft-port", raft, "--etcd-port", etcd)
     (folder / "logs").mkdir()

@@ -13,7 +13,8 @@ import pytest
 
 import dengine
 from dengine import Engine, errors
-from dengine._machines.runner import Runner, lost
+from dengine._machines.results import outcome_unknown
+from dengine._machines.runner import Runner
 from dengine._server.http.handler import refused
 from tests.machines.ledger import Ledger
 from tests.support.cluster import eventually
@@ -128,7 +129,7 @@ def test_a_command_may_look_at_another_machine_and_give_it_no_command(tmp_path: 
         notes.other = store.machine("other")
         notes.other.draw()
         assert store.machine("notes").ask("count") == 1
-        with pytest.raises(errors.RequestError, match="cannot give another one"):
+        with pytest.raises(errors.RequestError, match="cannot submit another command"):
             store.machine("notes").ask("draw")
         assert notes.other.count() == 1
 
@@ -140,7 +141,7 @@ def test_an_object_begins_anew_with_each_store(tmp_path: Path) -> None:
             assert store.machine("ledger").pay_in("ann", 1) == i
             with pytest.raises(errors.ConfigError, match="in use by another engine or store"):
                 opened(tmp_path / "other", ledger=ledger)
-    with pytest.raises(errors.ConfigError, match="one object has two names"):
+    with pytest.raises(errors.ConfigError, match="registered under two names"):
         opened(tmp_path / "other", one=ledger, two=ledger)
 
 
@@ -172,7 +173,7 @@ def test_a_state_that_comes_while_a_command_fails(tmp_path: Path) -> None:
         runner.quick, runner.saved_bytes = False, 1
         for _ in range(5):
             notes.draw()
-        eventually("a child has saved the state", lambda: runner.came, WAIT_S)
+        eventually("a child has saved the state", lambda: runner.finished_saves, WAIT_S)
         for _ in range(2):
             with pytest.raises(errors.RequestError, match="always"):
                 notes.fail()
@@ -189,7 +190,7 @@ def test_a_state_that_cannot_be_saved(tmp_path: Path, quick: bool,
         runner.quick, runner.saved_bytes, notes.unsaved = quick, 1, True
         called = store.machine("notes")
         called.draw()
-        eventually("it was tried", lambda: runner.came or caplog.records, WAIT_S)
+        eventually("it was tried", lambda: runner.finished_saves or caplog.records, WAIT_S)
         for _ in range(50):
             called.draw()
         with pytest.raises(errors.RequestError, match="always"):
@@ -216,7 +217,7 @@ def test_ctrl_c_in_a_command(tmp_path: Path) -> None:
 
 
 def test_a_lost_result_is_no_promise_that_nothing_happened() -> None:
-    answer = refused(lost("was done"), "bad_call")
+    answer = refused(outcome_unknown("was done"), "bad_call")
     assert (answer.status, answer.code) == (504, "outcome_unknown")
 
 
@@ -241,9 +242,9 @@ def test_who_waits_is_told_when_the_machines_stop_the_node(tmp_path: Path) -> No
             del engine._runner.runner.handlers[b"notes.break_down/1"]
             calls = [notes.draw(), notes.break_down(), notes.draw(), notes.count()]
             async with asyncio.timeout(WAIT_S):
-                first, *lost, _ = await asyncio.gather(*calls, return_exceptions=True)
+                first, *outcome_unknown, _ = await asyncio.gather(*calls, return_exceptions=True)
             assert isinstance(first, float)
-            assert [type(each) for each in lost] == [errors.OutcomeUnknownError] * 2
+            assert [type(each) for each in outcome_unknown] == [errors.OutcomeUnknownError] * 2
             assert not engine.is_open
 
     logging.disable(logging.CRITICAL)
@@ -263,14 +264,14 @@ def test_commands_are_refused_while_too_many_cannot_be_saved(tmp_path: Path,
             store.machine("notes").draw("x" * 1000)
         with pytest.raises(errors.RequestError, match=r"cannot be saved \(OSError: it is not"):
             store.machine("notes").draw()
-        notes.unsaved, store._runner.runner.rests_until = False, 0
+        notes.unsaved, store._runner.runner.next_save_at = False, 0
         assert store.machine("notes").count() == 10
         store.machine("notes").draw()
 
 
 def test_the_order_in_which_machines_are_named_is_no_difference() -> None:
-    assert (Runner({"a": Notes(), "b": Ledger()}).saved()
-            == Runner({"b": Ledger(), "a": Notes()}).saved())
+    assert (Runner({"a": Notes(), "b": Ledger()}).dump()
+            == Runner({"b": Ledger(), "a": Notes()}).dump())
 
 
 def test_arguments_that_each_call_has_already() -> None:
@@ -279,7 +280,7 @@ def test_arguments_that_each_call_has_already() -> None:
         def wait(self, timeout: int) -> None:
             """It would never be given."""
 
-    with pytest.raises(errors.ConfigError, match="an argument timeout, which each call has"):
+    with pytest.raises(errors.ConfigError, match="a parameter timeout, which is reserved"):
         Runner({"wrong": Wrong()})
 
 
@@ -299,16 +300,16 @@ def test_which_version_all_members_have() -> None:
             """It is new."""
 
     runner = Runner({"new": New()})
-    versions = runner.versions()
+    versions = runner.versions.announcement()
 
     def agreed() -> tuple[int, int, int]:
-        found = runner.agree(1, [1, 2, 3])
+        found = runner.versions.agree(1, [1, 2, 3])
         return found["new.draw"], found["new.extra"], found["new.pay_in"]
 
     assert agreed() == (2, 1, 1)                # nobody has told: the oldest of all
-    runner.announced(2, versions)
-    assert runner.agreed == {}
-    runner.announced(3, {"new.draw": [1, 2], "new.pay_in": [1]})
+    runner.versions.record(2, versions)
+    assert runner.versions.agreed == {}
+    runner.versions.record(3, {"new.draw": [1, 2], "new.pay_in": [1]})
     assert agreed() == (2, 0, 1)
-    runner.announced(3, versions)
+    runner.versions.record(3, versions)
     assert agreed() == (3, 1, 1)

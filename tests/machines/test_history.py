@@ -237,7 +237,7 @@ def test_a_new_field_of_a_saved_object_gets_its_default(define, monkeypatch):
 
 
 def test_state_in_a_class_attribute_is_refused(tmp_path):
-    with pytest.raises(errors.ConfigError, match=r"Shared\.seen belongs to the class"):
+    with pytest.raises(errors.ConfigError, match=r"Shared\.seen is a class attribute"):
         dengine.open(tmp_path, machines={"m": type("Shared", (Till,), {"seen": [], "FIXED": []})()})
 
 
@@ -278,5 +278,5 @@ def test_an_async_command_is_refused(tmp_path):
         async def wait(self) -> None:
             """It would never run."""
 
-    with pytest.raises(errors.ConfigError, match=r"Waiting\.wait is async"):
+    with pytest.raises(errors.ConfigError, match=r"Waiting\.wait must be a regular method, not async"):
         dengine.open(tmp_path, machines={"till": Waiting()})

@@ -12,7 +12,7 @@ import pytest
 
 import dengine
 from dengine import Engine, config
-from dengine._machines.divergence import Comparison, Trail
+from dengine._machines.divergence import DivergenceDetector, Interval
 from dengine._machines.runner import Runner
 from dengine.errors import OutcomeUnknownError, RequestError
 from tests.machines.ledger import Ledger
@@ -91,11 +91,11 @@ def test_a_node_that_began_alone_compares_once_it_has_company(
     def opened(file: Path) -> Engine:
         return Engine.open(file, machines={"ledger": Sloppy()})
 
-    def compare_at_each_command(engine: Engine) -> Comparison:
+    def compare_at_each_command(engine: Engine) -> DivergenceDetector:
         assert engine._runner is not None
-        assert engine._runner.comparison is not None
+        assert engine._runner.detector is not None
         engine._runner.runner.moment.every_bytes = 1000
-        return engine._runner.comparison
+        return engine._runner.detector
 
     async def ask() -> None:
         cluster = Cluster(tmp_path, 1)
@@ -104,11 +104,11 @@ def test_a_node_that_began_alone_compares_once_it_has_company(
             await first.wait_leader(timeout=WAIT_S)
             comparison, machine = compare_at_each_command(first), first.machine("ledger")
             await machine.pay_in("a", 1)
-            assert not comparison.trails
+            assert not comparison.intervals
             await first.change_members("add", 2, f"127.0.0.1:{new.raft}")
             async with opened(new.config) as second:
                 compare_at_each_command(second)
-                await until("both have told their commands", lambda: 2 in comparison.runner.known)
+                await until("both have told their commands", lambda: 2 in comparison.runner.versions.known)
                 await machine.pay_in(long, 1)
                 await machine.stamp(long)
                 await until("the command is named", lambda: "ledger.stamp" in caplog.text)
@@ -118,8 +118,8 @@ def test_a_node_that_began_alone_compares_once_it_has_company(
 
 def test_states_that_differed_before_accuse_no_later_command() -> None:
     runner, looks = Runner({"ledger": Ledger()}), []
-    comparison = Comparison(runner, 1, lambda *_: None, lambda *_: looks.append(1))
-    comparison.trails.extend(Trail(first, b"state", [b"order"] * 10) for first in (10, 20))
+    comparison = DivergenceDetector(runner, 1, lambda *_: None, lambda *_: looks.append(1))
+    comparison.intervals.extend(Interval(first, b"state", [b"order"] * 10) for first in (10, 20))
     for number, hashes, looked in ((10, b"aa", 0), (20, b"ab", 1), (30, b"cd", 1)):
         for node, hash in enumerate(hashes, 1):
             comparison.compare(node, number, bytes([hash]))
@@ -136,7 +136,7 @@ def test_a_command_that_was_not_run_here_has_no_known_outcome(tmp_path: Path) ->
             runner.step = lambda: None          # as if the loop never came to it
             late = ledger.pay_in("a", 1)
             await until("it is in the log", lambda: runner.results)
-        with pytest.raises(OutcomeUnknownError, match="all nodes do it once"):
+        with pytest.raises(OutcomeUnknownError, match="exactly once on every node"):
             await late
         async with Engine.open(tmp_path / "e", machines={"ledger": Ledger()}) as engine:
             await engine.wait_leader(timeout=WAIT_S)

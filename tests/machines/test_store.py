@@ -55,11 +55,11 @@ def test_no_half_of_a_command_stays(store: Store, caplog: pytest.LogCaptureFixtu
 @pytest.mark.parametrize(("call", "said"), [
     (lambda m: m.pay_in("ann", "10"), "Expected `int`, got `str`"),
     (lambda m: m.pay_in("ann"), "amount is missing"),
-    (lambda m: m.pay_in("ann", 1, 2), "give these arguments"),
-    (lambda m: m.pay_in("ann", 1, amount=2), "give these arguments"),
+    (lambda m: m.pay_in("ann", 1, 2), "invalid arguments for"),
+    (lambda m: m.pay_in("ann", 1, amount=2), "invalid arguments for"),
     (lambda m: m.pay_in("ann", amounts=2), "amount is missing"),
-    (lambda m: m.pay_in("ann", 2**70), "give these arguments"),
-    (lambda m: m.pay_in("ann", object()), "give these arguments"),
+    (lambda m: m.pay_in("ann", 2**70), "invalid arguments for"),
+    (lambda m: m.pay_in("ann", object()), "invalid arguments for"),
     (lambda m: m.pay_out("ann", 1), "has no command 'pay_out'"),
     (lambda m: m.pay_in("a" * 2**21, 1), "the limit is"),
 ])
@@ -77,7 +77,7 @@ def test_a_machine_that_is_none_is_refused(tmp_path: Path) -> None:
     for wrong, said in ((Forgetful(), "has no save"), (Ledger, "derived from dengine.Machine")):
         with pytest.raises(errors.ConfigError, match=said):
             opened(tmp_path / "wrong", wrong)
-    with opened(tmp_path / "s") as store, pytest.raises(errors.RequestError, match="there is led"):
+    with opened(tmp_path / "s") as store, pytest.raises(errors.RequestError, match="available: led"):
         store.machine("book")
 
 
@@ -169,4 +169,4 @@ with dengine.open(sys.argv[1], machines={"ledger": Late()}) as s:
                            str(tmp_path / "s")], cwd=ROOT, capture_output=True, text=True,
                           timeout=30, check=True)
     assert done.stdout == "too late\n"
-    assert "had changed the state before" in done.stderr
+    assert "changed the state before" in done.stderr

@@ -83,7 +83,7 @@ def test_what_cannot_be_handed_over_is_refused(tmp_path: Path) -> None:
         code, said = transfer(cluster)
         assert code == 3, said
         code, said = transfer(cluster, "--health", "127.0.0.1:1")
-        assert (code, "none of the nodes" in said) == (3, True)
+        assert (code, "no leader found" in said) == (3, True)
 
 
 def test_a_leader_that_is_stopped_hands_over(tmp_path: Path) -> None:

@@ -176,7 +176,7 @@ def test_the_authority_of_init_signs_later_certificates() -> None:
     assert "Signed by ca.crt" in dengine("certificates", "--client", "web").stderr
     Path("ca.key").unlink()
     assert "ca.key is missing" in dengine("certificates", "--client", "shop").stderr
-    assert "is a new authority" in dengine("certificates", "--client", "shop", "--out", "x").stderr
+    assert "Created a new CA" in dengine("certificates", "--client", "shop", "--out", "x").stderr
 
 
 @pytest.mark.parametrize(("settings", "status", "says"), [

@@ -15,7 +15,8 @@ import msgspec
 
 import dengine
 from dengine._core.calls.machines import made, orders, serve
-from dengine._machines.runner import Runner, key_of, log
+from dengine._machines.runner import Runner, log
+from dengine._machines.versions import key_of
 from tests.sim.checks import Violation
 from tests.sim.history import OK, UNKNOWN, Replay
 
@@ -96,7 +97,7 @@ class Machines:
         cluster.at(1 + self.random.randrange(20 * MS), self.ask)
 
     def check(self, replay: Replay, nodes: list[int]) -> None:
-        states = {node: self.runners[node].saved() for node in nodes}
+        states = {node: self.runners[node].dump() for node in nodes}
         if len({*states.values()}) > 1:
             raise Violation(f"the machines of nodes {nodes} have different states")
         done = Counter(self.runners[nodes[0]].machines[NAME].entries)  # type: ignore[attr-defined]

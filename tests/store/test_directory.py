@@ -223,6 +223,6 @@ def test_what_is_no_directory(tmp_path: Path) -> None:
     wrong: Any = "Quickly"
     with pytest.raises(Error, match="strategy"):
         dengine.open(tmp_path / "s", strategy=wrong)
-    with pytest.raises(Error, match="DiskFirst always syncs at once"):
+    with pytest.raises(Error, match="DiskFirst always syncs immediately"):
         dengine.open(tmp_path / "s", flush_policy={"Batch": {"threshold": 1, "interval_ms": 5}})
     assert not (tmp_path / "s").exists()

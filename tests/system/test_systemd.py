@@ -14,7 +14,7 @@ import pytest
 
 from dengine._system import systemd
 from dengine._system.systemd import Systemd
-from dengine.cli.cluster import inherited
+from dengine.cli.cluster import child_environment
 from tests.support.cluster import eventually
 from tests.support.engines import until
 
@@ -121,5 +121,5 @@ def test_without_systemd_a_node_goes_on(where: str, caplog: pytest.LogCaptureFix
 
 def test_the_nodes_of_a_cluster_do_not_speak_for_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("NOTIFY_SOCKET", "/run/systemd/notify")
-    assert "NOTIFY_SOCKET" not in inherited()
-    assert inherited()["PATH"] == os.environ["PATH"]
+    assert "NOTIFY_SOCKET" not in child_environment()
+    assert child_environment()["PATH"] == os.environ["PATH"]

@@ -59,7 +59,7 @@ class Machines:
             key = once(request)
             copies = b"" if key is None else (
                 hashed(key, 16) + hashed(request.path.encode() + b" " + request.body, 8))
-            result = await self.runner.ask(machine, name, args, named, policy, copies)
+            result = await self.runner.call(machine, name, args, named, policy, copies)
         except Refused as error:
             return refusal(str(error), "refused", 406, revision(self.gate))
         except Error as error:
