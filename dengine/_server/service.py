@@ -288,9 +288,9 @@ def set_client_timeouts(port: socket.socket, idle_timeout_ms: int) -> None:
 
 def load_machines(config: Config, stack: contextlib.ExitStack) -> "AsyncRunner":
     """Load the configured state machines. Raise ConfigError on failure."""
-    from dengine._machines.worker import Workshop, named  # rarely needed
+    from dengine._machines.worker import Worker, load_machines  # rarely needed
 
-    workshop = Workshop(named(config.machines))
+    workshop = Worker(load_machines(config.machines))
     stack.callback(workshop.close)
     return workshop.runner
 

@@ -61,7 +61,7 @@ class Machines:
             key = idempotency_key(request)
             request_id = b"" if key is None else (
                 hashed(key, 16) + hashed(request.path.encode() + b" " + request.body, 8))
-            result = await self.runner.ask(machine, name, args, named, policy, request_id)
+            result = await self.runner.call(machine, name, args, named, policy, request_id)
         except Refused as error:
             return problem_response(str(error), "refused", 406, revision(self.gate))
         except Error as error:
