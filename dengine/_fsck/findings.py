@@ -1,6 +1,6 @@
-"""What lies in the files of a data directory, file by file, and how much each finding weighs.
+"""Findings about a data directory, and the checks of `meta`, snapshots and file names.
 
-It knows `meta`, snapshots and names; what the segments make together is judged by `judge`.
+The chain of log segments is verified in `verify`.
 """
 from __future__ import annotations
 
@@ -22,36 +22,39 @@ from dengine._core.inspect.reader import (
 )
 from dengine.errors import CorruptionError, FormatError, StorageError
 
-OK, BLANK, DAMAGED, NEWER = range(4)  # of a header
-END, KIND = 1, 6  # faults of a record: nothing more; a kind of a newer format
-FAULTS = {2: "is cut short", 3: "has an impossible length", 4: "does not match its checksum",
-          5: "does not continue the log", KIND: "is of a kind that this version does not know"}
+OK, BLANK, DAMAGED, NEWER = range(4)  # status of a segment header
+END, KIND = 1, 6  # record faults: end of the records; a type from a newer format
+FAULTS = {2: "is truncated", 3: "has an invalid length", 4: "does not match its checksum",
+          5: "does not continue the log", KIND: "has a type unknown to this version"}
 ZEROS = bytes(PAGE)
 SEGMENT_NAME = re.compile(r"[0-9a-f]{16}\.seg")
 SNAPSHOT_NAME = re.compile(r"[0-9a-f]{16}\.snap")
-RESTORE = "keep the directory as it is, and restore it from a backup"
-MAKE_META = ("let it be made again: by `dengine repair` for a node alone, by `dengine rejoin` for "
-             "one of a cluster")
+RESTORE = "keep a copy of the directory and restore it from a backup"
+RECREATE_META = ("recreate it with `dengine repair` (single-node cluster) or `dengine rejoin` "
+                 "(member of a larger cluster)")
 UPGRADE = "use the dengine version that wrote it, or a later one"
 
 
 class Severity(IntEnum):
-    """How much a finding weighs; the worst is the exit status of `dengine check`."""
+    """The severity of a finding. The highest one is the exit status of `dengine check`."""
 
     FINE = 0
-    REPAIRABLE = 1  # a start opens the directory, and cuts or repairs what is named
-    CORRUPT = 2  # a start refuses
-    UNREADABLE = 3  # nothing can be said: not readable, or of a newer format; a start refuses
+    REPAIRABLE = 1  # the node starts, and truncates or repairs the affected file
+    CORRUPT = 2  # the node refuses to start
+    UNREADABLE = 3  # unreadable or a newer format; the node refuses to start
 
 
-VERDICTS = {Severity.FINE: "whole", Severity.REPAIRABLE: "a start repairs it",
-            Severity.CORRUPT: "corrupt: a start refuses it",
-            Severity.UNREADABLE: "cannot be judged: a start refuses it"}
+VERDICTS = {Severity.FINE: "intact", Severity.REPAIRABLE: "will be repaired at startup",
+            Severity.CORRUPT: "corrupt: the node will refuse to start",
+            Severity.UNREADABLE: "cannot be verified: the node will refuse to start"}
 
 
 @dataclass(frozen=True)
 class Finding:
-    """One line: what it means, and what to do ("": nothing). Offset in bytes; None: of no place."""
+    """One line of the report. The field names are part of the JSON output.
+
+    `means` describes the finding and `do` is the advice, if any. `offset` is in bytes, or None.
+    """
 
     severity: Severity
     file: str
@@ -63,7 +66,7 @@ class Finding:
 
 @dataclass
 class Segment:
-    """One file of the log, as it lies."""
+    """The state of one segment file on disk."""
 
     epoch: int
     name: str = ""  # log/<epoch>.seg
@@ -71,17 +74,17 @@ class Segment:
     fault: int = OK  # of the header
     header: dict[str, int] = field(default_factory=dict)
     marks: list[dict[str, int] | None] = field(default_factory=list)
-    bad_marks: list[int] = field(default_factory=list)  # offsets: neither valid nor blank
-    opens_with: int = 0  # index of the first record, as it says
-    headless: bool = False  # its header is damaged, and was made again from the first record
+    bad_marks: list[int] = field(default_factory=list)  # offsets of damaged watermarks
+    opens_with: int = 0  # index field of the first record, not yet verified
+    headless: bool = False  # the header is damaged and was rebuilt from the first record
     # live, dead, left out, prepared, blank, foreign, newer, damaged, out of place
     state: str = "not judged"
-    start: int = SEGMENT_DATA  # offset of its first record that counts
-    last: int = 0  # newest entry that can be read
-    kept: int = 0  # newest entry that lives
+    start: int = SEGMENT_DATA  # offset of its first relevant record
+    last: int = 0  # last readable entry
+    kept: int = 0  # last live entry
     end: int = SEGMENT_DATA  # offset after entry `last`
-    why: int = END  # fault of what stands there
-    behind: int = -1  # offset of the first byte behind the end that is not zero; -1: none
+    why: int = END  # record fault at `end`
+    behind: int = -1  # offset of the first non-zero byte after `end`, or -1
 
     @property
     def first(self) -> int:
@@ -89,20 +92,19 @@ class Segment:
 
     @property
     def length(self) -> int:
-        """Bytes that the file had when it was made; it may have been cut short or added to."""
+        """The size according to the header. The file may since have been truncated or extended."""
         return self.header["size"]
 
     @property
     def missing(self) -> str:
-        """What became of the record behind the last good one."""
+        """A description of what is wrong with the record after the last valid one."""
         if self.size < self.length and (self.why != END or self.end >= self.size):
-            return (f"is missing: the file was cut short, it has {self.size} bytes of "
-                    f"{self.length}")
+            return f"is missing: the file was truncated to {self.size} of {self.length} bytes"
         return FAULTS.get(self.why, "is missing")
 
 
 class Findings:
-    """What lies in the files, one by one. `progress` is told bytes as they are read."""
+    """Collects findings about single files. `progress` is called with each number of bytes read."""
 
     def __init__(self, reader: Reader, path: bytes,
                  progress: Callable[[int], None] = lambda _: None) -> None:
@@ -111,10 +113,10 @@ class Findings:
         self.progress = progress
         self.findings: list[Finding] = []
         self.slots: list[tuple[int, dict[str, int]]] = []
-        self.meta: dict[str, int] | None = None  # the slot that counts
-        self.base = 0, 0, 0  # index, term and crc of the last entry in the newest good snapshot
-        self.newest = 0  # index of the newest snapshot, good or not
-        self.damaged: list[tuple[str, str]] = []  # snapshots
+        self.meta: dict[str, int] | None = None  # the newest valid slot
+        self.base = 0, 0, 0  # index, term and crc of the newest valid snapshot's last entry
+        self.newest = 0  # index of the newest snapshot, valid or not
+        self.damaged: list[tuple[str, str]] = []  # (file, problem) of damaged snapshots
 
     @property
     def verdict(self) -> Severity:
@@ -126,17 +128,17 @@ class Findings:
 
     def left_over(self, name: str) -> None:
         if re.fullmatch(r"[0-9a-f]{16}\.seg\.new", name):
-            self.say(Severity.FINE, f"log/{name}", "a segment that was not prepared to its end; "
-                     "the next start removes it")
+            self.say(Severity.FINE, f"log/{name}", "an incomplete preallocated segment; will be "
+                     "removed at startup")
         elif name == "reserve":
-            self.say(Severity.FINE, f"log/{name}", "zeros, the next segment where the disk is full")
+            self.say(Severity.FINE, f"log/{name}", "space reserved for when the disk is full")
         elif name == "reserve.new":
-            self.say(Severity.FINE, f"log/{name}", "a reserve that was not prepared to its end; "
-                     "the next start removes it")
+            self.say(Severity.FINE, f"log/{name}", "an incomplete reserve file; will be removed "
+                     "at startup")
         elif name.endswith(".corrupt"):
-            self.say(Severity.FINE, f"log/{name}", "kept from a damaged log; nothing reads it")
+            self.say(Severity.FINE, f"log/{name}", "saved from a damaged log; ignored")
         elif not SEGMENT_NAME.fullmatch(name):
-            self.say(Severity.FINE, f"log/{name}", "no file of dengine; it is left alone")
+            self.say(Severity.FINE, f"log/{name}", "not a dengine file; ignored")
 
     # --------------------------------------------------------------------------------- snapshots
     def read_snapshots(self, names: list[str]) -> None:
@@ -147,7 +149,7 @@ class Findings:
             try:
                 said = self.reader.snapshot(path, self.progress)
             except FormatError:
-                self.say(Severity.UNREADABLE, file, "is of a newer format", UPGRADE)
+                self.say(Severity.UNREADABLE, file, "has a newer format", UPGRADE)
             except CorruptionError as error:
                 self.damaged.append((file, str(error).partition(": ")[2].partition(";")[0]))
             except StorageError as error:
@@ -164,17 +166,17 @@ class Findings:
                 good += 1
         for name in names:
             if re.fullmatch(r"[0-9a-f]{16}\.snap\.(new|part)", name):
-                self.say(Severity.FINE, f"snapshot/{name}", "a snapshot that is not complete")
+                self.say(Severity.FINE, f"snapshot/{name}", "an incomplete snapshot")
             elif not SNAPSHOT_NAME.fullmatch(name):
-                self.say(Severity.FINE, f"snapshot/{name}", "kept, though damaged; nothing reads it"
-                         if name.endswith(".corrupt") else "no file of dengine; it is left alone")
+                self.say(Severity.FINE, f"snapshot/{name}", "a saved damaged snapshot; ignored"
+                         if name.endswith(".corrupt") else "not a dengine file; ignored")
 
     def pages(self, file: str, count: int) -> tuple[int, list[bytes]]:
-        """The size of a file, and its first pages."""
+        """Return a file's size and its first `count` pages."""
         with self.opened(file) as fd:
             size = self.reader.bytes_of(fd)
             if file == "meta":
-                self.reader.drop(fd, size)  # as a start does: what counts is on the disk
+                self.reader.drop(fd, size)  # read from the disk, as startup does
             data = self.reader.read(fd, count * PAGE, 0)
             return size, [data[i:i + PAGE] for i in range(0, len(data), PAGE)]
 
@@ -191,21 +193,21 @@ class Findings:
             self.reader.close(fd)
 
     def stray(self, file: str, page: bytes, number: int, used: int) -> None:
-        """The rest of a page is in no checksum: nothing relies on it."""
+        """Report non-zero bytes in the unused part of a page, which no checksum covers."""
         if page[used:] != ZEROS[used:]:
-            self.say(Severity.FINE, file, "bytes that nothing uses are not zero",
+            self.say(Severity.FINE, file, "unused bytes are not zero",
                      offset=number * PAGE + used)
 
     # ------------------------------------------------------------------------------------- meta
     def read_meta(self, has_meta: bool, names: list[str]) -> None:
         if not has_meta:
             if any(SEGMENT_NAME.fullmatch(n) or ".snap" in n for n in names):
-                self.say(Severity.CORRUPT, "meta", "is missing beside a log or a snapshot: this "
-                         "node's vote is lost", f"put the file back, or {MAKE_META}; what a "
-                         "restore did not end, remove")
+                self.say(Severity.CORRUPT, "meta", "is missing although a log or snapshot exists: "
+                         "this node's vote is lost", f"put the file back, or {RECREATE_META}; "
+                         "after an interrupted restore, remove the directory")
             else:
-                self.say(Severity.REPAIRABLE, "meta", "is missing, and there is no log: a start "
-                         "begins a new node here", "check the path, if there was one")
+                self.say(Severity.REPAIRABLE, "meta", "is missing and there is no log: a new node "
+                         "will be created here", "check the path if you expected existing data")
             return
         size, pages = self.pages("meta", 2)
         self.slots = [slot(page) for page in pages]
@@ -213,7 +215,7 @@ class Findings:
         best = max(good, key=lambda said: said["sequence"], default=None)
         if any(fault == 2 and (best is None or said["sequence"] > best["sequence"])
                for fault, said in self.slots):
-            self.say(Severity.UNREADABLE, "meta", "is of a newer format", UPGRADE)
+            self.say(Severity.UNREADABLE, "meta", "has a newer format", UPGRADE)
             return
         if best is None:
             self.say(Severity.CORRUPT, "meta", "both copies of the hard state are damaged: this "
@@ -226,15 +228,15 @@ class Findings:
         for number, (fault, said) in enumerate(self.slots):
             at = number * PAGE
             if fault:
-                self.say(Severity.REPAIRABLE, "meta", f"slot {number} is damaged; a start writes "
-                         "it again from the other one", offset=at)
+                self.say(Severity.REPAIRABLE, "meta", f"slot {number} is damaged; will be "
+                         "restored from the other slot at startup", offset=at)
             elif said["sequence"] < best["sequence"]:
-                self.say(Severity.REPAIRABLE, "meta", f"slot {number} is one save behind: the node "
-                         "ended between the two; a start writes it again", offset=at)
+                self.say(Severity.REPAIRABLE, "meta", f"slot {number} is one save behind: the "
+                         "node stopped during a save; will be rewritten at startup", offset=at)
             else:
                 self.say(Severity.FINE, "meta", f"slot {number}: save {said['sequence']}, node "
                          f"{said['node']} of cluster {said['cluster']:016x}, term {said['term']}, "
-                         f"vote for {said['vote']}{', in doubt' if said['doubt'] else ''}",
+                         f"vote for {said['vote']}{', recovering' if said['doubt'] else ''}",
                          offset=at)
                 page = pages[number]
                 self.stray("meta", page[:BESIDE_AT] + ZEROS[BESIDE_AT:BESIDE_END]
@@ -243,6 +245,6 @@ class Findings:
             self.say(Severity.FINE, "meta", f"has {size} bytes instead of {2 * PAGE}")
 
     def ordered(self) -> Iterator[Finding]:
-        """Findings by file, then place."""
+        """Yield the findings sorted by file and offset."""
         yield from sorted(self.findings, key=lambda f: (f.file.startswith("log"), f.file,
                                                         -1 if f.offset is None else f.offset))

@@ -1,7 +1,7 @@
-"""A data directory of this machine, examined: nothing is changed, opened for writing or locked.
+"""Scans a local data directory without modifying or locking anything.
 
-It decides which names, kinds and modes of files are right, and who has the directory open; what
-the files hold is judged by `judge`.
+Checks file names, types and permissions, and finds the process that has the directory open. File
+contents are checked in `findings` and `verify`.
 """
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from dengine._core.inspect.reader import Reader
 from dengine._fsck.findings import SEGMENT_NAME, SNAPSHOT_NAME, Severity
 from dengine._fsck.verify import Examination
 
-AGAIN = 10  # looks, while a node that runs removes what its snapshots hold
+AGAIN = 10  # a running node may compact files away during a scan
 
 
 def examine(path: str, progress: Callable[[int], None] = lambda _: None) -> Examination:
-    """Examines a directory of this machine; a running node is not disturbed. Raises nothing."""
+    """Verify a data directory, even while a node is using it. Errors are returned as findings."""
     for _ in range(AGAIN):
         found = once(path, progress)
         if not (found.gone and holder(path)):
@@ -42,7 +42,7 @@ def once(path: str, progress: Callable[[int], None]) -> Examination:
 
 
 def look_around(found: Examination) -> tuple[list[str], list[str]]:
-    """Kinds and modes of all files; the names in log/ and in snapshot/."""
+    """Check the type and mode of every file. Return the names in log/ and in snapshot/."""
     names = [os.fsdecode(n) for n in sorted(os.listdir(found.path))]
     inside: dict[str, list[str]] = {"log": [], "snapshot": []}
     for name in names:
@@ -52,11 +52,11 @@ def look_around(found: Examination) -> tuple[list[str], list[str]]:
                 inside[name] = [os.fsdecode(n) for n in sorted(os.listdir(
                     os.path.join(found.path, os.fsencode(name))))]
         elif name == "meta.lost":
-            found.say(Severity.FINE, name, "a `meta` that a rejoin replaced; nothing reads it")
+            found.say(Severity.FINE, name, "an old `meta` replaced by a rejoin; ignored")
         elif name == "meta.new":
-            found.say(Severity.FINE, name, "a `meta` that was not made to its end; left alone")
+            found.say(Severity.FINE, name, "an incomplete `meta`; ignored")
         else:
-            found.say(Severity.FINE, name, "no file of dengine; it is left alone")
+            found.say(Severity.FINE, name, "not a dengine file; ignored")
     for where, names in inside.items():
         for name in names:
             if SEGMENT_NAME.fullmatch(name) or SNAPSHOT_NAME.fullmatch(name):
@@ -66,23 +66,23 @@ def look_around(found: Examination) -> tuple[list[str], list[str]]:
 
 def kind_is_right(found: Examination, name: str, right: Callable[[int], bool]) -> bool:
     path = os.path.join(found.path, os.fsencode(name))
-    mode = (os.stat if os.path.isdir(path) else os.lstat)(path).st_mode  # log/ may lie elsewhere
+    mode = (os.stat if os.path.isdir(path) else os.lstat)(path).st_mode  # log/ may be a symlink
     if stat.S_ISLNK(mode) or not right(mode):
-        what = "a symbolic link" if stat.S_ISLNK(mode) else "of another kind"
-        found.say(Severity.UNREADABLE, name, f"is {what} and is not opened", "put the file itself "
-                  "there")
+        what = "a symbolic link" if stat.S_ISLNK(mode) else "the wrong type of file"
+        found.say(Severity.UNREADABLE, name, f"is {what} and was not opened",
+                  "replace it with the actual file")
         return False
     if mode & 0o077:
-        found.say(Severity.FINE, name, f"has mode {stat.S_IMODE(mode):o}: others may open it",
+        found.say(Severity.FINE, name, f"has mode {stat.S_IMODE(mode):o}: open to other users",
                   f"chmod {700 if stat.S_ISDIR(mode) else 600}")
     return True
 
 
 def holder(path: str) -> int:
-    """The pid of the process that has the directory open; 0: none. Its lock is not touched.
+    """Return the pid of the process that has locked the directory, or 0. Takes no lock itself.
 
-    Where the kernel names another device than stat does (overlayfs, btrfs), the pid that the holder
-    wrote into the file tells.
+    On overlayfs and btrfs, /proc/locks reports a different device than stat, so the pid written in
+    the lock file is matched instead.
     """
     try:
         fd = os.open(os.path.join(path, "lock"), os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
@@ -103,7 +103,7 @@ def holder(path: str) -> int:
 
 
 def bytes_in(path: str) -> int:
-    """Of log and snapshots, for a progress bar; 0 where that cannot be said."""
+    """Return the total size of the log and snapshots for a progress bar, or 0 if unknown."""
     total = 0
     for name in ("log", "snapshot"):
         with contextlib.suppress(OSError), os.scandir(os.path.join(path, name)) as entries:

@@ -1,8 +1,8 @@
-"""What a start would make of the files of a data directory, judged by reading them only.
+"""Predicts, by reading only, what startup recovery would do with a data directory.
 
-It decides what lives, what is proven and how much each finding weighs, by the rules that
-docs/internals/decisions.md gives for a start, but shares no code with recovery: so each can be compared
-with the other. Which bytes mean what is `_core/inspect`'s.
+Determines which records are live, which are known to be synced, and how severe each problem is. It
+follows the recovery rules in docs/internals/decisions.md but shares no code with recovery, so the
+two can be tested against each other. Decoding is done by `_core/inspect`.
 """
 from __future__ import annotations
 
@@ -39,15 +39,17 @@ from dengine._fsck.findings import (
     Severity,
 )
 
-RESCUE = ("if it stays so, the disk is failing: copy the directory to another one with a tool that "
-          "puts zeros for what is lost (ddrescue), then start the copy, or `dengine repair` it")
-BUDGET = 16 << 20  # bytes between two steps of a progress bar
+RESCUE = ("if the error persists, the disk is failing: copy the directory to another disk with a "
+          "tool that zero-fills unreadable blocks (ddrescue), then start from the copy or run "
+          "`dengine repair` on it")
+REPORT_BUG = f"report this as a bug; {RESTORE}"
+BUDGET = 16 << 20  # bytes between progress updates
 MAX_INDEX = (1 << 64) - 1
-EPOCH_MAX = 1 << 48  # of a segment, as recovery has it
+EPOCH_MAX = 1 << 48  # the highest segment epoch that recovery accepts
 
 
 class Examination(Findings):
-    """Findings about one directory, and what the log holds. `progress` is told bytes as read."""
+    """The findings about one data directory, and the state of its log."""
 
     def __init__(self, reader: Reader, path: bytes,
                  progress: Callable[[int], None] = lambda _: None) -> None:
@@ -55,32 +57,32 @@ class Examination(Findings):
         self.segments: list[Segment] = []
         self.mark: dict[str, int] = dict.fromkeys(
             ("sequence", "epoch", "offset", "index", "term", "crc"), 0)
-        self.cluster = self.incarnation = 0  # whose log it is
+        self.cluster = self.incarnation = 0  # the owner of the log
         self.last = self.term = self.crc = 0  # the end of the chain
-        self.broken = False  # the chain was lost: the next anchor is taken as it is
-        self.sure = True  # no anchor was taken like that
-        self.gone = False  # a file, between its listing and its reading
-        self.proved = False  # all that the newest mark proves is in the chain
-        self.suspects: list[tuple[str, str, int | None, int | None]] = []  # what a mark proves
-        self.ended: Segment | None = None  # the one whose records were followed last
-        self.places: dict[int, tuple[int, int, int]] = {}  # entry: its term, crc, end
-        self.wanted: list[int] = []  # entries whose place something names
+        self.broken = False  # the chain is broken, so the next anchor is accepted unchecked
+        self.sure = True  # no anchor was accepted unchecked
+        self.gone = False  # a listed file disappeared before it was read
+        self.proved = False  # the chain reaches the newest watermark
+        self.suspects: list[tuple[str, str, int | None, int | None]] = []  # damage to synced data
+        self.ended: Segment | None = None  # the segment scanned last
+        self.places: dict[int, tuple[int, int, int]] = {}  # index: (term, crc, end offset)
+        self.wanted: list[int] = []  # indexes that an anchor, watermark or snapshot refers to
 
     @property
     def live(self) -> list[Segment]:
         return [s for s in self.segments if s.state == "live"]
 
-    # ---------------------------------------------------------------------------------- judging
+    # ----------------------------------------------------------------------------- verification
     def judge(self, has_meta: bool, names: list[str], snapshots: list[str]) -> Examination:
-        """Names in log/ and in snapshot/. What cannot be read ends it, as one finding."""
+        """Verify the files listed in log/ and snapshot/. A read error stops with one finding."""
         try:
             self.read_meta(has_meta, names + snapshots)
             self.read_snapshots(snapshots)
             for epoch in sorted(int(n[:16], 16) for n in names
                                 if SEGMENT_NAME.fullmatch(n)):
                 if epoch > EPOCH_MAX:
-                    self.say(Severity.CORRUPT, f"log/{epoch:016x}.seg", "is none of this node's "
-                             "segments", "move it out of the directory")
+                    self.say(Severity.CORRUPT, f"log/{epoch:016x}.seg", "is not a segment of "
+                             "this node", "move it out of the directory")
                 else:
                     self.read_head(epoch)
             self.doubt_the_cache()
@@ -94,12 +96,12 @@ class Examination(Findings):
                 os.fsdecode(self.path) + "/")
             self.say(Severity.UNREADABLE, file, f"could not be read: {error.strerror}",
                      RESCUE if error.errno == errno.EIO else
-                     "look at path, permissions and disk; links are not followed")
+                     "check the path, permissions and disk; symbolic links are not followed")
         for name in names:
             self.left_over(name)
         return self
 
-    # ----------------------------------------------------------------------- headers and marks
+    # ------------------------------------------------------------------ headers and watermarks
     def read_head(self, epoch: int) -> None:
         s = Segment(epoch, f"log/{epoch:016x}.seg")
         s.size, (*pages, records) = self.pages(s.name, 4)
@@ -119,7 +121,7 @@ class Examination(Findings):
                 s.bad_marks.append(number * PAGE)
 
     def doubt_the_cache(self) -> None:
-        """What no mark proves is read from the disk: after a failed sync the cache may differ."""
+        """Reread possibly unsynced segments from disk. After a failed sync the cache may differ."""
         for s in self.segments:
             if s.epoch >= self.mark["epoch"]:
                 with self.opened(s.name) as fd:
@@ -127,7 +129,7 @@ class Examination(Findings):
                     s.fault, s.header = header(self.reader.read(fd, PAGE, 0))
 
     def identify(self) -> bool:
-        """Whose log it is: the file `meta` says it, where it is lost the first good header."""
+        """Identify the log's owner from `meta` or the first valid header. False if neither."""
         said = self.meta or next((s.header for s in self.segments if s.fault == OK), None)
         if said is None:
             return False
@@ -144,7 +146,7 @@ class Examination(Findings):
                                   s.header["epoch"]) == (self.cluster, self.incarnation, s.epoch)
 
     def pass_over(self) -> None:
-        """Segments of which a newer, proven anchor leaves nothing."""
+        """Mark the segments that a newer, synced anchor fully supersedes."""
         lowest = MAX_INDEX
         for s in reversed(self.segments):
             if s.epoch <= self.mark["epoch"] and self.ours(s):
@@ -169,18 +171,19 @@ class Examination(Findings):
                     break
         if self.mark["epoch"] and not any(s.epoch == self.mark["epoch"] for s in self.segments):
             self.suspects.append((
-                f"log/{self.mark['epoch']:016x}.seg", "is missing, but a completed sync proves "
-                f"entries up to {self.mark['index']} in it", None, None))
+                f"log/{self.mark['epoch']:016x}.seg", "is missing, but entries up to "
+                f"{self.mark['index']} were synced to it", None, None))
         if self.base[0] and not self.holds_base():
             for s in self.live:
                 s.state = "dead"
             if self.last:
-                self.say(Severity.REPAIRABLE, "log", f"ends at entry {self.last} and does not lead "
-                         f"to the snapshot of entry {self.base[0]}: a start goes on behind that")
+                self.say(Severity.REPAIRABLE, "log", f"ends at entry {self.last} and does not "
+                         f"lead to the snapshot at entry {self.base[0]}; the node will continue "
+                         "from the snapshot")
             self.start_anew(*self.base)
 
     def follow(self, segments: list[Segment]) -> bool:
-        """False: nothing after one of them can be judged."""
+        """Verify the segments in order. Return False if one of them stops verification."""
         for s in segments:
             if s.state != "dead":
                 with self.opened(s.name) as fd:
@@ -189,7 +192,7 @@ class Examination(Findings):
         return True
 
     def goes_on(self, s: Segment) -> bool:
-        """Does the log go on in it behind the snapshot, though what is before that is damaged?"""
+        """Search `s` for the entry after the snapshot, set `s.start`, and return whether found."""
         if s.state == "prepared":
             return False
         with self.opened(s.name) as fd:
@@ -198,9 +201,10 @@ class Examination(Findings):
 
     def go_on(self, s: Segment) -> bool:
         last = max(old.last for old in self.segments if old.epoch <= s.epoch)
-        self.say(Severity.REPAIRABLE, s.name, f"is damaged behind entry {last}: a snapshot "
-                 f"holds all up to entry {self.base[0]}, and a start goes on from there",
-                 "nothing: a later snapshot removes the file", offset=s.end, index=last + 1)
+        self.say(Severity.REPAIRABLE, s.name, f"is damaged after entry {last}, but a snapshot "
+                 f"covers entries up to {self.base[0]}; the node will continue from there",
+                 "no action needed: a later snapshot removes the file", offset=s.end,
+                 index=last + 1)
         self.start_anew(*self.base)
         self.places[self.base[0]] = *self.base[1:], s.start
         s.header |= dict(zip(("anchor_index", "anchor_term", "anchor_crc"), self.base, strict=True))
@@ -212,16 +216,16 @@ class Examination(Findings):
         return self.judge_end(s)
 
     def segment(self, s: Segment, fd: int) -> bool:
-        """False: nothing after it can be judged."""
+        """Verify one segment. Return False if later segments cannot be verified."""
         proven = s.epoch <= self.mark["epoch"]
         if s.fault == NEWER:
             s.state = "newer"
-            self.say(Severity.UNREADABLE, s.name, "is of a newer format", UPGRADE, offset=0)
+            self.say(Severity.UNREADABLE, s.name, "has a newer format", UPGRADE, offset=0)
             return False
         if s.fault == OK and not self.ours(s):
             s.state = "foreign"
-            self.say(Severity.CORRUPT, s.name, "belongs to another node, cluster or place in the "
-                     "log", "move it out of the directory", offset=0)
+            self.say(Severity.CORRUPT, s.name, "belongs to another node, cluster or log position",
+                     "move it out of the directory", offset=0)
             self.broken = True
             return True
         if s.fault == BLANK:
@@ -248,7 +252,7 @@ class Examination(Findings):
         return self.judge_end(s)
 
     def make_header(self, s: Segment, fd: int) -> None:
-        """The first record is chained to one of the log: it says all that the header said."""
+        """Rebuild a damaged header from the first record, whose checksum chains it to the log."""
         anchor, r = s.opens_with - 1, self.reader
         if self.broken or anchor not in self.places or anchor > self.last:
             return
@@ -260,21 +264,23 @@ class Examination(Findings):
                         "epoch": s.epoch, "anchor_index": anchor, "anchor_term": term,
                         "anchor_crc": crc}
             s.fault, s.headless = OK, True
-            self.say(Severity.REPAIRABLE, s.name, "its header is damaged, but its records continue "
-                     f"the log behind entry {anchor}: a start writes it again", offset=0)
+            self.say(Severity.REPAIRABLE, s.name, "its header is damaged, but its records "
+                     f"continue the log after entry {anchor}; the header will be rewritten at "
+                     "startup", offset=0)
 
     def reaches(self, s: Segment) -> bool:
-        """Does the chain hold the entry that this segment is anchored at?"""
+        """Return whether the chain contains this segment's anchor entry."""
         at = s.header["anchor_index"]
-        return at <= self.last and self.places.get(at, ())[:2] == (s.header["anchor_term"],
-                                                                   s.header["anchor_crc"])
+        return at <= self.last and self.positions.get(at, ())[:2] == (
+            s.header["anchor_term"], s.header["anchor_crc"])
 
     def holds_base(self) -> bool:
-        """Does the chain lead through the last entry of the snapshot?"""
-        return self.last >= self.base[0] and self.places.get(self.base[0], ())[:2] == self.base[1:]
+        """Return whether the chain contains the snapshot's last entry."""
+        return (self.last >= self.base[0]
+                and self.positions.get(self.base[0], ())[:2] == self.base[1:])
 
     def starts_anew(self, s: Segment) -> bool:
-        """Does the snapshot hold all that is missing before this segment?"""
+        """Return whether the snapshot covers everything missing before this segment."""
         anchor = s.header["anchor_index"], s.header["anchor_term"], s.header["anchor_crc"]
         return bool(self.base[0]) and not self.holds_base() and (
             anchor[0] < self.base[0] or anchor == self.base)
@@ -285,7 +291,7 @@ class Examination(Findings):
         self.broken, self.sure = False, True
 
     def leave(self, s: Segment, proven: bool) -> None:
-        """Nothing in this segment continues the chain: corruption, if something in it is proven."""
+        """Handle a segment that does not continue the chain. If it was synced, that is damage."""
         what = ("its header is damaged", "its header does not continue the log")[s.fault == OK]
         if proven and (s.fault != BLANK or s.epoch == self.mark["epoch"]):
             s.state = "damaged" if s.fault else "out of place"
@@ -293,28 +299,28 @@ class Examination(Findings):
             self.broken = True
         elif s.fault != BLANK:
             s.state = "left out"
-            self.say(Severity.REPAIRABLE, s.name, f"{what}, and nothing proves that it was ever "
-                     "synced: a start removes it", "nothing, if the machine lost power or the node "
-                     f"was killed; else {RESTORE}", offset=0)
+            self.say(Severity.REPAIRABLE, s.name, f"{what}, and there is no evidence that it was "
+                     "ever synced; will be removed at startup", "no action needed if the machine "
+                     f"lost power or the node was killed; otherwise {RESTORE}", offset=0)
         elif s.behind >= 0 or s.size < SEGMENT_DATA:
             self.say(Severity.REPAIRABLE, s.name, "its header is blank"
-                     f"{', what follows is not' if s.behind >= 0 else ' and it is cut short'}: a "
-                     "start removes it", "nothing, if the machine lost power; else " + RESTORE,
-                     offset=0)
+                     f"{' but its contents are not' if s.behind >= 0 else ' and it is truncated'}; "
+                     "will be removed at startup",
+                     f"no action needed if the machine lost power; otherwise {RESTORE}", offset=0)
 
     def gap(self, s: Segment) -> tuple[str, str, int | None, int | None]:
-        """Why the chain does not go on in this segment, though a mark proves it."""
-        proves = f"a completed sync proves entries up to {self.mark['index']}"
+        """Describe why this synced segment does not continue the chain."""
+        proves = f"entries up to {self.mark['index']} were synced"
         if s.fault:
             return s.name, f"its header and its first record are damaged, but {proves}", 0, None
         anchor, before = s.header["anchor_index"], self.ended
         if before is not None and anchor > self.last:
-            return (before.name, f"{before.missing}, but {os.path.basename(s.name)} goes on behind "
-                    f"entry {anchor}, and {proves}", before.end, before.last + 1)
+            return (before.name, f"{before.missing}, but {os.path.basename(s.name)} continues "
+                    f"after entry {anchor}, and {proves}", before.end, before.last + 1)
         return s.name, f"its header does not continue the log, but {proves}", 0, None
 
     def keep_to(self, anchor: dict[str, int]) -> None:
-        """Records above a newer anchor are dead."""
+        """Discard the records that a newer anchor supersedes."""
         at = anchor["anchor_index"]
         for s in self.live:
             s.kept = min(s.kept, at)
@@ -325,7 +331,7 @@ class Examination(Findings):
         self.places[at] = self.term, self.crc, SEGMENT_DATA
 
     def scan(self, s: Segment, fd: int) -> None:
-        """Follows the chain through one segment, to its end or the first bad record."""
+        """Follow the chain through one segment, up to its end or the first bad record."""
         r = self.reader
         r.start(fd, s.length, self.last, self.term, self.crc, s.start)
         stops = [i for i in self.wanted if i > self.last] + [MAX_INDEX]
@@ -341,19 +347,18 @@ class Examination(Findings):
         s.end, s.why = r.offset, r.fault
         self.ended = s
         if r.padding:
-            self.say(Severity.FINE, s.name, "padding that nothing uses is not zero",
-                     offset=r.padding)
+            self.say(Severity.FINE, s.name, "unused padding is not zero", offset=r.padding)
         if r.strange:
-            self.say(*(Severity.UNREADABLE, s.name, "its payload is of a newer format", UPGRADE)
-                     if r.newer else (Severity.CORRUPT, s.name, "its checksum is right, but its "
-                                      "payload cannot be decoded", "report it; " + RESTORE),
-                     offset=r.strange_at, index=r.strange)
+            self.say(*(Severity.UNREADABLE, s.name, "its payload has a newer format", UPGRADE)
+                        if r.newer else (Severity.CORRUPT, s.name, "its checksum is valid, but its "
+                                         "payload cannot be decoded", REPORT_BUG),
+                        offset=r.strange_at, index=r.strange)
         if s.why == END:
             s.behind = r.first_not_zero(fd, s.end, s.length)
         self.progress(s.size - at)
 
     def judge_end(self, s: Segment) -> bool:
-        """Is what no longer continues the chain covered by the newest mark?"""
+        """Check the segment's end against the newest watermark. Return False to stop verifying."""
         if s.why == KIND:
             self.say(Severity.UNREADABLE, s.name, FAULTS[KIND], UPGRADE, offset=s.end,
                      index=s.last + 1)
@@ -363,18 +368,18 @@ class Examination(Findings):
         self.proved = self.sure and s.end >= self.mark["offset"]
         if s.end < self.mark["offset"]:
             self.suspects.append((
-                s.name, f"{s.missing}, but a completed sync proves entries up to "
-                f"{self.mark['index']}", s.end, s.last + 1))
+                s.name, f"{s.missing}, but entries up to {self.mark['index']} were synced",
+                s.end, s.last + 1))
             self.broken = True
-        elif self.places.get(self.mark["index"]) != (self.mark["term"], self.mark["crc"],
-                                                     self.mark["offset"]):
-            self.say(Severity.CORRUPT, s.name, "the newest mark names another record than stands "
-                     "there", "report it; " + RESTORE, offset=self.mark["offset"],
+        elif self.positions.get(self.mark["index"]) != (
+                self.mark["term"], self.mark["crc"], self.mark["offset"]):
+            self.say(Severity.CORRUPT, s.name, "the newest sync watermark does not match the "
+                     "record at its position", REPORT_BUG, offset=self.mark["offset"],
                      index=self.mark["index"])
         return True
 
     def records(self, s: Segment, first: int, last: int) -> Iterator[dict[str, Any]]:
-        """Its records `first` to `last`, dead ones too; then what ends it, if that is reached."""
+        """Yield records `first` to `last`, including dead ones, then an "end" item if reached."""
         r = self.reader
         anchor = s.header["anchor_index"]
         with self.opened(s.name) as fd:
@@ -393,65 +398,65 @@ class Examination(Findings):
 
     # ----------------------------------------------------------------------------- the summary
     def conclude(self, has_meta: bool) -> None:
-        """What can be said only when all is read."""
+        """Report the findings that depend on having read every file."""
         live = self.live
         lost = (self.mark["index"] > self.base[0] and self.mark["term"] >= self.base[1]
                 and not self.proved)
         for file, means, offset, index in self.suspects:
             self.say(*(Severity.CORRUPT, file, means, RESTORE) if lost else (
-                Severity.REPAIRABLE, file, f"{means}: a snapshot holds all of them"),
+                Severity.REPAIRABLE, file, f"{means}; a snapshot covers all of them"),
                 offset=offset, index=index)
         for file, means in self.damaged:
-            self.say(*(Severity.CORRUPT, file, f"{means}, and the log does not hold what it held",
-                       RESTORE) if self.last < self.newest else (
-                Severity.REPAIRABLE, file, f"{means}: a start leaves it out and uses the log"))
+            self.say(*(Severity.CORRUPT, file, f"{means}, and the log lacks its entries", RESTORE)
+                     if self.last < self.newest else (
+                Severity.REPAIRABLE, file, f"{means}; the node will skip it and replay the log"))
         for s in self.segments:
             self.describe(s, bool(live) and s is live[-1])
             if s.state == "live" and s.epoch >= self.mark["epoch"]:
                 for offset in s.bad_marks:
-                    self.say(Severity.REPAIRABLE, s.name, "a mark is damaged: it proves nothing, "
-                             "and a later sync writes it again", offset=offset)
+                    self.say(Severity.REPAIRABLE, s.name, "a sync watermark is damaged; it is "
+                             "ignored, and a later sync will rewrite it", offset=offset)
         if has_meta and self.meta and self.term > self.meta["term"]:
             self.read_meta_again()
             if self.term > self.meta["term"]:
-                self.say(Severity.CORRUPT, "meta", f"the log holds term {self.term}, `meta` only "
-                         f"{self.meta['term']}: this node's vote is lost",
+                self.say(Severity.CORRUPT, "meta", f"the log has term {self.term}, but `meta` "
+                         f"only term {self.meta['term']}: this node's vote is lost",
                          "put the newer `meta` back")
         if self.meta and self.verdict < Severity.CORRUPT and self.last < self.meta["known"]:
             self.say(Severity.CORRUPT, "log", f"ends at entry {self.last}, but entry "
                      f"{self.meta['known']} was on this disk when the hard state was saved: a "
-                     "segment is missing or cut short", RESTORE)
+                     "segment is missing or truncated", RESTORE)
         if self.meta and self.meta["term"] and not live and not self.base[0] and (
                 self.verdict < Severity.CORRUPT):
-            self.say(Severity.REPAIRABLE, "log", "holds no entry, though the node was in term "
-                     f"{self.meta['term']}: a start goes on with an empty log", "if anything was "
-                     f"ever acknowledged here, {RESTORE}")
+            self.say(Severity.REPAIRABLE, "log", "is empty although the node reached term "
+                     f"{self.meta['term']}; the node will start with an empty log",
+                     f"if this node ever acknowledged a write, {RESTORE}")
 
     def read_meta_again(self) -> None:
-        """Beside a running node: a newer term was saved before the log got it."""
+        """Reread `meta`: a running node may have saved a newer term since the first read."""
         slots = [slot(page) for page in self.pages("meta", 2)[1]]
         self.meta = max([said for fault, said in slots if fault == 0] + [self.meta or {}],
                         key=lambda said: said["sequence"])
 
     def describe(self, s: Segment, is_tail: bool) -> None:
-        """One line for a whole segment, and what stands behind its end."""
+        """Report a summary of the segment, and any bytes after its last record."""
         if s.state == "dead":
-            self.say(Severity.FINE, s.name, "dead: a newer segment replaced all its entries; the "
-                     "next start removes it")
+            self.say(Severity.FINE, s.name, "dead: a newer segment replaced all its entries; "
+                     "will be removed at startup")
         elif s.state == "prepared":
-            self.say(Severity.FINE, s.name, f"prepared: {s.size} bytes of zeros for what comes")
+            self.say(Severity.FINE, s.name, f"prepared: {s.size} preallocated bytes, not yet used")
         elif s.state == "blank" and s.behind < 0 and s.size >= SEGMENT_DATA:
-            self.say(Severity.FINE, s.name, "blank: prepared and never used; the next start "
-                     "removes it")
+            self.say(Severity.FINE, s.name, "blank: preallocated but never used; will be removed "
+                     "at startup")
         if s.state != "live":
             return
         if s.size < s.length:
-            self.say(Severity.REPAIRABLE, s.name, f"was cut short, to {s.size} bytes of {s.length}:"
-                     " a start gives it its length again")
+            self.say(Severity.REPAIRABLE, s.name, f"was truncated to {s.size} of {s.length} "
+                     "bytes; its length will be restored at startup")
         elif s.size > s.length:
-            self.say(Severity.FINE, s.name, f"{s.size - s.length} bytes behind its end are of "
-                     "another program: nothing reads them", offset=s.length)
-        held = f"entries {s.first} to {s.kept}" if s.kept >= s.first else "no entry"
+            self.say(Severity.FINE, s.name, f"{s.size - s.length} bytes were appended by another "
+                     "program; ignored", offset=s.length)
+        held = f"entries {s.first} to {s.kept}" if s.kept >= s.first else "no entries"
         dead = f", then {s.last - s.kept} dead ones" if s.last > s.kept else ""
         self.say(Severity.FINE, s.name, f"{held}{dead}, {s.size} bytes, anchored at entry "
                  f"{s.first - 1} of term {s.header['anchor_term']}")
@@ -459,18 +464,19 @@ class Examination(Findings):
         if behind < 0 or (s.epoch == self.mark["epoch"] and s.end < self.mark["offset"]):
             return
         if not is_tail:
-            self.say(Severity.FINE, s.name, "bytes behind the end are dead: a newer segment goes "
-                     "on", offset=behind)
+            self.say(Severity.FINE, s.name, "bytes after the last record are obsolete: the log "
+                     "continues in a newer segment", offset=behind)
         elif s.why == END:
-            self.say(Severity.REPAIRABLE, s.name, "bytes behind the end: no record leads there; a "
-                     "start leaves them and goes on in a new segment", offset=behind)
+            self.say(Severity.REPAIRABLE, s.name, "stray bytes after the last record; the node "
+                     "will ignore them and continue in a new segment", offset=behind)
         else:
-            self.say(Severity.REPAIRABLE, s.name, f"a torn tail: it {FAULTS[s.why]}, and no mark "
-                     f"proves it; a start cuts all after entry {s.last}", "nothing, if the node was"
-                     f" killed or lost power; else {RESTORE}", offset=s.end, index=s.last + 1)
+            self.say(Severity.REPAIRABLE, s.name, f"a torn tail: it {FAULTS[s.why]} and is not "
+                     f"known to be synced; everything after entry {s.last} will be discarded "
+                     "at startup", "no action needed if the node was killed or lost power; "
+                     f"otherwise {RESTORE}", offset=s.end, index=s.last + 1)
 
     def summary(self) -> dict[str, object]:
-        """The last line: how much there is, and the verdict."""
+        """Return the totals and the verdict for the last line of the report."""
         live = [s for s in self.live if s.kept >= s.first]
         proves = {k: self.mark[k] for k in ("sequence", "epoch", "index")}
         return {"snapshot": self.base[0], "segments": len(self.segments),
@@ -481,5 +487,5 @@ class Examination(Findings):
 
 
 def index_of(page: bytes) -> int:
-    """What the first record of a page says."""
+    """Return the index field of the record at the start of `page`."""
     return int.from_bytes(page[16:24], "little")

@@ -1,4 +1,4 @@
-/* BLAKE2b (RFC 7693) without a key, in one piece. Little-endian machines only, as all of dengine. */
+/* Unkeyed, one-shot BLAKE2b (RFC 7693). Little-endian only, like the rest of dengine. */
 #pragma once
 #include <stdint.h>
 #include <string.h>
@@ -11,19 +11,19 @@ static const uint64_t blake2b_iv[8] = {
 
 static inline uint64_t blake2b_right(uint64_t x, int n) { return x >> n | x << (64 - n); }
 
-/* The function G of the RFC, on the words a, b, c, d of the state. */
+/* The RFC's mixing function G, applied to state words a, b, c and d. */
 #define MIX(a, b, c, d, x, y) do { \
     a += b + (x); d = blake2b_right(d ^ a, 32); c += d; b = blake2b_right(b ^ c, 24); \
     a += b + (y); d = blake2b_right(d ^ a, 16); c += d; b = blake2b_right(b ^ c, 63); } while (0)
 
-/* A round takes the words of the block in an order of its own. */
+/* One round. The arguments are that round's permutation of the message words. */
 #define ROUND(i0, i1, i2, i3, i4, i5, i6, i7, i8, i9, i10, i11, i12, i13, i14, i15) do { \
     MIX(v0, v4, v8,  v12, m[i0],  m[i1]);  MIX(v1, v5, v9,  v13, m[i2],  m[i3]); \
     MIX(v2, v6, v10, v14, m[i4],  m[i5]);  MIX(v3, v7, v11, v15, m[i6],  m[i7]); \
     MIX(v0, v5, v10, v15, m[i8],  m[i9]);  MIX(v1, v6, v11, v12, m[i10], m[i11]); \
     MIX(v2, v7, v8,  v13, m[i12], m[i13]); MIX(v3, v4, v9,  v14, m[i14], m[i15]); } while (0)
 
-/* Mixes one block into h; `count`: bytes hashed with it, below 2^64. */
+/* Compresses one block into h. `count` is the total bytes hashed including it, below 2^64. */
 static void blake2b_block(uint64_t *h, const uint8_t *block, uint64_t count, int last) {
     const uint64_t *iv = blake2b_iv;
     uint64_t v0 = h[0], v1 = h[1], v2 = h[2], v3 = h[3], v4 = h[4], v5 = h[5], v6 = h[6], v7 = h[7];
@@ -50,7 +50,7 @@ static void blake2b_block(uint64_t *h, const uint8_t *block, uint64_t count, int
 #undef ROUND
 #undef MIX
 
-/* The hash of n bytes at p, `size` bytes of it (1 to 64) to `out`. */
+/* Hashes n bytes at p and writes a digest of `size` bytes (1 to 64) to `out`. */
 static void blake2b(uint8_t *out, size_t size, const uint8_t *p, size_t n) {
     uint64_t h[8];
     uint8_t rest[BLAKE2B_BLOCK] = {0};

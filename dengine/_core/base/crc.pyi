@@ -1,7 +1,7 @@
 from typing_extensions import Buffer
 
 def checksum(data: Buffer, seed: int = 0, portable: bool = False) -> int:
-    """The CRC-32C of a bytes-like object that continues `seed`.
+    """Return the CRC-32C of a bytes-like object, continuing from `seed`.
 
-    `portable` computes it without the CPU's help, to the same result.
+    `portable` selects the software implementation, which gives the same result.
     """

@@ -1,7 +1,4 @@
-"""CRC-32C: picks the way of computing it that this CPU does best, once, at import.
-
-How it is computed stands in crc32c.h. Nothing here knows what the bytes mean.
-"""
+"""CRC-32C. Selects the fastest implementation in crc32c.h for this CPU at import."""
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 
 cdef extern from "crc32c.h" nogil:
@@ -17,9 +14,9 @@ cdef uint32_t crc32c(const void *p, size_t n, uint32_t seed) noexcept nogil:
 
 
 def checksum(data, uint32_t seed=0, bint portable=False) -> int:
-    """The CRC-32C of a bytes-like object that continues `seed`.
+    """Return the CRC-32C of a bytes-like object, continuing from `seed`.
 
-    `portable` computes it without the CPU's help, to the same result.
+    `portable` selects the software implementation, which gives the same result.
     """
     cdef Py_buffer view
     PyObject_GetBuffer(data, &view, PyBUF_SIMPLE)

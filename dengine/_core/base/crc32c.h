@@ -1,9 +1,9 @@
-/* CRC-32C of a range of bytes: how it is computed, and on which CPU how.
+/* Hardware and software implementations of CRC-32C.
  *
- * A checksum is a polynomial over GF(2), reflected: bit 31 is x^0. The hardware takes 8 bytes in
- * 3 cycles but can begin one step per cycle, so long ranges are read as three streams at once; a
- * carry-less multiplication moves the checksum of one stream over the length of the next. Knows
- * nothing of records or Python.
+ * A checksum is a reflected polynomial over GF(2): bit 31 is x^0. The CRC instruction consumes
+ * 8 bytes with a latency of 3 cycles and a throughput of one per cycle, so long inputs are
+ * processed as three interleaved streams. A carry-less multiplication then shifts each stream's
+ * checksum over the length of the streams that follow it.
  */
 #pragma once
 #include <endian.h>
@@ -12,10 +12,10 @@
 #include <string.h>
 
 #define CRC32C_POLYNOMIAL 0x82F63B78u
-#define CRC32C_LONG 1024    /* bytes of one of three streams: joining them costs 4 % */
-#define CRC32C_SHORT 64     /* the same for records of a few hundred bytes */
+#define CRC32C_LONG 1024    /* bytes per stream; combining the three costs 4 % */
+#define CRC32C_SHORT 64     /* bytes per stream for records of a few hundred bytes */
 
-typedef struct { uint32_t one, two; } crc32c_shift;     /* over one stream, over two */
+typedef struct { uint32_t one, two; } crc32c_shift;     /* shift over one or two streams */
 
 static uint32_t crc32c_table[8][256];
 static crc32c_shift crc32c_long, crc32c_short;
@@ -53,7 +53,7 @@ static inline uint64_t crc32c_word(const uint8_t *p) {
     return le64toh(word);
 }
 
-/* Slicing by 8: the same bytes on every CPU. */
+/* Slicing-by-8 software implementation. Gives the same result on every CPU. */
 static uint32_t crc32c_portable(const void *data, size_t n, uint32_t seed) {
     const uint8_t *p = data;
     uint32_t crc = ~seed;
@@ -78,7 +78,8 @@ crc32c_three(uint32_t crc, const uint8_t *p, size_t stream, crc32c_shift shift) 
         second = CRC32C_STEP8(second, crc32c_word(p + stream + i));
         third = CRC32C_STEP8(third, crc32c_word(p + 2 * stream + i));
     }
-    /* One more step reduces the 63-bit products: x^33 too much, which crc32c_power takes off. */
+    /* An extra CRC step reduces the 63-bit products. It multiplies by x^33, which crc32c_power
+     * compensates for. */
     uint64_t moved = CRC32C_MULTIPLY(crc, shift.two) ^ CRC32C_MULTIPLY(second, shift.one);
     return CRC32C_STEP8(0, moved) ^ third;
 }
@@ -103,7 +104,7 @@ CRC32C_HARDWARE static uint32_t crc32c_hardware(const void *data, size_t n, uint
 
 static uint32_t crc32c_times_x(uint32_t a) { return (a >> 1) ^ (CRC32C_POLYNOMIAL & -(a & 1)); }
 
-/* What a checksum is multiplied by to move over `bytes` zeros: x^(8 bytes - 33). */
+/* Returns the multiplier that shifts a checksum over `bytes` zeros: x^(8 bytes - 33). */
 static uint32_t crc32c_power(size_t bytes) {
     uint32_t a = 1u << 31;
     for (size_t n = 8 * bytes - 33; n; n--)
@@ -113,7 +114,7 @@ static uint32_t crc32c_power(size_t bytes) {
 
 typedef uint32_t (*crc32c_function)(const void *, size_t, uint32_t);
 
-/* Fills the tables, once, before any other call, and returns the fastest way of this CPU. */
+/* Builds the tables and returns the fastest implementation. Call once, before anything else. */
 static crc32c_function crc32c_choose(void) {
     for (uint32_t byte = 0; byte < 256; byte++) {
         uint32_t crc = byte;

@@ -1,5 +1,5 @@
-# BLAKE2b (RFC 7693) of bytes. Of our own: Python's hashlib refuses it where only the algorithms of
-# FIPS 140 are allowed, and all nodes of a cluster must agree on what was hashed.
+# BLAKE2b (RFC 7693). Implemented here because hashlib rejects it in FIPS 140 mode, and all nodes
+# of a cluster must use the same hash.
 
-# `size` bytes, 1 to 64; another size is another hash, not a part of it.
+# Return a digest of `size` bytes (1 to 64). A shorter digest is not a prefix of a longer one.
 cdef bytes digest(bytes data, size_t size)

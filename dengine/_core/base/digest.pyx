@@ -1,4 +1,4 @@
-"""BLAKE2b, to tell names and requests apart: no secret depends on it. See digest.pxd."""
+"""BLAKE2b digests that identify names and requests. Not used for secrets. See digest.pxd."""
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport uint8_t
 
@@ -14,7 +14,7 @@ cdef bytes digest(bytes data, size_t size):
 
 
 def hashed(bytes data not None, int size) -> bytes:
-    """`size` bytes of hash, 1 to 64, as of hashlib.blake2b(data, digest_size=size)."""
+    """Return hashlib.blake2b(data, digest_size=size).digest(). `size` must be 1 to 64."""
     if not 1 <= size <= 64:
-        raise ValueError(f"a hash of {size} bytes: it has 1 to 64")
+        raise ValueError(f"digest size must be 1 to 64 bytes, got {size}")
     return digest(data, size)

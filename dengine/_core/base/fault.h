@@ -1,10 +1,10 @@
-/* Points where a test can make a process fail: real in the builds "faults" and "debug" alone.
+/* Fault injection for tests. Active only in the "faults" and "debug" builds.
  *
- * FAILPOINT(name): 0, or the errno to go on with. DENGINE_FAILPOINT=name:nth:action says what is to
- * happen when this point is passed for the nth time: kill (SIGKILL), eio, or pause (one second).
+ * FAILPOINT(name) returns 0 or an injected errno. DENGINE_FAILPOINT=name:nth:action triggers the
+ * action the nth time the failpoint is reached: kill (SIGKILL), eio, or pause (one second).
  *
- * FORMAT(n): the number of a format. DENGINE_NEXT_FORMAT=1 makes each one larger, so that the way
- * from one version to the next can be walked before there is a next one.
+ * FORMAT(n) is the version of a file format. DENGINE_NEXT_FORMAT=1 increments every version, so
+ * that a format upgrade can be tested before the next format exists.
  */
 #pragma once
 
@@ -16,10 +16,10 @@
 #include <string.h>
 #include <unistd.h>
 
-static unsigned dengine_next_format;        /* 1: this process plays the next version of all files */
-static char dengine_failpoint[64];          /* the one that acts; "": none */
+static unsigned dengine_next_format;        /* 1: use the next version of every file format */
+static char dengine_failpoint[64];          /* name of the armed failpoint, or "" */
 static const char *dengine_action = "";
-static atomic_long dengine_passes;          /* left until it acts */
+static atomic_long dengine_passes;          /* hits left until it triggers */
 
 __attribute__((constructor)) static void dengine_faults(void) {
     const char *point = getenv("DENGINE_FAILPOINT");

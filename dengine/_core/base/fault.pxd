@@ -1,4 +1,4 @@
-# Points where a test can make a process die or fail, and play the next version: see fault.h.
+# Fault injection and simulated format upgrades for tests. See fault.h.
 cdef extern from "fault.h" nogil:
-    unsigned FORMAT(int n)              # n, of the format of a file
-    int FAILPOINT(const char *name)     # 0, a constant in a release; or the errno to go on with
+    unsigned FORMAT(int n)              # file format version n
+    int FAILPOINT(const char *name)     # 0 or an injected errno; always 0 in a release build

@@ -1,10 +1,9 @@
-# Fields of numbers and bytes in a buffer, with checked access. Little-endian, without padding.
+# Bounds-checked reading and writing of little-endian, unpadded fields in a buffer.
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
 ctypedef struct Reader:
-    # Bounds are checked by each take_*: after the first failure `bad` stays set and zeros are
-    # returned.
+    # Every take_* checks bounds. After the first overrun `bad` stays set and reads return zero.
     const uint8_t *at
     const uint8_t *end
     bint bad
@@ -49,7 +48,7 @@ cdef inline uint64_t take_u64(Reader *r) noexcept nogil:
     return x
 
 ctypedef struct Writer:
-    # Writes into a buffer that the caller made large enough; `bad` is set instead of an overrun.
+    # The caller sizes the buffer. A write that would overrun it sets `bad` instead.
     uint8_t *at
     uint8_t *end
     bint bad

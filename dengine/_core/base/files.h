@@ -1,9 +1,9 @@
-/* Files of a store beside the files of its program.
+/* Keeps the store's file descriptors from exhausting those of the application.
  *
- * Each segment of a log stays open, and the limit of a process is often 1,024. Raising it for good is
- * no way: select() needs low numbers, and children inherit it. A file that is open may have a number
- * above the limit, though. So those that would take the upper half of the program's numbers get one
- * there: the limit is raised for the one call that makes it.
+ * Every log segment stays open, and the soft RLIMIT_NOFILE is often 1,024. Raising it permanently
+ * is unsafe, because select() needs low descriptors and child processes inherit the limit. But an
+ * open descriptor may lie above the limit. So a descriptor that would fall in the upper half of the
+ * range is moved above the limit, which is raised just for that call.
  */
 #pragma once
 #include <errno.h>
@@ -14,8 +14,8 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-enum { FILES_MOST = 1 << 16 };      /* above the limit */
-enum { FILES_BRIEF = 3 };           /* that workers have open for a moment: they keep low numbers */
+enum { FILES_EXTRA = 1 << 16 };     /* descriptors available above the limit */
+enum { FILES_BRIEF = 3 };           /* short-lived descriptors of workers, which stay low */
 static pthread_mutex_t files_lock = PTHREAD_MUTEX_INITIALIZER;
 
 static int files_limit(struct rlimit *limit) {
@@ -23,15 +23,15 @@ static int files_limit(struct rlimit *limit) {
         && limit->rlim_cur < limit->rlim_max;
 }
 
-/* open(), or the same file under a number above the limit. -1 and errno, as open() has them.
- * Only what is opened for both reading and writing stays open for long. */
+/* Like open(), but may return a descriptor above the soft limit. Only O_RDWR files are long-lived,
+ * so only those are moved. */
 static int open_aside(const char *path, int flags, int mode) {
     struct rlimit limit, wider;
     int fd = open(path, flags, mode), other = -1, error = errno;
     if ((fd < 0 ? error != EMFILE : (flags & O_ACCMODE) != O_RDWR) || !files_limit(&limit)
             || (fd >= 0 && fd + FILES_BRIEF < (int)(limit.rlim_cur / 2)))
         return errno = error, fd;
-    pthread_mutex_lock(&files_lock);        /* else the other thread would restore what this one set */
+    pthread_mutex_lock(&files_lock);        /* or another thread could "restore" the raised limit */
     if (files_limit(&limit)) {
         wider = limit;
         wider.rlim_cur += FILES_MOST;
@@ -52,13 +52,14 @@ static int open_aside(const char *path, int flags, int mode) {
     return errno = error, fd;
 }
 
-/* The bytes that closing this file would free; 0 where another name or reader may still need them.
- * The kernel gives a write lease only to the one who alone has a file open. */
+/* Returns the bytes that closing this file would free, or 0 if it has a link or another reader.
+ * The kernel grants a write lease only if nobody else has the file open. */
 static long bytes_to_free(int fd) {
     struct stat st;
     if (fstat(fd, &st) || st.st_nlink != 0)
         return 0;
-    if (fcntl(fd, F_SETSIG, SIGURG) || fcntl(fd, F_SETLEASE, F_WRLCK))  /* SIGIO would end the process */
+    /* The default signal for a broken lease, SIGIO, would kill the process. */
+    if (fcntl(fd, F_SETSIG, SIGURG) || fcntl(fd, F_SETLEASE, F_WRLCK))
         return 0;
     fcntl(fd, F_SETLEASE, F_UNLCK);
     return st.st_size;

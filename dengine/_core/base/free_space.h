@@ -1,9 +1,9 @@
-/* What a file system has left.
+/* Free space of a file system.
  *
- * Most tell it by statfs. btrfs tells there what was true at its last commit, up to 30 s ago. A log
- * fills a small volume in much less time, and the snapshot that would free it then has no room. So
- * what btrfs has given away since is read from its counters in /sys, and a removal that matters
- * is committed at once.
+ * statfs is accurate on most file systems, but btrfs reports the state at its last commit, up to
+ * 30 s ago. The log can fill a small volume much faster, leaving no space for the snapshot that
+ * would free it. So on btrfs we subtract the pending allocations listed in /sys, and force a commit
+ * after removing a large file.
  */
 #pragma once
 #include <fcntl.h>
@@ -19,14 +19,14 @@
 
 #define ROOM_BTRFS 0x9123683Eu      /* BTRFS_SUPER_MAGIC */
 #define ROOM_UNKNOWN (1LL << 50)
-enum { ROOM_MATTERS = 64 };         /* a file matters from this part of the free room on */
+enum { RECLAIM_DIVISOR = 64 };      /* a file is large from 1/64 of the free space */
 
 static int64_t room_told(const struct statfs *st)
 {
     return (int64_t)st->f_bavail * (int64_t)(st->f_frsize ? st->f_frsize : st->f_bsize);
 }
 
-/* A counter of the volume `id` for its blocks of a `kind`; 0 where there is none. */
+/* Reads an allocation counter of volume `id` for block type `kind`. Returns 0 if it is missing. */
 static int64_t room_counter(const uint8_t *id, const char *kind, const char *name)
 {
     char path[128], text[32] = {0};
@@ -42,9 +42,9 @@ static int64_t room_counter(const uint8_t *id, const char *kind, const char *nam
     return count > 0 ? count : 0;
 }
 
-/* Bytes that btrfs has promised to writes or given to files, and does not count as used yet. They
- * are read in the order in which they move on, so none is missed. Small volumes may keep data and
- * metadata in "mixed" blocks. */
+/* Returns the bytes that btrfs has reserved or allocated but not yet counted as used. The counters
+ * are read in the order in which bytes move through them, so none are missed. Small volumes may
+ * keep data and metadata in "mixed" blocks. */
 static int64_t room_uncounted(const char *directory)
 {
     struct btrfs_ioctl_fs_info_args volume = {0};
@@ -63,25 +63,25 @@ static int64_t room_uncounted(const char *directory)
     return bytes;
 }
 
-/* Bytes that may still be written in this directory; -1 with errno. It waits for no disk. */
+/* Returns the bytes available in this directory, or -1 with errno. Does not wait for disk I/O. */
 static int64_t room_left(const char *directory)
 {
     struct statfs st;
     if (statfs(directory, &st))
         return -1;
-    if (st.f_blocks == 0)           /* it reports no size: ramfs, an unlimited tmpfs, some FUSE */
+    if (st.f_blocks == 0)           /* no size reported: ramfs, unlimited tmpfs, some FUSE */
         return ROOM_UNKNOWN;
     if ((uint32_t)st.f_type != ROOM_BTRFS)
         return room_told(&st);
     int64_t uncounted = room_uncounted(directory);
-    if (statfs(directory, &st))     /* again: what has left the counters meanwhile is used by now */
+    if (statfs(directory, &st))     /* again, to include bytes that just left the counters */
         return -1;
     return room_told(&st) > uncounted ? room_told(&st) - uncounted : 0;
 }
 
-/* The file behind `fd` has `size` bytes that nobody needs, and is about to be closed. btrfs would
- * show their room only at its next commit. This waits for the disk. (BTRFS_IOC_START_SYNC would
- * spare the data of other programs, but was seen to wait for the regular commit.) */
+/* Makes the space of an unlinked file of `size` bytes available now instead of at the next btrfs
+ * commit. Call before closing `fd`. Blocks on disk I/O. (BTRFS_IOC_START_SYNC would avoid flushing
+ * other programs' data, but was observed to wait for the regular commit.) */
 static void room_give_back(int fd, int64_t size)
 {
     struct statfs st;

@@ -1,22 +1,22 @@
-# How many took how long: one counter for each range of times, and the sum of all.
+# Latency histogram with fixed buckets and a running sum.
 #
-# A time is counted without an allocation, a lock or Python. The bounds are those at which people
-# ask: 1, 2 and 5 of each power of ten, from 10 us to 10 s.
+# Recording a sample takes no allocation, lock or Python call. The bucket bounds are 1, 2 and 5
+# times each power of ten, from 10 us to 10 s.
 from libc.stdint cimport uint64_t
 
 cdef extern from "native.h" nogil:
     void store_release(uint64_t *at, uint64_t x)
 
 cdef enum:
-    BOUNDS = 19                 # the last counter has what took longer than the last bound
+    BOUNDS = 19                 # one extra bucket counts samples above the last bound
 
 ctypedef struct Histogram:
-    uint64_t counts[BOUNDS + 1]     # of times up to each bound, and above the one before it
+    uint64_t counts[BOUNDS + 1]     # per bucket, not cumulative; upper bounds are inclusive
     uint64_t sum_us
 
-# The counter for this time.
+# Return the index of the bucket for a duration.
 cdef size_t place_of(uint64_t us) noexcept nogil
-# {"bounds_s": [...], "counts": [...], "sum_s": ...}, as JSON has it.
+# Return {"bounds_s": [...], "counts": [...], "sum_s": ...} for JSON output.
 cdef dict told(const Histogram *h)
 
 cdef inline void count(Histogram *h, uint64_t us) noexcept nogil:
@@ -27,12 +27,12 @@ cdef inline void count_many(Histogram *h, uint64_t us, uint64_t n) noexcept nogi
     h.counts[place_of(us)] += n
     h.sum_us += n * us
 
-# What was done at once, without a look at a clock: in less than the lowest bound. It adds nothing
-# to the sum.
+# Count an operation that completed immediately and was not timed. It goes into the lowest bucket
+# and adds nothing to the sum.
 cdef inline void count_at_once(Histogram *h) noexcept nogil:
     h.counts[0] += 1
 
-# Where one thread counts and others read, with `copy_acquire`.
+# For a histogram with one writer thread. Other threads read it with `copy_acquire`.
 cdef inline void count_shared(Histogram *h, uint64_t us) noexcept nogil:
     cdef size_t place = place_of(us)
     store_release(&h.counts[place], h.counts[place] + 1)

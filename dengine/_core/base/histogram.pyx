@@ -1,18 +1,17 @@
-"""How many took how long: see histogram.pxd. It does not know what is measured, or by which clock.
-"""
+"""Latency histogram. See histogram.pxd."""
 from libc.stdint cimport UINT64_MAX, uint8_t
 
 cdef extern from *:
     int __builtin_clzll(unsigned long long) noexcept nogil
 
 cdef enum:
-    BITS = 25                   # of a time from which on the last counter has it
+    BITS = 25                   # durations of this many bits or more go into the last bucket
 
 cdef uint64_t[BOUNDS + 1] BOUNDS_US = [
     10, 20, 50, 100, 200, 500, 1_000, 2_000, 5_000, 10_000, 20_000, 50_000, 100_000, 200_000,
     500_000, 1_000_000, 2_000_000, 5_000_000, 10_000_000, UINT64_MAX]
-# The counter for the shortest time of so many bits. A bound is at least twice the one before it, so
-# that the longest one is at most one further.
+# The bucket of the shortest duration with a given bit length. Each bound is at least twice the
+# previous one, so the longest such duration is at most one bucket higher.
 cdef uint8_t[BITS + 1] PLACES
 
 

@@ -1,6 +1,6 @@
-# Structs, the four borders, and the limits that several rooms share.
+# Limits, structs and the four interfaces shared by the packages of the core.
 #
-# What two modules share is declared here and nowhere else. Nothing here allocates or decides.
+# Declarations only: this file contains no logic.
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 
 cdef extern from "<sys/uio.h>" nogil:
@@ -13,23 +13,23 @@ cdef extern from "native.h" nogil:
     bint unlikely(bint)
 
 
-# ---------------------------------------------------------------- limits, each with its reason
+# ---------------------------------------------------------------- limits
 cdef enum:
     MAX_MEMBERS = 16            # slots in every per-member array; a cluster has 3 to 7 voters
     MAX_KEY = 4096              # bytes; a key is compared at every level of the tree
     MAX_VALUE = 16 << 20        # bytes; a value is replicated and applied in one piece
-    MAX_BATCH = MAX_VALUE + (128 << 10)     # encoded: 16 MiB of data in up to 10,000 changes
-    MAX_COMMAND = MAX_VALUE + (512 << 10)   # such a batch as a transaction, with its conditions
-    LEVEL2_VALUE = 1 << 20      # the limits below cluster level 3
+    MAX_BATCH = MAX_VALUE + (128 << 10)     # encoded size: 16 MiB of data in up to 10,000 changes
+    MAX_COMMAND = MAX_VALUE + (512 << 10)   # the largest batch plus transaction conditions
+    LEVEL2_VALUE = 1 << 20      # the limits before cluster version 3
     LEVEL2_COMMAND = MAX_KEY + LEVEL2_VALUE + 256
     RECORD_HEADER = 32          # bytes before the payload of a record
     MAX_RECORD = RECORD_HEADER + MAX_COMMAND
-    PAGE = 4096                 # header, marks and meta slots lie in blocks of their own
+    PAGE = 4096                 # headers, watermarks and meta slots each have their own page
 
 
 # ---------------------------------------------------------------- shared structs
 ctypedef struct Item:
-    # One version of one key. Immutable once published; `refs` is atomic, the last one frees.
+    # One version of one key. Immutable once published, and freed when the atomic `refs` reaches 0.
     int32_t refs
     uint32_t key_size           # bytes
     uint32_t value_size         # bytes
@@ -42,66 +42,66 @@ ctypedef struct Item:
 
 
 ctypedef struct Position:
-    # A place in the log that a sync covers: the end of record `index`.
+    # The log position that a sync covers: the end of record `index`.
     uint64_t epoch              # of the segment
-    uint64_t offset             # in its file, after the record
+    uint64_t offset             # file offset just past the record
     uint64_t index
     uint64_t term
     uint64_t commit
     uint32_t crc                # of record `index`
-    uint32_t shared             # 1: by the newest configuration up to there, others vote too
+    uint32_t shared             # 1: the latest configuration up to here has other voters
 
 
-cpdef enum Status:              # what a Waiter is told; dengine/_model/outcomes.py says what each means
+cpdef enum Status:              # result of a request; see dengine/_model/outcomes.py
     OK = 0
     MISSING = 1                 # a read or delete found no such key
     CONFLICT = 2                # a compare failed: nothing was changed
-    NOT_PROPOSED = 3            # never reached a leader: safe to repeat
+    NOT_PROPOSED = 3            # never reached a leader: safe to retry
     UNKNOWN = 4                 # may or may not be applied
     UNAVAILABLE = 5             # a read found no leader before its deadline
     STOPPED = 6                 # the node has stopped
     NO_SPACE = 7                # never proposed: the disks of a majority are full
-    MISMATCH = 8                # another request under a used Idempotency-Key: nothing was changed
-    KEYS_FULL = 9               # no room for one more Idempotency-Key: nothing was changed
-    OVERLOADED = 10             # too much waits already: nothing was begun
-    NO_MEMORY = 11              # the write needs more memory than there is: never proposed
-    NOT_UPGRADED = 12           # not all nodes know this operation, or are there: never proposed
-    LEASE_GONE = 13             # a put on a lease that has ended: nothing was changed
-    TOO_MUCH = 14               # a transaction would change or read too many keys: likewise
-    NO_NUMBER = 15              # what is to be added to is no number: likewise
+    MISMATCH = 8                # Idempotency-Key reused for another request: nothing changed
+    KEYS_FULL = 9               # too many Idempotency-Keys are stored: nothing was changed
+    OVERLOADED = 10             # too many pending requests: not started
+    NO_MEMORY = 11              # not enough memory for the write: never proposed
+    NOT_UPGRADED = 12           # some nodes are too old or unreachable: never proposed
+    LEASE_GONE = 13             # a put on an expired or revoked lease: nothing was changed
+    TOO_MUCH = 14               # a transaction touches too many keys: nothing was changed
+    NO_NUMBER = 15              # an increment of a non-numeric value: nothing was changed
     TOO_LARGE = 16              # a value or the whole command exceeds its limit: never proposed
     MALFORMED = 17              # the command does not decode: never proposed
     LOCK_KEY = 18               # a write to the key of a lock: nothing was changed
-    STATUSES                    # how many
+    STATUSES                    # number of statuses
 
 
-ctypedef struct Outcome:        # what a request came to
+ctypedef struct Outcome:        # result of a request
     int status                  # Status
-    uint64_t revision           # of a write its own; CONFLICT: the key's
-    uint64_t number             # one more, of commands that have one; else 0
+    uint64_t revision           # revision of the write; for CONFLICT, that of the key
+    uint64_t number             # additional result of some commands, otherwise 0
 
 
-cdef enum Policy:               # of a read
+cdef enum Policy:               # read consistency
     LINEARIZABLE = 0
     LEASE = 1
     EVENTUAL = 2
-    RENEWAL = 3                 # none: leases are renewed, which waits like a read
+    RENEWAL = 3                 # not a read: a lease renewal, which waits like one
 
 
-cdef enum Memo:                 # what the kernel remembers of a node: see Io.remember
-    MEMO_NONE = 0               # its memory of this file is new
-    MEMO_INTACT = 1             # it holds whatever was written since the node's start
-    MEMO_LOST = 2               # a write or a sync failed: it may hold what no disk has
+cdef enum CacheState:           # state of a node's page cache; see Io.set_cache_state
+    CACHE_UNKNOWN = 0           # the kernel has loaded the inode afresh
+    CACHE_INTACT = 1            # the cache holds everything written since the node started
+    CACHE_LOST = 2              # a write or sync failed: the cache may differ from the disk
 
 
-# A full disk is one state of a node. Supply.ran_out notices that no file can be prepared, disk/jobs
-# that a write over existing bytes finds no room. Log.look_at_room decides which state it is. And
-# Turn.look_at_room tells consensus, the operator, and the snapshots, which make room.
-cdef enum DiskRoom:             # what the disk has room for
-    ROOM_AMPLE = 0              # data: the next segment and the reserve are both there
-    ROOM_RESERVE = 1            # no data: the log goes on in what is prepared, then in the reserve
-    ROOM_SPENT = 2              # not even the first entries of a new term
-    ROOM_NONE = 3               # nothing at all: a write over existing bytes needs room too
+# How full the disk is. Preallocator.on_shortage detects that no new file can be allocated, and
+# disk/jobs that an overwrite fails for lack of space. Log.update_disk_space derives this state, and
+# the driver passes it on to Raft, the operator and the snapshot scheduler, which frees space.
+cdef enum DiskSpace:
+    SPACE_AMPLE = 0             # writes are accepted: the next segment and the reserve both exist
+    SPACE_RESERVE = 1           # no new data: the log uses the prepared segment, then the reserve
+    SPACE_SPENT = 2             # not even the first entries of a new term fit
+    SPACE_NONE = 3              # even overwriting existing bytes fails
 
 
 cdef enum Strategy:
@@ -109,102 +109,102 @@ cdef enum Strategy:
     MEM_FIRST = 1
 
 
-# ---------------------------------------------------------------- border 1: where a result goes
+# ---------------------------------------------------------------- interface 1: request completion
 cdef class Waiter:
-    # One request under way. The turn holds a reference from submit to done.
+    # A pending request. The driver holds a reference from submission until `done`.
     cdef public uint64_t deadline_us    # CLOCK_BOOTTIME
-    cdef uint64_t begun_us              # when it was taken; 0: the turn that sees it first says so
+    cdef uint64_t begun_us              # when it was received; 0: set by the first step to see it
     cdef uint64_t sequence              # of the write in this node's session; 0: not proposed yet
-    cdef bint sent                      # a leader has it, and did not refuse it
-    cdef bint doubtful                  # likewise, one before the leader of now
+    cdef bint sent                      # sent to a leader, which has not rejected it
+    cdef bint sent_earlier              # `sent` was true for an earlier leader
     cdef uint8_t op                     # store/command.Op; GET for a read
-    cdef uint8_t policy                 # Policy, of a read
-    cdef uint8_t level                  # the cluster level that a write needs
-    cdef uint32_t others                # of a read: how many more it stands for
-    cdef bytes key                      # of a read; of a RENEWAL the ids, u64 each
-    cdef bytes command                  # of a write, as store/command has it, session fields zero
-    cdef list results                   # of a transaction: what its steps gave; None: not known
+    cdef uint8_t policy                 # Policy, for a read
+    cdef uint8_t level                  # the cluster version that a write requires
+    cdef uint32_t others                # number of additional reads batched into this one
+    cdef bytes key                      # key of a read; for a RENEWAL, the u64 lease ids
+    cdef bytes command                  # encoded write (store/command), session fields zero
+    cdef list results                   # results of a transaction's operations; None: unknown
 
-    # Called once, after the state has changed, outside the part of the turn that may not run
-    # Python. To a read, OK says that its policy holds now: in this call it reads what it wants from
-    # the node's store.
+    # Called exactly once, after the state has changed and outside the part of the step that must
+    # not run Python. For a read, OK means that its consistency requirement is met now, so it must
+    # read from the node's store during this call.
     cdef int done(self, const Outcome *outcome) except -1
 
 
-# ---------------------------------------------------------------- border 2: one peer connection
+# ---------------------------------------------------------------- interface 2: peer connection
 cdef class Link:
-    # Bytes are copied or sent before send returns. Never raises for a broken connection: the owner
-    # hears of it as link_down. At most one send per link and turn.
+    # `send` copies or transmits the bytes before it returns, and is called at most once per link
+    # and step. A broken connection never raises; it is reported to the owner through link_down.
     cdef int send(self, const iovec *parts, int n) except -1
     cdef int close(self) except -1
 
 
-# ---------------------------------------------------------------- border 3: turn to worker
+# ---------------------------------------------------------------- interface 3: worker jobs
 cdef enum JobKind:
-    JOB_WRITE = 1               # bits: pwritev of iov at offset
-    JOB_SYNC = 2                # mark, fdatasync; covers `position`
-    JOB_META = 4                # one meta slot: pwritev and fdatasync, no mark
-    # A file of `size` bytes that read as zeros, made as `path` and renamed to `to`; out: fd. Where
-    # that fails, nothing is left of it.
+    JOB_WRITE = 1               # (kinds are bit flags) pwritev `iov` at `offset`
+    JOB_SYNC = 2                # write a watermark, then fdatasync; covers `position`
+    JOB_META = 4                # write and fdatasync one meta slot, without a watermark
+    # Create `path` with `size` bytes of zeros and rename it to `to`; sets `fd`. A failure leaves no
+    # file behind.
     JOB_MAKE = 8
-    JOB_READ = 16               # pread of iov[0] at offset
-    JOB_REMOVE = 32             # unlink path, close fd (or -1): of a large file that takes long
-    JOB_FREE = 64               # release owner: a whole store takes long
-    JOB_ZEROS = 128             # written into `path` from offset to `size`, and synced; see `claim`
-    JOB_NAME = 256              # rename path to `to`, sync_dir
-    JOB_EXTEND = 512            # the file `fd` grows from offset to `size` bytes of zeros
-    JOB_UNMAP = 1024            # the Mapping in `owned`
+    JOB_READ = 16               # pread into iov[0] at `offset`
+    JOB_REMOVE = 32             # unlink `path` and close `fd` (or -1); slow for large files
+    JOB_FREE = 64               # release `owner`; slow for a whole store
+    JOB_ZEROS = 128             # zero-fill `path` from `offset` to `size` and sync; see `claim`
+    JOB_NAME = 256              # rename `path` to `to` and sync the directory
+    JOB_EXTEND = 512            # extend `fd` with zeros from `offset` to `size`
+    JOB_UNMAP = 1024            # unmap the Mapping in `owned`
 
 
 cdef enum Claim:                # bits of Job.claim
-    CLAIM_WRITING = 1           # the job is inside a write
-    CLAIM_TAKEN = 2             # the log has taken the file: the job begins no other write
+    CLAIM_WRITING = 1           # the job is in the middle of a write
+    CLAIM_TAKEN = 2             # the log has taken the file: start no further write
 
 
 ctypedef struct Job:
     uint16_t kind
-    # SYNC: may wait until `not_before_us`, then covers what is written by then
+    # SYNC: may be delayed until `not_before_us`, and then covers everything written so far
     bint late
     int fd
-    int error                   # out: errno, 0 when done
+    int error                   # out: errno, or 0 on success
     int parts
-    iovec iov[3]                # owned by the turn, immutable until the job is taken back
+    iovec iov[3]                # owned by the driver; immutable until the job is collected
     int64_t offset
-    uint64_t size               # MAKE: in and out. SYNC: fails if the file is shorter
-    # MAKE: its size where the file system allocates nothing, so that zeros are written and synced;
-    # 0: they are in any case
+    uint64_t size               # CREATE: in and out. SYNC: fails if the file is shorter
+    # CREATE: the size to zero-fill and sync instead if the file system cannot preallocate;
+    # 0: always zero-fill
     uint64_t least
-    int32_t claim               # ZEROS: the turn and the worker add to it, with acquire and release
+    int32_t claim               # ZEROS: Claim bits, added by driver and worker (acquire/release)
     uint64_t version            # META: the hard state's version
-    void *owner                 # the turn's own: the Tail that the job is for
-    void *owned                 # freed with the job, when it is given back or never taken
-    void (*release)(void *) noexcept nogil      # FREE: of owner, also where the job is never run
-    uint64_t tag                # the turn's own
-    const char *path            # owned by the turn like iov
-    const char *old             # MAKE: the file of `fd`, which becomes `path` first; or NULL
+    void *owner                 # for the driver: the Tail that the job writes
+    void *owned                 # freed with the job, whether or not it was collected
+    void (*release)(void *) noexcept nogil      # FREE: frees `owner`, even if never run
+    uint64_t tag                # for the driver
+    const char *path            # owned by the driver, like `iov`
+    const char *old             # CREATE: current path of `fd` to rename to `path`, or NULL
     const char *to
-    void *folder                # jobs.Folder. ZEROS: synced first, or NULL; out: NULL if it was not
+    void *folder                # jobs.LogDirectory. ZEROS: sync it first; out: NULL if not synced
     uint64_t not_before_us
-    # SYNC: what it does not cover was written after this time; out when late
+    # SYNC: anything it does not cover was written after this time; an output if `late`
     uint64_t from_us
-    uint64_t took_us            # out: time in the sync
-    Position position           # SYNC: what it covers; out when late
-    void *state                 # jobs.Marks of the log
+    uint64_t took_us            # out: duration of the sync
+    Position position           # SYNC: what it covers; an output if `late`
+    void *state                 # the log's jobs.SyncState
 
 
 cdef class Work:
-    # What a thread beside the node does step by step (a snapshot is written, or loaded): until it
-    # says False or raises; then the thread calls `close`, and the turn hears of it.
+    # An incremental background task that writes or loads a snapshot. A thread calls `step` until it
+    # returns False or raises, then calls `close` and notifies the driver.
     cdef readonly uint64_t index            # of the snapshot
-    cdef readonly uint64_t size             # bytes of it
+    cdef readonly uint64_t size             # of the snapshot, in bytes
     cdef readonly bint complete
-    cdef bint ended                         # the thread is done with it
+    cdef bint ended                         # the thread has finished with it
 
     cpdef bint step(self) except -1
     cpdef int close(self) except -1
 
 
-# ---------------------------------------------------------------- border 4: the kernel
+# ---------------------------------------------------------------- interface 4: the kernel
 cdef enum MapMode:              # the setting log.mmap
     MAP_NEVER = 0
     MAP_AUTO = 1                # on file systems that write in place and keep mappings coherent
@@ -214,11 +214,11 @@ cdef enum MapMode:              # the setting log.mmap
 ctypedef struct Mapping:        # a shared mapping of a whole file; only Io touches its bytes
     char *at                    # NULL: the file is not mapped
     uint64_t size
-    uint64_t generation         # of the process: a forked child has none of its parent's mappings
-    uint64_t unwritten          # from here on the file has allocated blocks only; the log sets it
-    uint64_t cached             # the pages of the next stores are in memory up to here,
-    uint64_t cached_us          # as was seen at this time
-    uint64_t released           # the page table has no entries of stores below this offset
+    uint64_t generation         # of the process; a forked child inherits no mappings
+    uint64_t unwritten          # offset where allocated, never written blocks begin; set by the log
+    uint64_t cached             # pages up to this offset were in the page cache
+    uint64_t cached_us          # when `cached` was determined
+    uint64_t released           # pages below this offset were dropped from the page table
 
 
 ctypedef struct Io:
@@ -228,13 +228,13 @@ ctypedef struct Io:
     int (*close)(void *ctx, int fd) noexcept nogil
     int64_t (*pwritev)(void *ctx, int fd, const iovec *parts, int n, int64_t offset) noexcept nogil
     int64_t (*pread)(void *ctx, int fd, void *to, size_t n, int64_t offset) noexcept nogil
-    # blocks behind the end of the file, which read as zeros though none are written
+    # Allocate blocks past the end of the file. They read as zeros without being written.
     int (*allocate)(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogil
     int (*fdatasync)(void *ctx, int fd) noexcept nogil
     int (*rename)(void *ctx, const char *old, const char *new) noexcept nogil
     int (*unlink)(void *ctx, const char *path) noexcept nogil
-    # Unlinks `path` (or NULL) and closes `fd` (or -1), its file. It frees a large one in steps, and
-    # sleeps between them: no turn calls it.
+    # Unlink `path` (or NULL) and close its descriptor `fd` (or -1). A large file is truncated
+    # gradually with sleeps in between, so the driver must not call this.
     int (*discard)(void *ctx, const char *path, int fd) noexcept nogil
     int (*sync_dir)(void *ctx, const char *path) noexcept nogil
     int64_t (*size)(void *ctx, int fd) noexcept nogil
@@ -250,20 +250,20 @@ ctypedef struct Io:
     int (*store)(void *ctx, Mapping *m, uint64_t offset, const void *bytes, size_t n,
                  uint64_t now_us) noexcept nogil
     int (*load)(void *ctx, Mapping *m, uint64_t offset, void *to, size_t n) noexcept nogil
-    # bytes that this process may still write on the file system of this directory
-    int64_t (*room)(void *ctx, const char *path) noexcept nogil
-    # What lies there, or will lie in this file if it is empty, can be written over without new room
-    # from now on: it is shared with no copy. -errno: it cannot, as far as this is known.
-    int (*own)(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogil
-    # A small number (Memo) that the kernel keeps with a file while the file is in its memory: gone
-    # with a boot and with an unmount, not with a process. 0: none; -errno: this one keeps none.
-    int (*remember)(void *ctx, int fd, int memo) noexcept nogil
-    int (*recall)(void *ctx, int fd) noexcept nogil
-    # of the mount that a file is on: no other one of this boot has it; 0: not known
+    # Return the bytes available to this process on the file system of a directory.
+    int64_t (*free_space)(void *ctx, const char *path) noexcept nogil
+    # Disable copy-on-write for a range, or for an empty file's future contents, so that overwriting
+    # needs no new space. Returns -errno if that is known to have failed.
+    int (*unshare)(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogil
+    # A CacheState stored with the in-memory inode. It survives the process, but not a reboot or an
+    # unmount. The getter returns 0 if none is set, and -errno if the kernel cannot store one.
+    int (*set_cache_state)(void *ctx, int fd, int cache_state) noexcept nogil
+    int (*get_cache_state)(void *ctx, int fd) noexcept nogil
+    # Return the id of the file's mount, unique within this boot, or 0 if unknown.
     uint64_t (*mount)(void *ctx, int fd) noexcept nogil
     uint64_t (*now_us)(void *ctx) noexcept nogil                                # CLOCK_BOOTTIME
-    # For watchdogs, all or none (NULL): how often the thread has slept, its CPU time, and a clock
-    # to a few ms, for 5 ns.
+    # For watchdogs; either all three are set or all are NULL. They return the thread's voluntary
+    # context switches, its CPU time, and a clock that is accurate to a few ms and costs 5 ns.
     uint64_t (*sleeps)(void *ctx) noexcept nogil
     uint64_t (*cpu_us)(void *ctx) noexcept nogil
     uint64_t (*coarse_us)(void *ctx) noexcept nogil

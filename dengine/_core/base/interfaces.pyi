@@ -2,15 +2,18 @@ from enum import IntEnum
 from typing import NamedTuple
 
 class Entry(NamedTuple):
-    """A key's value, the revision that changed it last, and the store's when it was read."""
+    """A key's value, the revision of its last change, and the store's revision at the read."""
 
     value: bytes
     mod_revision: int
     revision: int
 
 class Change(NamedTuple):
-    """One key at one revision. `value` is None if it was deleted. `previous` is the value before;
-    None if there was none, or if the watch did not ask for it."""
+    """A change to one key at one revision.
+
+    `value` is None if the key was deleted. `previous` is the value before the change, or None if
+    there was none or the watch did not request it.
+    """
 
     key: bytes
     value: bytes | None
@@ -18,13 +21,13 @@ class Change(NamedTuple):
     previous: bytes | None = None
 
 class Event(NamedTuple):
-    """All that was changed at one revision, as far as it fits the watch: a change for each key."""
+    """The changes to watched keys at one revision, one per key."""
 
     revision: int
     changes: tuple[Change, ...]
 
 class Status(IntEnum):
-    """What the core tells of a request; dengine/_model/outcomes.py says what each means."""
+    """The result of a request. dengine/_model/outcomes.py describes each value."""
 
     OK = ...
 
@@ -32,11 +35,11 @@ class Waiter: ...
 class Link: ...
 
 class Work:
-    """What a thread beside the node does step by step."""
+    """An incremental task that runs in a background thread."""
 
     index: int
     size: int
     complete: bool
     def step(self) -> bool:
-        """False: it is done. Raises what stopped it."""
+        """Do the next unit of work. Return False when finished; raise on failure."""
     def close(self) -> None: ...

@@ -1,12 +1,11 @@
-"""The borders that are classes: where a result goes, one connection; what users are given whole."""
+"""Abstract base classes of the core's interfaces, and the named tuples returned to users."""
 from collections import namedtuple
 
-# value: bytes. mod_revision: when the key was last changed. revision: of the store when it was
-# read.
+# mod_revision is the revision of the key's last change; revision is the store's at the read.
 Entry = namedtuple("Entry", "value mod_revision revision", module="dengine")
-# value: bytes; None: the key was deleted. previous: the value before, where it is asked for.
+# value is None if the key was deleted. previous is the prior value, if the watch requested it.
 Change = namedtuple("Change", "key value revision previous", defaults=(None,), module="dengine")
-# changes: a tuple, one for each key that was changed at this revision.
+# changes is a tuple with one Change per key changed at this revision.
 Event = namedtuple("Event", "revision changes", module="dengine")
 
 

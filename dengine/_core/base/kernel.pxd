@@ -1,4 +1,4 @@
-# The real kernel behind the border Io: one thin function per system call.
+# The production implementation of the Io interface: thin wrappers around system calls.
 from dengine._core.base.interfaces cimport Io
 
 cdef const Io *kernel() noexcept nogil

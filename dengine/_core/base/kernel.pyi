@@ -1,2 +1,2 @@
 def free_bytes(directory: bytes) -> int:
-    """What its file system has left, as the log sees it. Raises OSError."""
+    """Return the free space that the log sees in `directory`. Raise OSError on failure."""

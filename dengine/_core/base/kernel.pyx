@@ -1,7 +1,7 @@
-"""System calls as the border Io wants them: -errno instead of errno, EINTR tried again.
+"""System call wrappers for the Io interface. They return -errno and retry on EINTR.
 
-No file gets a descriptor below 3. A daemon that has closed its standard streams and prints a line
-later would write it into that file.
+No file is opened with a descriptor below 3. Otherwise a daemon that closed its standard streams
+could later print into that file.
 """
 from faulthandler import is_enabled
 from os import fsdecode, strerror
@@ -75,7 +75,7 @@ cdef extern from * nogil:
     #include <sys/vfs.h>
     #include <linux/fs.h>
     #include <unistd.h>
-    /* Older headers have neither of these. */
+    /* Missing from older headers. */
     #define GET_HINT 1035           /* F_GET_RW_HINT */
     #define SET_HINT 1036           /* F_SET_RW_HINT */
     #define MOUNT_ID_UNIQUE 0x4000  /* STATX_MNT_ID_UNIQUE, Linux 6.8 */
@@ -123,17 +123,17 @@ cdef extern from "<time.h>" nogil:
 
 
 cdef enum:
-    STREAMS = 3                 # descriptors that programs print to and read from
-    FREE_BYTES = 4 << 20        # of a file in one step: half a millisecond of a processor
-    FREE_PAUSE_US = 500         # between two steps, for the turns and the syncs of the log
-    FREE_BUSY_US = 50000        # a step took so long: the disk is busy, and each would wait again
-    AHEAD = 256 << 10           # bytes in front of a store that are looked at in one go
-    CACHED_US = 10000           # for which pages that were seen in memory are taken to stay there
-    LARGE_LOAD = 64 << 10       # bytes; without a prefetch each missing page would be read alone
+    STREAMS = 3                 # stdin, stdout and stderr
+    FREE_BYTES = 4 << 20        # bytes truncated at a time: about 0.5 ms of CPU
+    FREE_PAUSE_US = 500         # pause between truncations, to let the node and its syncs run
+    FREE_BUSY_US = 50000        # a truncation this slow means a busy disk: free the rest at once
+    AHEAD = 256 << 10           # bytes ahead of a store whose residency is checked at once
+    CACHED_US = 10000           # how long resident pages are assumed to stay resident
+    LARGE_LOAD = 64 << 10       # bytes; larger loads prefetch instead of faulting page by page
 
 
 cdef int fill_streams() noexcept nogil:
-    """Standard streams that are closed are /dev/null from now on. 0 or -errno."""
+    """Open /dev/null on any closed standard stream. Return 0 or -errno."""
     cdef int stream, fd
     for stream in range(STREAMS):
         if c_fcntl(stream, F_GETFD) < 0:
@@ -151,7 +151,7 @@ cdef int do_open(void *ctx, const char *path, int flags, int mode) noexcept nogi
         fd = open_aside(path, flags, mode)
         if fd < 0:
             fd = 0 if errno == EINTR else -errno
-        elif fd < STREAMS:                          # it was closed just now
+        elif fd < STREAMS:                          # a stream was closed concurrently
             low = fd
             fd = c_fcntl(low, F_DUPFD_CLOEXEC, STREAMS)
             fd = fd if fd >= 0 else -errno
@@ -168,7 +168,7 @@ cdef int64_t do_pwritev(void *ctx, int fd, const iovec *parts, int n,
                         int64_t offset) noexcept nogil:
     cdef int64_t wrote
     while True:
-        if n == 1:                                  # the kernel has no list to copy
+        if n == 1:                                  # saves the kernel copying the iovec
             wrote = c_pwrite(fd, parts.iov_base, parts.iov_len, offset)
         else:
             wrote = c_pwritev(fd, parts, n, offset)
@@ -186,7 +186,7 @@ cdef int64_t do_pread(void *ctx, int fd, void *to, size_t n, int64_t offset) noe
 
 cdef int do_allocate(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogil:
     cdef int _
-    for _ in range(9):                              # not for ever: a signal may undo all of it
+    for _ in range(9):                              # bounded: a signal may undo all progress
         if c_fallocate(fd, 0, offset, n) == 0:
             return 0
         if errno != EINTR:
@@ -195,7 +195,7 @@ cdef int do_allocate(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogi
 
 
 cdef int do_fdatasync(void *ctx, int fd) noexcept nogil:
-    """An error of the disk is told once, so it is never tried again. A signal is none."""
+    """Retry only on EINTR. The kernel reports a disk error once, so a retry would hide it."""
     while c_fdatasync(fd):
         if errno != EINTR:
             return -errno
@@ -205,7 +205,7 @@ cdef int do_fdatasync(void *ctx, int fd) noexcept nogil:
 cdef int do_rename(void *ctx, const char *old, const char *new) noexcept nogil:
     cdef bint again = False
     while c_rename(old, new):
-        if errno == ENOENT and again:               # a slow file system did it all the same
+        if errno == ENOENT and again:               # the interrupted attempt succeeded
             return 0
         if errno != EINTR:
             return -errno
@@ -246,7 +246,7 @@ cdef int do_discard(void *ctx, const char *path, int fd) noexcept nogil:
 
 
 cdef int do_sync_dir(void *ctx, const char *path) noexcept nogil:
-    """Also where the process has no file left: one is kept for this."""
+    """Sync a directory. A spare descriptor lets this work even at the open file limit."""
     cdef int fd = do_open(ctx, path, O_RDONLY | O_DIRECTORY | O_CLOEXEC, 0), result
     if fd == -EMFILE or fd == -ENFILE:
         c_close(exchange(&SPARE, -1))
@@ -259,13 +259,13 @@ cdef int do_sync_dir(void *ctx, const char *path) noexcept nogil:
             result = -errno
             break
     c_close(fd)
-    if SPARE < 0:                                   # of two threads one is too many
+    if SPARE < 0:                                   # if two threads race, one spare is closed
         c_close(exchange(&SPARE, do_open(ctx, b"/dev/null", O_RDONLY | O_CLOEXEC, 0)))
     return result
 
 
 cdef int64_t do_size(void *ctx, int fd) noexcept nogil:
-    """Not by fstat: once a timestamp was queried, the next write has to update the inode."""
+    """Use lseek, not fstat: after a timestamp is queried, the next write must update the inode."""
     cdef int64_t size = lseek(fd, 0, SEEK_END)
     return size if size >= 0 else -errno
 
@@ -312,14 +312,16 @@ cdef int do_store(void *ctx, Mapping *m, uint64_t offset, const void *bytes, siz
 
 
 cdef bint is_cached(Mapping *m, uint64_t offset, uint64_t end, uint64_t now_us) noexcept nogil:
-    """Returns whether the new pages of a store can be had without reading the disk. If the kernel
-    has evicted their zeros, a pwrite of whole pages is the way that reads nothing."""
+    """Return whether a store can touch its new pages without reading the disk.
+
+    If the kernel has evicted their zeros, only a pwrite of whole pages avoids the read.
+    """
     cdef uint64_t first = (offset + PAGE - 1) // PAGE * PAGE
     cdef uint64_t ahead = min(end + AHEAD, m.size), written = min(ahead, m.unwritten)
     m.cached_us = now_us
     m.cached = map_resident(m.at, first, written) if first < written else first
     if m.cached >= written:
-        if ahead > m.unwritten:                 # the kernel makes these zeros without the disk
+        if ahead > m.unwritten:                 # unwritten blocks need no disk read
             map_prefetch(m.at, max(first, m.unwritten), ahead)
         m.cached = ahead
     return end <= m.cached
@@ -339,7 +341,7 @@ cdef int64_t do_room(void *ctx, const char *path) noexcept nogil:
 
 
 cdef int do_own(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogil:
-    """btrfs writes in place where the empty file was told so; XFS copies what a copy shares."""
+    """On btrfs, set NOCOW on an empty file. On XFS, unshare reflinked blocks."""
     cdef long system = system_of(fd)
     cdef int result = 0
     if system == BTRFS and n == 0:
@@ -350,8 +352,8 @@ cdef int do_own(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogil:
 
 
 cdef int do_remember(void *ctx, int fd, int memo) noexcept nogil:
-    """As the hint how long written data will live, which says nothing else here: Linux keeps it in
-    the inode, in memory only."""
+    """Store the state as the write lifetime hint, which Linux keeps only in the in-memory inode
+    and which is otherwise unused here."""
     cdef uint64_t hint = memo
     return 0 if c_fcntl(fd, SET_HINT, &hint) == 0 else -errno
 
@@ -360,7 +362,7 @@ cdef int do_recall(void *ctx, int fd) noexcept nogil:
     cdef uint64_t hint = 0
     if c_fcntl(fd, GET_HINT, &hint):
         return -errno
-    # The layers of a container are put together anew at each of its starts; what is below stays.
+    # A container's overlay is remounted at every start, while the underlying page cache survives.
     return -EOPNOTSUPP if hint == 0 and system_of(fd) == OVERLAY else <int>hint
 
 
@@ -391,7 +393,7 @@ cdef uint64_t do_coarse_us(void *ctx) noexcept nogil:
     return read_us(CLOCK_MONOTONIC_COARSE)
 
 
-cdef int SPARE = -1             # a file to close where another is needed
+cdef int SPARE = -1             # descriptor to close when do_sync_dir finds none free
 cdef Io KERNEL
 KERNEL.ctx = NULL
 KERNEL.open = do_open
@@ -429,7 +431,7 @@ cdef const Io *kernel() noexcept nogil:
 
 
 def free_bytes(bytes directory not None) -> int:
-    """What its file system has left, as the log sees it. Raises OSError."""
+    """Return the free space that the log sees in `directory`. Raise OSError on failure."""
     cdef const char *path = directory
     cdef int64_t free
     with nogil:

@@ -1,8 +1,8 @@
-/* Debug build: which blocks are alive, by the function that allocated them.
+/* Leak tracking for the debug build: counts live heap blocks per allocating function.
  *
- * malloc, calloc, realloc and free of every module that includes native.h are counted, so that a
- * test can tell what it left behind. The release build has none of this. A block carries its place
- * in front of it: who frees it need not be the module that allocated it.
+ * Wraps malloc, calloc, realloc and free in every module that includes native.h, so that tests can
+ * detect leaks. Each block has a header that points to its allocation site, because another module
+ * may free it. The release build contains none of this.
  */
 #pragma once
 
@@ -19,8 +19,8 @@ static inline live_site *live_sites(void) { return 0; }
 #include <stdlib.h>
 #include <string.h>
 
-/* The list of all modules. Python loads each with its own symbols; of one that is GNU's "unique
-   object" the loader keeps a single copy for the process. */
+/* The list of sites, shared by all modules. Python loads each extension with private symbols, but
+   the loader keeps one copy per process of a GNU "unique object". */
 __asm__(".pushsection .bss\n"
         ".balign 8\n"
         ".type dengine_live_list, @gnu_unique_object\n"
@@ -35,7 +35,7 @@ static inline live_site *live_sites(void) {
 
 typedef struct live_block {
     live_site *site;
-    uint64_t check;             /* LIVE_CHECK ^ its address: not a block of ours without it */
+    uint64_t check;             /* LIVE_CHECK ^ its address; identifies a tracked block */
 } live_block;
 
 #define LIVE_CHECK 0x6465206576696C20u
@@ -78,7 +78,7 @@ static inline void *live_realloc(live_site *s, void *p, size_t n) {
     live_block *b = live_block_of(p), *moved;
     live_site *of = b != NULL ? b->site : s;
     if (p != NULL && b == NULL)
-        return realloc(p, n);   /* of a module that does not count */
+        return realloc(p, n);   /* allocated by an untracked module */
     moved = (live_block *)realloc(b, n + sizeof(live_block));
     if (moved == NULL)
         return NULL;

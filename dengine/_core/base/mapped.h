@@ -5,9 +5,9 @@
  * touches a mapping. It arms a jump buffer, and the handler turns a fault into its return value.
  * Every other SIGBUS goes to the handler that was installed before.
  *
- * Other code replaces signal handlers without notice, faulthandler above all. Asking the kernel
- * before each copy would cost the system call that the mapping saves. So the handler is verified
- * whenever faulthandler was switched or the thread has changed, and otherwise once a millisecond.
+ * Other code, especially faulthandler, replaces signal handlers without notice. Checking before
+ * each copy would cost the system call that the mapping saves. So the handler is verified whenever
+ * faulthandler is toggled or the calling thread changes, and otherwise once per millisecond.
  *
  * Callers hold the GIL, so one copy runs at a time and one guard serves all threads.
  */
@@ -26,19 +26,19 @@
 enum { MAP_VERIFY_US = 1000, MAP_HANDLERS = 4 };
 
 static struct {
-    sigjmp_buf *volatile escape;    /* of the copy in progress; NULL: there is none */
+    sigjmp_buf *volatile escape;    /* of the copy in progress, or NULL */
     const char *volatile first, *volatile end;      /* the mapped bytes that it touches */
-    volatile pthread_t thread;      /* that copies, and for which the handler was verified */
+    volatile pthread_t thread;      /* the copying thread, for which the handler was verified */
     uint64_t verified_us;
-    int usable;                     /* what that verification found */
+    int usable;                     /* result of that verification */
     PyObject *faulthandler_state;   /* what is_enabled() returned then; compared by identity */
     PyCFunction is_enabled;
     PyObject *faulthandler;
 } map_guard;
-static uint64_t map_generation = 1;     /* grows in each forked child */
+static uint64_t map_generation = 1;     /* incremented in each forked child */
 
-/* Whoever displaces our handler may save it and call or restore it later. So each installation
- * uses an entry point of its own, with its own predecessor, and the chain never forms a cycle. */
+/* Code that replaces our handler may save it and call or restore it later. So each installation
+ * uses a separate entry point with its own predecessor, and the chain never forms a cycle. */
 static struct sigaction map_previous[MAP_HANDLERS];
 static int map_installed;               /* entry points in use */
 
@@ -145,11 +145,12 @@ static void map_begin(PyObject *is_enabled)
 
 /* Returns whether the file system overwrites allocated blocks in place, and keeps a mapping
  * coherent with read and write. Copy-on-write, network and FUSE file systems do not. An overlay
- * hides what it lies on; nearly always that is ext4 or XFS, and a fault is survived anyway. */
+ * hides its underlying file system, but that is nearly always ext4 or XFS, and faults are handled
+ * anyway. */
 static int map_suits(int fd, uint64_t size)
 {
     struct statfs st;
-    struct rlimit addresses;            /* under a tight ulimit -v, the data needs them more */
+    struct rlimit addresses;            /* under a tight ulimit -v, leave the space to the data */
     if (fstatfs(fd, &st) || getrlimit(RLIMIT_AS, &addresses) || addresses.rlim_cur / 256 < size)
         return 0;
     switch ((uint32_t)st.f_type) {
@@ -168,8 +169,8 @@ static char *map_file(int fd, size_t size)
     char *at = mmap(NULL, size, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
     if (at == MAP_FAILED)
         return NULL;
-    /* A child would keep removed segments on the disk. And a store dirties a whole folio, so
-     * readahead, which makes large ones, would multiply what each sync writes. */
+    /* DONTFORK: a child would keep deleted segments allocated. RANDOM: a store dirties a whole
+     * folio, so the large folios that readahead creates would multiply what each sync writes. */
     if (madvise(at, size, MADV_DONTFORK) || madvise(at, size, MADV_RANDOM)) {
         munmap(at, size);
         return NULL;
@@ -202,7 +203,7 @@ static uint64_t map_resident(char *at, uint64_t from, uint64_t to)
         uint64_t count = (to - from + page - 1) / page;
         count = count < sizeof(resident) ? count : sizeof(resident);
         if (mincore(at + from, count * page, resident))
-            return to;                  /* not known: a fault is slow at worst */
+            return to;                  /* unknown: at worst, a page fault is slow */
         for (uint64_t i = 0; i < count; i++, from += page)
             if (!(resident[i] & 1))
                 return from;

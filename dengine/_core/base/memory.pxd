@@ -1,20 +1,20 @@
-# Arrays that grow, and what happens when memory is out.
+# Growable arrays and out-of-memory handling.
 #
-# What was proposed has to be applied. So some memory is set aside for that: addresses that nothing
-# uses, and that cost no page of the machine. An allocation of the core that fails gives it up and
-# is tried again; whoever proposes asks first whether it is there, and refuses what would need more.
+# A proposed entry must be applied, so the core holds a memory reserve: untouched address space that
+# uses no physical pages. When an allocation fails, the reserve is released and the allocation is
+# retried. Proposers check for the reserve first, and reject writes that would need more.
 cdef enum:
-    HELD_BACK = 64 << 20          # bytes: twice what one node may have under way
-    BESIDE = 32 << 20           # what a turn may need beside it: for the log's copies, and Python
+    MEMORY_RESERVE = 64 << 20   # bytes: twice what one node may have in flight
+    HEADROOM = 32 << 20         # extra bytes that a step may need for log copies and Python
 
-# `array`, moved to where it has room for `needed` elements of `size` bytes: `capacity`, at first
-# `first`, is doubled until they fit.
+# Return `array`, reallocated if necessary to hold `needed` elements of `size` bytes. `capacity`
+# starts at `first` and doubles until they fit.
 cdef void *grown(void *array, size_t needed, size_t *capacity, size_t size,
                  size_t first) except NULL
 
-# Is the reserve there? Sets it aside where it was given up. Of all stores of this process.
+# Return whether the process-wide reserve is held, reacquiring it if it was released.
 cdef bint has_reserve() noexcept nogil
-# Can so many bytes be had? Some system calls: not for each write.
+# Return whether n more bytes can be allocated. Makes system calls, so do not call it per write.
 cdef bint has_more(size_t n) noexcept nogil
-# After an allocation has failed. False: there is no reserve, another attempt is useless.
+# Call after a failed allocation. Return False if no reserve was held, so a retry is pointless.
 cdef bint give_up_reserve() noexcept nogil

@@ -1,4 +1,4 @@
-"""Arrays that grow, and the reserve of memory. See memory.pxd."""
+"""Growable arrays and the memory reserve. See memory.pxd."""
 from libc.stdlib cimport free, malloc, realloc
 
 from dengine.errors import out_of_memory
@@ -20,7 +20,7 @@ cdef extern from * nogil:
     bint missing(void **at)
 
 cdef enum:
-    PIECES = 32                 # in which has_more asks malloc
+    PIECES = 32                 # number of malloc calls that can_allocate probes with
 
 cdef void *reserve = NULL
 
@@ -56,7 +56,7 @@ cdef bint has_reserve() noexcept nogil:
 
 
 cdef bint has_more(size_t n) noexcept nogil:
-    """From the kernel in one piece, or from what was freed and malloc has kept."""
+    """Try one mapping from the kernel, then the freed memory that malloc has retained."""
     cdef void *pieces[PIECES]
     cdef void *more = addresses(n)
     cdef int i, got = 0

@@ -1,9 +1,9 @@
-/* What Cython cannot say: branch hints and atomics with their memory order. */
+/* Primitives that Cython lacks: branch hints, prefetching, and atomics with a memory order. */
 #pragma once
 #include <stdint.h>
 #include "live.h"
 
-/* A release has no assertions, and no use for the variables in which Cython keeps their parts. */
+/* A release build omits assertions, which leaves Cython's temporaries for them unused. */
 #ifdef CYTHON_WITHOUT_ASSERTIONS
 #pragma GCC diagnostic ignored "-Wunused-variable"
 #pragma GCC diagnostic ignored "-Wunused-but-set-variable"
@@ -14,13 +14,13 @@
 #define unlikely(x) __builtin_expect(!!(x), 0)
 #endif
 
-/* GCC 12 takes a function that only prefetches for one without effect, and drops its calls. */
+/* The empty asm stops GCC 12 from treating the function as having no effect and dropping it. */
 static inline void prefetch(const void *at) {
     __builtin_prefetch(at);
     __asm__ volatile("");
 }
 
-/* The lines of n bytes (at may be NULL). Beyond the first ones the processor goes on by itself. */
+/* Prefetches the first cache lines of n bytes (`at` may be NULL). The CPU continues from there. */
 static inline void prefetch_all(const void *at, uint64_t n) {
     enum { LINE = 64, MOST = 12 * LINE };
     uintptr_t end = (uintptr_t)at + (n < MOST ? n : MOST);
@@ -34,8 +34,8 @@ static inline int32_t add_relaxed(int32_t *at, int32_t x) { return __atomic_add_
 static inline int32_t add_acq_rel(int32_t *at, int32_t x) { return __atomic_add_fetch(at, x, __ATOMIC_ACQ_REL); }
 static inline void fence_full(void) { __atomic_thread_fence(__ATOMIC_SEQ_CST); }
 
-/* Structs that one thread reads while another writes, under a sequence lock: word by word, since a
-   torn copy is thrown away but must be no race. n: bytes, a multiple of 8. */
+/* Copy a struct protected by a seqlock, one atomic word at a time. A torn copy is discarded, but it
+   must not be a data race. n is in bytes and a multiple of 8. */
 typedef uint64_t __attribute__((may_alias)) any_word;
 
 static inline void copy_release(void *to, const void *from, uint64_t n) {

@@ -1,11 +1,10 @@
-# The longest turn of a node: CPU time of its thread, plus time inside system calls that may block.
+# Measures a node's longest step: thread CPU time plus time spent in blocking system calls.
 #
-# Wall time also holds what the machine gave to others and what a stopped process slept: it is kept
-# beside, not judged. The CPU clock of a thread costs a system call. So it is read before a turn
-# only when its last reading is older than STALE_US, or another thread's; and after a turn only when
-# that may be the longest. What the thread did between that reading and the turn is counted as the
-# turn's: that is STALE_US at most. The batch's write is timed with a coarse clock: what it blocked
-# is right to a tick of the kernel, 1 to 4 ms.
+# Wall time also includes time when the process was preempted or paused, so it is only recorded
+# separately. Reading a thread's CPU clock costs a system call. It is therefore read before a step
+# only if the last reading is older than STALE_US or came from another thread, and after a step only
+# if that step may be the longest. This overestimates a step by at most STALE_US. Log writes are
+# timed with a coarse clock, which is accurate to one kernel tick (1 to 4 ms).
 from libc.stdint cimport uint64_t
 
 from dengine._core.base.interfaces cimport Io, unlikely
@@ -14,27 +13,27 @@ cdef extern from "<pthread.h>" nogil:
     unsigned long pthread_self()
 
 cdef enum:
-    STALE_US = 500              # 2,000 readings a second cost a thousandth of a core
-    BLOCKED_US = 10000          # in calls to files, by a thread that slept: it waited for a disk
+    STALE_US = 500              # 2,000 readings per second cost 0.1 % of a core
+    BLOCKED_US = 10000          # longer file I/O by a thread that slept counts as a disk wait
 
 ctypedef struct Stopwatch:
     uint64_t longest_us
     uint64_t longest_wall_us
-    uint64_t blocked            # turns that waited for a disk
+    uint64_t blocked            # steps that waited for the disk
     uint64_t cpu_us             # of `thread`, at read_us
-    uint64_t sleeps             # likewise
+    uint64_t sleeps             # voluntary context switches of `thread`, at read_us
     uint64_t read_us
-    uint64_t blocked_us         # what had been spent inside system calls when the turn began
+    uint64_t blocked_us         # total time in system calls when the step began
     unsigned long thread
 
-# Before and after a call that may block. 0: not measured.
+# Return a coarse timestamp for timing a blocking call, or 0 if there is no such clock.
 cdef inline uint64_t coarse_us(const Io *io) noexcept:
     return io.coarse_us(io.ctx) if io.coarse_us != NULL else 0
 
 cdef void look(Stopwatch *w, const Io *io, uint64_t now_us) noexcept
 cdef void judge(Stopwatch *w, const Io *io, uint64_t wall_us, uint64_t blocked_us) noexcept
 
-# A turn begins, or has ended; blocked_us grows with the time spent inside system calls.
+# Call at the start and end of a step. blocked_us is the running total of time in system calls.
 cdef inline void start_stopwatch(Stopwatch *w, const Io *io, uint64_t now_us,
                                  uint64_t blocked_us) noexcept:
     w.blocked_us = blocked_us

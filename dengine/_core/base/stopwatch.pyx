@@ -1,4 +1,4 @@
-"""How long a turn took: see stopwatch.pxd. It knows clocks; it does not know what a turn does."""
+"""Measures the duration of a node's steps. See stopwatch.pxd."""
 
 
 cdef void look(Stopwatch *w, const Io *io, uint64_t now_us) noexcept:
@@ -14,10 +14,10 @@ cdef void judge(Stopwatch *w, const Io *io, uint64_t wall_us, uint64_t blocked_u
     if wall_us > w.longest_wall_us:
         w.longest_wall_us = wall_us
     if io.cpu_us != NULL:
-        # A thread that never slept was not blocked: the machine gave its processor to others.
+        # If the thread never slept, it was preempted rather than blocked.
         blocked_us = blocked_us - w.blocked_us if io.sleeps(io.ctx) != w.sleeps else 0
         w.blocked += blocked_us > BLOCKED_US
-        # The CPU time of a system call counts twice; no turn is longer than its wall time.
+        # CPU time inside system calls is counted twice, so cap the result at the wall time.
         took = min(took, io.cpu_us(io.ctx) - w.cpu_us + blocked_us)
     if took > w.longest_us:
         w.longest_us = took

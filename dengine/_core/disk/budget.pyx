@@ -1,11 +1,11 @@
-"""How much of the disk the log may take. See budget.pxd."""
+"""Disk space budget of the log. See budget.pxd."""
 from libc.stdint cimport int64_t, uint64_t
 
 
 cdef enum:
-    HOPE_US = 1500000           # for files to be removed, and for a snapshot to be tried once more
-    ASK_US = 1000000            # between two looks at the free space, at most
-    ASK_BYTES = 1 << 20         # likewise, of log
+    HOPE_US = 1500000           # time for files to be deleted and a snapshot to be retried
+    ASK_US = 1000000            # maximum time between free space checks
+    ASK_BYTES = 1 << 20         # maximum log bytes between free space checks
     SLACK = 4 << 20             # bytes that may be written while a small snapshot is taken
 
 
@@ -18,7 +18,7 @@ cdef class Budget:
 
     cdef uint64_t ask(self) noexcept:
         cdef int64_t free = self.io.room(self.io.ctx, self.directory)
-        self.free = free if free >= 0 else <uint64_t>1 << 62    # who cannot say it has enough
+        self.free = free if free >= 0 else <uint64_t>1 << 62    # if unknown, assume plenty
         return self.free
 
     cdef uint64_t segment(self, uint64_t size) noexcept:

@@ -1,4 +1,4 @@
-"""Identity and hard state of a node in one small file. It knows no log and no consensus."""
+"""Stores a node's identity and hard state in the file `meta`. See hard_state.pxd."""
 from libc.stdint cimport int64_t
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcmp, memcpy, memset, strerror
@@ -22,11 +22,10 @@ cdef enum:
 cdef uint64_t MAGIC = 0x6174656D656E6764    # "dgnemeta"
 cdef uint32_t BESIDE_MAGIC = 0x746E756D     # "munt"
 
-NOTICES = b"/dev/shm"           # lost with the kernel, as the page cache is
+NOTICES = b"/dev/shm"           # lost on reboot, like the page cache
 
 
 cdef int slot_decode(const char *page, MetaSlot *out) noexcept nogil:
-    """0; 1: damaged; 2: a newer format."""
     memcpy(out, page, sizeof(MetaSlot))
     if out.magic != MAGIC:
         return 1
@@ -67,7 +66,7 @@ cdef class Meta:
         self.path = directory + b"/meta"
         self.fd = io.open(io.ctx, self.path, O_RDWR | O_CLOEXEC | O_NOFOLLOW, 0)
         self.check(-self.fd if self.fd < 0 else 0, "opened")
-        self.check(-io.fdatasync(io.ctx, self.fd), "synced")    # what is read is what the disk has
+        self.check(-io.fdatasync(io.ctx, self.fd), "synced")    # so that we read what is on disk
         io.own(io.ctx, self.fd, 0, sizeof(pages))
         io.drop(io.ctx, self.fd, 0, sizeof(pages))
         memset(pages, 0, sizeof(pages))
@@ -79,22 +78,22 @@ cdef class Meta:
                 best = i
         for i in range(2):
             if faults[i] == 2 and (best < 0 or slots[i].sequence > slots[best].sequence):
-                raise FormatError(f"{fsdecode(self.path)} is of a newer format: nothing was "
-                                  "changed; use the dengine version that wrote it, or a later one")
+                raise FormatError(f"{fsdecode(self.path)} has a newer format; use the dengine "
+                                  "version that wrote it, or a later one")
         if best < 0:
             raise CorruptionError(
                 f"{fsdecode(self.path)}: both copies of the hard state are damaged, so this node's "
-                "vote is lost; nothing was changed; a node alone: let `dengine repair` make it "
-                "again; one of a cluster: let `dengine rejoin` ask the others")
+                "vote is lost; run `dengine repair` for a single-node cluster, or `dengine rejoin` "
+                "for a member of a larger one")
         self.state = slots[best]
         assert faults[1 - best] or slots[1 - best].sequence <= self.state.sequence, (
-            "the newest good copy counts")
+            "the newest valid slot must be used")
         memcpy(&self.beside, pages + best * PAGE + BESIDE, sizeof(Beside))
         if self.beside.magic != BESIDE_MAGIC or self.beside.crc != beside_crc(&self.beside):
             memset(&self.beside, 0, sizeof(Beside))
         if not self.only_read and (
                 faults[1 - best] or slots[1 - best].sequence != self.state.sequence):
-            self.write(pages + best * PAGE, 1 - best)   # a save always begins with two good slots
+            self.write(pages + best * PAGE, 1 - best)   # a save must start from two valid slots
         memcpy(self.hard.page, pages + best * PAGE, PAGE)
         return self.ready()
 
@@ -130,7 +129,7 @@ cdef class Meta:
         return self.ready()
 
     cdef int begin(self, bytes boot_id, bint mem_first, bint alone) except -1:
-        """Doubt: the run before acknowledged from a page cache that is gone."""
+        """Start a run, as recovering if the previous run's page cache may have been lost."""
         cdef MetaSlot was = self.state
         cdef uint64_t mount = self.io.mount(self.io.ctx, self.fd)
         cdef bint moved = mount != self.beside.mount or self.beside.magic == 0
@@ -152,9 +151,10 @@ cdef class Meta:
                 or memcmp(&was, &self.state, sizeof(was))):
             self.save_now()
         self.start = self.state.sequence
-        assert self.why is None or (<MetaSlot *>self.hard.page).doubt, "doubt is saved first"
-        # Not before the doubt of now is on the disk: from here on the next start takes this run's
-        # word for what the page cache holds.
+        assert self.recovery_reason is None or (<MetaSlot *>self.hard.page).recovering, (
+            "the recovering flag must be saved first")
+        # Only now that the recovering flag is on disk: from here on, the next start trusts the
+        # cache state of this run.
         self.io.remember(self.io.ctx, self.fd, MEMO_INTACT)
         if notice >= 0:
             self.io.unlink(self.io.ctx, self.notice)
@@ -167,17 +167,16 @@ cdef class Meta:
         return 0
 
     cdef str lost(self, const char *boot_id, uint64_t mount, int memo):
-        """Why the page cache of the run before may be gone, which did not end well; None: it is
-        there."""
+        """Return why the page cache may be lost after an unclean shutdown, or None if intact."""
         if memo == MEMO_INTACT:
             return None
         if memcmp(self.state.boot_id, boot_id, sizeof(self.state.boot_id)):
-            return "another boot id: the machine, or its container, was started again"
+            return "the boot id changed: the machine or its container was restarted"
         if memo < 0 or self.beside.magic == 0:
             return None
-        if mount and mount == self.beside.mount:        # the kernel needed its memory
+        if mount and mount == self.beside.mount:        # the inode was only evicted
             return None
-        return "its file system was mounted again"
+        return "its file system was remounted"
 
     cdef int doubt(self) except -1:
         self.state.doubt = 1
@@ -189,13 +188,13 @@ cdef class Meta:
             return 0
         self.state.dirty = 0
         self.state.known = max(known, self.state.known)
-        assert self.state.doubt == doubt, "a clean stop ends no doubt"
+        assert self.state.doubt == doubt, "a clean shutdown must keep the flag"
         try:
             return self.save_now()
         except StorageError:
             if not says_full(self.error):
                 raise
-            return 0                        # then the next start takes this for no clean stop
+            return 0                        # the next start sees an unclean shutdown
 
     cdef char *page(self, uint64_t term, uint64_t vote) except NULL:
         cdef char *page = <char *>malloc(PAGE)
@@ -222,7 +221,7 @@ cdef class Meta:
         return 0
 
     cdef int write(self, char *page, int slot) except -1:
-        """One slot, synced."""
+        """Write and sync one slot."""
         cdef iovec part
         part.iov_base = page
         part.iov_len = PAGE
@@ -240,5 +239,5 @@ cdef class Meta:
             self.error = error
             raise StorageError(
                 f"{fsdecode(self.path)} could not be {what}: {strerror(error).decode()}; the node "
-                "does not run without its hard state; nothing acknowledged is lost")
+                "cannot run without its hard state; no acknowledged write is lost")
         return 0

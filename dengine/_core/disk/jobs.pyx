@@ -1,7 +1,4 @@
-"""Jobs: writes, syncs and marks, outside the GIL. See jobs.pxd.
-
-It decides what a mark says. It knows files and offsets; it knows no threads and no entries.
-"""
+"""Runs disk jobs (writes, syncs, watermarks, file management) without the GIL. See jobs.pxd."""
 from libc.errno cimport EDQUOT, EFBIG, EIDRM, EIO, EMFILE, ENFILE, ENODATA, ENOSPC
 from libc.string cimport memcmp, memcpy, memset
 
@@ -18,9 +15,9 @@ cdef extern from "<fcntl.h>" nogil:
 cdef enum:
     MARK_MAGIC = 0x6B72616D     # "mark"
     MODE = 0o600
-    # bytes of zeros per write: larger ones make large folios, which each small write walks through
+    # Bytes of zeros per write. Larger writes create large folios, which slow down small writes.
     ZEROS = 16 << 10
-    PACE = 1 << 20              # bytes of zeros per sync: syncs of the log wait for no more of them
+    PACE = 1 << 20              # bytes of zeros per sync, which bounds the delay to log syncs
 
 cdef char BLANK[ZEROS]
 
@@ -57,7 +54,7 @@ cdef int mark_decode(const char *page, Position *out, uint64_t *sequence) noexce
 
 
 cdef void publish(Marks *m, const Position *p) noexcept nogil:
-    # A reader that meets a word of this copy sees the odd lock too: each word is a release of it.
+    # Each word is stored with release, so a reader that sees any of them also sees the odd lock.
     store_release(&m.written_lock, m.written_lock + 1)
     copy_release(&m.written, p, sizeof(Position))
     store_release(&m.written_lock, m.written_lock + 1)
@@ -99,11 +96,11 @@ cdef int write_all(const Io *io, int fd, const iovec *parts, int n, int64_t offs
 
 
 cdef int write_mark(Marks *m, const Io *io, int fd) noexcept nogil:
-    """The older of the two mark pages of the segment behind fd gets the last completed sync."""
+    """Record the last completed sync in the older watermark page of the segment `fd`."""
     cdef char page[PAGE]
     cdef iovec part
     cdef int64_t at = PAGE * (1 + (m.sequence + 1) % 2)
-    assert at != PAGE * (1 + <int64_t>m.sequence % 2), "the newest mark is never written over"
+    assert at != PAGE * (1 + <int64_t>m.sequence % 2), "must not overwrite the newest watermark"
     mark_encode(page, &m.done, m.sequence + 1)
     part.iov_base = page
     part.iov_len = PAGE
@@ -115,7 +112,7 @@ cdef int write_mark(Marks *m, const Io *io, int fd) noexcept nogil:
 
 
 cdef uint64_t pages_between(const Position *synced, const Position *to) noexcept nogil:
-    """Bytes of the whole pages with something new; a new segment has its header page besides."""
+    """Return the bytes of the pages dirtied between two positions, including a new header."""
     cdef bint same = synced.epoch == to.epoch
     cdef uint64_t start = (synced.offset if same else <uint64_t>SEGMENT_DATA) // PAGE * PAGE
     if to.offset <= start:
@@ -124,7 +121,7 @@ cdef uint64_t pages_between(const Position *synced, const Position *to) noexcept
 
 
 cdef int sync_names(Folder *folder, const Io *io) noexcept nogil:
-    """0 or an errno. A sync for which the process had no file left was not begun."""
+    """Sync the log directory and return 0 or an errno. EMFILE and ENFILE are not final."""
     pthread_mutex_lock(&folder.lock)
     cdef int error = EIO if folder.failed else -io.sync_dir(io.ctx, folder.path)
     folder.failed = error not in (0, EMFILE, ENFILE)
@@ -142,18 +139,18 @@ cdef int sync(Job *job, const Io *io) noexcept nogil:
     if job.late:
         start = io.now_us(io.ctx)
         read_written(m, &written)
-        # the segments before it are synced already
+        # Earlier segments are already synced.
         if written.epoch == job.position.epoch:
             job.position = written
             job.from_us = start
-        else:                                       # the log rolled, and queued a sync of all of it
+        else:                                       # the log rolled and queued a full sync
             job.kind = 0
             return 0
-    assert job.position.epoch >= epoch, "syncs go on from segment to segment"
-    assert memcmp(&m.done, &done, sizeof(Position)) == 0, "a mark proves what was synced before it"
+    assert job.position.epoch >= epoch, "segments must be synced in order"
+    assert memcmp(&m.done, &done, sizeof(Position)) == 0, "a watermark must cover only past syncs"
     if job.position.epoch > max(epoch, load_acquire(&m.named)):     # its name is not durable yet
         error = FAILPOINT(b"flush.name") or sync_names(m.folder, io)
-        if error == EMFILE or error == ENFILE:      # it was not begun
+        if error == EMFILE or error == ENFILE:      # the sync never started
             store_release(&m.stuck, error)
     marked = m.fresh
     if marked and error == 0:
@@ -165,7 +162,7 @@ cdef int sync(Job *job, const Io *io) noexcept nogil:
         error = FAILPOINT(b"flush.sync") or -io.fdatasync(io.ctx, job.fd)
         job.took_us = io.now_us(io.ctx) - start
     if error == 0 and job.size and is_truncated(io, job.fd, job.size):
-        error = ENODATA                         # a store behind the end of a file may not fault
+        error = ENODATA                         # a mapped store past EOF may not fault
     if error == 0 and io.is_removed(io.ctx, job.fd):
         error = EIDRM
     if error == 0:
@@ -179,9 +176,9 @@ cdef int sync(Job *job, const Io *io) noexcept nogil:
         if job.took_us > m.longest_us:
             store_release(&m.longest_us, job.took_us)
         if epoch != m.done.epoch and before >= 0:
-            error = write_mark(m, io, before)       # the segment before names the new one
+            error = write_mark(m, io, before)       # point the old segment to the new one
             m.fresh = True
-            if says_full(error):                    # the sync is done again, with this mark
+            if says_full(error):                    # redo the sync, including this watermark
                 m.done = done
                 m.fd = before
                 store_release(&m.stuck, error)
@@ -202,7 +199,7 @@ cdef bint says_full(int error) noexcept nogil:
 
 cdef void fail(Marks *m, const Io *io, int error) noexcept nogil:
     if m.hard != NULL:
-        io.remember(io.ctx, m.hard.fd, MEMO_LOST)       # this takes no disk, and no time
+        io.remember(io.ctx, m.hard.fd, MEMO_LOST)       # in memory only, so it cannot block
     store_release(&m.failed, error)
 
 
@@ -228,7 +225,7 @@ cdef void lied(HardState *h, const Io *io) noexcept nogil:
 
 
 cdef int make(Job *job, const Io *io) noexcept nogil:
-    """A new file whose blocks are allocated needs no sync: the log's first one completes it."""
+    """Create a file. If its blocks can be preallocated, syncing is left to the log's first sync."""
     cdef bint allocated = False
     cdef int error = 0
     if job.old != NULL:
@@ -242,12 +239,12 @@ cdef int make(Job *job, const Io *io) noexcept nogil:
     if job.least:
         error = FAILPOINT(b"prepare.write") or -io.allocate(io.ctx, job.fd, 0, job.size)
         allocated = error in (0, ENOSPC, EDQUOT, EFBIG, EIO)
-        if not allocated:                           # not every file system can
+        if not allocated:                           # unsupported by this file system
             error, job.size, job.least = 0, job.least, 0
     if error == 0 and not allocated:
         error = write_zeros(job, io, job.fd)
     error = error or give_name(job, io, not allocated)
-    if error:                                       # at once: the disk may be full of it
+    if error:                                       # clean up now: it may be filling the disk
         io.unlink(io.ctx, job.path)
         if job.old != NULL:
             io.unlink(io.ctx, job.old)
@@ -262,28 +259,31 @@ cdef int extend(Job *job, const Io *io) noexcept nogil:
 
 
 cdef int give_name(const Job *job, const Io *io, bint durable) noexcept nogil:
-    """`durable`: else an earlier name could come back, with records that do not belong to it."""
+    """Rename a file. Unless `durable`, a crash may restore the old name over the new records."""
     cdef int error = -io.rename(io.ctx, job.path, job.to) or FAILPOINT(b"prepare.renamed")
     return sync_names(<Folder *>job.folder, io) if durable and error == 0 else error
 
 
 cdef int fill(Job *job, const Io *io) noexcept nogil:
-    """It opens the file for itself. The kernel tells a failed sync once to each who has a file
-    open, and the flusher has to hear of it too if the log takes the file meanwhile."""
+    """Zero-fill a file through a separate descriptor.
+
+    The kernel reports a failed sync once per open file, and the flusher must see the error too if
+    the log takes the file in the meantime.
+    """
     cdef int fd, error = sync_names(<Folder *>job.folder, io) if job.folder != NULL else 0
     if error:
         job.folder = NULL
         return 0 if error == EMFILE or error == ENFILE else error
     fd = io.open(io.ctx, job.path, O_WRONLY | O_CLOEXEC | O_NOFOLLOW, 0)
     if fd < 0:
-        return 0                                    # it reads as zeros all the same
+        return 0                                    # it reads as zeros anyway
     error = write_zeros(job, io, fd)
     io.close(io.ctx, fd)
     return error
 
 
 cdef int write_zeros(Job *job, const Io *io, int fd) noexcept nogil:
-    """From offset to size: later writes and syncs then change no metadata of the file."""
+    """Write zeros from `offset` to `size`, so that later writes and syncs change no metadata."""
     cdef iovec part
     cdef uint64_t at = job.offset
     cdef int error = 0
@@ -315,7 +315,7 @@ cdef int read_all(Job *job, const Io *io) noexcept nogil:
 
 
 cdef inline bint is_in_order(const Job *job) noexcept nogil:
-    """One of both slots is good at any time. True also for jobs that write none."""
+    """Check that a meta write leaves one valid slot at all times. True for other jobs."""
     cdef const Marks *m = <const Marks *>job.state
     if not job.kind & JOB_META or m == NULL or m.hard == NULL:
         return True
@@ -325,7 +325,7 @@ cdef inline bint is_in_order(const Job *job) noexcept nogil:
 cdef void run(Job *job, const Io *io) noexcept nogil:
     cdef Marks *m = <Marks *>job.state
     job.error = <int>(load_acquire(&m.failed) or load_acquire(&m.stuck)) if m != NULL else 0
-    assert job.error or is_in_order(job), "a save writes slot 0, then the same into slot 1"
+    assert job.error or is_in_order(job), "a save must write slot 0, then the same data to slot 1"
     if job.error == 0 and job.kind & JOB_WRITE and job.position.offset and hides_truncation(
             io, job.fd, job.position.offset, job.size):
         job.error = ENODATA
@@ -341,13 +341,13 @@ cdef void run(Job *job, const Io *io) noexcept nogil:
     if job.error == 0 and job.kind & JOB_SYNC:
         job.error = ((sync(job, io) or FAILPOINT(b"flush.synced")) if m != NULL
                      else -io.fdatasync(io.ctx, job.fd))
-    # a sync behind it would cover what is not there
+    # Stop after an error: a later sync would claim to cover data that is missing.
     if m != NULL and job.error and load_acquire(&m.stuck) == 0:
         if load_acquire(&m.failed) == 0:
             fail(m, io, job.error)
         lied(m.hard, io)
-        assert m.hard == NULL or m.hard.told, "the next start hears of what failed"
-    assert m == NULL or job.error == 0 or m.failed or m.stuck, "nothing goes on behind what failed"
+        assert m.hard == NULL or m.hard.told, "a failure must be persisted"
+    assert m == NULL or job.error == 0 or m.failed or m.stuck, "a failure must block later jobs"
     if job.kind & JOB_MAKE:
         job.error = make(job, io)
     if job.kind & JOB_EXTEND:
@@ -358,7 +358,7 @@ cdef void run(Job *job, const Io *io) noexcept nogil:
         job.error = give_name(job, io, True)
     if job.kind & JOB_READ:
         job.error = read_all(job, io)
-    if job.kind & JOB_REMOVE:                   # one that stays does no harm
+    if job.kind & JOB_REMOVE:                   # errors are ignored: a leftover file is harmless
         FAILPOINT(b"log.remove")
         io.discard(io.ctx, job.path, job.fd)
     if job.kind & JOB_UNMAP:
@@ -373,7 +373,7 @@ cdef int refresh(Marks *m, const Io *io) noexcept nogil:
     if not m.fresh or m.fd < 0 or load_acquire(&m.failed):
         return 0
     error = write_mark(m, io, m.fd)
-    if says_full(error):                            # what it says is proven by the records too
+    if says_full(error):                            # the records are valid without the watermark
         return 0
     error = error or -io.fdatasync(io.ctx, m.fd)
     if error:

@@ -1,10 +1,9 @@
-# The log: records in segments, encoded once and written one batch at a time: in MemFirst by a copy
-# into the mapped segment, else with pwritev. They are read from the tail in memory, and what is
-# older from the mapping or the file.
+# The write-ahead log. Records are encoded once and written in batches: in MemFirst by copying into
+# the mapped segment, otherwise with pwritev. Recent records are read from the in-memory tail, older
+# ones from the mapping or the file.
 #
-# log decides when a record's bytes count as written and as synced; where they lie is decided by
-# segments.pxd. It knows entries and files, not roles or terms' meaning. It is used under the GIL by
-# the turn; jobs for the flusher carry all they need.
+# This module tracks which records are written and which are synced; segments.pxd tracks where they
+# are stored. Only the driver uses it, with the GIL held. Jobs for the flusher are self-contained.
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport RECORD_HEADER, DiskRoom, Io, Job, Position, likely
@@ -16,20 +15,20 @@ from dengine._core.disk.preallocation cimport Segment, Supply
 from dengine._core.disk.worker cimport Worker
 
 cdef enum:
-    SMALL = 512                 # bytes of records that may be no-ops
+    SMALL = 512                 # records up to this size may use the space kept for no-ops
 
 ctypedef struct Tail:
-    # Records of one segment that are not written yet, or just were. Appended to until it flies.
+    # Buffer of a segment's unwritten or just written records. Appendable until it is in flight.
     Segment *segment
-    uint64_t offset             # in the file, of data[0]
+    uint64_t offset             # file offset of data[0]
     size_t size
-    size_t written              # bytes of it in the file
+    size_t written              # bytes of it already in the file
     size_t capacity
     char *data
     uint64_t last               # index of its last record; 0: none
     uint64_t term               # of that record
     uint32_t crc
-    bint flying                 # a job has it: immutable
+    bint flying                 # owned by a job, and therefore immutable
     char *page                  # header page to be written with it, or NULL
     Tail *next
 
@@ -37,83 +36,83 @@ ctypedef struct Tail:
 cdef class Log:
     cdef const Io *io
     cdef readonly Segments segments
-    cdef readonly Supply supply             # of the segments
-    # set by who opens it
+    cdef readonly Supply supply             # same as segments.prealloc
+    # set by the caller
     cdef uint8_t strategy
     cdef uint64_t threshold                 # entries, MemFirst
     cdef uint64_t interval_us               # MemFirst; 0: sync at once
     cdef uint64_t max_unflushed_us
-    cdef bint shared                        # by the newest configuration others vote too
+    cdef bint shared                        # the latest configuration has other voters
 
     cdef uint64_t last                      # newest index
     cdef uint64_t last_term
     cdef uint32_t last_crc
-    cdef uint64_t written                   # in the files, that is in the page cache, up to here
-    cdef uint64_t synced                    # on disk up to here
-    # newest no-op or configuration appended: counts only once synced
+    cdef uint64_t written                   # last index written to the page cache
+    cdef uint64_t synced                    # last index synced to disk
+    # Index of the newest no-op or configuration entry. These are acknowledged only once synced.
     cdef uint64_t noop
-    cdef uint64_t first_noop                # oldest one that may not be synced
-    # since when something written or submitted waits for a sync; 0
+    cdef uint64_t first_noop                # the oldest such entry that may be unsynced
+    # Since when written or submitted data has been waiting for a sync, or 0.
     cdef uint64_t unsynced_us
     cdef uint64_t bytes_written
     cdef Tail *oldest
     cdef Tail *filling
     cdef Tail *spare
-    cdef bint must_roll                     # the last segment is not to be appended to
-    cdef bint skipped                       # a sync was not made, for want of room
-    cdef uint64_t late                      # number of the newest late SYNC job; 0: none
+    cdef bint must_roll                     # do not append to the last segment
+    cdef bint skipped                       # a sync was skipped for lack of space
+    cdef uint64_t late                      # number of the newest delayed SYNC job, or 0
     cdef uint64_t late_epoch                # of its segment
-    cdef uint64_t synced_epoch              # of the segment that the newest sync covered
-    cdef uint64_t marked_epoch              # likewise, the sync before it: a mark says so
+    cdef uint64_t synced_epoch              # epoch of the segment covered by the newest sync
+    cdef uint64_t marked_epoch              # the same for the previous sync, which has a watermark
     cdef Marks marks
 
-    # From what a start found. It can be read then; no file is changed yet.
+    # Open the recovered log for reading. No file is modified yet.
     cdef int open(self, Found found) except -1
-    # The start goes on with it: files that hold nothing live go, and the log can be appended to.
-    # Doubt is saved before, where entries are missing. `shared` is set.
+    # Make the log appendable and remove stale files. The caller must first set `shared` and, if
+    # entries are missing, persist the recovering flag.
     cdef int make_ready(self, Found found) except -1
     cdef int close(self) except -1          # after the flusher has stopped
     cdef uint64_t first(self) noexcept      # index of the oldest record
 
-    # Changes. All raise StorageError.
+    # Modifications. All may raise StorageError.
     cdef uint64_t append(self, uint64_t term, uint8_t kind, const char *payload, size_t n) except 0
-    # checked; as it came from the leader
+    # Append an already validated record received from the leader.
     cdef int append_record(self, const char *record) except -1
     cdef int cut(self, uint64_t to) except -1
-    # Drops the records that a full disk did not take, if no start can find any of them. Returns
-    # whether it did. No job may be under way.
+    # Drop the records that a full disk rejected, provided that recovery cannot find any of them.
+    # Return whether they were dropped. No job may be in flight.
     cdef bint retract(self) except -1
-    # Brings what was appended to the file: inline, or as jobs. commit goes into the marks.
+    # Write the appended records, inline or through jobs. `commit` is recorded in the watermarks.
     cdef int write(self, Worker flusher, uint64_t commit, uint64_t now_us) except -1
-    # At the start: what is to be written over is shared with no copy of this directory.
+    # At startup, unshare the blocks that will be overwritten from any copy of this directory.
     cdef int own(self) except -1
-    # A write found no room, and none is tried now; nor is the hard state saved.
+    # Return whether log and hard state writes are suspended because one ran out of space.
     cdef bint is_stuck(self, Worker flusher, uint64_t now_us) noexcept
-    # A snapshot took the place of all records; nothing of them may be under way.
+    # Discard all records because a snapshot replaced them. None may be in flight.
     cdef int restart(self, uint64_t index, uint64_t term, uint32_t crc) except -1
-    # Entries up to `to` are in a snapshot: whole segments of them go. True: some did.
-    # `spare` bytes of them stay for peers that lack more than `needed`.
+    # Remove whole segments up to entry `to`, which a snapshot covers, and return whether any were
+    # removed. Up to `spare` bytes of entries after `needed` are kept for lagging peers.
     cdef bint compact(self, uint64_t to, uint64_t needed, uint64_t spare) except -1
-    cdef int finished(self, const Job *job, uint64_t now_us) except -1      # a job of the flusher's
-    # May records of `size` bytes be appended, behind a cut if one is due? True is a proof: the
-    # active segment, a prepared one or the reserve has the room. It may allocate a file for that.
+    cdef int finished(self, const Job *job, uint64_t now_us) except -1      # handle a flusher job
+    # Return whether `size` bytes of records can be appended, after a truncation if `cut`. True
+    # guarantees space in the active segment, a prepared one or the reserve. May allocate a file.
     cdef bint takes(self, size_t size, bint cut) except -1
-    # Likewise for a full log and records without which no space comes back: they may use the room
-    # of the next snapshot.
+    # The same for a full log and records that are needed to free space. These may use the space
+    # reserved for the next snapshot.
     cdef bint takes_urgent(self, size_t size, bint cut) except -1
-    # What the disk has room for now. For data: once all is written, and segment and reserve are
-    # there again.
+    # Return the current DiskSpace. A full log accepts data again once everything is written and
+    # both the next segment and the reserve exist.
     cdef DiskRoom look_at_room(self) noexcept
-    # How far the own log counts for acknowledgements, by the durability table.
+    # Return the highest index that this node may acknowledge under its persistence strategy.
     cdef uint64_t durable(self, uint64_t now_us) noexcept
 
-    # Reads: a contiguous piece from `first`, up to `last` and about max_bytes, at least one record;
-    # of the two newest segments also from the file. Returns bytes, 0: to be read by the preparer.
-    # Valid until the next change, or `plan`.
+    # Find contiguous records from `first` up to `last` and about max_bytes, at least one. The two
+    # newest segments may be read from disk. Return the size, or 0 if the background worker must
+    # read them. The bytes are valid until the next modification or `plan`.
     cdef size_t span(self, uint64_t first, uint64_t last, size_t max_bytes, const char **at,
                      uint64_t *count) noexcept
-    # Where written records from `first` lie in their file, up to `last` and about max_bytes, one or
-    # more. Returns bytes, 0: none is there.
+    # Find the file range of written records from `first` up to `last` and about max_bytes, at least
+    # one. Return its size, or 0 if the log does not contain `first`.
     cdef size_t place(self, uint64_t first, uint64_t last, size_t max_bytes, int *fd,
                       int64_t *offset, uint64_t *count) noexcept
     cdef const char *record(self, uint64_t index) except NULL   # from memory or from its file
@@ -132,7 +131,7 @@ cdef class Log:
     cdef int write_records(self, const Tail *t, uint64_t now_us) noexcept
     cdef int roll(self, size_t size) except -1
     cdef int open_tail(self, Segment *s) except -1
-    # False: it found no room
+    # Return False if the disk is full.
     cdef bint write_inline(self, Tail *t, uint64_t commit, uint64_t now_us) except -1
     cdef int failed(self, int error) except -1
     cdef int submit(self, Worker flusher, uint64_t commit, uint64_t now_us) except -1
@@ -145,17 +144,17 @@ cdef class Log:
 
 
 cdef inline bint goes_on(Log log, size_t size) noexcept:
-    """Does a record of `size` bytes go into the segment that the log ends in?"""
+    """Return whether a record of `size` bytes fits in the active segment."""
     cdef const Tail *t = log.filling
     return likely(t != NULL and not log.must_roll and t.segment.end + size <= t.segment.size)
 
 
 cdef inline size_t room_for(size_t payload) noexcept:
-    """Returns the size to ask `takes` for, for a command: it never gets the room of the no-ops."""
+    """Return the size to pass to `can_append` for a command, which may not use no-op space."""
     return max(padded(RECORD_HEADER + payload), <size_t>SMALL + 1)
 
 
 cdef inline bint has_file_for(Log log, size_t payload) except -1:
-    """False: the file for this entry is being made, and whoever can wait for that does."""
+    """Return False while the file for this entry is being created. Callers should wait if able."""
     cdef size_t size = padded(RECORD_HEADER + payload)
     return goes_on(log, size) or log.supply.is_ready(size, log.segments.active())

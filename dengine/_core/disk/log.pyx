@@ -1,7 +1,7 @@
-"""The tail of the log: what is appended, and which of it is written and synced. See log.pxd.
+"""Appends to the log and tracks what is written and synced. See log.pxd.
 
-The turn appends and calls `write` once per batch. In MemFirst the turn writes (a large batch goes
-to the flusher), in DiskFirst the flusher writes and syncs. Recovery is recovery.pyx.
+The driver appends records and calls `write` once per batch. In MemFirst it writes them itself
+unless the batch is large. In DiskFirst the flusher writes and syncs. For startup, see recovery.pyx.
 """
 cimport cython
 from libc.errno cimport ENODATA
@@ -24,13 +24,13 @@ from dengine._core.disk.segments cimport header_encode, measure, offset_of, segm
 from dengine.errors import InvariantError
 
 cdef enum:
-    RESERVE_NOOPS = 64 << 10    # bytes of it that no-ops of later terms may need, and nobody else
-    NEW_TERM = 4096             # bytes that a new leader may append first: a no-op, a configuration
+    RESERVE_NOOPS = 64 << 10    # bytes of the reserve kept for the no-ops of later terms
+    NEW_TERM = 4096             # bytes for a new leader's first no-op and configuration
     WRITE_MAPPED = 16 << 10     # bytes; one pwrite costs less than the faults of a larger batch
-    WRITE_INLINE = 512 << 10    # bytes; a larger batch goes to the flusher also in MemFirst
+    WRITE_INLINE = 512 << 10    # bytes; larger batches go to the flusher even in MemFirst
 
 cdef enum:
-    TAIL_FIRST = 64 << 10       # bytes a tail starts with
+    TAIL_FIRST = 64 << 10       # initial capacity of a tail, in bytes
     TAIL_KEPT = 4 << 20         # a larger buffer is freed once its records are written
     SLOTS = 16                  # jobs that one write may submit
 
@@ -79,12 +79,12 @@ cdef class Log:
             self.marks.fd = s.fd
             self.marks.fresh = True
             self.synced_epoch = s.epoch
-        if found.stale:                         # the newest mark may lie in them, or name them
+        if found.stale:                         # they may hold or be named by the newest watermark
             self.supply.check(refresh(&self.marks, self.io), "synced")
         return tidy(found)
 
     cdef void end_of(self, const Segment *s, uint64_t commit, Position *to) noexcept:
-        """The end of the log, all of which is synced."""
+        """Set `to` to the end of the log, which must be fully synced."""
         to.epoch = s.epoch
         to.offset = s.end
         to.index = self.last
@@ -127,7 +127,7 @@ cdef class Log:
         self.noop = self.last
 
     cdef char *place_for(self, size_t size) except NULL:
-        """Room for one record at the end of the tail; rolls where its segment has none."""
+        """Return space for one record at the end of the tail, rolling to a new segment if full."""
         cdef Tail *t = self.filling
         if not goes_on(self, size):
             self.roll(size)
@@ -135,7 +135,7 @@ cdef class Log:
         elif t.flying:
             self.open_tail(t.segment)
             t = self.filling
-        elif t.written == t.size:               # all of it is in the file: start again behind it
+        elif t.written == t.size:               # fully written: reuse the buffer
             t.offset += t.size
             t.size = 0
             t.written = 0
@@ -152,8 +152,8 @@ cdef class Log:
         segment_note(t.segment, t.segment.end)
         t.segment.end += size
         t.size += size
-        assert t.segment.end <= t.segment.size, "a record lies in one segment"
-        assert term >= self.last_term, "terms never fall"
+        assert t.segment.end <= t.segment.size, "a record must fit in one segment"
+        assert term >= self.last_term, "terms must not decrease"
         self.last += 1
         self.last_term = term
         self.last_crc = crc
@@ -163,7 +163,7 @@ cdef class Log:
         return 0
 
     cdef int roll(self, size_t size) except -1:
-        """The next segment; its header goes with its first batch."""
+        """Switch to the next segment. Its header is written with its first batch."""
         cdef Segment *s = self.segments.roll_to(size, self.last, self.last_term, self.last_crc)
         cdef char *page
         store_release(&self.marks.named, self.supply.named)
@@ -189,7 +189,7 @@ cdef class Log:
         t.written = 0
         t.last = 0
         t.flying = False
-        free(t.page)                            # a spare one that no record followed
+        free(t.page)                            # left over if no record followed the header
         t.page = NULL
         t.next = NULL
         if self.oldest == NULL:
@@ -199,9 +199,9 @@ cdef class Log:
         self.filling = t
         return 0
 
-    # -------------------------------------------------------------------------------------- cut
+    # --------------------------------------------------------------------------------- truncate
     cdef int cut(self, uint64_t to) except -1:
-        """Entries above `to` are dead; nothing readable is overwritten: a new segment is opened."""
+        """Discard entries after `to`. Opens a new segment, so no valid record is overwritten."""
         self.drop_above(to)
         return self.roll(0)
 
@@ -212,7 +212,7 @@ cdef class Log:
         if t == NULL or self.noop > self.written or may_be_in_file(self.io, t):
             return False
         self.drop_above(self.written)
-        self.must_roll = True                   # a part of the first record may be there
+        self.must_roll = True                   # the first record may be partly written
         return True
 
     cdef int drop_above(self, uint64_t to) except -1:
@@ -223,7 +223,7 @@ cdef class Log:
         self.segments.keep(to)
         t = self.oldest
         while t != NULL:
-            if not t.flying and t.last > to:    # what is not written yet is not written at all
+            if not t.flying and t.last > to:    # never write the discarded records
                 end = t.segment.end if t.segment.count else t.offset
                 t.size = end - t.offset if end > t.offset else 0
                 if t.written > t.size:
@@ -242,8 +242,8 @@ cdef class Log:
         self.synced = min(self.synced, to)
         if self.synced == to:
             self.unsynced_us = 0
-        assert self.synced <= self.written <= self.last, "what was cut counts no more"
-        if self.noop > to:                      # an older one may still wait
+        assert self.synced <= self.written <= self.last, "truncated entries must not count"
+        if self.noop > to:                      # an older no-op may still be unsynced
             self.noop = to if self.first_noop <= to else 0
         return 0
 
@@ -267,7 +267,7 @@ cdef class Log:
             n += 1
         for _ in range(n):
             s = self.segments.live[0]
-            # The flusher may still hold the file of the newest sync, the tail serves reads.
+            # The flusher may still use the file of the newest sync, and the tail serves reads.
             if (s.epoch >= self.synced_epoch or not self.segments.preparer.has_slots(SLOTS)
                     or (self.oldest != NULL and self.oldest.segment.epoch <= s.epoch)):
                 break
@@ -275,9 +275,9 @@ cdef class Log:
                 break
             bytes -= s.size
             if self.supply.full:
-                self.supply.again_us = 0        # there is room again: no need to wait
-            assert self.segments.live[1].first <= to + 1, "a snapshot holds all that goes"
-            assert s.epoch < self.synced_epoch, "no mark leads to a file that goes"
+                self.supply.again_us = 0        # space is being freed: retry now
+            assert self.segments.live[1].first <= to + 1, "a snapshot must cover removed entries"
+            assert s.epoch < self.synced_epoch, "a watermark must not refer to a removed file"
             self.segments.drop_oldest()
             some = True
         return some
@@ -287,7 +287,7 @@ cdef class Log:
         while self.oldest != NULL:
             t = self.oldest
             self.oldest = t.next
-            assert not t.flying, "no job writes what goes"
+            assert not t.flying, "a discarded tail must not be in flight"
             tail_free(t)
         self.filling = NULL
         while self.segments.count:
@@ -307,7 +307,7 @@ cdef class Log:
             return 0
         while t != NULL:
             if t.flying:
-                return 0                        # one order: what is behind it waits for it
+                return 0                        # preserve order: later tails wait for it
             size += t.size - t.written
             t = t.next
         if unlikely(self.skipped) and self.sync_skipped(flusher, commit, now_us):
@@ -315,7 +315,8 @@ cdef class Log:
         if size == 0:
             if self.strategy == MEM_FIRST and self.written > self.synced:
                 return self.ask_sync(flusher, commit, now_us)
-            # Dead files go with the next mark, and a disk that they fill lets no write bring one.
+            # Dead files are only removed after the next watermark. If they fill the disk, no write
+            # will trigger one, so request a sync.
             if unlikely(self.supply.full) and self.segments.dead_count and flusher.settled() and (
                     self.marked_epoch < self.synced_epoch == self.marks.written.epoch):
                 return self.ask_sync(flusher, commit, now_us)
@@ -327,7 +328,7 @@ cdef class Log:
         if self.strategy == DISK_FIRST or size > WRITE_INLINE:
             return self.submit(flusher, commit, now_us)
         t = self.oldest
-        while t != NULL and flusher.has_slots(2):            # the segment before, ask_sync's own
+        while t != NULL and flusher.has_slots(2):            # for sync_before_roll, request_sync
             if t.size > t.written:
                 if unlikely(t.page != NULL):
                     self.sync_before_roll(flusher, t, commit, now_us)
@@ -338,7 +339,7 @@ cdef class Log:
         return self.ask_sync(flusher, commit, now_us)
 
     cdef int own(self) except -1:
-        """Where the disk has no room for that, writes will say so."""
+        """Errors are ignored: if the disk is full, later writes will report it."""
         cdef Segment *s = self.segments.active()
         if s != NULL:
             self.io.own(self.io.ctx, s.fd, 0, s.size)
@@ -355,16 +356,16 @@ cdef class Log:
         return False
 
     cdef int failed(self, int error) except -1:
-        """Where there is no room, what is written is written again later, over itself. Nothing of
-        it was acknowledged."""
+        """Handle a write error. If the disk is full, the same range is rewritten later; none of
+        it has been acknowledged."""
         if not says_full(error):
             self.supply.check(error, "written")
         store_release(&self.marks.stuck, error)
         return self.supply.ran_out(error, "written", True)
 
     cdef int write_records(self, const Tail *t, uint64_t now_us) noexcept:
-        """Returns 0 or an errno. A fault in the mapping tells no cause, but pwrite does; only on a
-        truncated file it would succeed."""
+        """Return 0 or an errno. A fault in the mapping has no errno, so fall back to pwrite, after
+        checking for a truncated file, where pwrite would succeed."""
         cdef Segment *s = t.segment
         cdef iovec parts[2]
         if likely(s.map.at != NULL and t.size - t.written <= WRITE_MAPPED):
@@ -391,7 +392,7 @@ cdef class Log:
         error = FAILPOINT(b"log.write") or self.write_records(t, now_us)
         if unlikely(error):
             return self.failed(error)
-        if unlikely(t.page != NULL):            # not before: a second try is a first batch again
+        if unlikely(t.page != NULL):            # only now: a retry must rewrite the header
             free(t.page)
             t.page = NULL
         self.supply.blocked_us += coarse_us(self.io) - start
@@ -403,10 +404,10 @@ cdef class Log:
         return True
 
     cdef int submit(self, Worker flusher, uint64_t commit, uint64_t now_us) except -1:
-        """One job per tail, in order; in DiskFirst each is synced before the next is written."""
+        """Submit one job per tail, in order. DiskFirst syncs each before writing the next."""
         cdef Tail *t = self.oldest
         cdef Job *job
-        while t != NULL and flusher.has_slots(3):            # header, records, the segment before
+        while t != NULL and flusher.has_slots(3):            # header, records, previous segment
             if t.size > t.written:
                 self.sync_before_roll(flusher, t, commit, now_us)
                 if t.page != NULL:              # the header first, with its own offset
@@ -435,7 +436,7 @@ cdef class Log:
 
     cdef int sync_before_roll(self, Worker flusher, Tail *t, uint64_t commit,
                               uint64_t now_us) except -1:
-        """MemFirst: a new segment's first batch follows a sync of the segment before it."""
+        """In MemFirst, sync the previous segment before the first batch of a new one."""
         cdef Position before = self.marks.written
         cdef Tail *earlier = self.oldest
         cdef Segment *s
@@ -447,7 +448,7 @@ cdef class Log:
                 self.position(earlier, commit, &before)
             earlier = earlier.next
         s = self.segments.segment_of(before.epoch)
-        if s == NULL or before.index <= self.synced:    # NULL: it was cut off, nothing in it counts
+        if s == NULL or before.index <= self.synced:    # NULL: it was truncated away
             return 0
         job = flusher.slot()
         job.kind = JOB_SYNC
@@ -459,8 +460,10 @@ cdef class Log:
         return 0
 
     cdef int sync_skipped(self, Worker flusher, uint64_t commit, uint64_t now_us) except -1:
-        """MemFirst: the sync before a roll found no room for its mark. It is made up for, one
-        segment at a time, before that of a later one can count. 1: nothing else is written yet."""
+        """In MemFirst, redo syncs before a roll that had no space for their watermark.
+
+        Segments are synced one at a time and in order. Return 1 while other writes must wait.
+        """
         cdef Segment *s = self.segments.holder(self.synced + 1)
         cdef Job *job
         if s == NULL or s.epoch >= self.marks.written.epoch:
@@ -482,7 +485,7 @@ cdef class Log:
         return 1
 
     cdef int ask_sync(self, Worker flusher, uint64_t commit, uint64_t now_us) except -1:
-        """MemFirst: while something is not synced, a sync that has not started is queued."""
+        """In MemFirst, make sure that a sync is queued and not yet started for unsynced data."""
         cdef bint urgent = (self.noop > self.synced or self.interval_us == 0
                             or self.written - self.synced >= self.threshold)
         cdef Job *job
@@ -516,10 +519,10 @@ cdef class Log:
             self.skipped |= job.kind == JOB_SYNC
             return self.supply.ran_out(job.error, "written", True)
         self.supply.check(job.error, "synced" if job.kind & JOB_SYNC else "written")
-        assert job.error == 0, "what failed counts for nothing"
+        assert job.error == 0, "a failed job must not count"
         if index:
             index = min(index, self.segments.live_until(job.position.epoch))
-        assert index <= min(self.last, job.position.index), "a job counts for what it covered"
+        assert index <= min(self.last, job.position.index), "index exceeds what the job covered"
         if job.kind & JOB_WRITE and t != NULL:
             t.flying = False
             t.written = t.size
@@ -532,14 +535,14 @@ cdef class Log:
                 publish(&self.marks, &job.position)
             self.retire()
         if job.kind & JOB_SYNC:
-            assert is_next(self, job), "the segments before that of a sync are synced"
+            assert is_next(self, job), "earlier segments must be synced first"
             if self.synced_epoch == job.position.epoch:
                 self.marked_epoch = job.position.epoch
             self.synced_epoch = job.position.epoch
             if index > self.synced:
                 self.synced = index
             self.unsynced_us = job.from_us if self.last > self.synced else 0
-        assert self.synced <= self.written <= self.last, "first written, then synced"
+        assert self.synced <= self.written <= self.last, "entries must be written before synced"
         return 0
 
     cdef bint takes(self, size_t size, bint cut) except -1:
@@ -559,7 +562,7 @@ cdef class Log:
         return self.has_room_for(size, cut)
 
     cdef bint has_room_for(self, size_t size, bint cut) noexcept:
-        """Returns whether the files that exist hold so many bytes, and the no-ops behind them."""
+        """Return whether the existing files can hold `size` bytes plus later no-ops."""
         cdef Supply supply = self.supply
         cdef const Segment *active = self.segments.active()
         cdef uint64_t here = 0, next = 0, last = 0
@@ -579,8 +582,8 @@ cdef class Log:
         cdef bint stuck = load_acquire(&self.marks.stuck) != 0
         if (supply.full and supply.prepared != NULL and supply.reserve != NULL
                 and self.written == self.last and not stuck):
-            supply.full = False                 # it was, for what stood there already
-        assert supply.full or supply.reserve != NULL, "a log that is not full has its reserve"
+            supply.full = False                 # only an overwrite had failed
+        assert supply.full or supply.reserve != NULL, "the reserve must exist unless full"
         if not supply.full:
             return ROOM_AMPLE
         if stuck:
@@ -592,15 +595,15 @@ cdef class Log:
         if self.strategy == DISK_FIRST:
             return self.synced
         index = self.written
-        if self.noop > self.synced:        # it counts once it is synced
+        if self.noop > self.synced:        # a no-op counts only once synced
             index = min(index, max(self.first_noop - 1, self.synced))
         if self.unsynced_us and now_us > self.unsynced_us + self.max_unflushed_us:
             index = min(index, self.synced)
-        assert index <= self.written, "what is not written counts for nothing"
+        assert index <= self.written, "unwritten entries must not count"
         assert index <= self.synced or self.noop <= self.synced or index < self.first_noop, (
-            "a no-op counts once it is synced")
+            "an unsynced no-op must not count")
         assert index <= self.synced or self.unsynced_us == 0 or (
-            now_us <= self.unsynced_us + self.max_unflushed_us), "what is unsynced for long waits"
+            now_us <= self.unsynced_us + self.max_unflushed_us), "entries unsynced for too long"
         return index
 
     cdef void position(self, const Tail *t, uint64_t commit, Position *to) noexcept:
@@ -613,7 +616,7 @@ cdef class Log:
         to.commit = min(commit, t.last)
 
     cdef void retire(self) noexcept:
-        """Drops the tails before the newest that is wholly in the file; that one serves reads."""
+        """Drop fully written tails, except the newest of them, which serves reads."""
         cdef Tail *t
         while (self.oldest.next != NULL and self.oldest.written == self.oldest.size
                and not self.oldest.flying and not self.oldest.next.flying
@@ -627,7 +630,7 @@ cdef class Log:
 
     # ------------------------------------------------------------------------------------ reads
     cdef char *in_memory(self, Segment *s, uint64_t offset, size_t *left) noexcept:
-        """The bytes at `offset`, NULL: only in the file; and how many follow there."""
+        """Return the bytes at `offset`, or NULL if only on disk. Set `left` to their length."""
         cdef Tail *t = self.oldest
         cdef uint64_t limit = s.end
         while t != NULL:
@@ -644,7 +647,7 @@ cdef class Log:
     cdef size_t place(self, uint64_t first, uint64_t last, size_t max_bytes, int *fd,
                       int64_t *offset, uint64_t *count) noexcept:
         last = max(first, min(last, self.written))
-        assert last == first or last <= self.written, "what is read from a file was written"
+        assert last == first or last <= self.written, "only written records can be read from disk"
         return self.segments.place(first, last, max_bytes, fd, offset, count)
 
     cdef size_t span(self, uint64_t first, uint64_t last, size_t max_bytes, const char **at,
@@ -688,7 +691,7 @@ cdef class Log:
         s = self.segments.holder(index)
         if s == NULL:
             return self.segments.crc_at(index)
-        # Where a batch ended that is written: what comes next is sent behind it.
+        # Common case: replication continues from the end of the last written batch.
         if index == self.marks.written.index and s.epoch == self.marks.written.epoch:
             return self.marks.written.crc
         at = self.in_memory(s, offset_of(s, index), &left)
@@ -698,14 +701,17 @@ cdef class Log:
 
 
 cdef inline bint is_next(Log log, const Job *job) noexcept:
-    """Does this sync go on where the log is synced, and is it of the file that it counts for?"""
+    """Return whether this sync continues from the synced index and targets the right file."""
     cdef const Segment *s = log.segments.segment_of(job.position.epoch)
     return s == NULL or (s.fd == job.fd and s.first <= log.synced + 1)
 
 
 cdef inline int unwritten(const Tail *t, iovec *parts) noexcept:
-    """How many parts: its records that are not in the file, and zeros to the end of a page that
-    they are the first in. Written whole, it is never read, though it may have left the cache."""
+    """Fill `parts` with the tail's unwritten records and return the number of parts.
+
+    If the records start a new page, pad it with zeros. The kernel need not read a page that is
+    written whole, even if it was evicted from the cache.
+    """
     cdef uint64_t begin = t.offset + t.written, end = t.offset + t.size
     cdef uint64_t page = (end - 1) // PAGE * PAGE
     parts[0].iov_base = t.data + t.written
@@ -718,7 +724,7 @@ cdef inline int unwritten(const Tail *t, iovec *parts) noexcept:
 
 
 cdef bint may_be_in_file(const Io *io, const Tail *t) noexcept:
-    """Returns False only if the file certainly lacks some byte of the first unwritten record."""
+    """Return False only if the file certainly lacks some byte of the first unwritten record."""
     cdef char page[PAGE]
     cdef size_t at = t.written, n
     cdef size_t end = at + (<const Record *>(t.data + at)).length

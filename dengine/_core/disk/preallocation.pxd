@@ -1,18 +1,18 @@
-# Supply: the files that the log goes on in.
+# Preallocation of log segments.
 #
-# It decides how large the next segment is, and when it is made. It knows no records. No call of a
-# turn syncs here, or waits for a worker:
+# Chooses the size of the next segment and when to create it. Calls from the driver never sync or
+# wait for a worker:
 #
-#   - The maker allocates the next file early, which takes no sync. The log may take it from then
-#     on, and the flusher's first sync of it makes its name and its length durable at the latest.
-#   - The preparer writes zeros over it, a part at a time as the log grows, which makes later syncs
-#     cheaper. It stops where it is when the log takes the file.
-#   - A write that can wait does so while the file is being made (`is_ready`). For a record that
-#     cannot, the turn allocates one itself.
+#   - The allocator thread creates the next file early, without a sync. The log may use it from then
+#     on. Its name and length are durable after the flusher's first sync of it at the latest.
+#   - The background worker zero-fills it in parts as the log grows, which makes later syncs
+#     cheaper. It stops as soon as the log takes the file.
+#   - A write that can wait does so while the file is being created (`is_ready`). Otherwise the
+#     driver allocates a file itself.
 #
-# log/<epoch, 16 hex digits>.seg.new: a file that is being made. log/reserve: zeros, the next
-# segment where the disk has no room for one. It holds deletes and the no-ops of later terms, and
-# grows with the segments.
+# log/<epoch, 16 hex digits>.seg.new is a file being created. log/reserve is a zero-filled file that
+# becomes the next segment when the disk is full. It takes deletes and the no-ops of later terms,
+# and grows with the segment size.
 from libc.stdint cimport uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport Io, Job, Mapping
@@ -21,94 +21,94 @@ from dengine._core.disk.jobs cimport Folder
 from dengine._core.disk.worker cimport Worker
 
 cdef enum:
-    FULL_AGAIN_US = 1000000     # a full disk is tried again this often
+    FULL_AGAIN_US = 1000000     # retry interval while the disk is full
 
 ctypedef struct Segment:
     uint64_t epoch
-    uint64_t size               # bytes of the file
+    uint64_t size               # file size in bytes
     int fd
     uint64_t first              # index of its first record
     uint64_t count              # live records
     uint64_t end                # offset after the last record
     uint64_t anchor_term
     uint32_t anchor_crc
-    uint32_t format             # of one that a start found
+    uint32_t format             # set for segments found by recovery
     uint32_t *offsets           # of each record, in units of 8 bytes
     size_t capacity
-    Mapping map                 # of the two newest segments, where the log maps any
+    Mapping map                 # only the two newest segments are mapped, if any
 
 
 cdef class Supply:
     cdef const Io *io
     cdef bytes directory
-    cdef Folder folder                      # the same, as the workers sync it
+    cdef Folder folder                      # the same directory, as shared by the workers
     cdef Budget budget
-    cdef Worker maker                       # of its own: nothing that takes long is before its job
+    cdef Worker maker                       # dedicated, so that no slow job delays an allocation
     cdef Worker preparer
-    cdef uint64_t segment_bytes             # largest size
-    cdef uint64_t part                      # bytes of zeros that are written in one go
-    cdef Segment *prepared                  # the next one; NULL
-    cdef uint64_t zeroed                    # bytes of it that have zeros, or are getting them
-    cdef uint64_t zeroed_from               # end of the active segment when it was ordered
-    cdef uint64_t zeroed_at                 # and when zeros were last asked for
+    cdef uint64_t segment_bytes             # maximum segment size
+    cdef uint64_t part                      # bytes zero-filled at a time
+    cdef Segment *prepared                  # the next segment, or NULL
+    cdef uint64_t zeroed                    # bytes of it that are zero-filled or being filled
+    cdef uint64_t zeroed_from               # end of the active segment when it was requested
+    cdef uint64_t zeroed_at                 # end of the active segment at the last zero-fill job
     cdef uint64_t named                     # files up to this epoch have durable names
-    cdef Job *zeroing                       # under way, its tag is the epoch; NULL
+    cdef Job *zeroing                       # job in flight, tagged with the epoch, or NULL
     cdef Job *making                        # likewise
-    cdef uint64_t making_size               # of that file; the job itself is the maker's
-    # While one of these is true, nothing may be written to the log:
-    cdef bint overwriting                   # a write of zeros to its newest segment is under way
-    cdef bint naming                        # that segment still has the name of the reserve
+    cdef uint64_t making_size               # size of that file; the allocator owns the job itself
+    # Nothing may be written to the log while either of these is set:
+    cdef bint overwriting                   # zeros are being written to the active segment
+    cdef bint naming                        # the active segment is still named "reserve"
     cdef uint64_t next_epoch
     cdef uint64_t next_size
     cdef Segment *reserve                   # its epoch is 0 until it is taken
-    cdef bint extending                     # the maker enlarges it
-    cdef bint spent                         # the preparer may still be removing it
-    # the next segment or the reserve could not be prepared: nothing but what is prepared is there
+    cdef bint extending                     # the allocator is extending the reserve
+    cdef bint spent                         # the background worker may still be removing it
+    # The next segment or the reserve could not be created, so only existing files can be used.
     cdef bint full
-    cdef int why                            # full: the errno that said so
-    cdef int error                          # errno of the newest StorageError that `check` raised
-    cdef uint64_t again_us                  # not tried before; 0: the last time went well
-    cdef bint costly                        # this file system allocates nothing that is not written
-    cdef uint64_t fulls                     # times that it was
+    cdef int why                            # the errno that set `full`
+    cdef int error                          # errno of the latest StorageError raised by `check`
+    cdef uint64_t again_us                  # no retry before this time; 0 after a success
+    cdef bint costly                        # the file system does not support fallocate
+    cdef uint64_t fulls                     # times that the log became full
     cdef uint64_t stalls                    # times that the log had to wait for a segment
-    cdef uint64_t stall_us                  # how long, together
-    cdef uint64_t stalled_us                # since when a write waits for the maker; 0: none does
-    cdef uint64_t recycled                  # segments made of old ones
-    cdef uint64_t blocked_us                # of turns, in system calls that may block
+    cdef uint64_t stall_us                  # total duration of those stalls
+    cdef uint64_t stalled_us                # since when a write has waited for a file, or 0
+    cdef uint64_t recycled                  # segments created by reusing old files
+    cdef uint64_t blocked_us                # time that the driver spent in blocking system calls
 
     cdef int stock(self, const Io *io, bytes directory, uint64_t segment_bytes,
                    Worker preparer) except -1
-    cdef int shut(self) except -1           # when its workers have stopped
+    cdef int shut(self) except -1           # after its workers have stopped
     cdef int check(self, int error, str what) except -1         # raises StorageError
-    # At the start: the reserve is there from now on, or the log is full.
+    # At startup, open or create the reserve. If that fails, the log is full.
     cdef int keep_reserve(self) except -1
-    # `active` is the segment that the log ends in; NULL: none.
-    # False: the file for a record of `size` bytes is being made; ask again after `reap`.
+    # In the methods below, `active` is the log's last segment, or NULL.
+    # Return False while the file for a record of `size` bytes is being created; retry after `reap`.
     cdef bint is_ready(self, size_t size, const Segment *active) except -1
-    # Prepares a file for `size` bytes of records now, if the maker has not. False: the log is full.
+    # Prepare a file for `size` bytes of records now if none is ready. Return False if full.
     cdef bint secure(self, size_t size, const Segment *active) except -1
-    # Returns whether the budget has room for the file of a large record. If not, the log is not
-    # full for that: a leader would step down, and the next one would meet the same record.
+    # Return whether the budget allows a file for a large record. A refusal does not mark the log
+    # full, because the leader would step down and its successor would face the same record.
     cdef bint affords(self, size_t size, const Segment *active) noexcept
-    # Prepares a small file for a full log, in the room that the budget keeps for the next snapshot.
-    # The log stays full.
+    # Prepare a small file for a full log, using space reserved for the next snapshot. The log
+    # stays full.
     cdef int overdraw(self, size_t size) except -1
-    # The next segment, the caller's from now on; it has room for a record of `size` bytes.
+    # Return the next segment, with space for a record of `size` bytes. The caller takes ownership.
     cdef Segment *take(self, size_t size, const Segment *active) except NULL
-    cdef int plan(self, const Segment *active) except -1        # each turn: what is due for it
-    cdef int reap(self) except -1                               # what the maker has finished
-    cdef int was_zeroed(self, const Job *job) except -1         # a job of the preparer's
-    cdef Worker awaited(self)               # whose job the log or a write waits for; or None
+    cdef int plan(self, const Segment *active) except -1        # every step: submit due jobs
+    cdef int reap(self) except -1                               # collect the allocator's jobs
+    cdef int was_zeroed(self, const Job *job) except -1         # handle a finished ZEROS job
+    cdef Worker awaited(self)               # the worker that writes are waiting for, or None
     cdef void grow(self, uint64_t size) noexcept
-    cdef uint64_t due_size(self) noexcept   # of the next segment, on the disk as it is now
-    # May the file of `s`, which nothing needs, become the next one? Else it is the caller's.
+    cdef uint64_t due_size(self) noexcept   # size of the next segment given the current free space
+    # Try to reuse the obsolete segment `s` as the next file. If False, the caller still owns it.
     cdef bint recycle(self, const Segment *s, const Segment *active) except -1
-    # Removes the reserve of a full log, so that a snapshot fits. It is made again afterwards.
+    # Remove the reserve of a full log so that a snapshot fits. It is recreated afterwards.
     cdef int spend_reserve(self) except -1
     cdef bytes path(self, uint64_t epoch)
 
-    # A file found no room: the log is full, and it is tried again later. `needed`: it cannot wait.
-    # Raises StorageError for any other errno.
+    # Handle a resource shortage: mark the log full and schedule a retry. `needed` means that the
+    # file is required now. Raise StorageError for any other errno.
     cdef int ran_out(self, int error, str what, bint needed) except -1
 
     # private
@@ -131,5 +131,5 @@ cdef class Supply:
 
 cdef Segment *segment_new(uint64_t epoch, uint64_t size, int fd) except NULL
 cdef void segment_free(Segment *s) noexcept
-# Does an errno say that something was short, room or files or memory? Nothing is lost by that.
+# Return whether an errno is a shortage of space, descriptors or memory, which loses no data.
 cdef bint is_shortage(int error) noexcept

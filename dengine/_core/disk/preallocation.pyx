@@ -1,4 +1,4 @@
-"""The files that the log goes on in: how large, filled by whom, from what. See supply.pxd."""
+"""Creates, zero-fills and recycles log segments ahead of use. See preallocation.pxd."""
 cimport cython
 from libc.errno cimport EDQUOT, EFBIG, EIDRM, EMFILE, ENFILE, ENODATA, ENOMEM, ENOSPC
 from libc.stdint cimport int64_t
@@ -16,22 +16,22 @@ from os import fsdecode
 from dengine.errors import StorageError
 
 cdef enum:
-    RESERVE_LEAST = 128 << 10   # bytes of the reserve of a small log
-    RESERVE = 4 << 20           # and at most
-    OVERDRAFT = 256 << 10       # bytes of a segment beyond the budget, unless a record needs more
+    RESERVE_LEAST = 128 << 10   # minimum size of the reserve, in bytes
+    RESERVE = 4 << 20           # maximum size of the reserve
+    OVERDRAFT = 256 << 10       # size of a segment beyond the budget, unless a record needs more
 
 cdef extern from "<fcntl.h>" nogil:
     int O_RDWR, O_CLOEXEC, O_NOFOLLOW
 
 cdef enum:
-    EARLY = 16                  # the next segment is begun when this part of the active one is full
-    PARTS = 64                  # in the largest segment: what the preparer fills in one job
-    CATCH_UP = 16               # bytes of zeros at most for each byte that the log has grown
-    FIRST_PARTS = 4             # in its first job: segments that grow are not held up
+    EARLY = 16                  # create the next segment when the active one is 1/16 full
+    PARTS = 64                  # a full-size segment is zero-filled in this many parts
+    CATCH_UP = 16               # maximum bytes of zeros per byte appended to the log
+    FIRST_PARTS = 4             # parts in the first job, so small segments are filled at once
 
 
 def segment_name(uint64_t epoch) -> str:
-    """The file name of a segment; epoch 0: of the reserve."""
+    """Return the file name of a segment, or of the reserve if `epoch` is 0."""
     return f"{epoch:016x}.seg" if epoch else "reserve"
 
 
@@ -61,7 +61,7 @@ cdef class Supply:
         return self.budget.open(io, directory)
 
     cdef void grow(self, uint64_t size) noexcept:
-        """The log has a segment of this size: the next one has the power of two above it."""
+        """Raise the next segment's size to the power of two above `size`, up to the maximum."""
         while self.next_size <= size and self.next_size < self.segment_bytes:
             self.next_size = min(2 * self.next_size, self.segment_bytes)
 
@@ -85,8 +85,8 @@ cdef class Supply:
                    else strerror(error).decode())
             raise StorageError(
                 f"{fsdecode(self.directory)}: the log could not be {what}: {why}; the node stops; "
-                "what was acknowledged is on the disks that acknowledged it; mend the disk and "
-                "start again")
+                "acknowledged writes remain on the disks that stored them; repair the disk and "
+                "restart the node")
         return 0
 
     cdef bytes path(self, uint64_t epoch):
@@ -97,7 +97,7 @@ cdef class Supply:
         if self.fits(size):
             return True
         self.order(whole_pages(SEGMENT_DATA + size), active)
-        if self.making == NULL:                 # none is to be had: `take` has the reserve
+        if self.making == NULL:                 # cannot create one: `take` uses the reserve
             return True
         if self.stalled_us == 0:
             self.stalls += 1
@@ -109,7 +109,7 @@ cdef class Supply:
         cdef bint stalled = (self.making != NULL and self.making.tag + 1 == self.next_epoch
                              and self.making.tag != 0 and self.making.old == NULL
                              and not self.costly and not self.extending
-                             and self.maker.run_here())                         # it takes no sync
+                             and self.maker.run_here())                         # needs no sync
         self.reap()
         if not self.fits(size):
             stalled = active != NULL
@@ -126,15 +126,15 @@ cdef class Supply:
         if self.secure(size, active):
             self.overwriting |= self.stop_zeros()
             if self.zeroing != NULL and self.zeroing.tag == self.prepared.epoch:
-                self.zeroed = self.zeroing.offset       # it may have written none of its part
+                self.zeroed = self.zeroing.offset       # the job may not have written anything
             s, self.prepared = self.prepared, NULL
         else:
             s = self.take_reserve(whole_pages(SEGMENT_DATA + size))
-        assert s.size >= SEGMENT_DATA + size, "the record fits"
+        assert s.size >= SEGMENT_DATA + size, "the record must fit"
         return s
 
     cdef bint fits(self, size_t size) except -1:
-        """Is a file prepared for this record? One that is too small goes."""
+        """Return whether the prepared file can hold this record. Discard it if it is too small."""
         if self.prepared != NULL and SEGMENT_DATA + size > self.prepared.size:
             self.pass_over()
         return self.prepared != NULL
@@ -157,10 +157,10 @@ cdef class Supply:
             return self.preparer
         return self.maker if self.naming or self.stalled_us else None
 
-    # ------------------------------------------------------------------------------------- make
+    # ----------------------------------------------------------------------------------- create
     cdef int plan(self, const Segment *active) except -1:
-        """The next segment is made when the active one has begun to fill; after a full disk it is
-        made at once, and the reserve too."""
+        """Request the next segment once the active one starts to fill. If the log is full, request
+        it and the reserve immediately."""
         if unlikely(self.full):
             return self.order(0, active) if self.prepared == NULL or self.reserve == NULL else 0
         if active == NULL:
@@ -172,8 +172,7 @@ cdef class Supply:
         return 0
 
     cdef int order(self, uint64_t least, const Segment *active) except -1:
-        """The maker begins with what is missing: the reserve of a full log, else the next segment.
-        """
+        """Have the allocator create the reserve if a full log lacks it, else the next segment."""
         cdef uint64_t epoch = 0, size
         if self.making != NULL or self.naming or self.io.now_us(self.io.ctx) < self.again_us:
             return 0
@@ -195,7 +194,7 @@ cdef class Supply:
         self.making = self.maker.slot()
         self.making_size = size
         self.describe(self.making, epoch, size, None)
-        if epoch:                               # the reserve is written: it must be there
+        if epoch:                               # the reserve is always zero-filled
             self.making.least = written_size(size, least)
         self.maker.submit()
         return self.extend_reserve() if epoch else 0
@@ -204,7 +203,7 @@ cdef class Supply:
         return min(max(self.due_size(), <uint64_t>RESERVE_LEAST), <uint64_t>RESERVE)
 
     cdef int extend_reserve(self) except -1:
-        """The file grows in place. The log may take it meanwhile, with the size that it had."""
+        """Extend the reserve in place. Meanwhile the log may still take it at its old size."""
         cdef uint64_t size = self.reserve_size()
         cdef Job *job
         if self.full or self.extending or self.reserve == NULL or self.reserve.size >= size:
@@ -219,7 +218,7 @@ cdef class Supply:
         return 0
 
     cdef int was_extended(self, const Job *job) except -1:
-        """A reserve that could not grow is as good as before."""
+        """Handle a finished EXTEND job. After a failure the reserve is usable at its old size."""
         self.extending = False
         if job.error == 0 and self.reserve != NULL:
             self.reserve.size = job.size
@@ -227,13 +226,12 @@ cdef class Supply:
             job.error, "given its reserve")
 
     cdef bint recycle(self, const Segment *s, const Segment *active) except -1:
-        """The file of one that nothing needs becomes the next, where that is due: no block of a
-        small disk changes hands. It needs all its zeros first, which is too long for a large one.
-        """
+        """Recycling keeps a small disk's blocks allocated to the log. The file must be completely
+        zero-filled first, which takes too long for large segments."""
         if (self.prepared != NULL or self.making != NULL or s.size != self.due_size()
                 or s.size > RESERVE or not self.budget.allows(growth(s.size, active))):
             return False
-        assert active == NULL or s.epoch != active.epoch, "the log does not end in it"
+        assert active == NULL or s.epoch != active.epoch, "cannot recycle the active segment"
         self.making = self.maker.slot()
         self.describe(self.making, self.next_epoch, s.size, self.path(s.epoch))
         self.making.fd = s.fd
@@ -244,7 +242,7 @@ cdef class Supply:
         return True
 
     cdef int describe(self, Job *job, uint64_t epoch, uint64_t size, bytes old) except -1:
-        """The job that makes this file. `old`: the path of a file that it takes over."""
+        """Fill in a CREATE job. `old` is the path of a file to reuse, or None."""
         job.kind = JOB_MAKE
         job.fd = -1
         job.tag = epoch
@@ -280,7 +278,7 @@ cdef class Supply:
         elif job.tag + 1 == self.next_epoch:
             self.prepared = segment_new(job.tag, job.size, job.fd)
             self.zeroed = 0 if job.least else job.size
-        else:                                   # the log could not wait, and has a later one
+        else:                                   # the log has already created a later one
             self.discard(job.tag, job.fd)
         if unlikely(self.full):
             self.full = self.prepared == NULL or self.reserve == NULL
@@ -288,7 +286,7 @@ cdef class Supply:
 
     cdef Segment *make_here(self, uint64_t epoch, uint64_t size, uint64_t least,
                             int *error) except? NULL:
-        """NULL: there is none, `error` says why."""
+        """Create a file in the calling thread. On failure, return NULL and set `error`."""
         cdef Job job
         memset(&job, 0, sizeof(job))
         self.describe(&job, epoch, size, None)
@@ -301,22 +299,22 @@ cdef class Supply:
 
     # ------------------------------------------------------------------------------------ zeros
     cdef int zero_more(self, const Segment *active) except -1:
-        """A part at a time, as the log grows: a disk that prepares a segment in one go serves
-        nobody else meanwhile, and all nodes of a cluster would do so at once."""
+        """Zero-fill the next part, paced by the growth of the log. Filling a whole segment at once
+        would saturate the disk, on all nodes of the cluster at the same time."""
         cdef Segment *s = self.prepared
         cdef uint64_t due = self.zeroed + FIRST_PARTS * self.part, left
         if self.zeroed_from <= active.end < active.size:
-            left = active.size - self.zeroed_from       # half of it later all has to be there
+            left = active.size - self.zeroed_from       # finish within half of this
             due = min(due, whole_pages(FIRST_PARTS * self.part
                                        + 2 * s.size * (active.end - self.zeroed_from) // left))
-        if self.zeroed and self.zeroed_at <= active.end:    # a quiet log does not catch up at once
+        if self.zeroed and self.zeroed_at <= active.end:    # limit bursts after a quiet period
             due = min(due, self.zeroed + whole_pages(CATCH_UP * (active.end - self.zeroed_at)))
         if due < min(s.size, self.zeroed + self.part) or not self.preparer.has_slots(1):
             return 0
         self.zeroing = self.preparer.slot()
         self.zeroing.kind = JOB_ZEROS
         self.zeroing.tag = s.epoch
-        if self.named < s.epoch:                # else the flusher has to, while writes wait for it
+        if self.named < s.epoch:                # saves the flusher a directory sync
             self.zeroing.folder = &self.folder
         self.zeroed_at = active.end
         self.zeroing.offset = self.zeroed
@@ -326,7 +324,7 @@ cdef class Supply:
         return 0
 
     cdef bint stop_zeros(self) noexcept:
-        """The prepared file gets no more. True: a write of them has begun already."""
+        """Cancel zero-filling of the prepared file. Return True if a write is still in progress."""
         if self.zeroing == NULL or self.zeroing.tag != self.prepared.epoch:
             return False
         return add_acq_rel(&self.zeroing.claim, CLAIM_TAKEN) & CLAIM_WRITING
@@ -338,13 +336,13 @@ cdef class Supply:
             self.named = job.tag
         if job.error == 0:
             return 0
-        if not job.claim & CLAIM_TAKEN:         # the blocks that it was promised are not there
+        if not job.claim & CLAIM_TAKEN:         # its allocated blocks are not usable
             self.pass_over()
         return self.ran_out(job.error, "given the next segment", False)
 
     # -------------------------------------------------------------------------------- full disk
     cdef int prepare_here(self, uint64_t least, const Segment *active) except -1:
-        """Allocates the next segment in the turn, for records that cannot wait for the maker."""
+        """Allocate the next segment in the driver's thread, for records that cannot wait."""
         cdef uint64_t size
         cdef int error = 0
         self.budget.ask()
@@ -380,7 +378,7 @@ cdef class Supply:
         cdef int error = 0
         if self.naming or self.budget.ask() < bytes or self.fits(size):
             return 0
-        self.budget.due_us = 0                  # a snapshot is due while it still fits
+        self.budget.due_us = 0                  # take a snapshot while it still fits
         self.next_epoch += 1
         self.prepared = self.make_here(self.next_epoch - 1, bytes, bytes, &error)
         self.zeroed = bytes if self.costly else 0
@@ -403,19 +401,19 @@ cdef class Supply:
         return s
 
     cdef int spend_reserve(self) except -1:
-        assert self.full, "a log that is not full has its reserve"
+        assert self.full, "only a full log may drop its reserve"
         if self.extending or not self.preparer.has_slots(1):
             return 0
         self.preparer.remove(self.path(0), self.reserve.fd)
         segment_free(self.reserve)
         self.reserve = NULL
         self.spent = True
-        self.again_us = self.io.now_us(self.io.ctx) + FULL_AGAIN_US     # the snapshot comes first
+        self.again_us = self.io.now_us(self.io.ctx) + FULL_AGAIN_US     # the snapshot goes first
         return 0
 
     cdef int ran_out(self, int error, str what, bint needed) except -1:
-        """A full disk stops no node: it goes on with what is prepared, and tries again. Nor does a
-        process that has no file or memory left for a moment, and may need no segment before."""
+        """A full disk does not stop the node, which uses its prepared files and retries later.
+        A transient lack of descriptors or memory is ignored unless the file is needed now."""
         cdef bint passing = error in (EMFILE, ENFILE, ENOMEM)
         if not is_shortage(error):
             return self.check(error, what)
@@ -445,7 +443,7 @@ cdef class Supply:
 
 
 cdef int give_paths(Job *job, bytes path, bytes to, bytes old) except -1:
-    """The job owns copies of them."""
+    """Give the job its own copies of the paths."""
     cdef bytes all = b"\0".join([path, to, old or b""])
     job.owned = malloc(len(all) + 1)
     if job.owned == NULL:
@@ -462,12 +460,12 @@ cdef bint is_shortage(int error) noexcept:
 
 
 cdef inline uint64_t growth(uint64_t size, const Segment *active) noexcept:
-    """Returns by how much the data may grow until a next segment of this size is filled."""
+    """Return how much the data can grow before a next segment of this size is full."""
     return size + (active.size - active.end if active != NULL else 0)
 
 
 cdef inline uint64_t written_size(uint64_t size, uint64_t least) noexcept:
-    """Of a segment that cannot be allocated: it needs all its zeros before the log may take it."""
+    """Return the segment size to use without fallocate, when it must be zero-filled up front."""
     return max(min(size, <uint64_t>RESERVE), least)
 
 

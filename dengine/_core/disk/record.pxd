@@ -1,12 +1,12 @@
-# Entries of the log <-> bytes. The bytes of a record are the same on disk and on the wire.
+# Encoding of log entries as records. The same bytes are used on disk and on the wire.
 #
 # Record (little-endian, 8-byte aligned):
-#    0 u32 length    whole record without padding; 0: nothing more here
+#    0 u32 length    whole record without padding; 0 marks the end of the records
 #    4 u32 crc       CRC-32C of bytes [8, length), seeded with the previous record's crc
 #    8 u64 term     16 u64 index     24 u8 kind   25 u8 flags (0)   26 u16 0
 #   28 u32 raw length (0)   32 payload
 #
-# The payload of an ENTRY_CONFIG: see raft/members.pxd; of all others: see store/command.pxd.
+# For the payload of ENTRY_CONFIG see raft/members.pxd; for all others see store/command.pxd.
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
 cdef enum EntryKind:
@@ -14,10 +14,10 @@ cdef enum EntryKind:
     ENTRY_COMMAND = 2
     ENTRY_CONFIG = 3
     ENTRY_TICK = 4
-    ENTRY_SWITCH = 5            # version 0.1 refuses a log that has one
+    ENTRY_SWITCH = 5            # cluster version switch; dengine 0.1 rejects such a log
     ENTRY_RENEWAL = 6           # a tick that also renews leases
-    # A switch to level 3 or higher. Version 0.2 refuses a log that has one, before it could take
-    # the large records behind it for damage.
+    # A switch to cluster version 3 or higher. dengine 0.2 rejects a log that contains one, instead
+    # of mistaking the large records after it for corruption.
     ENTRY_SWITCH3 = 7
 
 cdef inline bint is_switch(uint8_t kind) noexcept nogil:
@@ -33,12 +33,12 @@ cdef packed struct Record:
     uint16_t zero
     uint32_t raw_length
 
-# Why the n bytes at p do not begin with a valid record that continues (index - 1, term, crc); 0:
-# they do.
+# Result of record_check: whether the n bytes at p start with a valid record that follows
+# (index - 1, term, crc), and if not, why.
 cdef enum RecordFault:
     RECORD_OK = 0
     RECORD_END = 1              # length 0
-    RECORD_SHORT = 2            # fewer bytes than it says
+    RECORD_SHORT = 2            # fewer bytes than its length field says
     RECORD_LENGTH = 3           # out of range
     RECORD_CRC = 4
     RECORD_ORDER = 5            # index or term does not continue the chain
@@ -46,10 +46,9 @@ cdef enum RecordFault:
 
 cdef int record_check(const char *p, size_t n, uint64_t index, uint64_t term,
                       uint32_t crc) noexcept nogil
-# Do these n bytes hold records from `first` on, each after the other, and nothing else?
+# Return whether the n bytes are exactly a valid chain of records starting at index `first`.
 cdef bint records_check(const char *at, size_t n, uint64_t first, uint64_t term,
                         uint32_t crc) noexcept nogil
-# Writes header, payload and padding at `to`; padded(RECORD_HEADER + n) bytes. Returns the record's
-# crc.
+# Write header, payload and padding, padded(RECORD_HEADER + n) bytes, to `to`. Return the crc.
 cdef uint32_t record_encode(char *to, uint64_t term, uint64_t index, uint8_t kind,
                             const char *payload, size_t n, uint32_t crc) noexcept nogil

@@ -1,8 +1,4 @@
-"""Entries of the log to bytes and back: see record.pxd.
-
-This module decides what the bytes of a record are. It does not know where they come from or go to:
-every reader is told how many bytes it may look at.
-"""
+"""Encodes and validates log records. See record.pxd for the layout."""
 from libc.string cimport memcpy, memset
 
 from dengine._core.base.interfaces cimport MAX_RECORD, RECORD_HEADER
@@ -10,7 +6,7 @@ from dengine._core.base.crc cimport crc32c
 from dengine._core.base.fields cimport padded
 
 cdef enum:
-    CRC_FROM = 8                # length and crc themselves are not covered (length by its use)
+    CRC_FROM = 8                # skips the crc itself and the length, which it covers implicitly
 
 
 cdef uint32_t record_encode(char *to, uint64_t term, uint64_t index, uint8_t kind,

@@ -1,9 +1,8 @@
-# What a start finds in the files of a log: the longest chain of records that the disk proves or
-# returns.
+# Log recovery at startup: finds the longest valid chain of records on disk.
 #
-# `recover` reads the files and changes none. What it returns is all that a log opens from. The
-# owner of the start looks at it, and may refuse it. Only then `mend` and `tidy` change files: see
-# Log.make_ready.
+# `recover` only reads, and returns everything needed to open the log. The caller inspects the
+# result and may refuse to start. Only then do `repair` and `remove_stale` modify files; see
+# Log.activate.
 from libc.stdint cimport uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport Position
@@ -13,42 +12,42 @@ from dengine._core.raft.terms cimport Terms
 
 
 ctypedef struct Base:
-    # What the snapshot holds that the store was loaded from. All zero: there is none.
+    # The snapshot that the store was loaded from. All zero if there is none.
     uint64_t index              # of the last entry in it
     uint64_t term               # of that entry
     uint32_t crc
-    uint64_t newest             # index of the newest snapshot there is, also if it is damaged
+    uint64_t newest             # index of the newest snapshot file, even if it is damaged
 
 
 cdef class Found:
-    # The chain: records from where `segments` begin, up to `last`
-    cdef Segments segments                  # the files that hold it, oldest first; the log's, then
-    cdef readonly uint64_t last             # the newest entry; without records the one before them
+    # The chain of records, from the start of `segments` up to `last`
+    cdef Segments segments                  # oldest first; the log takes them over
+    cdef readonly uint64_t last             # last index; without records, that of the anchor
     cdef uint64_t last_term                 # of that entry
     cdef uint32_t last_crc                  # its checksum, which the next record is chained to
-    cdef Terms terms                        # of all entries; consensus takes them over
+    cdef Terms terms                        # of all entries; Raft takes them over
     cdef readonly list configs              # indexes of configurations, ascending
-    cdef readonly uint64_t commit           # known to be committed, from the newest mark
-    # What proves it
-    cdef Position mark                      # the newest valid one; epoch 0: there is none
-    cdef uint64_t sequence                  # of that mark: the next one has a higher one
-    # What is wrong with it
-    cdef readonly bint corrupt              # entries that are proven are bad or missing
-    cdef readonly str fault                 # which; of several the first, the others follow from it
-    cdef readonly list notes                # what is cut and why, one sentence each
-    # What is left to do
-    cdef list stale                         # names of files that hold nothing live: they go
-    cdef set headless                       # epochs of segments whose header is written again
+    cdef readonly uint64_t commit           # commit index in the newest watermark
+    # Evidence of what was synced
+    cdef Position mark                      # the newest valid watermark; epoch 0 if there is none
+    cdef uint64_t sequence                  # of that watermark; the next one gets a higher number
+    # Problems found
+    cdef readonly bint corrupt              # entries known to be synced are damaged or missing
+    cdef readonly str fault                 # the first such problem; later ones follow from it
+    cdef readonly list notes                # log messages about what is discarded and why
+    # Pending repairs
+    cdef list stale                         # names of files without live records, to be removed
+    cdef set headless                       # epochs of segments whose header must be rewritten
 
 
-# Opens `segments`, which are empty, from the files `names` in their directory. Entries up to
-# `known` must be there, or in the snapshot `base`; the log ends before what is corrupt. Where a
-# sync fails, `hard` is told (NULL: nobody is). Raises FormatError, StorageError: all is closed.
+# Load the files `names` into the empty `segments`. Entries up to `known` must be in the log or in
+# the snapshot `base`. The log ends before the first corrupt record. A failed sync is persisted
+# through `hard`, unless that is NULL. Raise FormatError or StorageError after closing all files.
 cdef Found recover(Segments segments, list names, const Base *base, uint64_t known,
                    HardState *hard, object progress)
-# Files that were damaged get their length and header again. True: the log may go on behind its last
-# record in the same file, for nothing is there that could be read later.
+# Restore the length and header of damaged files. Return True if the log may keep appending to its
+# last segment, because no stale bytes follow the last record.
 cdef bint mend(Found found) except -1
-# Files that hold nothing live go, or are renamed where entries are missing. The names that stay are
-# durable then. Before, a mark must be on the disk that lies in a live segment.
+# Remove stale files, or rename them if entries are missing, then sync the directory. A watermark
+# that lies in a live segment must already be on disk.
 cdef int tidy(Found found) except -1

@@ -1,8 +1,7 @@
-"""Recovery of the log: what is accepted is what the disk returns after a sync.
+"""Log recovery. Trusts only what the disk returns after a sync.
 
-It decides which records live, which are a torn tail, and what is corruption by headers,
-anchors and marks. It runs once, before the first message. It knows no consensus, and no log: that
-opens from what is found here.
+Uses segment headers, anchors and sync watermarks to distinguish live records, a torn tail and
+corruption. It runs once, before the node sends any message. See recovery.pxd.
 """
 import re
 from os import fsdecode, fsencode
@@ -32,8 +31,8 @@ cdef extern from "<fcntl.h>" nogil:
 cdef enum:
     WINDOW = 4 << 20            # bytes read at once, or one record that is larger
 
-EPOCH_MAX = 1 << 48             # a segment each millisecond for 8,000 years
-FAULTS = {2: "is cut short", 3: "has an impossible length", 4: "does not match its checksum",
+EPOCH_MAX = 1 << 48             # enough for one segment per millisecond for 8,000 years
+FAULTS = {2: "is truncated", 3: "has an invalid length", 4: "does not match its checksum",
           5: "does not continue the log"}
 
 
@@ -55,7 +54,7 @@ cdef Found recover(Segments segments, list names, const Base *base, uint64_t kno
     recovery.progress = progress
     try:
         recovery.run(names, known)
-    except BaseException:                       # a directory that is refused is left closed
+    except BaseException:                       # leave no file open on failure
         segments.close()
         raise
     finally:
@@ -66,23 +65,23 @@ cdef Found recover(Segments segments, list names, const Base *base, uint64_t kno
 
 @cython.final
 cdef class Recovery:
-    """One pass over the segments of a log. It changes nothing."""
+    """A single read-only pass over the segments of a log."""
     cdef const Io *io
-    cdef Found found                        # so far
-    cdef Segments segments                  # those of `found`
-    cdef Supply supply                      # of the segments
-    cdef HardState *hard                    # told of a sync that fails
-    cdef object progress                    # called with bytes as they are read; or None
+    cdef Found found                        # the result so far
+    cdef Segments segments                  # same as found.segments
+    cdef Supply supply                      # same as segments.prealloc
+    cdef HardState *hard                    # persists a failed sync
+    cdef object progress                    # called with each number of bytes read, or None
     cdef Base base
-    cdef char *window                       # bytes of a file
+    cdef char *window                       # read buffer
     cdef size_t capacity
-    cdef uint64_t window_at                 # while records are read: their offset in the file
+    cdef uint64_t window_at                 # its file offset, while records are read
     cdef uint64_t window_size
     cdef set loose                          # open files that no segment owns
-    cdef bint proved                        # the mark's segment was read up to the mark
-    cdef str fault                          # the first bad or missing thing that a mark proves
-    cdef str torn                           # the note about the torn tail of the segment before
-    cdef str ended                          # where the segment before ended, and why
+    cdef bint proved                        # the watermark's segment was read up to the watermark
+    cdef str fault                          # the first problem found in synced data
+    cdef str torn                           # the note about the previous segment's torn tail
+    cdef str ended                          # where and why the previous segment ended
 
     def __cinit__(self, Segments segments not None):
         self.io = segments.io
@@ -101,14 +100,14 @@ cdef class Recovery:
         cdef list epochs = sorted(int(n.removesuffix('.seg'), 16) for n in names
                                   if re.fullmatch(r"[0-9a-f]{16}\.seg", n))
         if max(epochs, default=0) > EPOCH_MAX:
-            raise FormatError(f"{self.name(max(epochs))} is none of this node's segments: nothing "
-                              "was changed; move it out of the directory")
+            raise FormatError(f"{self.name(max(epochs))} is not a segment of this node; move it "
+                              "out of the directory")
         cdef list opened = []
         self.found.stale = [n for n in names
                             if re.fullmatch(r"([0-9a-f]{16}\.seg|reserve)\.new", n)]
         for epoch in epochs:
             opened.append((epoch, self.open(epoch)))
-        if opened:                              # a name may be in memory only, like the records
+        if opened:                              # directory entries may be unsynced too
             self.synced(-self.io.sync_dir(self.io.ctx, self.supply.directory))
         for epoch, fd in opened:
             self.read_marks(epoch, fd)
@@ -124,9 +123,11 @@ cdef class Recovery:
         return self.judge(known)
 
     cdef int go_on(self, list epochs, list notes) except -1:
-        """The chain is broken before the end of the snapshot, which holds what is damaged. What
-        came after the snapshot may be whole: it goes on at the entry behind that, if any file has
-        it, and from there by headers as ever."""
+        """Skip damage that the snapshot covers.
+
+        If a file contains the entry after the snapshot, restart the chain there and follow the
+        later segments as usual.
+        """
         cdef SegmentHeader h
         cdef Segment *s
         cdef uint64_t offset = 0, last = self.found.last
@@ -155,8 +156,8 @@ cdef class Recovery:
         self.loose.discard(fd)
         self.found.stale = [n for n in self.found.stale if n != segment_name(epoch)]
         self.found.notes = notes + [
-            f"{segment_name(epoch)} is damaged behind entry {last}: a snapshot holds all up to "
-            f"entry {self.base.index}, and the log goes on from there"]
+            f"{segment_name(epoch)} is damaged after entry {last}, but a snapshot covers entries "
+            f"up to {self.base.index}; the log continues from there"]
         self.fault = None
         self.records(s)
         for later in epochs[i + 1:]:
@@ -166,7 +167,7 @@ cdef class Recovery:
         return 0
 
     cdef uint64_t successor(self, int fd, uint64_t size) except? 0:
-        """Where the entry behind the snapshot lies in a segment; 0: not there."""
+        """Return the offset of the entry after the snapshot in this segment, or 0 if absent."""
         cdef uint64_t at
         cdef const Record *r
         self.window_size = 0
@@ -178,8 +179,10 @@ cdef class Recovery:
         return 0
 
     cdef const char *bytes_at(self, int fd, uint64_t size, uint64_t at, size_t n) except NULL:
-        """Returns n bytes of a file of `size`, or all that it has from `at` on. Whoever begins with
-        a file sets `window_size` to 0 first."""
+        """Return n bytes at offset `at`, or as many as a file of `size` bytes has.
+
+        Set `window_size` to 0 before switching to another file.
+        """
         n = min(n, size - at)
         if at < self.window_at or at + n > self.window_at + self.window_size:
             self.window_at = at
@@ -192,7 +195,7 @@ cdef class Recovery:
 
     cdef int check_record(self, int fd, uint64_t size, uint64_t at, uint64_t index, uint64_t term,
                           uint32_t crc) except -1:
-        """Returns the RecordFault of the record at this offset, which is in the window then."""
+        """Load the record at this offset into the window and return its RecordFault."""
         cdef const char *p
         if at + sizeof(uint32_t) > size:
             return RECORD_END
@@ -202,36 +205,36 @@ cdef class Recovery:
         return record_check(p, self.window_at + self.window_size - at, index, term, crc)
 
     cdef int judge(self, uint64_t known) except -1:
-        """Is all there that a mark, the hard state or the name of a snapshot proves?"""
+        """Check that the log reaches the watermark, the hard state and the newest snapshot."""
         cdef Position *mark = &self.found.mark
         cdef uint64_t end
         if self.base.index and not self.holds_base():
             if self.found.last:
                 self.found.notes.append(
-                    f"the log, which ends at entry {self.found.last}, does not lead to the "
-                    f"snapshot of entry {self.base.index}: it starts anew behind that")
+                    f"the log ends at entry {self.found.last} and does not lead to the snapshot "
+                    f"at entry {self.base.index}; it restarts after the snapshot")
             self.restart(self.base.index, self.base.term, self.base.crc)
         assert self.base.index == 0 or self.crc_at(self.base.index) == self.base.crc, (
-            "the log leads through the last entry of the snapshot")
+            "the log must contain the snapshot's last entry")
         end = self.found.last
-        assert end == self.found.terms.last, "each entry has a term"
+        assert end == self.found.terms.last, "every entry must have a term"
         self.found.commit = min(self.found.mark.commit, end)
-        # one of a lower term is of a log that the snapshot took the place of
+        # A watermark with a lower term belongs to a log that the snapshot replaced.
         if not self.proved and mark.index > self.base.index and mark.term >= self.base.term:
-            self.corrupt(self.fault or f"{self.name(mark.epoch)} is missing, but a completed sync "
-                         f"proves entries up to {mark.index} in it")
+            self.corrupt(self.fault or f"{self.name(mark.epoch)} is missing, but entries up to "
+                         f"{mark.index} were synced to it")
         if end < known:
             self.corrupt(f"{fsdecode(self.supply.directory)} ends at entry {end}, but entry "
                          f"{known} was on this disk when the hard state was saved: a segment is "
-                         "missing or cut short")
+                         "missing or truncated")
         if end < self.base.newest:
-            self.corrupt(f"the snapshot of entry {self.base.newest} is damaged, and "
+            self.corrupt(f"the snapshot at entry {self.base.newest} is damaged, and "
                          f"{fsdecode(self.supply.directory)} ends at entry {end}")
-        assert self.found.corrupt or end >= max(known, self.base.newest), "what was here is missed"
+        assert self.found.corrupt or end >= max(known, self.base.newest), "undetected entry loss"
         return 0
 
     cdef int suspect(self, str what) except -1:
-        """Something that is proven is bad. It may still be that nothing of it counts."""
+        """Record the first problem in synced data. It may turn out to be harmless."""
         if self.fault is None:
             self.fault = what
         return 0
@@ -246,7 +249,7 @@ cdef class Recovery:
         return f"{fsdecode(self.supply.directory)}/{segment_name(epoch)}"
 
     cdef int open(self, uint64_t epoch) except -1:
-        """Opens and syncs a segment: what is read afterwards is what the disk holds."""
+        """Open and sync a segment, so that later reads return what is on disk."""
         path = fsencode(self.name(epoch))
         cdef int fd = self.io.open(self.io.ctx, path, O_RDWR | O_CLOEXEC | O_NOFOLLOW, 0)
         self.supply.check(-fd if fd < 0 else 0, "opened")
@@ -270,12 +273,12 @@ cdef class Recovery:
             if mark_decode(self.window, &p, &sequence) == 0 and sequence > self.found.sequence:
                 self.found.mark = p
                 self.found.sequence = sequence
-                if p.epoch >= self.supply.next_epoch:      # its file is gone, its name is used
+                if p.epoch >= self.supply.next_epoch:      # never reuse a lost file's epoch
                     self.supply.next_epoch = p.epoch + 1
         return 0
 
     cdef set dead(self, list opened):
-        """Epochs of which a newer, proven anchor leaves nothing: they are not read."""
+        """Return the epochs that a newer, synced anchor fully supersedes. They are not read."""
         cdef SegmentHeader h
         cdef uint64_t lowest = <uint64_t>-1
         cdef set dead = set()
@@ -293,7 +296,7 @@ cdef class Recovery:
                 and h.epoch == epoch)
 
     cdef int leave(self, uint64_t epoch) except -1:
-        """Nothing in this segment is live: it is removed at the end."""
+        """Schedule a segment without live records for removal."""
         self.found.stale.append(segment_name(epoch))
         return 0
 
@@ -303,38 +306,38 @@ cdef class Recovery:
         cdef int fault
         cdef bint proven = epoch <= self.found.mark.epoch
         cdef uint64_t size = size_of(self.segments, fd)
-        # not proven: from the disk, not from the cache
+        # Read possibly unsynced data from the disk, not from the page cache.
         if epoch >= self.found.mark.epoch:
             self.io.drop(self.io.ctx, fd, 0, size)
-            self.io.no_readahead(self.io.ctx, fd)       # the log may go on in this file
+            self.io.no_readahead(self.io.ctx, fd)       # the log may append to this file
         read(self.segments, fd, self.window, PAGE, 0)
         fault = header_decode(self.window, &h)
         if fault == 3:
-            raise FormatError(f"{self.name(epoch)} is of a newer format: nothing was changed; use "
-                              "the dengine version that wrote it, or a later one")
+            raise FormatError(f"{self.name(epoch)} has a newer format; use the dengine version "
+                              "that wrote it, or a later one")
         if (fault == 1 and newest and size >= SEGMENT_DATA and size % PAGE == 0 and not proven
-                and is_blank(self.segments, fd, 0, size)):      # else it may hold records
-            self.supply.prepared = segment_new(epoch, size, fd)    # zeros, ready to be used
+                and is_blank(self.segments, fd, 0, size)):      # otherwise it may hold records
+            self.supply.prepared = segment_new(epoch, size, fd)    # zero-filled and unused
             self.supply.zeroed = size
             self.loose.discard(fd)
             return 0
         if fault == 0 and not self.ours(&h, epoch):
-            raise FormatError(f"{self.name(epoch)} belongs to another node, cluster or place in "
-                              "the log: nothing was changed; move it out of the directory")
+            raise FormatError(f"{self.name(epoch)} belongs to another node, cluster or log "
+                              "position; move it out of the directory")
         if fault and proven and self.tells(fd, size, &h):
             fault = 0
             self.found.headless.add(epoch)
             self.found.notes.append(f"{segment_name(epoch)}: its header is damaged, but its "
-                                    f"records continue the log behind entry {h.anchor_index}: it "
-                                    "is written again")
+                                    f"records continue the log after entry {h.anchor_index}; "
+                                    "rewriting the header")
         if fault or not (self.reaches(&h) or self.starts_anew(&h)):
-            # A blank one of a lower epoch was prepared and passed over: the next anchor tells.
+            # A blank segment with a lower epoch may just be unused; the next anchor will show.
             if proven and (fault != 1 or epoch == self.found.mark.epoch):
                 self.suspect(self.gap(epoch, fault, h.anchor_index))
             elif fault != 1:
-                self.found.notes.append(f"{segment_name(epoch)} was never synced and is left out")
+                self.found.notes.append(f"{segment_name(epoch)} was never synced and is ignored")
             return self.leave(epoch)
-        s = segment_new(epoch, h.size, fd)      # what others wrote behind it is no part of the log
+        s = segment_new(epoch, h.size, fd)      # ignore bytes appended by other programs
         s.format = h.format
         s.first = h.anchor_index + 1
         s.anchor_term = h.anchor_term
@@ -345,8 +348,10 @@ cdef class Recovery:
         return self.records(s)
 
     cdef bint tells(self, int fd, uint64_t size, SegmentHeader *h) except -1:
-        """A header that cannot be read, made again: the first record is chained to one of the log,
-        so it says all that the header said."""
+        """Rebuild a damaged header from the first record, whose checksum chains it to the log.
+
+        Return whether that succeeded.
+        """
         cdef const Record *r
         if size < SEGMENT_DATA + sizeof(Record):
             return False
@@ -363,17 +368,17 @@ cdef class Recovery:
                                  h.anchor_crc) == RECORD_OK
 
     cdef str gap(self, uint64_t epoch, int fault, uint64_t anchor):
-        """Why the chain does not go on in this segment, though a mark proves it."""
-        proves = f"a completed sync proves entries up to {self.found.mark.index}"
+        """Describe why this synced segment does not continue the chain."""
+        proves = f"entries up to {self.found.mark.index} were synced"
         if fault:
             return f"{self.name(epoch)}: its header and its first record are damaged, but {proves}"
         if self.ended is not None and anchor > self.found.last:
-            return (f"{self.ended}, but {segment_name(epoch)} goes on behind entry {anchor}, and "
+            return (f"{self.ended}, but {segment_name(epoch)} continues after entry {anchor}, and "
                     f"{proves}")
         return f"{self.name(epoch)}: its header does not continue the log, but {proves}"
 
     cdef bint reaches(self, const SegmentHeader *h) except -1:
-        """Does the chain hold the entry that this segment is anchored at?"""
+        """Return whether the chain contains this segment's anchor entry."""
         if h.anchor_index > self.found.last:
             return False
         if self.found.terms.at(h.anchor_index) != h.anchor_term:
@@ -381,21 +386,23 @@ cdef class Recovery:
         return self.crc_at(h.anchor_index) == h.anchor_crc
 
     cdef bint starts_anew(self, const SegmentHeader *h) except -1:
-        """What is before it is not needed: the snapshot holds it, up to this anchor at least.
-        Whether the chain that begins here is the snapshot's, `judge` sees."""
+        """Restart the chain at this anchor if the snapshot covers everything before it.
+
+        `verify_complete` later checks that the new chain matches the snapshot.
+        """
         if self.base.index == 0 or h.anchor_index > self.base.index or self.holds_base():
             return False
         self.restart(h.anchor_index, h.anchor_term, h.anchor_crc)
         return True
 
     cdef bint holds_base(self) except -1:
-        """Does the chain lead through the last entry of the snapshot?"""
+        """Return whether the chain contains the snapshot's last entry."""
         return (self.found.last >= self.base.index
                 and self.found.terms.at(self.base.index) == self.base.term
                 and self.crc_at(self.base.index) == self.base.crc)
 
     cdef int restart(self, uint64_t index, uint64_t term, uint32_t crc) except -1:
-        """The chain begins behind this entry."""
+        """Discard the chain and start a new one after this entry."""
         while self.segments.count:
             self.drop()
         self.found.terms = Terms(index, term)
@@ -410,7 +417,7 @@ cdef class Recovery:
                 self.segments.crc_at(index))
 
     cdef int drop(self) except -1:
-        """The newest segment holds nothing live."""
+        """Remove the newest segment from the chain and mark it stale."""
         cdef Segment *s
         self.segments.count -= 1
         s = self.segments.live[self.segments.count]
@@ -420,10 +427,10 @@ cdef class Recovery:
         return 0
 
     cdef int keep_to(self, uint64_t index, uint64_t term, uint32_t crc) except -1:
-        """Records above a newer anchor are dead."""
+        """Discard the records after `index`, which a newer anchor supersedes."""
         cdef Segment *s
         assert self.found.terms.at(index) == term and self.crc_at(index) == crc, (
-            "the log leads to the anchor")
+            "the log must contain the anchor")
         if index == self.found.last:
             return 0
         while self.segments.count and self.segments.live[self.segments.count - 1].first > index + 1:
@@ -441,7 +448,7 @@ cdef class Recovery:
         return 0
 
     cdef int records(self, Segment *s) except -1:
-        """Follows the chain through one segment, to its end or the first bad record."""
+        """Follow the chain through one segment, up to its end or the first bad record."""
         cdef const Record *r
         cdef int fault
         self.window_size = 0
@@ -461,52 +468,50 @@ cdef class Recovery:
             self.found.last_crc = r.crc
         if fault == RECORD_KIND:
             raise FormatError(f"{self.name(s.epoch)}, offset {s.end}: entry {self.found.last + 1} "
-                              "is of a kind that this version does not know: nothing was changed; "
-                              "use the dengine version that wrote it, or a later one")
-        if self.torn in self.found.notes:       # the log goes on: an earlier start has cut that one
+                              "has a type unknown to this version; use the dengine version that "
+                              "wrote it, or a later one")
+        if self.torn in self.found.notes:       # an earlier start already discarded that tail
             self.found.notes.remove(self.torn)
         self.ended = (f"{self.name(s.epoch)}, offset {s.end}: entry {self.found.last + 1} "
                       f"{self.missing(s, fault)}")
         if s.epoch == self.found.mark.epoch:
             self.proved = s.end >= self.found.mark.offset
         if s.epoch == self.found.mark.epoch and not self.proved:
-            self.suspect(f"{self.ended}, but a completed sync proves entries up to "
-                         f"{self.found.mark.index}")
+            self.suspect(f"{self.ended}, but entries up to {self.found.mark.index} were synced")
         elif fault != RECORD_END:
-            self.torn = (f"{segment_name(s.epoch)}, offset {s.end}: a torn tail after entry "
-                         f"{self.found.last} is cut: it {FAULTS[fault]}")
+            self.torn = (f"{segment_name(s.epoch)}, offset {s.end}: discarding a torn tail after "
+                         f"entry {self.found.last}: it {FAULTS[fault]}")
             self.found.notes.append(self.torn)
         return 0
 
     cdef str missing(self, const Segment *s, int fault):
-        """What became of the record behind the last good one."""
+        """Describe what is wrong with the record after the last valid one."""
         size = size_of(self.segments, s.fd)
         if size < s.size and (fault != RECORD_END or s.end >= size):
-            return f"is missing: the file was cut short, it has {size} bytes of {s.size}"
+            return f"is missing: the file was truncated to {size} of {s.size} bytes"
         return FAULTS.get(fault, "is missing")
 
 
-# ------------------------------------------------------------------ what was found is made ready
+# ---------------------------------------------------------------------------------------- repair
 cdef bint mend(Found found) except -1:
     cdef Segment *s = found.segments.active()
     cdef int i
     for i in range(found.segments.count):
         mend_segment(found, found.segments.live[i])
-    # nothing readable is overwritten; and records of this version stand under its header
+    # Never overwrite existing data, and never append records under a header of an older format.
     return s != NULL and s.format == FORMAT(SEGMENT_FORMAT) and is_blank(
         found.segments, s.fd, s.end, s.size)
 
 
 cdef int mend_segment(Found found, Segment *s) except -1:
-    """A file that was cut short gets its length again: what is missing reads as zeros. And what the
-    records said of a lost header is written into it."""
+    """Extend a truncated file with zeros to its original length, and rewrite a rebuilt header."""
     cdef const Io *io = found.segments.io
     cdef uint64_t size = size_of(found.segments, s.fd)
     if size < s.size:
-        found.notes.append(f"{segment_name(s.epoch)} was cut short, to {size} bytes of {s.size}: "
-                           "it gets its length again")
+        found.notes.append(f"{segment_name(s.epoch)} was truncated to {size} of {s.size} bytes; "
+                           "restoring its length")
         if io.allocate(io.ctx, s.fd, size, s.size - size) or io.fdatasync(io.ctx, s.fd):
-            s.format = 0                        # no room: nothing is appended to it
+            s.format = 0                        # out of space: do not append to it
     if s.epoch in found.headless:
         write_header(found.segments, s)
     return 0
@@ -532,7 +537,7 @@ cdef int tidy(Found found) except -1:
     for name in found.stale:
         path = supply.directory + b"/" + name.encode()
         if found.corrupt and not name.endswith(".new"):
-            io.rename(io.ctx, path, path + b".corrupt")     # whoever wants to look
+            io.rename(io.ctx, path, path + b".corrupt")     # keep it for inspection
         else:
             io.unlink(io.ctx, path)
     return supply.check(-io.sync_dir(io.ctx, supply.directory), "synced")
@@ -546,7 +551,7 @@ cdef uint64_t size_of(Segments segments, int fd) except? 0:
 
 
 cdef int read(Segments segments, int fd, char *to, size_t n, uint64_t offset) except -1:
-    """n bytes at offset; zeros where the file ends before."""
+    """Read n bytes at `offset`, padding with zeros past the end of the file."""
     cdef int64_t got
     cdef size_t have = 0
     while have < n:
@@ -560,7 +565,7 @@ cdef int read(Segments segments, int fd, char *to, size_t n, uint64_t offset) ex
 
 
 cdef bint is_blank(Segments segments, int fd, uint64_t at, uint64_t size) except -1:
-    """Is the file zero from `at` to its end?"""
+    """Return whether the file contains only zeros from `at` to its end."""
     cdef char *window = <char *>malloc(WINDOW)
     cdef size_t n, i
     if window == NULL:

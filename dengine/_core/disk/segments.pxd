@@ -1,11 +1,11 @@
-# Segments: where records lie.
+# The log's segment files, and the index from entries to file offsets.
 #
-# Files of one directory, each with a header and an anchor, hold the records of one chain. Where a
-# record is found again is decided here. Which file is next is supply's; it knows no tail, no sync
-# and no strategy: log.pxd does.
+# The segments of a directory hold one chain of records. Each header has an anchor: the index, term
+# and checksum of the entry before the segment's first record. preallocation.pxd provides new files,
+# and log.pxd handles buffering and syncing.
 #
-# Segment file log/<epoch, 16 hex digits>.seg: page 0 the header, pages 1 and 2 the marks, then
-# records.
+# Layout of log/<epoch, 16 hex digits>.seg: page 0 is the header, pages 1 and 2 are the sync
+# watermarks, and the records follow.
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport Io, unlikely
@@ -13,19 +13,19 @@ from dengine._core.disk.preallocation cimport Segment, Supply
 from dengine._core.disk.worker cimport Worker
 
 cdef enum:
-    UNIT = 8                    # records are aligned to it; offsets are kept in it
+    UNIT = 8                    # record alignment, and the unit of stored offsets
     SEGMENT_FORMAT = 1
-    LENT = 64                   # pieces of files that are lent at once
+    LENT = 64                   # slices that can be held at once
 
-cdef enum ReadFault:            # of records that are read back; above 0: an errno
-    CUT_SHORT = -1              # the file ends before them
-    CHANGED = -2                # they are not what was written
+cdef enum ReadFault:            # errors when reading records back; positive values are errnos
+    CUT_SHORT = -1              # the file ends before the records
+    CHANGED = -2                # the records differ from what was written
 
 cdef packed struct SegmentHeader:
     uint64_t magic
     uint32_t format
-    uint32_t crc                # of what follows
-    uint64_t size               # bytes of the file
+    uint32_t crc                # of the remaining fields
+    uint64_t size               # file size in bytes
     uint64_t cluster
     uint64_t incarnation        # of the data directory that it belongs to
     uint64_t epoch
@@ -36,9 +36,9 @@ cdef packed struct SegmentHeader:
 
 
 ctypedef struct Lent:
-    # Records read from a file, for whoever sends or applies them: there until the next `plan`.
+    # Records read from a file to be sent or applied. Valid until the next `plan`.
     uint64_t epoch              # of their segment
-    uint64_t offset             # in its file, of at[0]
+    uint64_t offset             # file offset of at[0]
     size_t size
     char *at
 
@@ -49,22 +49,22 @@ cdef class Segments:
     cdef readonly Supply supply
     cdef uint64_t cluster
     cdef uint64_t incarnation
-    cdef int map_mode                       # MapMode; none is mapped before `begin_mapping`
-    cdef Segment **live                     # by epoch
+    cdef int map_mode                       # MapMode; nothing is mapped before `begin_mapping`
+    cdef Segment **live                     # ordered by epoch
     cdef int count
     cdef size_t capacity
-    cdef Segment **dead                     # cut off; their files go at the next start
+    cdef Segment **dead                     # truncated away; their files await removal
     cdef int dead_count
     cdef size_t dead_capacity
     cdef char *scratch                      # records read from a file
     cdef size_t scratch_capacity
     cdef uint64_t scratch_first             # index of the first one; 0: empty
     cdef uint64_t scratch_last
-    cdef char *shelf                        # what is lent; NULL: nothing was for a while
+    cdef char *shelf                        # backs `slices`; NULL if not used recently
     cdef size_t shelf_size                  # bytes of it that are in use
     cdef Lent lent[LENT]
     cdef int lent_count
-    cdef uint64_t seen                      # the last entry that was read back; 0: none
+    cdef uint64_t seen                      # the last entry read from a file, or 0
     cdef uint64_t seen_epoch                # of its segment
     cdef uint32_t seen_crc
 
@@ -72,49 +72,50 @@ cdef class Segments:
                   uint64_t segment_bytes, Worker preparer) except -1
     cdef int close(self) except -1          # after the flusher has stopped
 
-    # From now on the two newest segments are mapped, where `mode` and the kernel allow it.
+    # Map the two newest segments from now on, if `mode` and the kernel allow it.
     cdef void begin_mapping(self, int mode) noexcept
-    cdef bint is_mapped(self) noexcept      # the segment that the log ends in
+    cdef bint is_mapped(self) noexcept      # whether the active segment is mapped
 
-    # Changes
-    # A segment with room for one record of `size` bytes, anchored at entry `last`.
+    # Modifications
+    # Add a segment anchored at entry `last`, with space for a record of `size` bytes.
     cdef Segment *roll_to(self, size_t size, uint64_t last, uint64_t term,
                           uint32_t crc) except NULL
     cdef int push(self, Segment *s) except -1
-    cdef int keep(self, uint64_t to) except -1                  # what is above `to` is dead
-    cdef int drop_oldest(self) except -1                        # nothing needs it any more
-    cdef int cut_off(self) except -1                            # the newest segment is dead
-    # A segment that nothing needs any more and no list holds: its file goes, in the preparer.
-    # Files of dead segments go, once the newest mark on the disk, `marked`, is in none of them.
+    cdef int keep(self, uint64_t to) except -1                  # discard entries after `to`
+    cdef int drop_oldest(self) except -1                        # remove a compacted segment
+    cdef int cut_off(self) except -1                            # move it to `dead`
+    # Remove the dead segments once the newest watermark on disk (epoch `marked`) is past them all.
     cdef int bury(self, uint64_t marked) except -1
+    # Free an unlisted, obsolete segment. Its file is recycled or deleted in the background.
     cdef int remove(self, Segment *s) except -1
 
-    cdef int plan(self) except -1           # each turn: what was lent is taken back
-    cdef Segment *active(self) noexcept     # that the log ends in; NULL: none
+    cdef int plan(self) except -1           # every step: release slices and run preallocation
+    cdef Segment *active(self) noexcept     # the last segment, or NULL
 
     # Reads
-    cdef uint64_t bytes_behind(self, uint64_t index) noexcept   # of the records behind that one
-    cdef Segment *holder(self, uint64_t index) noexcept         # NULL: none has that record
+    cdef uint64_t bytes_behind(self, uint64_t index) noexcept   # size of the records after `index`
+    cdef Segment *holder(self, uint64_t index) noexcept         # NULL if there is no such record
     cdef Segment *segment_of(self, uint64_t epoch) noexcept
     cdef uint64_t live_until(self, uint64_t epoch) noexcept
-    # Where records from `first` lie in their file, up to `last` and about max_bytes, at least one.
-    # Returns bytes, 0: none is there.
+    # Find the file range of records from `first` up to `last` and about max_bytes, at least one.
+    # Return its size, or 0 if no segment contains `first`.
     cdef size_t place(self, uint64_t first, uint64_t last, size_t max_bytes, int *fd,
                       int64_t *offset, uint64_t *count) noexcept
-    # A record of `s`, and those behind it up to `written`. Valid until the next call. Raises
+    # Return a record of `s`, reading ahead up to `written`. Valid until the next call. May raise
     # StorageError.
     cdef const char *from_file(self, const Segment *s, uint64_t index,
                                uint64_t written) except NULL
-    # Is a turn to read it itself? One of the two newest: the kernel has it in memory, mostly.
+    # Return whether `s` is one of the two newest segments. These are usually in the page cache, so
+    # the driver reads them itself.
     cdef bint recent(self, const Segment *s) noexcept
-    # `size` bytes of records from `first`, until the next `plan`. NULL: they cannot be read, or too
-    # much is lent; who can wait asks the preparer.
+    # Read `size` bytes of records from `first`, valid until the next `plan`. Return NULL on a read
+    # error or if the slice buffer is full; callers that can wait then use the background worker.
     cdef char *lend(self, const Segment *s, uint64_t first, size_t size) noexcept
-    # What is lent and holds this place, and how many bytes of it; NULL: nothing.
+    # Return the bytes at `offset` from an existing slice and set `left`, or return NULL.
     cdef char *lent_at(self, const Segment *s, uint64_t offset, size_t *left) noexcept
-    # The checksum of a written record. 0, or a ReadFault.
+    # Read the checksum of a written record. Return 0 or a ReadFault.
     cdef int crc_in_file(self, const Segment *s, uint64_t index, uint32_t *crc) noexcept
-    # The same, also of the entry before the first record. Raises StorageError.
+    # Return the checksum of a record or of the log's anchor. May raise StorageError.
     cdef uint32_t crc_at(self, uint64_t index) except? 0xFFFFFFFF
 
     # private
@@ -127,23 +128,23 @@ cdef class Segments:
 cdef size_t measure(const Segment *s, uint64_t first, uint64_t last, size_t max_bytes,
                     uint64_t *count) noexcept
 
-# Pages of a segment <-> structs. header_decode: 0; 1: blank, never opened; 2: damaged; 3: a newer
-# format.
+# Encode or decode a segment header. header_decode returns 0 if it is valid, 1 if blank (never
+# used), 2 if damaged, and 3 if it has a newer format.
 cdef void header_encode(char *page, const Segment *s, uint64_t cluster,
                         uint64_t incarnation) noexcept
 cdef int header_decode(const char *page, SegmentHeader *out) noexcept
 
 cdef int segment_grow(Segment *s) except -1
 
-# What the first record of a cluster's log is chained to.
+# Return the checksum that seeds the first record of a cluster's log.
 cdef uint32_t chain_start(uint64_t cluster) noexcept
 
 cdef inline uint64_t offset_of(const Segment *s, uint64_t index) noexcept:
-    """Where its record `index` starts in the file."""
+    """Return the file offset of record `index`."""
     return <uint64_t>s.offsets[index - s.first] * UNIT
 
 cdef inline int segment_note(Segment *s, uint64_t offset) except -1:
-    """One more record, at `offset`."""
+    """Add the record at `offset` to the segment's index."""
     if unlikely(s.count == s.capacity):
         segment_grow(s)
     s.offsets[s.count] = <uint32_t>(offset // UNIT)

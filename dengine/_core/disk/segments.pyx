@@ -1,4 +1,4 @@
-"""Segments: where a record lies. See segments.pxd."""
+"""The log's segment files and their record index. See segments.pxd."""
 cimport cython
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcpy, memmove
@@ -19,9 +19,9 @@ from dengine.errors import CorruptionError, InvariantError
 
 cdef enum:
     HEADER_CRC_FROM = 16
-    SLOTS = 16                  # jobs of the preparer
-    SCRATCH = 1 << 20           # bytes read at once where records are applied one by one
-    SHELF = 8 << 20             # bytes lent at once: two followers that have nothing in flight
+    SLOTS = 16                  # job slots to keep free in the background worker
+    SCRATCH = 1 << 20           # read-ahead in bytes when records are applied one by one
+    SHELF = 8 << 20             # bytes; enough for two followers with nothing in flight
 
 cdef uint64_t SEGMENT_MAGIC = 0x676573656E676E64    # "dngneseg"
 
@@ -70,15 +70,15 @@ cdef class Segments:
     cdef void begin_mapping(self, int mode) noexcept:
         cdef Segment *s = self.active()
         self.map_mode = mode
-        if s != NULL and mode != MAP_NEVER:     # where it fails, system calls do the work
+        if s != NULL and mode != MAP_NEVER:     # on failure, fall back to system calls
             self.io.map(self.io.ctx, s.fd, s.size, mode, &s.map)
 
     cdef bint is_mapped(self) noexcept:
         return self.count != 0 and self.active().map.at != NULL
 
     cdef int unmap(self, Segment *s) except -1:
-        """Leaves it to the preparer, for it takes milliseconds. That also removes the file later.
-        """
+        """Unmap in the background worker, because munmap takes milliseconds. The same worker
+        removes the file later."""
         cdef Mapping *m = NULL
         cdef Job *job
         if s.map.at == NULL:
@@ -115,13 +115,13 @@ cdef class Segments:
     cdef int push(self, Segment *s) except -1:
         self.live = <Segment **>grown(self.live, self.count + 1, &self.capacity,
                                       sizeof(Segment *), 16)
-        assert self.count == 0 or self.live[self.count - 1].epoch < s.epoch, "no epoch comes twice"
+        assert self.count == 0 or self.live[self.count - 1].epoch < s.epoch, "epochs must increase"
         assert self.count == 0 or s.first == (
             self.live[self.count - 1].first + self.live[self.count - 1].count), (
-            "a segment goes on where the one before it ends")
+            "a segment must start where the previous one ends")
         self.live[self.count] = s
         self.count += 1
-        if self.lent_count == 0:                # nobody lagged of late
+        if self.lent_count == 0:                # no follower has lagged recently
             free(self.shelf)
             self.shelf = NULL
         self.supply.grow(s.size)
@@ -152,7 +152,7 @@ cdef class Segments:
         return self.unmap(s)
 
     cdef int drop_oldest(self) except -1:
-        assert self.count > 1, "the log does not end in a file that goes"
+        assert self.count > 1, "cannot remove the active segment"
         self.remove(self.live[0])
         self.count -= 1
         memmove(self.live, self.live + 1, self.count * sizeof(Segment *))
@@ -160,11 +160,11 @@ cdef class Segments:
 
     cdef int bury(self, uint64_t marked) except -1:
         cdef int i
-        for i in range(self.dead_count):        # what leads to a mark stays with it
+        for i in range(self.dead_count):        # keep the chain that leads to the watermark
             if self.dead[i].epoch >= marked:
                 return 0
         assert all([self.dead[i].epoch < marked for i in range(self.dead_count)]), (
-            "the newest mark is in no file that goes")
+            "the newest watermark must not be in a removed file")
         while (self.dead_count and self.dead[self.dead_count - 1].epoch < marked
                and self.preparer.has_slots(SLOTS)):
             self.dead_count -= 1
@@ -176,7 +176,7 @@ cdef class Segments:
 
     cdef int remove(self, Segment *s) except -1:
         self.unmap(s)
-        # one of another length, for somebody wrote into it, does not become the next
+        # Do not recycle a file whose length another program has changed.
         if self.io.size(self.io.ctx, s.fd) != <int64_t>s.size or not self.supply.recycle(
                 s, self.active()):
             self.preparer.remove(self.supply.path(s.epoch), s.fd)
@@ -222,7 +222,7 @@ cdef class Segments:
         return NULL
 
     cdef uint64_t live_until(self, uint64_t epoch) noexcept:
-        """The last entry in segments up to `epoch`: what was cut from them does not count."""
+        """Return the last live index in the segments up to `epoch`."""
         cdef int i
         for i in range(self.count - 1, -1, -1):
             if self.live[i].epoch <= epoch:
@@ -240,10 +240,10 @@ cdef class Segments:
 
     # -------------------------------------------------------------------------------- from files
     cdef int plan(self) except -1:
-        """Frames that held what was lent are sent by now."""
+        """Release all slices. The frames that referenced them have been sent by now."""
         self.lent_count = 0
         self.shelf_size = 0
-        if unlikely(self.scratch_capacity > SCRATCH):       # it has held a large record
+        if unlikely(self.scratch_capacity > SCRATCH):       # it was grown for a large record
             free(self.scratch)
             self.scratch = NULL
             self.scratch_capacity = self.scratch_first = 0
@@ -292,7 +292,7 @@ cdef class Segments:
             size = measure(s, index, max(index, written), SCRATCH, &count)
             self.scratch = <char *>grown(self.scratch, size, &self.scratch_capacity, 1, SCRATCH)
             fault = self.read_back(s, index, self.scratch, size)
-            if fault and count > 1:             # of those behind it, perhaps
+            if fault and count > 1:             # the fault may be in a later record
                 size = measure(s, index, index, 0, &count)
                 fault = self.read_back(s, index, self.scratch, size)
             if fault:
@@ -333,8 +333,10 @@ cdef class Segments:
         return crc
 
     cdef int read_back(self, const Segment *s, uint64_t first, char *to, size_t size) noexcept:
-        """Reads whole records, and checks them: a disk may return others than were written. 0, or
-        a ReadFault. Where the record before them is lost, the first one is taken as it says."""
+        """Read whole records and verify them against disk corruption. Return 0 or a ReadFault.
+
+        If the preceding record is unreadable, the first record's checksum is trusted.
+        """
         cdef uint64_t index = first, from_us = coarse_us(self.io)
         cdef const Record *r
         cdef size_t at = 0
@@ -359,7 +361,7 @@ cdef class Segments:
         return fault
 
     cdef int read_bytes(self, const Segment *s, char *to, size_t size, uint64_t offset) noexcept:
-        """Returns 0 or a ReadFault. A fault in the mapping tells no cause, but pread does."""
+        """Return 0 or a ReadFault. A fault in the mapping has no errno, so fall back to pread."""
         cdef size_t at = 0
         cdef int64_t got
         if s.map.at != NULL and self.io.load(self.io.ctx, <Mapping *>&s.map, offset, to, size) == 0:
@@ -372,20 +374,19 @@ cdef class Segments:
         return 0
 
     cdef int complain(self, const Segment *s, uint64_t index, int fault) except -1:
-        """The node stops: other nodes have the entry, and this one's next start knows what to do.
-        """
+        """Raise an error that stops the node. Recovery handles the damage at the next start."""
         if fault > 0:
             self.supply.check(fault, "read")
         raise CorruptionError(
             f"{fsdecode(self.supply.path(s.epoch))}, offset {offset_of(s, index)}: entry {index} "
-            f"{'is gone: the file was cut short' if fault == CUT_SHORT else 'was changed'} while "
-            "this node had it open; the node stops; look at the disk, and at what else writes into "
-            "this directory, then start it again: it says what is left")
+            f"{'was lost: the file was truncated' if fault == CUT_SHORT else 'was changed'} while "
+            "this node had it open; the node stops; check the disk and whether another program "
+            "writes to this directory, then restart the node to see what remains")
 
 
 cdef size_t measure(const Segment *s, uint64_t first, uint64_t last, size_t max_bytes,
                     uint64_t *count) noexcept:
-    """Bytes of the records from `first` that fit into max_bytes, at least one; all in segment s."""
+    """Return the size of the records in `s` from `first` that fit in max_bytes, at least one."""
     cdef uint64_t low = first - s.first, high, middle, start, limit
     if last > s.first + s.count - 1:
         last = s.first + s.count - 1
@@ -422,12 +423,11 @@ cdef void header_encode(char *page, const Segment *s, uint64_t cluster,
 
 
 cdef inline uint32_t header_crc(const char *page, uint32_t format) noexcept nogil:
-    """One bad bit in the format's number is damage, not a newer format."""
+    """The format seeds the checksum, so a bit flip in it reads as damage, not a newer format."""
     return crc32c(page + HEADER_CRC_FROM, sizeof(SegmentHeader) - HEADER_CRC_FROM, format - 1)
 
 
 cdef int header_decode(const char *page, SegmentHeader *out) noexcept:
-    """0; 1: blank, never opened; 2: damaged; 3: a newer format."""
     cdef int i
     memcpy(out, page, sizeof(SegmentHeader))
     for i in range(PAGE):

@@ -1,15 +1,15 @@
-# A thread that runs jobs in the order they were submitted, and the ring it shares with the turn.
+# A thread that runs jobs in submission order, and the ring buffer that it shares with the driver.
 #
-# Three exist per node: the flusher (writes, syncs, hard state), the maker (the next file of the
-# log) and the preparer (zeros for that file, reads of old ones, files and stores that go). The
-# simulator runs the jobs itself.
+# Each node has three: the flusher (log writes, syncs, hard state), the allocator (creates the next
+# segment) and the background worker (zero-fills segments, reads old ones, frees files and stores).
+# The simulator runs the jobs itself.
 from libc.stdint cimport uint64_t
 
 from dengine._core.base.interfaces cimport Io, Job
 from dengine._core.disk.jobs cimport Marks, load_acquire, pthread_mutex_t
 
 cdef enum:
-    JOBS = 64                   # slots of a ring between turn and worker
+    JOBS = 64                   # capacity of the ring
 
 cdef extern from "<pthread.h>" nogil:
     ctypedef struct pthread_t:
@@ -18,65 +18,64 @@ cdef extern from "<pthread.h>" nogil:
         pass
 
 cdef struct Ring:
-    # Single producer (the turn), one consumer at a time: whoever is `busy`, the worker as a rule.
-    # Slot i % JOBS.
+    # Single producer (the driver) and one consumer at a time: the thread that set `busy`, usually
+    # the worker. Job i is in slot i % JOBS.
     Job jobs[JOBS]
-    uint64_t head               # submitted: written by the turn with release
-    uint64_t started            # begun: written by the worker, sequentially consistent
-    uint64_t done               # finished: written by the consumer with release
-    bint busy                   # under `lock`: somebody runs a job or refreshes the mark
-    bint sleeps                 # under `lock`: the thread waits for work, however long
-    uint64_t taken              # taken back: the turn's own
-    uint64_t hurry              # a late job need not wait: set by the turn, cleared by the worker
+    uint64_t head               # jobs submitted; written by the driver with release
+    uint64_t started            # jobs started; written by the worker, sequentially consistent
+    uint64_t done               # jobs finished; written by the consumer with release
+    bint busy                   # under `lock`: a thread is running a job or writing the watermark
+    bint sleeps                 # under `lock`: the worker is waiting without a timeout
+    uint64_t taken              # jobs collected; private to the driver
+    uint64_t hurry              # run a delayed job now; set by the driver, cleared by the worker
     uint64_t stop
-    uint64_t failed             # errno of a sync that no job asked for: written by the worker
-    int event_fd                # told after each job; -1: nobody listens
-    uint64_t idle_us            # after which marks are refreshed; 0: never
+    uint64_t failed             # errno of an idle watermark refresh; written by the worker
+    int event_fd                # signaled after each job, or -1
+    uint64_t idle_us            # refresh the watermark after this much idle time; 0: never
     const Io *io
     Marks *marks
-    pthread_mutex_t lock        # of `work`, `finished`, `busy`, `sleeps`
-    pthread_cond_t work         # the turn submitted
-    pthread_cond_t finished     # the worker finished; a Store call may wait for it
+    pthread_mutex_t lock        # protects `work`, `finished`, `busy` and `sleeps`
+    pthread_cond_t work         # signaled when a job is submitted
+    pthread_cond_t finished     # signaled when a job finishes; a Store call may wait on it
     pthread_t thread
 
 
 cdef class Worker:
     cdef Ring *ring
     cdef readonly bint started
-    cdef bint quiet                         # submit wakes nobody: who set it runs or kicks
+    cdef bint quiet                         # submit does not wake the thread; use run_here or kick
 
     cdef int open(self, const Io *io, Marks *marks, uint64_t idle_us) except -1
     cdef int start(self, str name, int event_fd) except -1
-    # finishes what was submitted, ends the thread
+    # Finish the submitted jobs and join the thread.
     cdef int stop(self) except -1
-    # the next free one, zeroed; submit publishes it
+    # Return the next free slot, zeroed. `submit` publishes it.
     cdef Job *slot(self) except NULL
-    cdef uint64_t submit(self) noexcept                 # the job's number, from 1
-    # A job that unlinks path and closes fd (or -1); one that only closes it: to free a large file
-    # takes long; one that releases what `owner` points at.
+    cdef uint64_t submit(self) noexcept                 # returns the job's number, from 1
+    # Submit a job that unlinks `path` and closes `fd` (or -1), that only closes `fd` (freeing a
+    # large file is slow), or that releases `owner`.
     cdef int remove(self, bytes path, int fd) except -1
     cdef int close(self, int fd) except -1
     cdef int release(self, void *owner, void (*release)(void *) noexcept nogil) except -1
-    # False: the job has not begun, so it will see what was published before this call.
+    # If this returns False, the job will see everything published before the call.
     cdef bint has_started(self, uint64_t number) noexcept
     cdef bint has_slots(self, int n) noexcept
-    cdef bint idle(self) noexcept                       # nothing submitted is unfinished
-    cdef bint settled(self) noexcept                    # and all of it was taken back
+    cdef bint idle(self) noexcept                       # all submitted jobs have finished
+    cdef bint settled(self) noexcept                    # all submitted jobs have been collected
     cdef void hurry(self) noexcept
     cdef Job *take(self) noexcept                       # the oldest finished job, or NULL
-    cdef void give_back(self) noexcept                  # after take: frees its slot, what it owned
-    # Until job `number` has finished, or for_us went by: 0 or non-zero. Call it without the GIL
-    # where you can.
+    cdef void give_back(self) noexcept                  # after `take`: free the job and its data
+    # Wait for job `number`. Return 0, or non-zero after `for_us`. Release the GIL if possible.
     cdef int wait(self, uint64_t number, uint64_t for_us) noexcept nogil
-    # The oldest job, in this thread instead of the worker's: saves two wake-ups. False: somebody
-    # is at it, or there is none. Without the GIL.
+    # Run the oldest job in the calling thread, which saves two wake-ups. Return False if there is
+    # none or another thread is busy. Call without the GIL.
     cdef bint run_here(self) noexcept nogil
-    cdef void kick(self) noexcept                       # the worker does what is left
-    # The simulator, and a Worker that has no thread.
-    cdef int run_one(self) except -1                    # 1: a job was run; 0: there is none
+    cdef void kick(self) noexcept                       # wake the worker for the remaining jobs
+    # For the simulator and for a Worker without a thread.
+    cdef int run_one(self) except -1                    # returns 1 if a job was run, else 0
     cdef int run_inline(self) except -1
 
 
 cdef inline bint has_news(const Ring *r) noexcept:
-    """Is there a finished job to take back? Most turns find none."""
+    """Return whether a finished job is waiting to be collected. Usually there is none."""
     return r.taken != load_acquire(&r.done)

@@ -1,7 +1,4 @@
-"""Workers: when a job runs, and how the turn hears of it. See worker.pxd.
-
-It decides when a thread waits and for what; it knows no files but those it is told to remove.
-"""
+"""Worker threads that run disk jobs and notify the driver. See worker.pxd."""
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdint cimport int64_t, uint64_t
 from libc.stdlib cimport calloc, free, malloc
@@ -47,7 +44,7 @@ cdef extern from "<pthread.h>" nogil:
 
 
 cdef void until(timespec *to, uint64_t us) noexcept nogil:
-    """`us` from now on the clock of the condition variables."""
+    """Set `to` to `us` microseconds from now on the condition variables' clock."""
     clock_gettime(CLOCK_MONOTONIC, to)
     to.tv_sec += us // 1000000
     to.tv_nsec += (us % 1000000) * 1000
@@ -57,7 +54,7 @@ cdef void until(timespec *to, uint64_t us) noexcept nogil:
 
 
 cdef void brush_up(Ring *r) noexcept nogil:
-    """Refreshes the mark; a failed sync is final here too: the kernel reports it only once."""
+    """Refresh the watermark. A failed sync is fatal, because the kernel reports it only once."""
     cdef int error = refresh(r.marks, r.io)
     cdef uint64_t one = 1
     r.marks.fresh = False
@@ -68,8 +65,10 @@ cdef void brush_up(Ring *r) noexcept nogil:
 
 
 cdef bint await_work(Ring *r) noexcept nogil:
-    """Until the next job may run, which this thread is busy with then; refreshes the mark after a
-    while of idleness. False: stop."""
+    """Wait until the next job may run and set `busy`. Return False if the worker should stop.
+
+    Refreshes the watermark after a period of idleness.
+    """
     cdef uint64_t done
     cdef timespec deadline
     cdef Job *job
@@ -110,18 +109,18 @@ cdef bint await_work(Ring *r) noexcept nogil:
 
 
 cdef void do_next(Ring *r) noexcept nogil:
-    """By who is busy."""
+    """Run the next job. The calling thread must have set `busy`."""
     cdef uint64_t done = r.done, one = 1
     cdef Job *job = &r.jobs[done % JOBS]
     if job.late:
         store_release(&r.hurry, 0)
     store_release(&r.started, done + 1)
-    fence_full()                                    # has_started: what it published, run sees
+    fence_full()                                    # pairs with the fence in has_started
     run(job, r.io)
     pthread_mutex_lock(&r.lock)
     store_release(&r.done, done + 1)
     r.busy = False
-    if r.sleeps and r.idle_us:                      # another thread ran it: the mark is this one's
+    if r.sleeps and r.idle_us:                      # let the worker refresh the watermark
         pthread_cond_signal(&r.work)
     pthread_cond_broadcast(&r.finished)
     pthread_mutex_unlock(&r.lock)
@@ -153,8 +152,8 @@ cdef class Worker:
 
     def __dealloc__(self):
         if self.started:
-            return                                  # never freed under a running thread
-        while self.ring.taken != self.ring.head:    # what nobody took back
+            return                                  # never free it under a running thread
+        while self.ring.taken != self.ring.head:    # uncollected jobs
             self.give_back()
         pthread_cond_destroy(&self.ring.work)
         pthread_cond_destroy(&self.ring.finished)
@@ -181,7 +180,7 @@ cdef class Worker:
 
     cdef int stop(self) except -1:
         if not self.started:
-            if self.ring.idle_us:                   # what its thread would do
+            if self.ring.idle_us:                   # do what the thread would do on exit
                 self.run_inline()
                 brush_up(self.ring)
             return 0
@@ -205,7 +204,7 @@ cdef class Worker:
 
     cdef Job *slot(self) except NULL:
         if unlikely(not self.has_slots(1)):
-            raise InvariantError("the ring of jobs is full")
+            raise InvariantError("the job ring is full")
         cdef Job *job = &self.ring.jobs[self.ring.head % JOBS]
         memset(job, 0, sizeof(Job))
         job.state = self.ring.marks
@@ -305,9 +304,9 @@ cdef class Worker:
         return mine
 
     cdef int run_one(self) except -1:
-        """The oldest job that was not run, in this thread: 1, or 0 when there is none."""
+        """Run the oldest pending job in the calling thread. Return 1, or 0 if there is none."""
         if self.started:
-            raise InvariantError("run_one beside a running thread")
+            raise InvariantError("run_one called while the worker thread is running")
         if self.ring.done == self.ring.head:
             return 0
         self.ring.started = self.ring.done + 1

@@ -10,7 +10,7 @@ HEADER_BYTES: int
 MARK_BYTES: int
 
 class Reader:
-    """One directory's files, and a place among the records of one of them. Raises OSError."""
+    """Reads data files, with a cursor over one segment's records. Methods may raise OSError."""
 
     @property
     def fault(self) -> int: ...
@@ -31,38 +31,36 @@ class Reader:
     @property
     def newer(self) -> bool: ...
     def open(self, path: bytes) -> int:
-        """A descriptor for reading; no link is followed, and nothing is waited for."""
+        """Open a file read-only, without following symlinks or blocking. Return its descriptor."""
     def close(self, fd: int) -> None: ...
     def bytes_of(self, fd: int) -> int:
-        """The size of the file."""
+        """Return the file's size in bytes."""
     def drop(self, fd: int, size: int) -> None:
-        """What the kernel holds of the file and calls clean is read from the disk again."""
+        """Evict the file's clean pages from the page cache, so that reads come from the disk."""
     def snapshot(self, path: bytes, progress: Callable[[int], None]) -> dict[str, int]:
-        """What a snapshot says, all its bytes verified. Raises StorageError and its kinds."""
+        """Verify a whole snapshot and return its metadata. Raise StorageError or a subclass."""
     def read(self, fd: int, n: int, offset: int) -> bytes:
-        """n bytes, at most a window; zeros where the file ends before."""
+        """Return n bytes (at most 4 MiB), padded with zeros past the end of the file."""
     def first_not_zero(self, fd: int, at: int, end: int) -> int:
-        """The offset of the first byte in [at, end) that is not zero; -1: none."""
+        """Return the offset of the first non-zero byte in [at, end), or -1."""
     def find(self, fd: int, size: int, index: int, term: int, crc: int) -> int:
-        """The offset of the record that continues this entry, wherever it lies; 0: there is none.
-        """
+        """Search the file for the record that follows this entry. Return its offset, or 0."""
     def start(self, fd: int, size: int, index: int, term: int, crc: int,
               offset: int = ...) -> None:
-        """Before the first record, at `offset`, of a segment of `size` bytes that is anchored at
-        this entry."""
+        """Move the cursor to `offset` in a segment of `size` bytes anchored at this entry."""
     def follow(self, until: int, budget: int) -> bool:
-        """Checks records up to entry `until`, or about `budget` bytes; False: `fault` ended it."""
+        """Verify records up to entry `until` or about `budget` bytes. Return False on a `fault`."""
     def next(self) -> dict[str, Any] | None:
-        """The next record, decoded; None: `fault` says why there is none."""
+        """Decode and return the next record, or return None and set `fault`."""
 
 def slot(page: bytes) -> tuple[int, dict[str, int]]:
-    """(0; 1: damaged; 2: of a newer format, what it says) of a slot of `meta`."""
+    """Decode a `meta` slot as (status, fields). Status 0: valid, 1: damaged, 2: newer format."""
 
 def header(page: bytes) -> tuple[int, dict[str, int]]:
-    """(0; 1: blank; 2: damaged; 3: of a newer format, what it says) of a segment."""
+    """Decode a segment header as (status, fields). 0: valid, 1: blank, 2: damaged, 3: newer."""
 
 def mark(page: bytes) -> dict[str, int] | None:
-    """What a mark says; None: it is no valid one."""
+    """Return the fields of a sync watermark, or None if it is invalid."""
 
 def first_crc(cluster: int) -> int:
-    """The checksum that the first record of a cluster continues."""
+    """Return the checksum that seeds the first record of a cluster's log."""

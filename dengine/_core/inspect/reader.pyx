@@ -1,4 +1,4 @@
-"""Reads what lies in a data directory: slots, headers, marks, records. See reader.pxd."""
+"""Reads the meta slots, headers, watermarks and records of a data directory. See reader.pxd."""
 from libc.stdlib cimport free, malloc
 from libc.string cimport memset, strerror
 
@@ -27,20 +27,21 @@ cdef enum:
     WINDOW = 4 << 20            # bytes read at once, or one record that is larger
 
 PAGE, SEGMENT_DATA = PAGE_BYTES, DATA_AT
-# Bytes of each struct; the rest of its page is in no checksum.
+# Size of each struct. No checksum covers the rest of its page.
 SLOT_BYTES, HEADER_BYTES, MARK_BYTES = sizeof(MetaSlot), sizeof(SegmentHeader), sizeof(MarkPage)
-BESIDE_AT, BESIDE_END = BESIDE, BESIDE + sizeof(Beside)     # the other struct in a slot of meta
+# Where the optional extension lies within a meta slot.
+EXTENSION_START, EXTENSION_END = EXTENSION_AT, EXTENSION_AT + sizeof(SlotExtension)
 KINDS = {1: "noop", 2: "command", 3: "config", 4: "tick", 5: "switch", 6: "renewal", 7: "switch"}
 OPS = {1: "put", 2: "delete", 3: "put_if", 4: "delete_if", 5: "batch", 6: "txn", 7: "grant",
        8: "revoke", 9: "compact", 10: "order", 11: "token", 15: "rise", 16: "register"}
 
 
 cdef class Reader:
-    """One directory's files, and a place among the records of one of them. Raises OSError."""
+    """Reads data files, with a cursor over one segment's records. Methods may raise OSError."""
 
     def __cinit__(self):
         self.io = kernel()
-        self.window = <char *>malloc(MAX_RECORD + UNIT)      # pages that stay unused cost nothing
+        self.window = <char *>malloc(MAX_RECORD + UNIT)      # untouched pages cost no memory
         if self.window == NULL:
             raise MemoryError
 
@@ -49,7 +50,7 @@ cdef class Reader:
 
     # -------------------------------------------------------------------------------------- files
     def open(self, bytes path not None) -> int:
-        """A descriptor for reading; no link is followed, and nothing is waited for."""
+        """Open a file read-only, without following symlinks or blocking. Return its descriptor."""
         cdef int fd = self.io.open(self.io.ctx, path,
                                    O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK, 0)
         if fd < 0:
@@ -60,18 +61,18 @@ cdef class Reader:
         self.io.close(self.io.ctx, fd)
 
     def bytes_of(self, int fd) -> int:
-        """The size of the file."""
+        """Return the file's size in bytes."""
         cdef int64_t size = self.io.size(self.io.ctx, fd)
         if size < 0:
             raise OSError(-size, strerror(-size).decode())
         return size
 
     def drop(self, int fd, uint64_t size):
-        """What the kernel holds of the file and calls clean is read from the disk again."""
+        """Evict the file's clean pages from the page cache, so that reads come from the disk."""
         self.io.drop(self.io.ctx, fd, 0, size)
 
     def snapshot(self, bytes path not None, progress) -> dict:
-        """What a snapshot says, all its bytes verified. Raises StorageError and its kinds."""
+        """Verify a whole snapshot and return its metadata. Raise StorageError or a subclass."""
         cdef SnapshotReader r = SnapshotReader()
         cdef uint64_t at = 0
         r.open(self.io, path, None)
@@ -88,15 +89,15 @@ cdef class Reader:
                 "size": r.size}
 
     def read(self, int fd, size_t n, uint64_t offset) -> bytes:
-        """n bytes, at most a window; zeros where the file ends before."""
+        """Return n bytes (at most 4 MiB), padded with zeros past the end of the file."""
         if n > WINDOW:
-            raise ValueError(f"{n} bytes are more than a window")
+            raise ValueError(f"cannot read {n} bytes at once; the limit is {WINDOW}")
         self.have = self.base = 0
         self.get(fd, self.window, n, offset)
         return self.window[:n]
 
     def first_not_zero(self, int fd, uint64_t at, uint64_t end) -> int:
-        """The offset of the first byte in [at, end) that is not zero; -1: none."""
+        """Return the offset of the first non-zero byte in [at, end), or -1."""
         cdef size_t n, i
         self.have = self.base = 0
         while at < end:
@@ -127,8 +128,7 @@ cdef class Reader:
 
     # ------------------------------------------------------------------------------------ records
     def find(self, int fd, uint64_t size, uint64_t index, uint64_t term, uint32_t crc) -> int:
-        """The offset of the record that continues this entry, wherever it lies; 0: there is none.
-        """
+        """Search the file for the record that follows this entry. Return its offset, or 0."""
         cdef uint64_t at
         self.start(fd, size, index, term, crc)
         for at in range(DATA_AT, size, UNIT):
@@ -144,8 +144,7 @@ cdef class Reader:
 
     def start(self, int fd, uint64_t size, uint64_t index, uint64_t term, uint32_t crc,
               uint64_t offset=DATA_AT):
-        """Before the first record, at `offset`, of a segment of `size` bytes that is anchored at
-        this entry."""
+        """Move the cursor to `offset` in a segment of `size` bytes anchored at this entry."""
         self.fd = fd
         self.size = size
         self.base = self.have = 0
@@ -158,7 +157,7 @@ cdef class Reader:
         self.newer = False
 
     def follow(self, uint64_t until, uint64_t budget) -> bool:
-        """Checks records up to entry `until`, or about `budget` bytes; False: `fault` ended it."""
+        """Verify records up to entry `until` or about `budget` bytes. Return False on a `fault`."""
         cdef uint64_t stop = self.offset + budget
         while self.index < until and self.offset < stop and self.fault == RECORD_OK:
             if self.hungry():
@@ -170,7 +169,7 @@ cdef class Reader:
         return self.fault == RECORD_OK
 
     def next(self) -> dict | None:
-        """The next record, decoded; None: `fault` says why there is none."""
+        """Decode and return the next record, or return None and set `fault`."""
         cdef uint64_t at = self.offset
         if self.hungry():
             self.fill()
@@ -179,12 +178,12 @@ cdef class Reader:
         return decoded(self.window + (at - self.base), at)
 
     cdef bint hungry(self) noexcept nogil:
-        """Could the next record lie beyond the window?"""
+        """Return whether the next record may extend beyond the window."""
         return (self.offset + self.needed() > self.base + self.have
                 and self.base + self.have < self.size)
 
     cdef size_t needed(self) noexcept nogil:
-        """Returns the size of the next record, or of its header while that is not in the window."""
+        """Return the size of the next record, or of its header while that is not in the window."""
         cdef const Record *r = <const Record *>(self.window + (self.offset - self.base))
         if self.offset + RECORD_HEADER > self.base + self.have or r.length > MAX_RECORD:
             return RECORD_HEADER
@@ -202,7 +201,7 @@ cdef class Reader:
         return 0
 
     cdef int take(self) noexcept nogil:
-        """One record of the window, if it continues the chain."""
+        """Advance past the next record if it continues the chain. Return its RecordFault."""
         cdef const char *at = self.window + (self.offset - self.base)
         cdef const Record *r = <const Record *>at
         cdef size_t i
@@ -230,7 +229,7 @@ cdef class Reader:
 
 
 cdef int payload_fault(const char *record) noexcept nogil:
-    """0; -1: the payload is not what its kind says; -2: it is of a newer format."""
+    """Return 0 if the payload is valid, -1 if it is malformed, -2 if it has a newer format."""
     cdef const Record *r = <const Record *>record
     cdef size_t n = r.length - RECORD_HEADER
     cdef Command c
@@ -253,7 +252,7 @@ cdef int payload_fault(const char *record) noexcept nogil:
 
 
 cdef dict decoded(const char *record, uint64_t offset):
-    """All that a record says. Keys and addresses are bytes, values are left out."""
+    """Return a record's fields. Keys and addresses are bytes; values are omitted."""
     cdef const Record *r = <const Record *>record
     cdef Command c
     cdef Members m
@@ -327,10 +326,10 @@ cdef list changes_of(Command *batch):
 
 # ------------------------------------------------------------------------------------------- pages
 def slot(bytes page not None) -> tuple:
-    """(0; 1: damaged; 2: of a newer format, what it says) of a slot of `meta`."""
+    """Decode a `meta` slot as (status, fields). Status 0: valid, 1: damaged, 2: newer format."""
     cdef MetaSlot s
     if len(page) != PAGE_BYTES:
-        raise ValueError("not a page")
+        raise ValueError("expected exactly one page")
     fault = slot_decode(page, &s)
     return fault, {"sequence": s.sequence, "cluster": s.cluster, "node": s.node,
                    "incarnation": s.incarnation, "term": s.term, "vote": s.vote,
@@ -338,10 +337,10 @@ def slot(bytes page not None) -> tuple:
 
 
 def header(bytes page not None) -> tuple:
-    """(0; 1: blank; 2: damaged; 3: of a newer format, what it says) of a segment."""
+    """Decode a segment header as (status, fields). 0: valid, 1: blank, 2: damaged, 3: newer."""
     cdef SegmentHeader h
     if len(page) != PAGE_BYTES:
-        raise ValueError("not a page")
+        raise ValueError("expected exactly one page")
     fault = header_decode(page, &h)
     return fault, {"size": h.size, "cluster": h.cluster, "incarnation": h.incarnation,
                    "epoch": h.epoch, "anchor_index": h.anchor_index, "anchor_term": h.anchor_term,
@@ -349,11 +348,11 @@ def header(bytes page not None) -> tuple:
 
 
 def mark(bytes page not None) -> dict | None:
-    """What a mark says; None: it is no valid one."""
+    """Return the fields of a sync watermark, or None if it is invalid."""
     cdef Position p
     cdef uint64_t sequence
     if len(page) != PAGE_BYTES:
-        raise ValueError("not a page")
+        raise ValueError("expected exactly one page")
     if mark_decode(page, &p, &sequence):
         return None
     return {"sequence": sequence, "epoch": p.epoch, "offset": p.offset, "index": p.index,
@@ -362,5 +361,5 @@ def mark(bytes page not None) -> dict | None:
 
 
 def first_crc(uint64_t cluster) -> int:
-    """The checksum that the first record of a cluster continues."""
+    """Return the checksum that seeds the first record of a cluster's log."""
     return crc32c(&cluster, sizeof(cluster), 0)

@@ -1,7 +1,7 @@
-# What a node starts from: its newest snapshot and the log behind it. And when the next one is due.
+# Manages a node's snapshot files: which one to start from, and when to take the next.
 #
-# checkpoint knows which snapshots there are and what the newest covers; file.pxd knows the bytes of
-# the file, recovery.pxd those of the log. A thread of its owner steps the writer.
+# For the file format see file.pxd, and for replaying the log see disk/recovery.pxd. The caller
+# provides the thread that runs the writer.
 from libc.stdint cimport uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport Io
@@ -16,53 +16,54 @@ from dengine._core.store.kv cimport KV
 cdef class Checkpoint:
     cdef const Io *io
     cdef bytes directory                    # DIR/snapshot
-    cdef Worker preparer                    # files go there: to unlink a large one takes long
-    cdef Base base                          # the newest
-    # The log is kept from here: with the snapshot before the newest it makes the same state.
+    cdef Worker preparer                    # deletes files, which is slow for large ones
+    cdef Base base                          # the newest snapshot
+    # Keep the log after this index, so that the previous snapshot can rebuild the same state.
     cdef uint64_t keep
-    cdef uint64_t entries                   # applied since the newest: then the next one is due
-    cdef uint64_t bytes                     # likewise, written to the log
-    # The nodes of a cluster, which have one log, shall not all write at once: a node's first one is
-    # so much later, in 256ths of both limits, and so are all that follow it.
+    cdef uint64_t entries                   # take a snapshot after this many applied entries
+    cdef uint64_t bytes                     # or after this many bytes of log
+    # Keeps the nodes of a cluster from all taking snapshots at once. Delays this node's first
+    # snapshot, and so all later ones, by this many 256ths of both thresholds.
     cdef uint64_t place
-    cdef uint64_t wait                      # 256ths until the next one: 256, and `place` at first
-    cdef uint64_t size                      # of the newest file: less log than that is not much
-    cdef uint64_t raw                       # bytes in it before lz4; 0: not known
+    cdef uint64_t wait  # current thresholds in 256ths: 256, plus `stagger` at first
+    cdef uint64_t size                      # of the newest file; also a floor for `bytes`
+    cdef uint64_t raw                       # its uncompressed size; 0: unknown
     cdef uint32_t header_crc                # of that file
-    cdef uint64_t written                   # bytes of the log when the newest was begun
-    cdef uint64_t begun                     # likewise, of the one that is being written
-    cdef uint64_t again_us                  # none is begun before
-    cdef uint64_t replayed                  # nor before the last entry of the start is applied
-    cdef bint asked                         # somebody asked for one
+    cdef uint64_t written                   # log bytes written when the newest was started
+    cdef uint64_t begun                     # the same for the one in progress
+    cdef uint64_t again_us                  # start no snapshot before this time
+    cdef uint64_t replayed                  # nor before the log is replayed up to this index
+    cdef bint asked                         # a snapshot was explicitly requested
     cdef list indexes                       # of the complete files, newest first
-    cdef list stale                         # names that may go, and damaged ones, at the start
+    cdef list stale                         # names of obsolete files found at startup
     cdef list damaged
-    cdef readonly SnapshotWriter writer     # None: none is being written
+    cdef readonly SnapshotWriter writer     # None unless a snapshot is being written
     cdef readonly uint64_t taken            # counters
     cdef readonly uint64_t failed
 
-    # What is loaded is in `kv` and in `loaded`. Files that are damaged are left out, with a note.
-    # Raises StorageError, FormatError.
+    # Load the newest valid snapshot, set `loaded` and return the store. Damaged files are skipped
+    # and reported in `notes`. May raise StorageError or FormatError.
     cdef KV open(self, const Io *io, bytes directory, list names, uint64_t cluster,
                  Worker preparer, list notes, object progress)
-    cdef SnapshotReader loaded              # of the snapshot that the node starts from; None
-    # Before anything is removed because of the newest.
+    cdef SnapshotReader loaded              # reader of the snapshot loaded at startup, or None
+    # Make the newest snapshot's name durable. Call before removing anything that it replaces.
     cdef int settle(self) except -1
-    # After recovery of a log that begins at `first`: damaged files are renamed, what a writer left
-    # goes, and so do snapshots that this log does not lead on from.
+    # Call after recovering a log that starts at `first`. Renames damaged files, and removes
+    # temporary files and snapshots that this log does not continue.
     cdef int tidy(self, uint64_t first) except -1
-    # `last`: of the log, which may have been cut since the start.
+    # Return whether to take a snapshot now. `last` is the log's last index, which truncation may
+    # have lowered since startup.
     cdef bint due(self, uint64_t applied, uint64_t last, uint64_t written,
                   uint64_t now_us) noexcept
-    # The caller fills in what the header says of the entry.
+    # Start a snapshot. The caller fills in the header fields that describe the last entry.
     cdef int begin(self, SnapshotHeader *header, KV kv, bytes engine, Answers answers,
                    uint64_t written) except -1
     cdef int end(self, uint64_t now_us) except -1
-    # The disk has no room for the past: only the newest is kept, and the log behind it.
+    # When disk space is low, keep only the newest snapshot and the log after it.
     cdef int thin(self) except -1
-    # A snapshot that came from the leader is the newest one, the only one.
+    # Replace all snapshots with one received from the leader.
     cdef int replace(self, const Offer *offer, uint64_t written) except -1
-    # One that came too late: only what the log leads on from is kept.
+    # Remove a snapshot that became obsolete before it was completed.
     cdef int discard(self, uint64_t index) except -1
     cdef int remove(self, uint64_t index) except -1
-    cdef bint offer(self, Offer *out) noexcept                  # False: there is none
+    cdef bint offer(self, Offer *out) noexcept                  # False if there is no snapshot

@@ -1,4 +1,4 @@
-"""Checkpoints: which snapshot a node starts from, when it takes the next. See checkpoint.pxd."""
+"""Selects the snapshot to start from and schedules new ones. See checkpoint.pxd."""
 from os import fsdecode
 
 from libc.stdint cimport uint64_t
@@ -26,10 +26,10 @@ cdef class Checkpoint:
                 self.load(name, cluster, kv, progress)
             except FormatError:
                 raise
-            except StorageError as error:       # one that the disk does not return is none either
+            except StorageError as error:       # skip unreadable files too
                 if name == found[len(found) - 1] and not isinstance(error, CorruptionError):
                     raise
-                notes.append(f"a snapshot is left out: {error}")
+                notes.append(f"skipping a snapshot: {error}")
                 self.damaged.append(name)
                 kv = KV()
             else:
@@ -45,8 +45,8 @@ cdef class Checkpoint:
         reader.open(self.io, self.directory + b"/" + name.encode(), kv)
         try:
             if reader.header.cluster != cluster:
-                raise FormatError(f"{fsdecode(self.directory)}/{name} belongs to another cluster: "
-                                  "nothing was changed; move it out of the directory")
+                raise FormatError(f"{fsdecode(self.directory)}/{name} belongs to another cluster; "
+                                  "move it out of the directory")
             while reader.step():
                 if progress is not None:
                     progress(reader.at - at)
@@ -62,14 +62,14 @@ cdef class Checkpoint:
             reader.close()
 
     cdef int settle(self) except -1:
-        """Its name may be in memory only: the process that gave it was killed before the sync."""
+        """The previous process may have been killed between the rename and the directory sync."""
         cdef int error
         if self.base.index == 0:
             return 0
         error = -self.io.sync_dir(self.io.ctx, self.directory)
         if error:
             raise StorageError(f"{fsdecode(self.directory)} could not be synced: "
-                               f"{strerror(error).decode()}; nothing was changed; mend the disk")
+                               f"{strerror(error).decode()}; check the disk")
         return 0
 
     cdef int tidy(self, uint64_t first) except -1:
@@ -79,7 +79,7 @@ cdef class Checkpoint:
             path = self.directory + b"/" + name.encode()
             self.io.rename(self.io.ctx, path, path + b".corrupt")
         assert self.base.index == 0 or snapshot_name(self.base.index) not in self.stale, (
-            "the snapshot that the node started from stays")
+            "the loaded snapshot must not be removed")
         remove_now(self.io, self.directory, self.stale + [snapshot_name(i) for i in useless])
         self.indexes = [i for i in self.indexes if i not in useless]
         self.keep = self.indexes[1] if len(self.indexes) > 1 else 0
@@ -108,7 +108,7 @@ cdef class Checkpoint:
     cdef int end(self, uint64_t now_us) except -1:
         cdef SnapshotWriter writer = self.writer
         self.writer = None
-        if writer.index <= self.base.index and writer.complete:      # one was installed meanwhile
+        if writer.index <= self.base.index and writer.complete:      # a newer one was installed
             return self.discard(writer.index)
         if not writer.complete:
             self.failed += 1
@@ -120,7 +120,7 @@ cdef class Checkpoint:
         self.indexes = [writer.index, *self.indexes[:SNAPSHOTS_KEPT - 1]]
         self.keep = self.base.index
         self.base.index = self.base.newest = writer.index
-        assert self.keep < self.base.index, "the snapshot before it needs the log behind it"
+        assert self.keep < self.base.index, "the previous snapshot needs the log after it"
         self.base.term = writer.term
         self.base.crc = writer.last_crc
         self.size = writer.size
@@ -138,10 +138,10 @@ cdef class Checkpoint:
         return 0
 
     cdef int replace(self, const Offer *offer, uint64_t written) except -1:
-        assert offer.index > self.base.index, "only older ones go"
+        assert offer.index > self.base.index, "only older snapshots may be replaced"
         for index in self.indexes:
             self.remove(index)
-        self.wait = 256 + (self.place or 128)   # it is the leader's, at its place
+        self.wait = 256 + (self.place or 128)   # stay out of phase with the leader
         self.indexes = [offer.index]
         self.keep = offer.index
         self.base.index = self.base.newest = offer.index
@@ -157,7 +157,7 @@ cdef class Checkpoint:
         return self.remove(index) if index not in self.indexes else 0
 
     cdef int remove(self, uint64_t index) except -1:
-        if self.preparer.has_slots(1):           # else the next start does it
+        if self.preparer.has_slots(1):           # otherwise the next start removes it
             self.preparer.remove(self.directory + b"/" + snapshot_name(index).encode(), -1)
         return 0
 
@@ -171,5 +171,5 @@ cdef class Checkpoint:
 
 
 def index_of(str name not None) -> int:
-    """Of the last entry in the snapshot of this name."""
+    """Return the index of the last entry in the snapshot with this file name."""
     return int(name.removesuffix(".snap"), 16)

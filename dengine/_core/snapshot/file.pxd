@@ -1,29 +1,29 @@
-# Snapshots: one generation of the store, and what the engine knows beside it, in one file.
+# The snapshot file: one generation of the store plus the engine's replicated state.
 #
-# The file snapshot/<index of the last entry in it, 16 hex digits>.snap, little-endian, in formats 1
-# to 3:
-#   header   page 0, SnapshotHeader; the rest of the page is zero
-#   frames   SnapshotFrame, then `stored` bytes. An lz4 block of `raw` bytes if the flag says so; a
-#            frame that lz4 does not make smaller is stored as it is. In this order:
-#     ENGINE   bytes that only the engine understands, in pieces
-#     ANSWERS  results under an Idempotency-Key (idempotency.pxd, Kept), oldest first; in format 1
-#              without their numbers
-#     LEASES   leases in the order of their ids (terms.pxd); none is divided
-#     STATES   the state of the program's machines (orders.pxd), in pieces
-#     ORDERS   what they are to do behind it, each u32 + its bytes; none is divided
-#     TOKENS   who may ask over HTTP (tokens.pxd), in pieces
-#     MACHINE  items of the store in key order (items.pxd); none is divided
-#     FOOTER   SnapshotFooter; the file ends behind it
+# Layout of snapshot/<last included index, 16 hex digits>.snap, little-endian, formats 1 to 3:
+#   header   page 0: SnapshotHeader, padded with zeros
+#   frames   each a SnapshotFrame followed by `stored` bytes. With the LZ4 flag they are an lz4
+#            block of `raw` bytes; incompressible frames are stored uncompressed. In this order:
+#     ENGINE     engine metadata (metadata.pxd), in chunks
+#     RESPONSES  results stored under an Idempotency-Key (store/idempotency.pxd), oldest first;
+#                format 1 omits their `number` field
+#     LEASES     leases ordered by id (leases.pxd)
+#     STATES     state of the user's state machines (store/machine_log.pxd), in chunks
+#     COMMANDS   commands to apply after that state, each a u32 length and its bytes
+#     TOKENS     HTTP access tokens (store/tokens.pxd), in chunks
+#     MACHINE    items of the store in key order (items.pxd)
+#     FOOTER     SnapshotFooter, which ends the file
+# A lease, command or item never spans two frames.
 #
-# The checksum of a frame is seeded with the one of the frame before it, the first with the
-# header's: the footer's covers all of the file. A file without its footer is no snapshot.
+# Each frame's checksum is seeded with the previous frame's, and the first with the header's, so the
+# footer's checksum covers the whole file. A file without a footer is invalid.
 #
-# A cluster of level 1 has snapshots of format 1, which version 0.1 reads. Format 2 has the
-# level, and all that only a cluster of a higher level knows (engine.pxd). Format 3 is the same
-# with values above 1 MiB.
+# At cluster version 1, snapshots use format 1, which dengine 0.1 can read. Format 2 adds the
+# cluster version and the state that only later versions have (metadata.pxd). Format 3 also allows
+# values above 1 MiB.
 #
-# Writer and reader work in steps of about one frame and hold the GIL only between what takes time;
-# memory is a few frames. They know no log, no sessions and no thread: one at a time calls `step`.
+# The writer and reader process about one frame per `step`, release the GIL for slow operations, and
+# buffer only a few frames. Only one thread at a time may call `step`.
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport Io, Item, Work
@@ -36,12 +36,12 @@ from dengine._core.store.tree cimport Cursor, Node
 
 cdef enum:
     SNAPSHOT_ENGINE = 2 << 20   # bytes: 16 sessions of 4,096 results, 25 each, and a configuration
-    SNAPSHOT_SYNC = 8 << 20     # bytes written between two syncs: syncs of the log wait for them
-    SNAPSHOTS_KEPT = 2          # if the newest is damaged, there is one more
-    SNAPSHOT_RETRY_US = 10000000    # after one that the disk did not take: it may be full for long
+    SNAPSHOT_SYNC = 8 << 20     # bytes between syncs, which bounds the delay to log syncs
+    SNAPSHOTS_KEPT = 2          # the second is a fallback if the newest is damaged
+    SNAPSHOT_RETRY_US = 10000000    # delay after a failure; the disk may stay full for long
 
 cdef enum:
-    SNAPSHOT_FORMAT = 3         # the newest
+    SNAPSHOT_FORMAT = 3         # the latest format
 
 cdef enum FrameKind:
     ENGINE = 1
@@ -54,15 +54,15 @@ cdef enum FrameKind:
     TOKENS = 8
 
 cdef enum:
-    LZ4 = 1                     # flag: the stored bytes are a block of it
+    LZ4 = 1                     # flag: the stored bytes are an lz4 block
 
 cdef packed struct SnapshotHeader:
     uint64_t magic
     uint32_t format
-    uint32_t crc                # of the page behind it, seeded with the format: in every format
+    uint32_t crc                # of the rest of the page, seeded with the format; in all formats
     uint64_t cluster
     uint64_t incarnation        # of the data directory that wrote it
-    uint64_t index              # of the last entry that is in it
+    uint64_t index              # of the last included entry
     uint64_t term               # of that entry
     uint32_t last_crc           # of its record
     uint32_t zero
@@ -71,16 +71,16 @@ cdef packed struct SnapshotHeader:
     uint64_t engine_bytes
 
 cdef packed struct SnapshotFrame:
-    uint32_t crc                # of what follows and the stored bytes, after the frame before
+    uint32_t crc                # of the other fields and the data, seeded with the previous crc
     uint32_t stored             # bytes in the file, at most `raw`
-    uint32_t raw                # bytes before lz4, at most SNAPSHOT_FRAME_MAX
+    uint32_t raw                # uncompressed bytes, at most SNAPSHOT_FRAME_MAX
     uint8_t kind
     uint8_t flags
     uint16_t zero
 
 cdef packed struct SnapshotFooter:
-    uint64_t frames             # before it
-    uint64_t raw_bytes          # in them, before lz4
+    uint64_t frames             # number of frames before the footer
+    uint64_t raw_bytes          # their total uncompressed size
     uint64_t keys
 
 
@@ -88,41 +88,40 @@ cdef class SnapshotWriter(Work):
     cdef const Io *io
     cdef bytes directory
     cdef bytes path                         # the final name
-    cdef bytes temporary                    # until all of it is on the disk: `path`.new
+    cdef bytes temporary                    # `path`.new, used until the file is synced and verified
     cdef int fd                             # -1: closed
     cdef int stage                          # Stage
-    cdef bytes engine                       # its first `engine_at` bytes are written
+    cdef bytes engine                       # written up to offset `engine_at`
     cdef size_t engine_at
-    cdef Answers answers                    # None: there are none
-    cdef size_t kept_bytes                  # of each
-    cdef PinnedLeases leases                # None: there are none; to be set after `open`
+    cdef Answers answers                    # or None
+    cdef size_t kept_bytes                  # encoded size of each response
+    cdef PinnedLeases leases                # or None; the caller sets it after `open`
     cdef PinnedOrders orders                # likewise
-    cdef bytes tokens                       # likewise; the first `tokens_at` bytes are written
+    cdef bytes tokens                       # likewise; written up to offset `tokens_at`
     cdef size_t tokens_at
     cdef Node *root                         # held until close
     cdef Cursor at
-    cdef const Item *item                   # the next one, borrowed from `root`
-    cdef char *raw                          # one frame
+    cdef const Item *item                   # the next item to write, borrowed from `root`
+    cdef char *raw                          # buffer for one frame
     cdef size_t capacity                    # bytes of `raw`; it grows for a large value
     cdef uint32_t crc                       # of the newest frame
-    cdef uint64_t synced                    # of the bytes written
+    cdef uint64_t synced                    # bytes synced so far
     cdef SnapshotFooter counted             # so far
-    cdef SnapshotReader reader              # of the verification; None before
+    cdef SnapshotReader reader              # verifies the written file; None until then
     cdef uint64_t term                      # as in the header
     cdef uint32_t last_crc
     cdef uint32_t header_crc
-    cdef list old                           # names that go when it is complete; the caller's to set
+    cdef list old                           # files to remove on completion; set by the caller
 
-    # The snapshot `header.index` in `directory`. The caller fills in format, cluster, incarnation,
-    # index, term and last_crc. `pin` may be dropped afterwards. No system call: the first step
-    # creates the file, instead of one that a writer left.
+    # Prepare to write snapshot `header.index` in `directory`. The caller fills in format, cluster,
+    # incarnation, index, term and last_crc, and may drop `pin` afterwards. Makes no system call:
+    # the first step creates the file, replacing any leftover temporary file.
     cdef int open(self, const Io *io, bytes directory, const SnapshotHeader *header, bytes engine,
                   Answers answers, Pin pin) except -1
-    # One frame written, or one read back. False: the snapshot is complete, its name durable. Raises
-    # StorageError, CorruptionError (it was not read back as it was written): then nothing is left
-    # of it.
+    # Write or verify one frame. Return False once the snapshot is complete and durable. Raise
+    # StorageError, or CorruptionError if verification fails, after removing the file.
     cpdef bint step(self) except -1
-    # Any time, also twice. An unfinished file is removed.
+    # Release resources and remove an unfinished file. Safe to call at any time, and repeatedly.
     cpdef int close(self) except -1
 
     # private
@@ -143,28 +142,28 @@ cdef class SnapshotReader:
     cdef bytes engine                       # complete after the last step of a load
     cdef Idempotency idempotency            # likewise
     cdef Leases leases                      # likewise
-    cdef list states                        # pieces, as they stand there
+    cdef list states                        # chunks in file order
     cdef list orders
     cdef list tokens
-    cdef uint64_t last_lease                # id of the newest one
-    cdef int64_t unfound                    # keys of single leases that are to come
-    cdef KV into                            # None: it is only verified
-    cdef uint64_t size                      # bytes of the file
+    cdef uint64_t last_lease                # id of the last lease read
+    cdef int64_t unfound                    # keys of single-key leases not yet seen
+    cdef KV into                            # None: only verify
+    cdef uint64_t size                      # file size in bytes
     cdef uint64_t at                        # offset of the next frame
     cdef uint32_t crc                       # of the newest frame
-    cdef char *stored                       # one frame
+    cdef char *stored                       # buffer for one frame
     cdef size_t capacity                    # bytes of `stored`; it grows for a large value
-    cdef list parts                         # of `engine`
+    cdef list parts                         # chunks of `engine`
     cdef uint64_t engine_bytes              # so far
     cdef SnapshotFooter counted             # so far
-    cdef char *last_key                     # of the newest item, MAX_KEY bytes
+    cdef char *last_key                     # key of the last item read; a MAX_KEY buffer
     cdef uint32_t last_size
 
-    # Opens a file and checks its header. `into`: a new store that it is loaded into, or None. After
-    # an error the store is worth nothing. Raises StorageError, CorruptionError, FormatError.
+    # Open a file and check its header. `into` is an empty store to load it into, or None; discard
+    # that store after an error. May raise StorageError, CorruptionError or FormatError.
     cdef int open(self, const Io *io, bytes path, KV into) except -1
-    # One frame; False: the footer agrees with all of them. To put the items of a frame into a store
-    # it holds the GIL for about a millisecond.
+    # Process one frame. Return False after verifying the footer. Loading a frame's items holds the
+    # GIL for about a millisecond.
     cpdef bint step(self) except -1
     cpdef int close(self) except -1
 
@@ -184,5 +183,5 @@ cdef class SnapshotReader:
     cdef int check(self, int error, str what) except -1
 
 
-# Unlinks names in `directory`; what cannot be unlinked is there for the next time.
+# Unlink `names` in `directory`. Errors are ignored, leaving the file for a later attempt.
 cdef int remove(const Io *io, bytes directory, list names) except -1

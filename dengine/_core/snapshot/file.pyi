@@ -1,24 +1,24 @@
-"""Snapshots as Python sees them: names of files, and steps. The core opens them."""
+"""The Python interface to snapshot files. Only the core opens writers and readers."""
 
 from dengine._core.base.interfaces import Work
 
 def snapshot_name(index: int) -> str:
-    """The file name of the snapshot that covers the log up to `index`."""
+    """Return the file name of the snapshot that covers the log up to `index`."""
 
 def sort_names(names: list[str]) -> tuple[list[str], list[str]]:
-    """(snapshots, newest first; what may go: all but the newest two, and what a writer left)."""
+    """Return (snapshots, newest first; removable files: all but the newest two, and leftovers)."""
 
 class SnapshotWriter(Work):
     """Writes one pinned generation of the store, step by step."""
 
     def step(self) -> bool:
-        """One frame written, or one read back. False: the snapshot is complete and durable."""
+        """Write or verify one frame. Return False once the snapshot is complete and durable."""
     def close(self) -> None:
-        """An unfinished file is removed."""
+        """Release resources and remove the file if it is unfinished."""
 
 class SnapshotReader:
     """Verifies a snapshot step by step, or loads it into a new store."""
 
     def step(self) -> bool:
-        """One frame. False: the footer agrees with all of them."""
+        """Process one frame. Return False after verifying the footer."""
     def close(self) -> None: ...

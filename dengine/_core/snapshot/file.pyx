@@ -1,7 +1,4 @@
-"""Snapshots: what a file must hold to be one, and in which order it becomes one. See file.pxd.
-
-Knows no log, no sessions and no thread; the bytes of the engine are opaque here.
-"""
+"""Writes, verifies and loads snapshot files. See file.pxd for the format."""
 import re
 from os import fsdecode
 
@@ -37,8 +34,8 @@ cdef enum:
     HEADER_CRC_FROM = 16
     FRAME_CRC_FROM = 4
     MODE = 0o600
-    BUFFER = 2 * SNAPSHOT_FRAME     # bytes that a frame's buffer starts with
-    UNNUMBERED = 48             # bytes of a Kept in format 1: all before its number
+    BUFFER = 2 * SNAPSHOT_FRAME     # initial size of a frame buffer, in bytes
+    UNNUMBERED = 48             # size of a stored response in format 1, which lacks `number`
 
 cdef enum Stage:                # of a writer, in this order
     CREATING
@@ -53,12 +50,12 @@ cdef uint64_t SNAPSHOT_MAGIC = 0x70616E73656E6764    # "dgnesnap"
 
 # ---------------------------------------------------------------------------------------- names
 def snapshot_name(uint64_t index) -> str:
-    """The file name of the snapshot that covers the log up to `index`."""
+    """Return the file name of the snapshot that covers the log up to `index`."""
     return f"{index:016x}.snap"
 
 
 def sort_names(list names not None) -> tuple[list[str], list[str]]:
-    """(snapshots, newest first; what may go: all but the newest two, and what a writer left)."""
+    """Return (snapshots, newest first; removable files: all but the newest two, and leftovers)."""
     found = sorted((n for n in names if re.fullmatch(r"[0-9a-f]{16}\.snap", n)), reverse=True)
     return found, found[SNAPSHOTS_KEPT:] + [n for n in names
                                             if re.fullmatch(r"[0-9a-f]{16}\.snap\.new", n)]
@@ -96,7 +93,7 @@ cdef class SnapshotWriter(Work):
         cdef SnapshotHeader *h = <SnapshotHeader *>self.raw
         if unlikely(PyBytes_GET_SIZE(engine) > SNAPSHOT_ENGINE):
             raise InvariantError(
-                f"{len(engine)} bytes of the engine for a snapshot, the limit is {SNAPSHOT_ENGINE}")
+                f"snapshot metadata has {len(engine)} bytes; the limit is {SNAPSHOT_ENGINE}")
         self.io = io
         self.directory = directory
         self.path = directory + b"/" + snapshot_name(header.index).encode()
@@ -123,7 +120,7 @@ cdef class SnapshotWriter(Work):
 
     cpdef bint step(self) except -1:
         if unlikely(self.stage >= COMPLETE):
-            raise InvariantError("a step of a snapshot that is complete, failed or closed")
+            raise InvariantError("step() called on a complete, failed or closed snapshot")
         try:
             if self.stage == CREATING:
                 self.create()
@@ -151,7 +148,7 @@ cdef class SnapshotWriter(Work):
         self.fd = -1
         if self.reader is not None:
             self.reader.close()
-        # To unlink a large file takes long, and so does the last reference to a whole generation.
+        # Unlinking a large file is slow, and so is dropping the last reference to a generation.
         with nogil:
             if fd >= 0:
                 self.io.close(self.io.ctx, fd)
@@ -218,7 +215,7 @@ cdef class SnapshotWriter(Work):
             n = items_encode(self.raw, self.capacity, &self.at, &self.item, &keys)
         self.counted.keys += keys
         if unlikely(n < 0):
-            raise InvariantError("the store has a key or value above its limit")
+            raise InvariantError("the store contains a key or value above the size limit")
         return self.write_frame(MACHINE, self.raw, n) if n else self.finish()
 
     cdef int write_frame(self, uint8_t kind, const char *raw, size_t n) except -1:
@@ -250,7 +247,7 @@ cdef class SnapshotWriter(Work):
         return 0
 
     cdef int finish(self) except -1:
-        """The footer; from here on it is read back, from the disk and not from the cache."""
+        """Write the footer and start verifying the file from disk, bypassing the page cache."""
         cdef SnapshotFooter footer = self.counted
         cdef int error
         self.write_frame(FOOTER, <const char *>&footer, sizeof(footer))
@@ -276,14 +273,14 @@ cdef class SnapshotWriter(Work):
         cdef const char *path = self.path
         cdef const char *directory = self.directory
         cdef int error
-        assert self.synced == self.size, "a snapshot gets its name after its sync"
-        assert self.reader.crc == self.crc, "a snapshot gets its name after it was read back"
+        assert self.synced == self.size, "a snapshot must be synced before it is renamed"
+        assert self.reader.crc == self.crc, "a snapshot must be verified before it is renamed"
         with nogil:
             error = FAILPOINT(b"snapshot.rename") or -self.io.rename(self.io.ctx, temporary, path)
             if error == 0:
                 error = FAILPOINT(b"snapshot.renamed") or -self.io.sync_dir(self.io.ctx, directory)
             FAILPOINT(b"snapshot.named")
-        self.check(error, "given its name")
+        self.check(error, "renamed")
         self.stage = COMPLETE
         self.complete = True
         remove(self.io, self.directory, self.old)
@@ -293,7 +290,7 @@ cdef class SnapshotWriter(Work):
         if unlikely(error):
             raise StorageError(
                 f"{fsdecode(self.temporary)} could not be {what}: {strerror(error).decode()}; the "
-                "log and the snapshots before it are as they were; make room or mend the disk")
+                "log and earlier snapshots are intact; free up space or repair the disk")
         return 0
 
 
@@ -335,7 +332,7 @@ cdef class SnapshotReader:
         cdef const char *name = path
         cdef int64_t size
         if unlikely(into is not None and (into.count or into.revision)):
-            raise InvariantError("a snapshot is loaded into a store that is not empty")
+            raise InvariantError("cannot load a snapshot into a non-empty store")
         self.io = io
         self.path = path
         self.into = into
@@ -364,7 +361,7 @@ cdef class SnapshotReader:
             unpacked = self.unpack(&f)
             raw = PyBytes_AS_STRING(unpacked)
         elif f.stored != f.raw:
-            self.corrupt("a frame has two lengths")
+            self.corrupt("an uncompressed frame has inconsistent lengths")
         if f.kind == FOOTER:
             self.finish(&f, raw)
             return False
@@ -373,7 +370,7 @@ cdef class SnapshotReader:
         if f.kind == MACHINE:
             self.items(raw, f.raw)
         elif self.counted.keys:
-            self.corrupt("a frame of the engine stands behind those of the store")
+            self.corrupt("a metadata frame follows the store's items")
         elif f.kind == ANSWERS:
             self.results(raw, f.raw)
         elif f.kind == LEASES:
@@ -407,31 +404,31 @@ cdef class SnapshotReader:
         self.read(page, PAGE, 0)
         memcpy(h, page, sizeof(SnapshotHeader))
         if h.magic != SNAPSHOT_MAGIC:
-            self.corrupt("the header is not that of a snapshot")
+            self.corrupt("the file has no snapshot header")
         self.crc = header_crc(page, h.format)
         if h.format == 0 or h.crc != self.crc:
             self.corrupt("the header does not match its checksum")
         if h.format > FORMAT(SNAPSHOT_FORMAT):
-            self.newer(f"it has format {h.format}")
+            self.newer(f"format {h.format}")
         for i in range(sizeof(SnapshotHeader), <size_t>PAGE):
             if page[i] != 0:
                 h.zero = 1
         if h.zero != 0:
-            self.newer("its header has more fields")
+            self.newer("unknown header fields")
         if h.engine_bytes > SNAPSHOT_ENGINE:
-            self.corrupt("the header has an impossible length")
+            self.corrupt("the header has an invalid length")
         self.at = PAGE
         return 0
 
     cdef int read_frame(self, SnapshotFrame *f) except -1:
-        """The next frame, its bytes in `stored`: nothing in it is believed before it is checked."""
+        """Read the next frame's data into `stored`, validating every field before it is used."""
         cdef uint64_t left = self.size - self.at
         cdef uint32_t crc
         if left < sizeof(SnapshotFrame):
             self.corrupt("the file ends without a footer")
         self.read(f, sizeof(SnapshotFrame), self.at)
         if f.stored == 0 or f.stored > f.raw or f.raw > SNAPSHOT_FRAME_MAX:
-            self.corrupt("a frame has an impossible length")
+            self.corrupt("a frame has an invalid length")
         if f.stored > left - sizeof(SnapshotFrame):
             self.corrupt("the file ends within a frame")
         self.stored = <char *>grown(self.stored, f.stored, &self.capacity, 1, BUFFER)
@@ -441,7 +438,7 @@ cdef class SnapshotReader:
         if crc != f.crc:
             self.corrupt("a frame does not match its checksum")
         if f.kind < ENGINE or f.kind > TOKENS or f.flags & ~LZ4 or f.zero:
-            self.newer(f"a frame at offset {self.at} is of kind {f.kind}, flags {f.flags}")
+            self.newer(f"frame type {f.kind} with flags {f.flags} at offset {self.at}")
         self.crc = crc
         return 0
 
@@ -453,7 +450,7 @@ cdef class SnapshotReader:
         except LZ4BlockError:
             raw = b""
         if <size_t>PyBytes_GET_SIZE(raw) != f.raw:
-            self.corrupt("a frame cannot be unpacked")
+            self.corrupt("a frame cannot be decompressed")
         return raw
 
     cdef int items(self, const char *raw, size_t n) except -1:
@@ -462,12 +459,12 @@ cdef class SnapshotReader:
             keys = items_check(raw, n, self.header.revision, self.last_key, &self.last_size,
                                self.counted.keys == 0)
         if keys < 0:
-            self.corrupt("a frame has items that no store has")
+            self.corrupt("a frame contains invalid items")
         self.counted.keys += keys
         return self.load(raw, n) if self.into is not None else 0
 
     cdef int load(self, const char *raw, size_t n) except -1:
-        """Items that were checked, into the store."""
+        """Append already validated items to the store."""
         cdef Reader r
         cdef ItemFields x
         cdef Item *item
@@ -484,7 +481,7 @@ cdef class SnapshotReader:
         return 0
 
     cdef int hang(self, const ItemFields *x) except -1:
-        """The key is on a lease."""
+        """Attach an item's key to its lease."""
         cdef const Item *lease = self.leases.find(x.lease)
         self.unfound -= lease != NULL and lease.value_size != 0
         try:
@@ -496,11 +493,11 @@ cdef class SnapshotReader:
         cdef Kept k
         cdef size_t i, size = kept_bytes(self.header.format)
         if n % size:
-            self.corrupt("a frame of results has another length")
+            self.corrupt("a frame of idempotency results has an invalid length")
         k.number = 0
         for i in range(n // size if self.into is not None else 0):
             if self.idempotency.count() == IDEMPOTENCY_MAX:
-                self.corrupt("there are more results than a node keeps")
+                self.corrupt("too many idempotency results")
             memcpy(&k, raw + i * size, size)
             self.idempotency.add(&k)
         return 0
@@ -508,23 +505,23 @@ cdef class SnapshotReader:
     cdef int terms(self, const char *raw, size_t n) except -1:
         cdef int64_t single = terms_load(raw, n, &self.last_lease, self.leases)
         if single < 0:
-            self.corrupt("a frame has leases that no node has")
+            self.corrupt("a frame contains invalid leases")
         self.unfound += single
         return 0
 
     cdef int finish(self, const SnapshotFrame *f, const char *raw) except -1:
         cdef SnapshotFooter footer
         if f.raw != sizeof(footer):
-            self.corrupt("the footer has another length")
+            self.corrupt("the footer has an invalid length")
         memcpy(&footer, raw, sizeof(footer))
         if memcmp(&footer, &self.counted, sizeof(footer)) != 0:
-            self.corrupt("the footer counts other frames, bytes or keys than there are")
+            self.corrupt("the footer's frame, byte or key count does not match the contents")
         if self.counted.keys != self.header.keys or self.engine_bytes != self.header.engine_bytes:
-            self.corrupt("the header counts other keys or bytes than there are")
-        self.size = self.at + sizeof(SnapshotFrame) + f.stored      # what others added is no part
+            self.corrupt("the header's key or byte count does not match the contents")
+        self.size = self.at + sizeof(SnapshotFrame) + f.stored      # ignore any trailing bytes
         if self.into is not None:
             if self.unfound:
-                self.corrupt("a lease has a key that the store has not")
+                self.corrupt("a lease refers to a key that is not in the store")
             self.into.revision = self.header.revision
             self.engine = b"".join(self.parts)
         return 0
@@ -537,24 +534,25 @@ cdef class SnapshotReader:
             with nogil:
                 got = self.io.pread(self.io.ctx, self.fd, <char *>to + have, n - have,
                                     offset + have)
-            # 0: the file is shorter than it said
+            # 0 means that the file has shrunk since it was opened.
             self.check(EIO if got == 0 else <int>-got if got < 0 else 0, "read")
             have += got
         return 0
 
     cdef int corrupt(self, str what) except -1:
+        # dengine._fsck extracts `what` from between the first ": " and the next ";".
         raise CorruptionError(
-            f"{fsdecode(self.path)}, offset {self.at}: {what}; nothing was changed; check the "
-            "disk, then use the snapshot before this one or a backup")
+            f"{fsdecode(self.path)}, offset {self.at}: {what}; check the disk, then use the "
+            "previous snapshot or a backup")
 
     cdef int newer(self, str what) except -1:
         raise FormatError(
-            f"{fsdecode(self.path)} is of a newer format, {what}: nothing was changed; use the "
-            "dengine version that wrote it, or a later one")
+            f"{fsdecode(self.path)} has a newer format ({what}); use the dengine version that "
+            "wrote it, or a later one")
 
     cdef int check(self, int error, str what) except -1:
         if unlikely(error):
             raise StorageError(
-                f"{fsdecode(self.path)} could not be {what}: {strerror(error).decode()}; nothing "
-                "was changed; check the disk, then use the snapshot before this one or a backup")
+                f"{fsdecode(self.path)} could not be {what}: {strerror(error).decode()}; check "
+                "the disk, then use the previous snapshot or a backup")
         return 0

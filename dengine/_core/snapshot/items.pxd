@@ -1,4 +1,4 @@
-# Items of the store <-> bytes, in key order, as a snapshot holds them.
+# Encoding of the store's items in a snapshot, in key order.
 #
 # One item, little-endian: u32 key size, u32 value size, u64 create_revision, u64 mod_revision,
 # u64 version, u64 lease, key, value.
@@ -9,15 +9,15 @@ from dengine._core.base.fields cimport Reader, take_bytes, take_u32, take_u64
 from dengine._core.store.tree cimport Cursor
 
 cdef enum:
-    # bytes that close a frame of a snapshot; lz4 gains nothing above, and copies what it returns
-    # while it holds the GIL
+    # Target frame size in bytes. Larger frames compress no better, and lz4 copies its output while
+    # holding the GIL.
     SNAPSHOT_FRAME = 256 << 10
     ITEM_HEADER = 40            # bytes before the key of an item in a snapshot
-    # before lz4: the last item of a frame may be the largest
+    # Maximum uncompressed frame size: the last item of a frame may have the maximum size.
     SNAPSHOT_FRAME_MAX = SNAPSHOT_FRAME + ITEM_HEADER + MAX_KEY + MAX_VALUE
 
 ctypedef struct ItemFields:
-    # One item as it was read; key and value are borrowed from the bytes.
+    # A decoded item. `key` and `value` point into the input buffer.
     uint32_t key_size
     uint32_t value_size
     uint64_t create_revision
@@ -27,17 +27,17 @@ ctypedef struct ItemFields:
     const char *key
     const char *value
 
-# Encodes items from `next` on into the `capacity` bytes at `to`, until SNAPSHOT_FRAME of them are
-# in use or the next item does not fit. Returns bytes, 0 at the end. `next` goes on, `count` grows.
-# -1: an item is above the limits.
+# Encode items from `next` into the `capacity` bytes at `to`, until SNAPSHOT_FRAME bytes are used or
+# the next item does not fit. Advances `next` and adds to `count`. Return the bytes used, 0 at the
+# end, or -1 if an item exceeds the size limits.
 cdef int64_t items_encode(char *to, size_t capacity, Cursor *at, const Item **next,
                           uint64_t *count) noexcept nogil
 
 cdef inline size_t encoded_size(const Item *item) noexcept nogil:
     return ITEM_HEADER + <size_t>item.key_size + item.value_size
 
-# How many items n bytes hold. -1: not such as a store of this revision has, in ascending order and
-# above the last key (`first`: there is none), which the newest one replaces: MAX_KEY bytes.
+# Validate n bytes of items and return their number. Return -1 unless they are valid at `revision`
+# and sorted after `last_key` (ignored if `first`). Updates `last_key`, a buffer of MAX_KEY bytes.
 cdef int64_t items_check(const char *p, size_t n, uint64_t revision, char *last_key,
                          uint32_t *last_size, bint first) noexcept nogil
 

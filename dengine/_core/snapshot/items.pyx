@@ -1,6 +1,6 @@
-"""Items of the store to bytes and back: what may stand in them, and in which order. See items.pxd.
+"""Encodes and validates the store's items in a snapshot. See items.pxd.
 
-It does not know where the bytes lie; what is checked here is loaded without another look.
+Items that pass validation here are loaded without further checks.
 """
 from libc.stdint cimport uint8_t
 from libc.string cimport memcmp, memcpy
@@ -22,7 +22,7 @@ cdef int64_t items_encode(char *to, size_t capacity, Cursor *at, const Item **ne
         w.bad |= item.key_size > MAX_KEY or item.value_size > MAX_VALUE
         give_u32(&w, item.key_size)
         give_u32(&w, item.value_size)
-        # Revisions, version, lease, key and value lie in one piece.
+        # Revisions, version, lease, key and value are contiguous in an Item.
         give_bytes(&w, &item.create_revision, encoded_size(item) - 8)
         count[0] += 1
         item = tree_next(at)

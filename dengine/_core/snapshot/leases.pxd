@@ -1,16 +1,17 @@
-# Leases <-> bytes, in the order of their ids, as a snapshot holds them.
+# Encoding of leases in a snapshot, ordered by id.
 #
 # One lease, little-endian: u64 id, u64 TTL in ms, u64 deadline in ms of replicated time, u32 key
-# size, the key of a single lease (store/leases.pxd). Which keys a common one has, the items say.
+# size, and the key if it is a single-key lease (store/leases.pxd). The keys of a shared lease are
+# rebuilt from the items.
 from libc.stdint cimport int64_t, uint64_t
 
 from dengine._core.store.leases cimport Leases, PinnedLeases
 
 cdef enum:
-    TERM_BYTES = 28             # of a lease without a key
+    TERM_BYTES = 28             # encoded size of a lease without a key
 
-# As items_encode does it. `next` of the pin goes on.
+# Encode one frame of leases like items_encode, advancing `leases.next`.
 cdef int64_t terms_encode(char *to, PinnedLeases leases) noexcept nogil
-# How many of these leases are single. -1: they are not such as a node has, each above `last`, which
-# the newest one replaces. They go into `into`, unless that is None.
+# Validate leases and add them to `into`, unless it is None. Return the number of single-key leases,
+# or -1 if any is invalid or its id is not above `last`. Updates `last`.
 cdef int64_t terms_load(const char *p, size_t n, uint64_t *last, Leases into) except -2

@@ -1,4 +1,4 @@
-"""Leases to bytes and back: see terms.pxd. It does not know where the bytes lie."""
+"""Encodes and loads the leases in a snapshot. See leases.pxd."""
 from libc.stdint cimport uint8_t, uint32_t
 
 from dengine._core.base.interfaces cimport MAX_KEY

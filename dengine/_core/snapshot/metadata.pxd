@@ -1,25 +1,27 @@
-# What the engine adds to a snapshot of the store: the configuration, the sessions, the time, the
-# level of the cluster.
+# The engine's metadata in a snapshot: configuration, sessions, replicated time and cluster version.
 #
-# Bytes of the engine (ENGINE frames): u64 index of the configuration, u32 + its payload,
-# u32 sessions, then per session u64 node, u64 incarnation, u64 nonce, u64 id, u64 floor,
-# u32 results, then per result u64 sequence, u64 revision, u8 status [format 2: u64 number]; then
-# [format 2: u32 level, u64 how many ids of leases were made, u64 Machine.compacted, u64
-# Orders.kept, RESERVED times u64 0] u64 replicated time in ms, u64 time of before which results
-# under an Idempotency-Key may go. These, leases, orders and tokens have frames of their
-# own.
+# Contents of the ENGINE frames (fields in brackets exist from format 2):
+#   u64 index of the configuration, u32 length, its payload
+#   u32 number of sessions, and for each:
+#     u64 node, u64 incarnation, u64 nonce, u64 id, u64 floor, u32 number of results, and for each:
+#       u64 sequence, u64 revision, u8 status, [u64 number]
+#   [u32 cluster version, u64 lease ids issued, u64 compacted revision, u64 retention counter of the
+#    state machine log, RESERVED times u64 0]
+#   u64 replicated time in ms
+#   u64 time before which results stored under an Idempotency-Key may expire
+# Those results, leases, state machine commands and tokens have their own frames.
 from libc.stdint cimport uint32_t
 
 from dengine._core.snapshot.file cimport SnapshotReader
 from dengine._core.store.machine cimport Machine
 
 cdef enum:
-    RESERVED = 1                # replicated counters to come
+    RESERVED = 1                # slots for future replicated counters
 
-# Of a snapshot of this machine: version 0.1 reads one of level 1.
+# Return the snapshot format for this machine's cluster version. dengine 0.1 reads format 1.
 cdef uint32_t format_of(Machine machine) noexcept
 
-# `config`: the (index, payload) of a configuration.
+# Encode the metadata. `config` is the (index, payload) of a configuration entry.
 cdef bytes engine_encode(tuple config, Machine machine)
-# What was loaded beside the store goes into `machine`. Returns the configuration.
+# Restore everything but the store's items into `machine`, and return the configuration.
 cdef tuple engine_decode(SnapshotReader loaded, Machine machine)

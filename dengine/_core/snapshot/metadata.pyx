@@ -1,4 +1,4 @@
-"""What the engine adds to a snapshot, to bytes and back: see engine.pxd."""
+"""Encodes and decodes the engine's metadata in a snapshot. See metadata.pxd."""
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memset
@@ -16,9 +16,9 @@ from dengine._core.store.tokens cimport tokens_from
 from dengine.errors import FormatError, InvariantError
 
 cdef enum:
-    ENGINE_BYTES = 32           # without configuration and sessions
-    SESSION_BYTES = 44          # of Registered, and how many results follow
-    RESULT_BYTES = 17           # of Applied, without its number
+    ENGINE_BYTES = 32           # fixed fields, without configuration and sessions
+    SESSION_BYTES = 44          # a session's fields plus its result count
+    RESULT_BYTES = 17           # a result without its `number`
     LEVEL_BYTES = 4 + 8 * (3 + RESERVED)
 
 
@@ -60,12 +60,12 @@ cdef bytes engine_encode(tuple config, Machine machine):
     give_u64(&w, machine.clock.now_ms)
     give_u64(&w, machine.idempotency.horizon_ms)
     if w.bad or w.at != w.end:
-        raise InvariantError("the state of the engine has another size than was counted")
+        raise InvariantError("encoded snapshot metadata does not match its computed size")
     return out
 
 
 cdef uint32_t results_of(const Registered *r, bint numbered, Writer *w) noexcept:
-    """How many results somebody may still wait for; they go to `w`, unless it is NULL."""
+    """Return the number of results that may still be awaited. Encode them unless `w` is NULL."""
     cdef const Applied *a
     cdef uint64_t sequence
     cdef uint32_t count = 0
@@ -98,8 +98,8 @@ cdef tuple engine_decode(SnapshotReader loaded, Machine machine):
     payload = take_bytes(&r, n)
     count = take_u32(&r)
     if r.bad or count > MAX_MEMBERS:
-        raise FormatError("the snapshot holds no state of an engine of this version: nothing was "
-                          "changed; use the dengine version that wrote it, or a later one")
+        raise FormatError("this version cannot read the snapshot's metadata; use the dengine "
+                          "version that wrote it, or a later one")
     sessions.count = 0
     sessions.reconfigure(payload, n)
     for _ in range(count):
@@ -130,6 +130,6 @@ cdef tuple engine_decode(SnapshotReader loaded, Machine machine):
     machine.idempotency = loaded.idempotency
     machine.idempotency.horizon_ms = take_u64(&r)
     if r.bad or r.at != r.end or machine.level > LEVEL:
-        raise FormatError("the snapshot holds more than an engine of this version knows: nothing "
-                          "was changed; use the dengine version that wrote it, or a later one")
+        raise FormatError("the snapshot's metadata has fields unknown to this version; use the "
+                          "dengine version that wrote it, or a later one")
     return index, PyBytes_FromStringAndSize(payload, n)

@@ -1,13 +1,12 @@
-# A snapshot on its way from the leader to a follower whose next entries are in no log any more.
+# Snapshot transfer from the leader to a follower that needs entries which were compacted away.
 #
-# The leader offers its newest one with its heartbeats. The follower asks for it piece by piece,
-# each when the one before is written: so there is never more than one piece under way, and a
-# transfer goes on where it stopped, whichever side was started again. It ends with the file that it
-# began with, for as long as the leader has that one open: newer ones are offered faster than a slow
-# connection brings one. What arrived is verified and loaded beside the store that is in use.
-# transfer knows files and bytes, no roles or sockets.
+# The leader offers its newest snapshot with its heartbeats. The follower requests one piece at a
+# time, after writing the previous one, so a transfer can resume after either side restarts. It
+# stays with the same file for as long as the leader has it open, because on a slow connection new
+# snapshots appear faster than one can be sent. The received file is verified and loaded into a new
+# store while the old one remains in use. Roles and sockets are handled elsewhere.
 #
-# The file snapshot/<index>.snap.part holds what arrived; complete and verified it loses its suffix.
+# Data is received into snapshot/<index>.snap.part, which loses its suffix once it is verified.
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport MAX_MEMBERS, Io, Job, Work
@@ -17,16 +16,16 @@ from dengine._core.snapshot.file cimport SnapshotReader
 from dengine._core.store.kv cimport KV
 
 cdef enum:
-    TRANSFER = 1                # tag of jobs
+    TRANSFER = 1                # tag of transfer jobs
 
-ctypedef struct Offer:          # one file
+ctypedef struct Offer:          # identifies a snapshot file
     uint64_t index              # of the last entry in it
     uint64_t term
     uint32_t last_crc
-    uint32_t header_crc         # two nodes' files of one index differ
+    uint32_t header_crc         # distinguishes different nodes' files with the same index
     uint64_t size               # bytes
 
-ctypedef struct Piece:          # being read for a follower
+ctypedef struct Piece:          # a part of the file, being read for a follower
     int slot
     uint64_t number             # of its connection
     uint64_t index
@@ -35,20 +34,20 @@ ctypedef struct Piece:          # being read for a follower
     uint64_t size
     char bytes[0]
 
-ctypedef struct Source:         # the file that a follower reads from
+ctypedef struct Source:         # the file being sent to one follower
     int fd                      # -1: none
     uint64_t index              # 0: none
     uint32_t header_crc
-    uint64_t size               # bytes of the file
+    uint64_t size               # file size in bytes
     bint reading
-    int sent                    # how often all of it was, over this connection
-    PieceFields asked           # the piece that it waits for, where its bit of `asking` is set
-    uint64_t number             # of the connection that asks
-    uint64_t asked_us           # when it asked
+    int sent                    # times it was sent completely over this connection
+    PieceFields asked           # the pending request, if the slot's bit in `requesting` is set
+    uint64_t number             # of the requesting connection
+    uint64_t asked_us           # time of the request
 
 
 cdef class Loader(Work):
-    # Verifies a file that arrived, loads it into a new store, gives it its name.
+    # Verifies a received file, loads it into a new store and renames it.
     cdef const Io *io
     cdef bytes directory
     cdef bytes temporary
@@ -70,25 +69,25 @@ cdef class Transfer:
     cdef Worker preparer
     # the leader's side
     cdef Source sources[MAX_MEMBERS]
-    cdef uint32_t asking                    # slots
-    cdef Offer useless                      # a file that a follower does not get whole; index 0
-    cdef uint64_t next_us                   # when the next piece may be read, while
-    cdef uint64_t last                      # other entries than this one are the last
+    cdef uint32_t asking                    # bit mask of slots with a pending request
+    cdef Offer useless                      # a file that cannot be sent intact; index 0: none
+    cdef uint64_t next_us                   # when the next piece may be read, if the log is growing
+    cdef uint64_t last                      # the log's last index when a piece was last read
     # the follower's side
-    cdef Offer offer                        # index 0: nothing is on its way
-    cdef int fd                             # of the part; -1
+    cdef Offer offer                        # index 0: no transfer in progress
+    cdef int fd                             # of the .part file, or -1
     cdef uint64_t have                      # bytes written
-    cdef uint64_t due_us                    # when the next piece is asked for again
-    cdef uint64_t asked_us                  # when it was asked for first
-    cdef uint64_t wait_us                   # until then: a few times what the last one took
-    cdef bint writing                       # the preparer has a piece
-    cdef uint64_t unsynced                  # bytes of `have`
-    cdef uint64_t again_us                  # after an error of the disk
-    cdef uint64_t pause_us                  # until then: it doubles with each error in a row
-    cdef Loader loader                      # None: it has not all arrived
-    cdef list parts                         # names of parts in the directory
-    cdef list notes                         # the node's: what failed; the owner's to set
-    # called with how many bytes come: False, the disk has no room for them beside the log; or None
+    cdef uint64_t due_us                    # when to request the next piece again
+    cdef uint64_t asked_us                  # when it was first requested
+    cdef uint64_t wait_us                   # request timeout: a multiple of the last piece's time
+    cdef bint writing                       # the background worker is writing a piece
+    cdef uint64_t unsynced                  # bytes written since the last sync
+    cdef uint64_t again_us                  # when to retry after a disk error
+    cdef uint64_t pause_us                  # backoff; doubles with each consecutive error
+    cdef Loader loader                      # None until the whole file has arrived
+    cdef list parts                         # names of the .part files in the directory
+    cdef list notes                         # the node's log messages; set by the owner
+    # Optional callback: returns whether this many more bytes fit on the disk next to the log.
     cdef public object has_room
     cdef readonly uint64_t received         # counters: bytes, snapshots
     cdef readonly uint64_t installed
@@ -97,30 +96,32 @@ cdef class Transfer:
     cdef int open(self, const Io *io, bytes directory, list names, uint64_t cluster,
                   Worker preparer) except -1
     cdef int close(self) except -1
-    # The leader's side. Over connection `number` to the node of that slot comes this request.
+    # Leader side. Record a request from the node in `slot`, received over connection `number`.
     cdef int ask(self, int slot, uint64_t number, const PieceFields *asked,
                  uint64_t now_us) noexcept
-    # Each turn: reads one piece that was asked for; the log ends at `last`. The slot of a follower
-    # whose file is gone, which is to be told; -1: none.
+    # Call every step to start reading one requested piece. `last` is the log's last index. Return
+    # the slot of a follower that must be notified that its file is gone, or -1.
     cdef int serve(self, uint64_t now_us, uint64_t last) except -2
-    # Borrowed from the job; NULL: it failed.
+    # Return the piece, borrowed from the job, or NULL if the read failed.
     cdef Piece *was_read(self, const Job *job) except? NULL
-    # Of its file, unless it is being read: it may be unlinked.
+    # Close the file being sent to this slot, unless a read is in progress. It may be unlinked.
     cdef int let_go(self, int slot) except -1
-    # The follower's side, whose log is committed so far. True: ask for the piece at `have`.
-    cdef int reconnected(self) noexcept     # what was asked for may be lost
+    # Follower side.
+    cdef int reconnected(self) noexcept     # the pending request may have been lost
+    # `commit` is the follower's commit index. Return True to request the piece at `written`.
     cdef bint offered(self, const Offer *offer, uint64_t commit, uint64_t now_us) except -1
-    # None, or what is wrong with it. Without bytes: the file is gone, the next offer is taken.
+    # Return None, or a description of the protocol error. An empty piece means that the file is
+    # gone, and the next offer will be accepted.
     cdef object arrived(self, uint64_t index, uint32_t header_crc, uint64_t offset,
                         const char *bytes, size_t n)
-    cdef bint was_written(self, const Job *job, uint64_t now_us) except -1   # True: ask for more
-    cdef bint complete(self) noexcept                           # all is here: load it
+    cdef bint was_written(self, const Job *job, uint64_t now_us) except -1   # True: request more
+    cdef bint complete(self) noexcept                           # ready to be loaded
     cdef Loader load(self)
-    cdef int ended(self, bint complete, uint64_t now_us) except -1      # the loader is done
-    cdef int forget(self) except -1                             # the transfer is over
-    cdef int needless(self) except -1                           # it is over, and the part goes
+    cdef int ended(self, bint complete, uint64_t now_us) except -1      # the loader has finished
+    cdef int forget(self) except -1                             # end the transfer
+    cdef int needless(self) except -1                           # also remove the .part file
 
-    # False: there is no such file.
+    # private
     cdef int suspect(self, const PieceFields *asked) noexcept
     cdef bint read(self, int slot) except -1
     cdef int shut(self, int fd) except -1

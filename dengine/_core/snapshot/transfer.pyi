@@ -1,6 +1,6 @@
 from collections.abc import Callable
 
 class Transfer:
-    """Snapshots on their way between nodes."""
+    """Sends and receives snapshots between nodes."""
 
     has_room: Callable[[int], bool] | None

@@ -1,4 +1,4 @@
-"""Transfers of snapshots: what is asked for next, where it is kept. See transfer.pxd."""
+"""Sends and receives snapshots piece by piece. See transfer.pxd."""
 from libc.errno cimport EDQUOT, ENOSPC
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.stdlib cimport malloc
@@ -16,11 +16,11 @@ from dengine._core.snapshot.file import snapshot_name
 from dengine.errors import CorruptionError, FormatError, StorageError
 
 cdef enum:
-    PIECE_EVERY_US = 2500       # between two while there are writes: 100 MB/s
-    PIECE_AGAIN_US = 1000000    # one that did not come is asked for again: longer than a slow disk
+    PIECE_EVERY_US = 2500       # pacing while the log is being written: 100 MB/s
+    PIECE_AGAIN_US = 1000000    # minimum request timeout; allows for a slow disk
 
 
-PART = ".part"                  # behind the name of a snapshot that has not all arrived
+PART = ".part"                  # suffix of a partially received snapshot
 part_of_ours = re.compile(r"[0-9a-f]{16}\.snap\.part")
 
 cdef extern from "<fcntl.h>" nogil:
@@ -28,8 +28,8 @@ cdef extern from "<fcntl.h>" nogil:
 
 cdef enum:
     MODE = 0o600
-    PATIENCE = 4                # times what the last piece took: a slow connection is no lost one
-    WAIT_US = 30000000          # at most
+    PATIENCE = 4                # timeout as a multiple of the last piece's time, for slow links
+    WAIT_US = 30000000          # maximum request timeout
 
 
 cdef class Loader(Work):
@@ -42,15 +42,15 @@ cdef class Loader(Work):
                 return True
         except FormatError:
             raise
-        except StorageError:                    # lost or unreadable: from the start
+        except StorageError:                    # damaged or unreadable: start over
             self.discard()
             raise
         self.publish()
         return False
 
     cdef int begin(self) except -1:
-        """Opens the file, syncs it (a part of before a restart may never have been) and reads it
-        from the disk, not from the cache."""
+        """Open the file, sync it (data received before a restart may be unsynced) and evict it
+        from the page cache, so that verification reads the disk."""
         cdef SnapshotReader reader = SnapshotReader()
         cdef SnapshotHeader *h = &reader.header
         cdef int error = 0
@@ -62,7 +62,7 @@ cdef class Loader(Work):
                 error = -self.io.fdatasync(self.io.ctx, reader.fd)
                 if error == 0:
                     error = -self.io.drop(self.io.ctx, reader.fd, 0, reader.size)
-            if error:                           # what it left on the disk is anyone's guess
+            if error:                           # its contents on disk are undefined
                 self.discard()
             self.check(error, "synced")
             if (h.index != self.offer.index or h.term != self.offer.term
@@ -75,14 +75,14 @@ cdef class Loader(Work):
         return 0
 
     cdef int discard(self) except -1:
-        """Nothing of it is of use."""
+        """Delete the received file."""
         cdef const char *temporary = self.temporary
         with nogil:
             self.io.unlink(self.io.ctx, temporary)
         return 0
 
     cdef int publish(self) except -1:
-        """Its name is durable before the log that it replaces goes."""
+        """Rename the file durably, which must happen before the log it replaces is removed."""
         cdef bytes path = self.directory + b"/" + snapshot_name(self.offer.index).encode()
         cdef const char *name = path
         cdef const char *temporary = self.temporary
@@ -94,14 +94,14 @@ cdef class Loader(Work):
             if error == 0:
                 error = (FAILPOINT(b"transfer.renamed")
                          or -self.io.sync_dir(self.io.ctx, directory))
-        self.check(error, "given its name")
+        self.check(error, "renamed")
         self.complete = True
         return 0
 
     cdef int check(self, int error, str what) except -1:
         if error:
             raise StorageError(f"{fsdecode(self.temporary)} could not be {what}: "
-                               f"{strerror(error).decode()}; it is tried again; make room or mend "
+                               f"{strerror(error).decode()}; will retry; free up space or repair "
                                "the disk")
         return 0
 
@@ -135,7 +135,7 @@ cdef class Transfer:
         return 0
 
     cdef int shut(self, int fd) except -1:
-        """The file may have no name any more: whoever closes it frees it."""
+        """Close in the background if possible: closing an unlinked file frees it, which is slow."""
         if fd >= 0 and self.preparer.has_slots(1):
             self.preparer.close(fd)
         elif fd >= 0:
@@ -148,12 +148,12 @@ cdef class Transfer:
         cdef Source *s = &self.sources[slot]
         if s.number != number:
             s.sent = 0
-        elif s.sent >= 2 and asked.offset == 0:         # once may have been lost on the way
+        elif s.sent >= 2 and asked.offset == 0:         # one retry may be due to the network
             self.suspect(asked)
         s.number = number
         s.asked_us = now_us
         s.asked = asked[0]
-        s.asked.bytes = NULL                            # it has none
+        s.asked.bytes = NULL                            # a request has no data
         self.asking |= <uint32_t>1 << slot
         return 0
 
@@ -163,7 +163,7 @@ cdef class Transfer:
         return 0
 
     cdef int serve(self, uint64_t now_us, uint64_t last) except -2:
-        """A piece takes the time of many writes: where there are any, pieces are spread out."""
+        """Reading a piece costs as much as many writes, so pace pieces while the log is growing."""
         cdef int slot
         if now_us < self.next_us and last != self.last:
             return -1
@@ -176,12 +176,13 @@ cdef class Transfer:
         return -1
 
     cdef bint read(self, int slot) except -1:
+        """Start reading the requested piece. Return False if the file does not exist."""
         cdef Source *s = &self.sources[slot]
         cdef Piece *p
         cdef Job *job
         cdef uint64_t size
         if s.reading or not self.preparer.has_slots(1):
-            return True                         # it asks again
+            return True                         # the follower will retry
         if not self.find(slot) or s.asked.offset >= s.size:
             return False
         size = min(<uint64_t>PIECE, s.size - s.asked.offset)
@@ -207,7 +208,7 @@ cdef class Transfer:
         return True
 
     cdef bint find(self, int slot) except -1:
-        """Is the file open that is asked for? Once it is, it may be unlinked."""
+        """Open the requested file and return whether that succeeded. It may then be unlinked."""
         cdef Source *s = &self.sources[slot]
         cdef SnapshotHeader h
         cdef int64_t size
@@ -221,7 +222,7 @@ cdef class Transfer:
         size = self.io.size(self.io.ctx, s.fd) if s.fd >= 0 else -1
         if (size < <int64_t>PAGE
                 or self.io.pread(self.io.ctx, s.fd, &h, sizeof(h), 0) != sizeof(h)
-                or h.crc != s.asked.header_crc):        # that of another node has this index too
+                or h.crc != s.asked.header_crc):        # another node's file with the same index
             self.suspect(&s.asked)
             self.let_go(slot)
             return False
@@ -273,9 +274,9 @@ cdef class Transfer:
         return True
 
     cdef int begin(self, const Offer *offer) except -1:
-        """A part of the same file, from before a restart, is gone on with; others go. An errno."""
+        """Resume or create the offered file's .part and remove others. Return 0 or an errno."""
         cdef str own = snapshot_name(offer.index) + PART
-        assert self.loader is None and not self.writing, "one snapshot comes at a time"
+        assert self.loader is None and not self.writing, "only one transfer may run at a time"
         for name in self.parts:
             if name != own and self.preparer.has_slots(1):
                 self.preparer.remove(self.directory + b"/" + name.encode(), -1)
@@ -286,7 +287,7 @@ cdef class Transfer:
         if self.fd < 0:
             return -self.fd
         self.have = self.resumed()
-        if self.have == 0:                      # what another node has sent does not stay behind it
+        if self.have == 0:                      # discard data sent by another node
             self.io.close(self.io.ctx, self.fd)
             self.fd = self.io.open(self.io.ctx, self.part(offer.index),
                                    O_RDWR | O_TRUNC | O_CLOEXEC | O_NOFOLLOW, MODE)
@@ -295,7 +296,7 @@ cdef class Transfer:
         return 0 if self.has_room is None or self.has_room(offer.size - self.have) else ENOSPC
 
     cdef uint64_t resumed(self) noexcept:
-        """Bytes that a part holds of the offered file."""
+        """Return how many bytes of the offered file the .part file already holds."""
         cdef SnapshotHeader h
         cdef int64_t size = self.io.size(self.io.ctx, self.fd)
         if size < PAGE or self.io.pread(self.io.ctx, self.fd, &h, sizeof(h), 0) != sizeof(h):
@@ -310,12 +311,12 @@ cdef class Transfer:
         cdef char *copy
         if (index != self.offer.index or header_crc != self.offer.header_crc or self.writing
                 or offset != self.have or self.fd < 0 or self.complete()):
-            return None                         # asked for twice, or of a transfer that is over
+            return None                         # a duplicate, or from an earlier transfer
         if n == 0:
             self.forget()
             return None
         if n > PIECE or n > self.offer.size - self.have:
-            return "a piece of a snapshot with a length that was not asked for"
+            return "a snapshot piece with an unexpected length"
         if not self.preparer.has_slots(1):
             return None
         copy = <char *>malloc(n)
@@ -345,7 +346,7 @@ cdef class Transfer:
         if self.failed(job.error, now_us):
             return False
         self.have += job.iov[0].iov_len
-        assert self.have <= self.offer.size, "no more comes than was offered"
+        assert self.have <= self.offer.size, "received more than was offered"
         self.received += job.iov[0].iov_len
         self.wait_us = min(max(<uint64_t>PIECE_AGAIN_US, PATIENCE * (now_us - self.asked_us)),
                            <uint64_t>WAIT_US)
@@ -354,16 +355,16 @@ cdef class Transfer:
         return not self.complete()
 
     cdef bint failed(self, int error, uint64_t now_us) except -1:
-        """Of the disk: somebody must hear of it, and it is tried again later."""
+        """Report a disk error, if any, and schedule a retry. Return whether there was one."""
         if error:
-            if error in (ENOSPC, EDQUOT):       # the log needs it more
+            if error in (ENOSPC, EDQUOT):       # leave the space to the log
                 self.remove()
             self.notes.append(
-                f"{fsdecode(self.part(self.offer.index))}, the snapshot that the leader sends, "
-                f"could not be written: {strerror(error).decode()}; this node lags until it can "
-                "be, and tries again; make room or mend the disk")
+                f"{fsdecode(self.part(self.offer.index))}, the snapshot from the leader, could not "
+                f"be written: {strerror(error).decode()}; this node will lag until a retry "
+                "succeeds; free up space or repair the disk")
             self.ended(False, now_us)
-            if error not in (ENOSPC, EDQUOT):   # it may pass at once, and the part stays
+            if error not in (ENOSPC, EDQUOT):   # may be transient, so keep the .part
                 self.pause_us = min(2 * self.pause_us or SNAPSHOT_RETRY_US // 16,
                                     <uint64_t>SNAPSHOT_RETRY_US)
                 self.again_us = now_us + self.pause_us
@@ -374,7 +375,7 @@ cdef class Transfer:
         return self.forget()
 
     cdef int remove(self) except -1:
-        if self.preparer.has_slots(1):           # else the next transfer does it
+        if self.preparer.has_slots(1):           # otherwise the next transfer removes it
             self.preparer.remove(self.part(self.offer.index), -1)
         return 0
 
