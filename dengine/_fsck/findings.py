@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 
 from dengine._core.inspect.reader import (
-    BESIDE_AT,
-    BESIDE_END,
+    EXTENSION_END,
+    EXTENSION_START,
     PAGE,
     SEGMENT_DATA,
     SLOT_BYTES,
@@ -75,7 +75,7 @@ class Segment:
     header: dict[str, int] = field(default_factory=dict)
     marks: list[dict[str, int] | None] = field(default_factory=list)
     bad_marks: list[int] = field(default_factory=list)  # offsets of damaged watermarks
-    opens_with: int = 0  # index field of the first record, not yet verified
+    first_record_index: int = 0  # index field of the first record, not yet verified
     headless: bool = False  # the header is damaged and was rebuilt from the first record
     # live, dead, left out, prepared, blank, foreign, newer, damaged, out of place
     state: str = "not judged"
@@ -84,7 +84,7 @@ class Segment:
     kept: int = 0  # last live entry
     end: int = SEGMENT_DATA  # offset after entry `last`
     why: int = END  # record fault at `end`
-    behind: int = -1  # offset of the first non-zero byte after `end`, or -1
+    stray_at: int = -1  # offset of the first non-zero byte after `end`, or -1
 
     @property
     def first(self) -> int:
@@ -122,23 +122,23 @@ class Findings:
     def verdict(self) -> Severity:
         return max((f.severity for f in self.findings), default=Severity.FINE)
 
-    def say(self, severity: Severity, file: str, means: str, do: str = "", *,
-            offset: int | None = None, index: int | None = None) -> None:
+    def report(self, severity: Severity, file: str, means: str, do: str = "", *,
+               offset: int | None = None, index: int | None = None) -> None:
         self.findings.append(Finding(severity, file, offset, index, means, do))
 
-    def left_over(self, name: str) -> None:
+    def report_other_file(self, name: str) -> None:
         if re.fullmatch(r"[0-9a-f]{16}\.seg\.new", name):
-            self.say(Severity.FINE, f"log/{name}", "an incomplete preallocated segment; will be "
-                     "removed at startup")
+            self.report(Severity.FINE, f"log/{name}", "an incomplete preallocated segment; will be "
+                        "removed at startup")
         elif name == "reserve":
-            self.say(Severity.FINE, f"log/{name}", "space reserved for when the disk is full")
+            self.report(Severity.FINE, f"log/{name}", "space reserved for when the disk is full")
         elif name == "reserve.new":
-            self.say(Severity.FINE, f"log/{name}", "an incomplete reserve file; will be removed "
-                     "at startup")
+            self.report(Severity.FINE, f"log/{name}", "an incomplete reserve file; will be removed "
+                        "at startup")
         elif name.endswith(".corrupt"):
-            self.say(Severity.FINE, f"log/{name}", "saved from a damaged log; ignored")
+            self.report(Severity.FINE, f"log/{name}", "saved from a damaged log; ignored")
         elif not SEGMENT_NAME.fullmatch(name):
-            self.say(Severity.FINE, f"log/{name}", "not a dengine file; ignored")
+            self.report(Severity.FINE, f"log/{name}", "not a dengine file; ignored")
 
     # --------------------------------------------------------------------------------- snapshots
     def read_snapshots(self, names: list[str]) -> None:
@@ -147,34 +147,34 @@ class Findings:
             file, path = f"snapshot/{name}", os.path.join(self.path, b"snapshot", name.encode())
             self.newest = self.newest or int(name[:16], 16)
             try:
-                said = self.reader.snapshot(path, self.progress)
+                fields = self.reader.snapshot(path, self.progress)
             except FormatError:
-                self.say(Severity.UNREADABLE, file, "has a newer format", UPGRADE)
+                self.report(Severity.UNREADABLE, file, "has a newer format", UPGRADE)
             except CorruptionError as error:
                 self.damaged.append((file, str(error).partition(": ")[2].partition(";")[0]))
             except StorageError as error:
                 raise OSError(0, str(error), os.fsdecode(path)) from None
             else:
-                if self.meta and said["cluster"] != self.meta["cluster"]:
-                    self.say(Severity.CORRUPT, file, "belongs to another cluster",
-                             "move it out of the directory")
-                self.say(Severity.FINE, file, f"entries up to {said['index']} of term "
-                         f"{said['term']}, revision {said['revision']}, {said['keys']} keys, "
-                         f"{said['size']} bytes")
+                if self.meta and fields["cluster"] != self.meta["cluster"]:
+                    self.report(Severity.CORRUPT, file, "belongs to another cluster",
+                                "move it out of the directory")
+                self.report(Severity.FINE, file, f"entries up to {fields['index']} of term "
+                            f"{fields['term']}, revision {fields['revision']}, "
+                            f"{fields['keys']} keys, {fields['size']} bytes")
                 if not good:
-                    self.base = said["index"], said["term"], said["crc"]
+                    self.base = fields["index"], fields["term"], fields["crc"]
                 good += 1
         for name in names:
             if re.fullmatch(r"[0-9a-f]{16}\.snap\.(new|part)", name):
-                self.say(Severity.FINE, f"snapshot/{name}", "an incomplete snapshot")
+                self.report(Severity.FINE, f"snapshot/{name}", "an incomplete snapshot")
             elif not SNAPSHOT_NAME.fullmatch(name):
-                self.say(Severity.FINE, f"snapshot/{name}", "a saved damaged snapshot; ignored"
-                         if name.endswith(".corrupt") else "not a dengine file; ignored")
+                self.report(Severity.FINE, f"snapshot/{name}", "a saved damaged snapshot; ignored"
+                            if name.endswith(".corrupt") else "not a dengine file; ignored")
 
     def pages(self, file: str, count: int) -> tuple[int, list[bytes]]:
         """Return a file's size and its first `count` pages."""
         with self.opened(file) as fd:
-            size = self.reader.bytes_of(fd)
+            size = self.reader.file_size(fd)
             if file == "meta":
                 self.reader.drop(fd, size)  # read from the disk, as startup does
             data = self.reader.read(fd, count * PAGE, 0)
@@ -192,57 +192,61 @@ class Findings:
         finally:
             self.reader.close(fd)
 
-    def stray(self, file: str, page: bytes, number: int, used: int) -> None:
+    def check_unused_bytes(self, file: str, page: bytes, number: int, used: int) -> None:
         """Report non-zero bytes in the unused part of a page, which no checksum covers."""
         if page[used:] != ZEROS[used:]:
-            self.say(Severity.FINE, file, "unused bytes are not zero",
-                     offset=number * PAGE + used)
+            self.report(Severity.FINE, file, "unused bytes are not zero",
+                        offset=number * PAGE + used)
 
     # ------------------------------------------------------------------------------------- meta
     def read_meta(self, has_meta: bool, names: list[str]) -> None:
         if not has_meta:
             if any(SEGMENT_NAME.fullmatch(n) or ".snap" in n for n in names):
-                self.say(Severity.CORRUPT, "meta", "is missing although a log or snapshot exists: "
-                         "this node's vote is lost", f"put the file back, or {RECREATE_META}; "
-                         "after an interrupted restore, remove the directory")
+                self.report(Severity.CORRUPT, "meta",
+                            "is missing although a log or snapshot exists: this node's vote is "
+                            "lost", f"put the file back, or {RECREATE_META}; after an interrupted "
+                            "restore, remove the directory")
             else:
-                self.say(Severity.REPAIRABLE, "meta", "is missing and there is no log: a new node "
-                         "will be created here", "check the path if you expected existing data")
+                self.report(Severity.REPAIRABLE, "meta",
+                            "is missing and there is no log: a new node will be created here",
+                            "check the path if you expected existing data")
             return
         size, pages = self.pages("meta", 2)
         self.slots = [slot(page) for page in pages]
-        good = [said for fault, said in self.slots if fault == 0]
-        best = max(good, key=lambda said: said["sequence"], default=None)
-        if any(fault == 2 and (best is None or said["sequence"] > best["sequence"])
-               for fault, said in self.slots):
-            self.say(Severity.UNREADABLE, "meta", "has a newer format", UPGRADE)
+        good = [fields for fault, fields in self.slots if fault == 0]
+        best = max(good, key=lambda fields: fields["sequence"], default=None)
+        if any(fault == 2 and (best is None or fields["sequence"] > best["sequence"])
+               for fault, fields in self.slots):
+            self.report(Severity.UNREADABLE, "meta", "has a newer format", UPGRADE)
             return
         if best is None:
-            self.say(Severity.CORRUPT, "meta", "both copies of the hard state are damaged: this "
-                     "node's vote is lost", MAKE_META)
+            self.report(Severity.CORRUPT, "meta", "both copies of the hard state are damaged: this "
+                        "node's vote is lost", RECREATE_META)
             return
         self.meta = best
         self.describe_meta(best, size, pages)
 
     def describe_meta(self, best: dict[str, int], size: int, pages: list[bytes]) -> None:
-        for number, (fault, said) in enumerate(self.slots):
+        for number, (fault, fields) in enumerate(self.slots):
             at = number * PAGE
             if fault:
-                self.say(Severity.REPAIRABLE, "meta", f"slot {number} is damaged; will be "
-                         "restored from the other slot at startup", offset=at)
-            elif said["sequence"] < best["sequence"]:
-                self.say(Severity.REPAIRABLE, "meta", f"slot {number} is one save behind: the "
-                         "node stopped during a save; will be rewritten at startup", offset=at)
+                self.report(Severity.REPAIRABLE, "meta", f"slot {number} is damaged; will be "
+                            "restored from the other slot at startup", offset=at)
+            elif fields["sequence"] < best["sequence"]:
+                self.report(Severity.REPAIRABLE, "meta", f"slot {number} is one save behind: the "
+                            "node stopped during a save; will be rewritten at startup", offset=at)
             else:
-                self.say(Severity.FINE, "meta", f"slot {number}: save {said['sequence']}, node "
-                         f"{said['node']} of cluster {said['cluster']:016x}, term {said['term']}, "
-                         f"vote for {said['vote']}{', recovering' if said['doubt'] else ''}",
-                         offset=at)
+                self.report(Severity.FINE, "meta",
+                            f"slot {number}: save {fields['sequence']}, node {fields['node']} of "
+                            f"cluster {fields['cluster']:016x}, term {fields['term']}, "
+                            f"vote for {fields['vote']}{', recovering' if fields['doubt'] else ''}",
+                            offset=at)
                 page = pages[number]
-                self.stray("meta", page[:BESIDE_AT] + ZEROS[BESIDE_AT:BESIDE_END]
-                           + page[BESIDE_END:], number, SLOT_BYTES)
+                without_extension = (page[:EXTENSION_START] + ZEROS[EXTENSION_START:EXTENSION_END]
+                                     + page[EXTENSION_END:])
+                self.check_unused_bytes("meta", without_extension, number, SLOT_BYTES)
         if size != 2 * PAGE:
-            self.say(Severity.FINE, "meta", f"has {size} bytes instead of {2 * PAGE}")
+            self.report(Severity.FINE, "meta", f"has {size} bytes instead of {2 * PAGE}")
 
     def ordered(self) -> Iterator[Finding]:
         """Yield the findings sorted by file and offset."""

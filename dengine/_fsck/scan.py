@@ -12,73 +12,73 @@ from collections.abc import Callable
 
 from dengine._core.inspect.reader import Reader
 from dengine._fsck.findings import SEGMENT_NAME, SNAPSHOT_NAME, Severity
-from dengine._fsck.verify import Examination
+from dengine._fsck.verify import Verification
 
-AGAIN = 10  # a running node may compact files away during a scan
+MAX_ATTEMPTS = 10  # a running node may compact files away during a scan
 
 
-def examine(path: str, progress: Callable[[int], None] = lambda _: None) -> Examination:
+def scan_directory(path: str, progress: Callable[[int], None] = lambda _: None) -> Verification:
     """Verify a data directory, even while a node is using it. Errors are returned as findings."""
-    for _ in range(AGAIN):
-        found = once(path, progress)
-        if not (found.gone and holder(path)):
+    for _ in range(MAX_ATTEMPTS):
+        found = scan_once(path, progress)
+        if not (found.gone and lock_holder(path)):
             break
     return found
 
 
-def once(path: str, progress: Callable[[int], None]) -> Examination:
-    found = Examination(Reader(), os.fsencode(os.path.abspath(path)), progress)
+def scan_once(path: str, progress: Callable[[int], None]) -> Verification:
+    found = Verification(Reader(), os.fsencode(os.path.abspath(path)), progress)
     try:
-        names, snapshots = look_around(found)
+        names, snapshots = list_files(found)
         has_meta = os.path.lexists(os.path.join(found.path, b"meta"))
     except OSError as error:
         found.gone = not os.path.lexists(error.filename)
-        found.say(Severity.UNREADABLE, ".", f"{os.fsdecode(error.filename)} could not be read: "
-                  f"{error.strerror}", "check the path and its permissions")
+        found.report(Severity.UNREADABLE, ".", f"{os.fsdecode(error.filename)} could not be read: "
+                     f"{error.strerror}", "check the path and its permissions")
         return found
     if found.verdict == Severity.UNREADABLE:
         return found
-    return found.judge(has_meta, names, snapshots)
+    return found.verify(has_meta, names, snapshots)
 
 
-def look_around(found: Examination) -> tuple[list[str], list[str]]:
+def list_files(found: Verification) -> tuple[list[str], list[str]]:
     """Check the type and mode of every file. Return the names in log/ and in snapshot/."""
     names = [os.fsdecode(n) for n in sorted(os.listdir(found.path))]
     inside: dict[str, list[str]] = {"log": [], "snapshot": []}
     for name in names:
         if name in ("lock", "meta", "log", "snapshot"):
-            if kind_is_right(found, name, stat.S_ISDIR if name in inside else stat.S_ISREG) and (
+            if check_file_type(found, name, stat.S_ISDIR if name in inside else stat.S_ISREG) and (
                     name in inside):
                 inside[name] = [os.fsdecode(n) for n in sorted(os.listdir(
                     os.path.join(found.path, os.fsencode(name))))]
         elif name == "meta.lost":
-            found.say(Severity.FINE, name, "an old `meta` replaced by a rejoin; ignored")
+            found.report(Severity.FINE, name, "an old `meta` replaced by a rejoin; ignored")
         elif name == "meta.new":
-            found.say(Severity.FINE, name, "an incomplete `meta`; ignored")
+            found.report(Severity.FINE, name, "an incomplete `meta`; ignored")
         else:
-            found.say(Severity.FINE, name, "not a dengine file; ignored")
+            found.report(Severity.FINE, name, "not a dengine file; ignored")
     for where, names in inside.items():
         for name in names:
             if SEGMENT_NAME.fullmatch(name) or SNAPSHOT_NAME.fullmatch(name):
-                kind_is_right(found, f"{where}/{name}", stat.S_ISREG)
+                check_file_type(found, f"{where}/{name}", stat.S_ISREG)
     return inside["log"], inside["snapshot"]
 
 
-def kind_is_right(found: Examination, name: str, right: Callable[[int], bool]) -> bool:
+def check_file_type(found: Verification, name: str, is_expected: Callable[[int], bool]) -> bool:
     path = os.path.join(found.path, os.fsencode(name))
     mode = (os.stat if os.path.isdir(path) else os.lstat)(path).st_mode  # log/ may be a symlink
-    if stat.S_ISLNK(mode) or not right(mode):
+    if stat.S_ISLNK(mode) or not is_expected(mode):
         what = "a symbolic link" if stat.S_ISLNK(mode) else "the wrong type of file"
-        found.say(Severity.UNREADABLE, name, f"is {what} and was not opened",
-                  "replace it with the actual file")
+        found.report(Severity.UNREADABLE, name, f"is {what} and was not opened",
+                     "replace it with the actual file")
         return False
     if mode & 0o077:
-        found.say(Severity.FINE, name, f"has mode {stat.S_IMODE(mode):o}: open to other users",
-                  f"chmod {700 if stat.S_ISDIR(mode) else 600}")
+        found.report(Severity.FINE, name, f"has mode {stat.S_IMODE(mode):o}: open to other users",
+                     f"chmod {700 if stat.S_ISDIR(mode) else 600}")
     return True
 
 
-def holder(path: str) -> int:
+def lock_holder(path: str) -> int:
     """Return the pid of the process that has locked the directory, or 0. Takes no lock itself.
 
     On overlayfs and btrfs, /proc/locks reports a different device than stat, so the pid written in
@@ -95,14 +95,14 @@ def holder(path: str) -> int:
     except OSError:
         return 0
     device = f"{os.major(lock.st_dev):02x}:{os.minor(lock.st_dev):02x}"
-    for _, _, _, _, pid, place, *_ in held:
-        other, _, inode = place.rpartition(":")
+    for _, _, _, _, pid, position, *_ in held:
+        other, _, inode = position.rpartition(":")
         if int(inode) == lock.st_ino and (other == device or pid == written):
             return int(pid)
     return 0
 
 
-def bytes_in(path: str) -> int:
+def total_bytes(path: str) -> int:
     """Return the total size of the log and snapshots for a progress bar, or 0 if unknown."""
     total = 0
     for name in ("log", "snapshot"):

@@ -48,7 +48,7 @@ MAX_INDEX = (1 << 64) - 1
 EPOCH_MAX = 1 << 48  # the highest segment epoch that recovery accepts
 
 
-class Examination(Findings):
+class Verification(Findings):
     """The findings about one data directory, and the state of its log."""
 
     def __init__(self, reader: Reader, path: bytes,
@@ -65,7 +65,7 @@ class Examination(Findings):
         self.proved = False  # the chain reaches the newest watermark
         self.suspects: list[tuple[str, str, int | None, int | None]] = []  # damage to synced data
         self.ended: Segment | None = None  # the segment scanned last
-        self.places: dict[int, tuple[int, int, int]] = {}  # index: (term, crc, end offset)
+        self.positions: dict[int, tuple[int, int, int]] = {}  # index: (term, crc, end offset)
         self.wanted: list[int] = []  # indexes that an anchor, watermark or snapshot refers to
 
     @property
@@ -73,7 +73,7 @@ class Examination(Findings):
         return [s for s in self.segments if s.state == "live"]
 
     # ----------------------------------------------------------------------------- verification
-    def judge(self, has_meta: bool, names: list[str], snapshots: list[str]) -> Examination:
+    def verify(self, has_meta: bool, names: list[str], snapshots: list[str]) -> Verification:
         """Verify the files listed in log/ and snapshot/. A read error stops with one finding."""
         try:
             self.read_meta(has_meta, names + snapshots)
@@ -81,24 +81,24 @@ class Examination(Findings):
             for epoch in sorted(int(n[:16], 16) for n in names
                                 if SEGMENT_NAME.fullmatch(n)):
                 if epoch > EPOCH_MAX:
-                    self.say(Severity.CORRUPT, f"log/{epoch:016x}.seg", "is not a segment of "
-                             "this node", "move it out of the directory")
+                    self.report(Severity.CORRUPT, f"log/{epoch:016x}.seg", "is not a segment of "
+                                "this node", "move it out of the directory")
                 else:
                     self.read_head(epoch)
-            self.doubt_the_cache()
+            self.drop_unsynced_cache()
             if self.identify():
-                self.pass_over()
+                self.mark_dead()
                 self.walk()
                 self.conclude(has_meta)
         except OSError as error:
             self.gone = not os.path.lexists(error.filename or self.path)
             file = os.fsdecode(error.filename or self.path).removeprefix(
                 os.fsdecode(self.path) + "/")
-            self.say(Severity.UNREADABLE, file, f"could not be read: {error.strerror}",
-                     RESCUE if error.errno == errno.EIO else
-                     "check the path, permissions and disk; symbolic links are not followed")
+            self.report(Severity.UNREADABLE, file, f"could not be read: {error.strerror}",
+                        RESCUE if error.errno == errno.EIO else
+                        "check the path, permissions and disk; symbolic links are not followed")
         for name in names:
-            self.left_over(name)
+            self.report_other_file(name)
         return self
 
     # ------------------------------------------------------------------ headers and watermarks
@@ -106,21 +106,21 @@ class Examination(Findings):
         s = Segment(epoch, f"log/{epoch:016x}.seg")
         s.size, (*pages, records) = self.pages(s.name, 4)
         s.fault, s.header = header(pages[0])
-        s.opens_with = index_of(records)
+        s.first_record_index = index_of(records)
         s.marks = [mark(page) for page in pages[1:]]
-        for said in s.marks:
-            if said is not None and said["sequence"] > self.mark["sequence"]:
-                self.mark = said
+        for fields in s.marks:
+            if fields is not None and fields["sequence"] > self.mark["sequence"]:
+                self.mark = fields
         self.segments.append(s)
         if s.fault == OK:
-            self.stray(s.name, pages[0], 0, HEADER_BYTES)
+            self.check_unused_bytes(s.name, pages[0], 0, HEADER_BYTES)
         for number, page in enumerate(pages[1:], 1):
             if s.marks[number - 1] is not None:
-                self.stray(s.name, page, number, MARK_BYTES)
+                self.check_unused_bytes(s.name, page, number, MARK_BYTES)
             elif page != ZEROS:
                 s.bad_marks.append(number * PAGE)
 
-    def doubt_the_cache(self) -> None:
+    def drop_unsynced_cache(self) -> None:
         """Reread possibly unsynced segments from disk. After a failed sync the cache may differ."""
         for s in self.segments:
             if s.epoch >= self.mark["epoch"]:
@@ -130,68 +130,68 @@ class Examination(Findings):
 
     def identify(self) -> bool:
         """Identify the log's owner from `meta` or the first valid header. False if neither."""
-        said = self.meta or next((s.header for s in self.segments if s.fault == OK), None)
-        if said is None:
+        fields = self.meta or next((s.header for s in self.segments if s.fault == OK), None)
+        if fields is None:
             return False
-        self.cluster, self.incarnation = said["cluster"], said["incarnation"]
+        self.cluster, self.incarnation = fields["cluster"], fields["incarnation"]
         self.crc = first_crc(self.cluster)
-        self.places[0] = 0, self.crc, SEGMENT_DATA
+        self.positions[0] = 0, self.crc, SEGMENT_DATA
         self.wanted = sorted({self.mark["index"], self.base[0], *(
-            s.header["anchor_index"] if self.ours(s) else max(s.opens_with, 1) - 1
+            s.header["anchor_index"] if self.is_ours(s) else max(s.first_record_index, 1) - 1
             for s in self.segments)})
         return True
 
-    def ours(self, s: Segment) -> bool:
+    def is_ours(self, s: Segment) -> bool:
         return s.fault == OK and (s.header["cluster"], s.header["incarnation"],
                                   s.header["epoch"]) == (self.cluster, self.incarnation, s.epoch)
 
-    def pass_over(self) -> None:
+    def mark_dead(self) -> None:
         """Mark the segments that a newer, synced anchor fully supersedes."""
         lowest = MAX_INDEX
         for s in reversed(self.segments):
-            if s.epoch <= self.mark["epoch"] and self.ours(s):
+            if s.epoch <= self.mark["epoch"] and self.is_ours(s):
                 if s.header["anchor_index"] >= lowest:
                     s.state = "dead"
                 lowest = min(lowest, s.header["anchor_index"])
 
     # ------------------------------------------------------------------------------- the chain
     def walk(self) -> None:
-        said, states = len(self.findings), [s.state for s in self.segments]
+        fields, states = len(self.findings), [s.state for s in self.segments]
         if not self.follow(self.segments):
             return
-        if self.base[0] and not self.holds_base():
+        if self.base[0] and not self.contains_base():
             for i, s in enumerate(self.segments):
-                if states[i] != "dead" and self.goes_on(s):
-                    del self.findings[said:]
+                if states[i] != "dead" and self.find_resume_offset(s):
+                    del self.findings[fields:]
                     self.suspects.clear()
                     for j, other in enumerate(self.segments):
                         other.state = "dead" if j < i else states[j]
-                    if not self.go_on(s) or not self.follow(self.segments[i + 1:]):
+                    if not self.resume_in(s) or not self.follow(self.segments[i + 1:]):
                         return
                     break
         if self.mark["epoch"] and not any(s.epoch == self.mark["epoch"] for s in self.segments):
             self.suspects.append((
                 f"log/{self.mark['epoch']:016x}.seg", "is missing, but entries up to "
                 f"{self.mark['index']} were synced to it", None, None))
-        if self.base[0] and not self.holds_base():
+        if self.base[0] and not self.contains_base():
             for s in self.live:
                 s.state = "dead"
             if self.last:
-                self.say(Severity.REPAIRABLE, "log", f"ends at entry {self.last} and does not "
-                         f"lead to the snapshot at entry {self.base[0]}; the node will continue "
-                         "from the snapshot")
-            self.start_anew(*self.base)
+                self.report(Severity.REPAIRABLE, "log", f"ends at entry {self.last} and does not "
+                            f"lead to the snapshot at entry {self.base[0]}; the node will continue "
+                            "from the snapshot")
+            self.restart(*self.base)
 
     def follow(self, segments: list[Segment]) -> bool:
         """Verify the segments in order. Return False if one of them stops verification."""
         for s in segments:
             if s.state != "dead":
                 with self.opened(s.name) as fd:
-                    if not self.segment(s, fd):
+                    if not self.verify_segment(s, fd):
                         return False
         return True
 
-    def goes_on(self, s: Segment) -> bool:
+    def find_resume_offset(self, s: Segment) -> bool:
         """Search `s` for the entry after the snapshot, set `s.start`, and return whether found."""
         if s.state == "prepared":
             return False
@@ -199,136 +199,138 @@ class Examination(Findings):
             s.start = self.reader.find(fd, s.size, *self.base) or SEGMENT_DATA
         return s.start > SEGMENT_DATA
 
-    def go_on(self, s: Segment) -> bool:
+    def resume_in(self, s: Segment) -> bool:
         last = max(old.last for old in self.segments if old.epoch <= s.epoch)
-        self.say(Severity.REPAIRABLE, s.name, f"is damaged after entry {last}, but a snapshot "
-                 f"covers entries up to {self.base[0]}; the node will continue from there",
-                 "no action needed: a later snapshot removes the file", offset=s.end,
-                 index=last + 1)
-        self.start_anew(*self.base)
-        self.places[self.base[0]] = *self.base[1:], s.start
+        self.report(Severity.REPAIRABLE, s.name, f"is damaged after entry {last}, but a snapshot "
+                    f"covers entries up to {self.base[0]}; the node will continue from there",
+                    "no action needed: a later snapshot removes the file", offset=s.end,
+                    index=last + 1)
+        self.restart(*self.base)
+        self.positions[self.base[0]] = *self.base[1:], s.start
         s.header |= dict(zip(("anchor_index", "anchor_term", "anchor_crc"), self.base, strict=True))
         if s.fault:
             s.header["size"] = s.size
         s.state = "live"
         with self.opened(s.name) as fd:
             self.scan(s, fd)
-        return self.judge_end(s)
+        return self.verify_end(s)
 
-    def segment(self, s: Segment, fd: int) -> bool:
+    def verify_segment(self, s: Segment, fd: int) -> bool:
         """Verify one segment. Return False if later segments cannot be verified."""
         proven = s.epoch <= self.mark["epoch"]
         if s.fault == NEWER:
             s.state = "newer"
-            self.say(Severity.UNREADABLE, s.name, "has a newer format", UPGRADE, offset=0)
+            self.report(Severity.UNREADABLE, s.name, "has a newer format", UPGRADE, offset=0)
             return False
-        if s.fault == OK and not self.ours(s):
+        if s.fault == OK and not self.is_ours(s):
             s.state = "foreign"
-            self.say(Severity.CORRUPT, s.name, "belongs to another node, cluster or log position",
-                     "move it out of the directory", offset=0)
+            self.report(Severity.CORRUPT, s.name, "belongs to another node, cluster or log "
+                        "position", "move it out of the directory", offset=0)
             self.broken = True
             return True
         if s.fault == BLANK:
-            s.behind = self.reader.first_not_zero(fd, 0, s.size)
+            s.stray_at = self.reader.first_not_zero(fd, 0, s.size)
             s.state = "blank"
-            if (s is self.segments[-1] and s.behind < 0 and s.size >= SEGMENT_DATA
+            if (s is self.segments[-1] and s.stray_at < 0 and s.size >= SEGMENT_DATA
                     and s.size % PAGE == 0 and not proven):
                 s.state = "prepared"
                 return True
         if s.fault and proven:
-            self.make_header(s, fd)
-        if s.fault == OK and not self.reaches(s) and self.starts_anew(s):
+            self.rebuild_header(s, fd)
+        if s.fault == OK and not self.contains_anchor(s) and self.can_restart_at(s):
             for old in self.live:
                 old.state = "dead"
-            self.start_anew(*(s.header[f"anchor_{k}"] for k in ("index", "term", "crc")))
-        if s.fault or not (self.broken or self.reaches(s)):
-            self.leave(s, proven)
+            self.restart(*(s.header[f"anchor_{k}"] for k in ("index", "term", "crc")))
+        if s.fault or not (self.broken or self.contains_anchor(s)):
+            self.reject(s, proven)
             return True
         s.state = "live"
         self.sure &= not self.broken
         self.broken = False
-        self.keep_to(s.header)
+        self.truncate_to(s.header)
         self.scan(s, fd)
-        return self.judge_end(s)
+        return self.verify_end(s)
 
-    def make_header(self, s: Segment, fd: int) -> None:
+    def rebuild_header(self, s: Segment, fd: int) -> None:
         """Rebuild a damaged header from the first record, whose checksum chains it to the log."""
-        anchor, r = s.opens_with - 1, self.reader
-        if self.broken or anchor not in self.places or anchor > self.last:
+        anchor, r = s.first_record_index - 1, self.reader
+        if self.broken or anchor not in self.positions or anchor > self.last:
             return
-        term, crc, _ = self.places[anchor]
+        term, crc, _ = self.positions[anchor]
         r.start(fd, s.size, anchor, term, crc)
-        r.follow(s.opens_with, 1)
-        if r.index == s.opens_with:
+        r.follow(s.first_record_index, 1)
+        if r.index == s.first_record_index:
             s.header = {"size": s.size, "cluster": self.cluster, "incarnation": self.incarnation,
                         "epoch": s.epoch, "anchor_index": anchor, "anchor_term": term,
                         "anchor_crc": crc}
             s.fault, s.headless = OK, True
-            self.say(Severity.REPAIRABLE, s.name, "its header is damaged, but its records "
-                     f"continue the log after entry {anchor}; the header will be rewritten at "
-                     "startup", offset=0)
+            self.report(Severity.REPAIRABLE, s.name, "its header is damaged, but its records "
+                        f"continue the log after entry {anchor}; the header will be rewritten at "
+                        "startup", offset=0)
 
-    def reaches(self, s: Segment) -> bool:
+    def contains_anchor(self, s: Segment) -> bool:
         """Return whether the chain contains this segment's anchor entry."""
         at = s.header["anchor_index"]
         return at <= self.last and self.positions.get(at, ())[:2] == (
             s.header["anchor_term"], s.header["anchor_crc"])
 
-    def holds_base(self) -> bool:
+    def contains_base(self) -> bool:
         """Return whether the chain contains the snapshot's last entry."""
         return (self.last >= self.base[0]
                 and self.positions.get(self.base[0], ())[:2] == self.base[1:])
 
-    def starts_anew(self, s: Segment) -> bool:
+    def can_restart_at(self, s: Segment) -> bool:
         """Return whether the snapshot covers everything missing before this segment."""
         anchor = s.header["anchor_index"], s.header["anchor_term"], s.header["anchor_crc"]
-        return bool(self.base[0]) and not self.holds_base() and (
+        return bool(self.base[0]) and not self.contains_base() and (
             anchor[0] < self.base[0] or anchor == self.base)
 
-    def start_anew(self, index: int, term: int, crc: int) -> None:
+    def restart(self, index: int, term: int, crc: int) -> None:
         self.last, self.term, self.crc = index, term, crc
-        self.places = {index: (term, crc, SEGMENT_DATA)}
+        self.positions = {index: (term, crc, SEGMENT_DATA)}
         self.broken, self.sure = False, True
 
-    def leave(self, s: Segment, proven: bool) -> None:
+    def reject(self, s: Segment, proven: bool) -> None:
         """Handle a segment that does not continue the chain. If it was synced, that is damage."""
         what = ("its header is damaged", "its header does not continue the log")[s.fault == OK]
         if proven and (s.fault != BLANK or s.epoch == self.mark["epoch"]):
             s.state = "damaged" if s.fault else "out of place"
-            self.suspects.append(self.gap(s))
+            self.suspects.append(self.describe_gap(s))
             self.broken = True
         elif s.fault != BLANK:
             s.state = "left out"
-            self.say(Severity.REPAIRABLE, s.name, f"{what}, and there is no evidence that it was "
-                     "ever synced; will be removed at startup", "no action needed if the machine "
-                     f"lost power or the node was killed; otherwise {RESTORE}", offset=0)
-        elif s.behind >= 0 or s.size < SEGMENT_DATA:
-            self.say(Severity.REPAIRABLE, s.name, "its header is blank"
-                     f"{' but its contents are not' if s.behind >= 0 else ' and it is truncated'}; "
-                     "will be removed at startup",
-                     f"no action needed if the machine lost power; otherwise {RESTORE}", offset=0)
+            self.report(Severity.REPAIRABLE, s.name,
+                        f"{what}, and there is no evidence that it was ever synced; will be "
+                        "removed at startup", "no action needed if the machine lost power or the "
+                        f"node was killed; otherwise {RESTORE}", offset=0)
+        elif s.stray_at >= 0 or s.size < SEGMENT_DATA:
+            what = "but its contents are not" if s.stray_at >= 0 else "and it is truncated"
+            self.report(Severity.REPAIRABLE, s.name,
+                        f"its header is blank {what}; will be removed at startup",
+                        f"no action needed if the machine lost power; otherwise {RESTORE}",
+                        offset=0)
 
-    def gap(self, s: Segment) -> tuple[str, str, int | None, int | None]:
+    def describe_gap(self, s: Segment) -> tuple[str, str, int | None, int | None]:
         """Describe why this synced segment does not continue the chain."""
-        proves = f"entries up to {self.mark['index']} were synced"
+        evidence = f"entries up to {self.mark['index']} were synced"
         if s.fault:
-            return s.name, f"its header and its first record are damaged, but {proves}", 0, None
+            return s.name, f"its header and first record are damaged, but {evidence}", 0, None
         anchor, before = s.header["anchor_index"], self.ended
         if before is not None and anchor > self.last:
             return (before.name, f"{before.missing}, but {os.path.basename(s.name)} continues "
-                    f"after entry {anchor}, and {proves}", before.end, before.last + 1)
-        return s.name, f"its header does not continue the log, but {proves}", 0, None
+                    f"after entry {anchor}, and {evidence}", before.end, before.last + 1)
+        return s.name, f"its header does not continue the log, but {evidence}", 0, None
 
-    def keep_to(self, anchor: dict[str, int]) -> None:
+    def truncate_to(self, anchor: dict[str, int]) -> None:
         """Discard the records that a newer anchor supersedes."""
         at = anchor["anchor_index"]
         for s in self.live:
             s.kept = min(s.kept, at)
             if s.first > at + 1:
                 s.state = "dead"
-        self.places = {i: place for i, place in self.places.items() if i <= at}
+        self.positions = {i: position for i, position in self.positions.items() if i <= at}
         self.last, self.term, self.crc = at, anchor["anchor_term"], anchor["anchor_crc"]
-        self.places[at] = self.term, self.crc, SEGMENT_DATA
+        self.positions[at] = self.term, self.crc, SEGMENT_DATA
 
     def scan(self, s: Segment, fd: int) -> None:
         """Follow the chain through one segment, up to its end or the first bad record."""
@@ -341,27 +343,27 @@ class Examination(Findings):
                 self.progress(r.offset - at)
                 at = r.offset
             if r.index == stop:
-                self.places[stop] = r.term, r.crc, r.offset
+                self.positions[stop] = r.term, r.crc, r.offset
         self.last, self.term, self.crc = r.index, r.term, r.crc
         s.last = s.kept = r.index
         s.end, s.why = r.offset, r.fault
         self.ended = s
         if r.padding:
-            self.say(Severity.FINE, s.name, "unused padding is not zero", offset=r.padding)
-        if r.strange:
-            self.say(*(Severity.UNREADABLE, s.name, "its payload has a newer format", UPGRADE)
+            self.report(Severity.FINE, s.name, "unused padding is not zero", offset=r.padding)
+        if r.bad_payload:
+            self.report(*(Severity.UNREADABLE, s.name, "its payload has a newer format", UPGRADE)
                         if r.newer else (Severity.CORRUPT, s.name, "its checksum is valid, but its "
                                          "payload cannot be decoded", REPORT_BUG),
-                        offset=r.strange_at, index=r.strange)
+                        offset=r.bad_payload_at, index=r.bad_payload)
         if s.why == END:
-            s.behind = r.first_not_zero(fd, s.end, s.length)
+            s.stray_at = r.first_not_zero(fd, s.end, s.length)
         self.progress(s.size - at)
 
-    def judge_end(self, s: Segment) -> bool:
+    def verify_end(self, s: Segment) -> bool:
         """Check the segment's end against the newest watermark. Return False to stop verifying."""
         if s.why == KIND:
-            self.say(Severity.UNREADABLE, s.name, FAULTS[KIND], UPGRADE, offset=s.end,
-                     index=s.last + 1)
+            self.report(Severity.UNREADABLE, s.name, FAULTS[KIND], UPGRADE, offset=s.end,
+                        index=s.last + 1)
             return False
         if s.epoch != self.mark["epoch"]:
             return True
@@ -373,9 +375,9 @@ class Examination(Findings):
             self.broken = True
         elif self.positions.get(self.mark["index"]) != (
                 self.mark["term"], self.mark["crc"], self.mark["offset"]):
-            self.say(Severity.CORRUPT, s.name, "the newest sync watermark does not match the "
-                     "record at its position", REPORT_BUG, offset=self.mark["offset"],
-                     index=self.mark["index"])
+            self.report(Severity.CORRUPT, s.name, "the newest sync watermark does not match the "
+                        "record at its position", REPORT_BUG, offset=self.mark["offset"],
+                        index=self.mark["index"])
         return True
 
     def records(self, s: Segment, first: int, last: int) -> Iterator[dict[str, Any]]:
@@ -391,9 +393,9 @@ class Examination(Findings):
                        "dead": s.state in ("live", "dead") and record["index"] > s.kept}
             if r.fault:
                 end, fault = r.offset, r.fault
-                behind = r.first_not_zero(fd, end, s.length)
+                stray_at = r.first_not_zero(fd, end, s.length)
                 yield {"type": "end", "offset": end, "after": max(r.index, anchor),
-                       "bytes_behind": None if behind < 0 else behind,
+                       "bytes_behind": None if stray_at < 0 else stray_at,
                        "why": FAULTS.get(fault, "")}
 
     # ----------------------------------------------------------------------------- the summary
@@ -403,86 +405,87 @@ class Examination(Findings):
         lost = (self.mark["index"] > self.base[0] and self.mark["term"] >= self.base[1]
                 and not self.proved)
         for file, means, offset, index in self.suspects:
-            self.say(*(Severity.CORRUPT, file, means, RESTORE) if lost else (
+            self.report(*(Severity.CORRUPT, file, means, RESTORE) if lost else (
                 Severity.REPAIRABLE, file, f"{means}; a snapshot covers all of them"),
                 offset=offset, index=index)
         for file, means in self.damaged:
-            self.say(*(Severity.CORRUPT, file, f"{means}, and the log lacks its entries", RESTORE)
-                     if self.last < self.newest else (
+            self.report(*(Severity.CORRUPT, file, f"{means}, and the log lacks its entries",
+                          RESTORE)
+                        if self.last < self.newest else (
                 Severity.REPAIRABLE, file, f"{means}; the node will skip it and replay the log"))
         for s in self.segments:
             self.describe(s, bool(live) and s is live[-1])
             if s.state == "live" and s.epoch >= self.mark["epoch"]:
                 for offset in s.bad_marks:
-                    self.say(Severity.REPAIRABLE, s.name, "a sync watermark is damaged; it is "
-                             "ignored, and a later sync will rewrite it", offset=offset)
+                    self.report(Severity.REPAIRABLE, s.name, "a sync watermark is damaged; it is "
+                                "ignored, and a later sync will rewrite it", offset=offset)
         if has_meta and self.meta and self.term > self.meta["term"]:
             self.read_meta_again()
             if self.term > self.meta["term"]:
-                self.say(Severity.CORRUPT, "meta", f"the log has term {self.term}, but `meta` "
-                         f"only term {self.meta['term']}: this node's vote is lost",
-                         "put the newer `meta` back")
+                self.report(Severity.CORRUPT, "meta", f"the log has term {self.term}, but `meta` "
+                            f"only term {self.meta['term']}: this node's vote is lost",
+                            "put the newer `meta` back")
         if self.meta and self.verdict < Severity.CORRUPT and self.last < self.meta["known"]:
-            self.say(Severity.CORRUPT, "log", f"ends at entry {self.last}, but entry "
-                     f"{self.meta['known']} was on this disk when the hard state was saved: a "
-                     "segment is missing or truncated", RESTORE)
+            self.report(Severity.CORRUPT, "log", f"ends at entry {self.last}, but entry "
+                        f"{self.meta['known']} was on this disk when the hard state was saved: a "
+                        "segment is missing or truncated", RESTORE)
         if self.meta and self.meta["term"] and not live and not self.base[0] and (
                 self.verdict < Severity.CORRUPT):
-            self.say(Severity.REPAIRABLE, "log", "is empty although the node reached term "
-                     f"{self.meta['term']}; the node will start with an empty log",
-                     f"if this node ever acknowledged a write, {RESTORE}")
+            self.report(Severity.REPAIRABLE, "log", "is empty although the node reached term "
+                        f"{self.meta['term']}; the node will start with an empty log",
+                        f"if this node ever acknowledged a write, {RESTORE}")
 
     def read_meta_again(self) -> None:
         """Reread `meta`: a running node may have saved a newer term since the first read."""
         slots = [slot(page) for page in self.pages("meta", 2)[1]]
-        self.meta = max([said for fault, said in slots if fault == 0] + [self.meta or {}],
-                        key=lambda said: said["sequence"])
+        self.meta = max([fields for fault, fields in slots if fault == 0] + [self.meta or {}],
+                        key=lambda fields: fields["sequence"])
 
     def describe(self, s: Segment, is_tail: bool) -> None:
         """Report a summary of the segment, and any bytes after its last record."""
         if s.state == "dead":
-            self.say(Severity.FINE, s.name, "dead: a newer segment replaced all its entries; "
-                     "will be removed at startup")
+            self.report(Severity.FINE, s.name, "dead: a newer segment replaced all its entries; "
+                        "will be removed at startup")
         elif s.state == "prepared":
-            self.say(Severity.FINE, s.name, f"prepared: {s.size} preallocated bytes, not yet used")
-        elif s.state == "blank" and s.behind < 0 and s.size >= SEGMENT_DATA:
-            self.say(Severity.FINE, s.name, "blank: preallocated but never used; will be removed "
-                     "at startup")
+            self.report(Severity.FINE, s.name, f"prepared: {s.size} preallocated bytes, unused")
+        elif s.state == "blank" and s.stray_at < 0 and s.size >= SEGMENT_DATA:
+            self.report(Severity.FINE, s.name,
+                        "blank: preallocated but never used; will be removed at startup")
         if s.state != "live":
             return
         if s.size < s.length:
-            self.say(Severity.REPAIRABLE, s.name, f"was truncated to {s.size} of {s.length} "
-                     "bytes; its length will be restored at startup")
+            self.report(Severity.REPAIRABLE, s.name, f"was truncated to {s.size} of {s.length} "
+                        "bytes; its length will be restored at startup")
         elif s.size > s.length:
-            self.say(Severity.FINE, s.name, f"{s.size - s.length} bytes were appended by another "
-                     "program; ignored", offset=s.length)
+            self.report(Severity.FINE, s.name, f"{s.size - s.length} bytes were appended by "
+                        "another program; ignored", offset=s.length)
         held = f"entries {s.first} to {s.kept}" if s.kept >= s.first else "no entries"
         dead = f", then {s.last - s.kept} dead ones" if s.last > s.kept else ""
-        self.say(Severity.FINE, s.name, f"{held}{dead}, {s.size} bytes, anchored at entry "
-                 f"{s.first - 1} of term {s.header['anchor_term']}")
-        behind = s.behind if s.why == END else s.end
-        if behind < 0 or (s.epoch == self.mark["epoch"] and s.end < self.mark["offset"]):
+        self.report(Severity.FINE, s.name, f"{held}{dead}, {s.size} bytes, anchored at entry "
+                    f"{s.first - 1} of term {s.header['anchor_term']}")
+        stray_at = s.stray_at if s.why == END else s.end
+        if stray_at < 0 or (s.epoch == self.mark["epoch"] and s.end < self.mark["offset"]):
             return
         if not is_tail:
-            self.say(Severity.FINE, s.name, "bytes after the last record are obsolete: the log "
-                     "continues in a newer segment", offset=behind)
+            self.report(Severity.FINE, s.name, "bytes after the last record are obsolete: the log "
+                        "continues in a newer segment", offset=stray_at)
         elif s.why == END:
-            self.say(Severity.REPAIRABLE, s.name, "stray bytes after the last record; the node "
-                     "will ignore them and continue in a new segment", offset=behind)
+            self.report(Severity.REPAIRABLE, s.name, "stray bytes after the last record; the node "
+                        "will ignore them and continue in a new segment", offset=stray_at)
         else:
-            self.say(Severity.REPAIRABLE, s.name, f"a torn tail: it {FAULTS[s.why]} and is not "
-                     f"known to be synced; everything after entry {s.last} will be discarded "
-                     "at startup", "no action needed if the node was killed or lost power; "
-                     f"otherwise {RESTORE}", offset=s.end, index=s.last + 1)
+            self.report(Severity.REPAIRABLE, s.name, f"a torn tail: it {FAULTS[s.why]} and is not "
+                        f"known to be synced; everything after entry {s.last} will be discarded "
+                        "at startup", "no action needed if the node was killed or lost power; "
+                        f"otherwise {RESTORE}", offset=s.end, index=s.last + 1)
 
     def summary(self) -> dict[str, object]:
         """Return the totals and the verdict for the last line of the report."""
         live = [s for s in self.live if s.kept >= s.first]
-        proves = {k: self.mark[k] for k in ("sequence", "epoch", "index")}
+        evidence = {k: self.mark[k] for k in ("sequence", "epoch", "index")}
         return {"snapshot": self.base[0], "segments": len(self.segments),
                 "first": live[0].first if live else 0,
                 "last": self.last, "term": self.meta["term"] if self.meta else self.term,
-                "mark": proves if self.mark["epoch"] else None,
+                "mark": evidence if self.mark["epoch"] else None,
                 "verdict": self.verdict.name.lower(), "means": VERDICTS[self.verdict]}
 
 

@@ -9,12 +9,12 @@ static const uint64_t blake2b_iv[8] = {
     0x6a09e667f3bcc908, 0xbb67ae8584caa73b, 0x3c6ef372fe94f82b, 0xa54ff53a5f1d36f1,
     0x510e527fade682d1, 0x9b05688c2b3e6c1f, 0x1f83d9abfb41bd6b, 0x5be0cd19137e2179};
 
-static inline uint64_t blake2b_right(uint64_t x, int n) { return x >> n | x << (64 - n); }
+static inline uint64_t blake2b_rotr(uint64_t x, int n) { return x >> n | x << (64 - n); }
 
 /* The RFC's mixing function G, applied to state words a, b, c and d. */
 #define MIX(a, b, c, d, x, y) do { \
-    a += b + (x); d = blake2b_right(d ^ a, 32); c += d; b = blake2b_right(b ^ c, 24); \
-    a += b + (y); d = blake2b_right(d ^ a, 16); c += d; b = blake2b_right(b ^ c, 63); } while (0)
+    a += b + (x); d = blake2b_rotr(d ^ a, 32); c += d; b = blake2b_rotr(b ^ c, 24); \
+    a += b + (y); d = blake2b_rotr(d ^ a, 16); c += d; b = blake2b_rotr(b ^ c, 63); } while (0)
 
 /* One round. The arguments are that round's permutation of the message words. */
 #define ROUND(i0, i1, i2, i3, i4, i5, i6, i7, i8, i9, i10, i11, i12, i13, i14, i15) do { \

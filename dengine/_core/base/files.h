@@ -25,7 +25,7 @@ static int files_limit(struct rlimit *limit) {
 
 /* Like open(), but may return a descriptor above the soft limit. Only O_RDWR files are long-lived,
  * so only those are moved. */
-static int open_aside(const char *path, int flags, int mode) {
+static int open_above_limit(const char *path, int flags, int mode) {
     struct rlimit limit, wider;
     int fd = open(path, flags, mode), other = -1, error = errno;
     if ((fd < 0 ? error != EMFILE : (flags & O_ACCMODE) != O_RDWR) || !files_limit(&limit)
@@ -34,7 +34,7 @@ static int open_aside(const char *path, int flags, int mode) {
     pthread_mutex_lock(&files_lock);        /* or another thread could "restore" the raised limit */
     if (files_limit(&limit)) {
         wider = limit;
-        wider.rlim_cur += FILES_MOST;
+        wider.rlim_cur += FILES_EXTRA;
         if (wider.rlim_cur > limit.rlim_max)
             wider.rlim_cur = limit.rlim_max;
         if (setrlimit(RLIMIT_NOFILE, &wider) == 0) {

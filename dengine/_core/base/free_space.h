@@ -17,17 +17,17 @@
 #include <sys/vfs.h>
 #include <unistd.h>
 
-#define ROOM_BTRFS 0x9123683Eu      /* BTRFS_SUPER_MAGIC */
-#define ROOM_UNKNOWN (1LL << 50)
+#define SPACE_BTRFS 0x9123683Eu      /* BTRFS_SUPER_MAGIC */
+#define SPACE_UNKNOWN (1LL << 50)
 enum { RECLAIM_DIVISOR = 64 };      /* a file is large from 1/64 of the free space */
 
-static int64_t room_told(const struct statfs *st)
+static int64_t statfs_available(const struct statfs *st)
 {
     return (int64_t)st->f_bavail * (int64_t)(st->f_frsize ? st->f_frsize : st->f_bsize);
 }
 
 /* Reads an allocation counter of volume `id` for block type `kind`. Returns 0 if it is missing. */
-static int64_t room_counter(const uint8_t *id, const char *kind, const char *name)
+static int64_t btrfs_counter(const uint8_t *id, const char *kind, const char *name)
 {
     char path[128], text[32] = {0};
     int at = sprintf(path, "/sys/fs/btrfs/");
@@ -45,7 +45,7 @@ static int64_t room_counter(const uint8_t *id, const char *kind, const char *nam
 /* Returns the bytes that btrfs has reserved or allocated but not yet counted as used. The counters
  * are read in the order in which bytes move through them, so none are missed. Small volumes may
  * keep data and metadata in "mixed" blocks. */
-static int64_t room_uncounted(const char *directory)
+static int64_t btrfs_pending_bytes(const char *directory)
 {
     struct btrfs_ioctl_fs_info_args volume = {0};
     int fd = open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
@@ -57,36 +57,36 @@ static int64_t room_uncounted(const char *directory)
         return 0;
     int64_t bytes = 0;
     for (int mixed = 0; mixed < 2; mixed++) {
-        bytes += room_counter(volume.fsid, mixed ? "mixed" : "data", "bytes_may_use");
-        bytes += room_counter(volume.fsid, mixed ? "mixed" : "data", "bytes_reserved");
+        bytes += btrfs_counter(volume.fsid, mixed ? "mixed" : "data", "bytes_may_use");
+        bytes += btrfs_counter(volume.fsid, mixed ? "mixed" : "data", "bytes_reserved");
     }
     return bytes;
 }
 
 /* Returns the bytes available in this directory, or -1 with errno. Does not wait for disk I/O. */
-static int64_t room_left(const char *directory)
+static int64_t free_space_left(const char *directory)
 {
     struct statfs st;
     if (statfs(directory, &st))
         return -1;
     if (st.f_blocks == 0)           /* no size reported: ramfs, unlimited tmpfs, some FUSE */
-        return ROOM_UNKNOWN;
-    if ((uint32_t)st.f_type != ROOM_BTRFS)
-        return room_told(&st);
-    int64_t uncounted = room_uncounted(directory);
+        return SPACE_UNKNOWN;
+    if ((uint32_t)st.f_type != SPACE_BTRFS)
+        return statfs_available(&st);
+    int64_t uncounted = btrfs_pending_bytes(directory);
     if (statfs(directory, &st))     /* again, to include bytes that just left the counters */
         return -1;
-    return room_told(&st) > uncounted ? room_told(&st) - uncounted : 0;
+    return statfs_available(&st) > uncounted ? statfs_available(&st) - uncounted : 0;
 }
 
 /* Makes the space of an unlinked file of `size` bytes available now instead of at the next btrfs
  * commit. Call before closing `fd`. Blocks on disk I/O. (BTRFS_IOC_START_SYNC would avoid flushing
  * other programs' data, but was observed to wait for the regular commit.) */
-static void room_give_back(int fd, int64_t size)
+static void btrfs_reclaim(int fd, int64_t size)
 {
     struct statfs st;
-    if (size > 0 && fstatfs(fd, &st) == 0 && (uint32_t)st.f_type == ROOM_BTRFS
-        && size >= room_told(&st) / ROOM_MATTERS && ftruncate(fd, 0) == 0)
+    if (size > 0 && fstatfs(fd, &st) == 0 && (uint32_t)st.f_type == SPACE_BTRFS
+        && size >= statfs_available(&st) / RECLAIM_DIVISOR && ftruncate(fd, 0) == 0)
         syncfs(fd);
 }
 

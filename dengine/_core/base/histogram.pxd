@@ -15,25 +15,25 @@ ctypedef struct Histogram:
     uint64_t sum_us
 
 # Return the index of the bucket for a duration.
-cdef size_t place_of(uint64_t us) noexcept nogil
+cdef size_t bucket_of(uint64_t us) noexcept nogil
 # Return {"bounds_s": [...], "counts": [...], "sum_s": ...} for JSON output.
-cdef dict told(const Histogram *h)
+cdef dict histogram_to_dict(const Histogram *h)
 
 cdef inline void count(Histogram *h, uint64_t us) noexcept nogil:
-    h.counts[place_of(us)] += 1
+    h.counts[bucket_of(us)] += 1
     h.sum_us += us
 
 cdef inline void count_many(Histogram *h, uint64_t us, uint64_t n) noexcept nogil:
-    h.counts[place_of(us)] += n
+    h.counts[bucket_of(us)] += n
     h.sum_us += n * us
 
 # Count an operation that completed immediately and was not timed. It goes into the lowest bucket
 # and adds nothing to the sum.
-cdef inline void count_at_once(Histogram *h) noexcept nogil:
+cdef inline void count_instant(Histogram *h) noexcept nogil:
     h.counts[0] += 1
 
 # For a histogram with one writer thread. Other threads read it with `copy_acquire`.
 cdef inline void count_shared(Histogram *h, uint64_t us) noexcept nogil:
-    cdef size_t place = place_of(us)
-    store_release(&h.counts[place], h.counts[place] + 1)
+    cdef size_t bucket = bucket_of(us)
+    store_release(&h.counts[bucket], h.counts[bucket] + 1)
     store_release(&h.sum_us, h.sum_us + us)

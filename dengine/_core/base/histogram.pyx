@@ -12,27 +12,27 @@ cdef uint64_t[BOUNDS + 1] BOUNDS_US = [
     500_000, 1_000_000, 2_000_000, 5_000_000, 10_000_000, UINT64_MAX]
 # The bucket of the shortest duration with a given bit length. Each bound is at least twice the
 # previous one, so the longest such duration is at most one bucket higher.
-cdef uint8_t[BITS + 1] PLACES
+cdef uint8_t[BITS + 1] BUCKETS
 
 
-cdef int find_places() except -1:
-    cdef int bits, place = 0
+cdef int init_buckets() except -1:
+    cdef int bits, bucket = 0
     for bits in range(BITS + 1):
-        while BOUNDS_US[place] < <uint64_t>1 << bits >> 1:
-            place += 1
-        PLACES[bits] = place
+        while BOUNDS_US[bucket] < <uint64_t>1 << bits >> 1:
+            bucket += 1
+        BUCKETS[bits] = bucket
     return 0
 
 
-find_places()
+init_buckets()
 
 
-cdef size_t place_of(uint64_t us) noexcept nogil:
-    cdef size_t place = PLACES[min(64 - __builtin_clzll(us | 1), BITS)]
-    return place + (us > BOUNDS_US[place])
+cdef size_t bucket_of(uint64_t us) noexcept nogil:
+    cdef size_t bucket = BUCKETS[min(64 - __builtin_clzll(us | 1), BITS)]
+    return bucket + (us > BOUNDS_US[bucket])
 
 
-cdef dict told(const Histogram *h):
+cdef dict histogram_to_dict(const Histogram *h):
     cdef int i
     return {"bounds_s": [BOUNDS_US[i] / 1e6 for i in range(BOUNDS)],
             "counts": [h.counts[i] for i in range(BOUNDS + 1)],

@@ -146,12 +146,12 @@ cdef enum JobKind:
     JOB_META = 4                # write and fdatasync one meta slot, without a watermark
     # Create `path` with `size` bytes of zeros and rename it to `to`; sets `fd`. A failure leaves no
     # file behind.
-    JOB_MAKE = 8
+    JOB_CREATE = 8
     JOB_READ = 16               # pread into iov[0] at `offset`
     JOB_REMOVE = 32             # unlink `path` and close `fd` (or -1); slow for large files
     JOB_FREE = 64               # release `owner`; slow for a whole store
     JOB_ZEROS = 128             # zero-fill `path` from `offset` to `size` and sync; see `claim`
-    JOB_NAME = 256              # rename `path` to `to` and sync the directory
+    JOB_RENAME = 256            # rename `path` to `to` and sync the directory
     JOB_EXTEND = 512            # extend `fd` with zeros from `offset` to `size`
     JOB_UNMAP = 1024            # unmap the Mapping in `owned`
 
@@ -183,7 +183,7 @@ ctypedef struct Job:
     const char *path            # owned by the driver, like `iov`
     const char *old             # CREATE: current path of `fd` to rename to `path`, or NULL
     const char *to
-    void *folder                # jobs.LogDirectory. ZEROS: sync it first; out: NULL if not synced
+    void *log_dir               # jobs.LogDirectory. ZEROS: sync it first; out: NULL if not synced
     uint64_t not_before_us
     # SYNC: anything it does not cover was written after this time; an output if `late`
     uint64_t from_us

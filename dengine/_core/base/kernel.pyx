@@ -14,13 +14,13 @@ from posix.unistd cimport lseek
 from dengine._core.base.interfaces cimport MAP_AUTO, MAP_NEVER, PAGE, Mapping, iovec, unlikely
 
 cdef extern from "files.h" nogil:
-    int open_aside(const char *path, int flags, int mode)
+    int open_above_limit(const char *path, int flags, int mode)
     long bytes_to_free(int fd)
 
 cdef extern from "mapped.h" nogil:
     uint64_t map_generation
     void map_begin(object is_enabled)
-    bint map_suits(int fd, uint64_t size)
+    bint map_is_suitable(int fd, uint64_t size)
     char *map_file(int fd, size_t size)
     bint map_is_guarded(uint64_t now_us)
     int map_copy(void *to, const void *from_, size_t n, const char *mapped)
@@ -34,8 +34,8 @@ cdef extern from "native.h" nogil:
 
 cdef extern from "free_space.h" nogil:
     bint file_is_removed(int fd)
-    int64_t room_left(const char *directory)
-    void room_give_back(int fd, int64_t size)
+    int64_t free_space_left(const char *directory)
+    void btrfs_reclaim(int fd, int64_t size)
 
 cdef extern from "<fcntl.h>" nogil:
     int c_open "open"(const char *path, int flags, ...)
@@ -91,7 +91,7 @@ cdef extern from * nogil:
             return 0;
         return st.mask & MOUNT_ID_UNIQUE ? st.mount : 0;
     }
-    static long system_of(int fd)
+    static long fs_type_of(int fd)
     { struct statfs st; return fstatfs(fd, &st) == 0 ? (long)st.f_type : 0; }
     static int write_in_place(int fd)   /* works for an empty file only */
     {
@@ -104,7 +104,7 @@ cdef extern from * nogil:
     """
     int GET_HINT, SET_HINT, UNSHARE
     long OVERLAY, BTRFS, XFS
-    long system_of(int fd)
+    long fs_type_of(int fd)
     int write_in_place(int fd)
     uint64_t unique_mount(int fd)
 
@@ -148,7 +148,7 @@ cdef int fill_streams() noexcept nogil:
 cdef int do_open(void *ctx, const char *path, int flags, int mode) noexcept nogil:
     cdef int fd = fill_streams(), low
     while fd == 0:
-        fd = open_aside(path, flags, mode)
+        fd = open_above_limit(path, flags, mode)
         if fd < 0:
             fd = 0 if errno == EINTR else -errno
         elif fd < STREAMS:                          # a stream was closed concurrently
@@ -203,24 +203,24 @@ cdef int do_fdatasync(void *ctx, int fd) noexcept nogil:
 
 
 cdef int do_rename(void *ctx, const char *old, const char *new) noexcept nogil:
-    cdef bint again = False
+    cdef bint interrupted = False
     while c_rename(old, new):
-        if errno == ENOENT and again:               # the interrupted attempt succeeded
+        if errno == ENOENT and interrupted:         # the interrupted attempt succeeded
             return 0
         if errno != EINTR:
             return -errno
-        again = True
+        interrupted = True
     return 0
 
 
 cdef int do_unlink(void *ctx, const char *path) noexcept nogil:
-    cdef bint again = False
+    cdef bint interrupted = False
     while c_unlink(path):
-        if errno == ENOENT and again:
+        if errno == ENOENT and interrupted:
             return 0
         if errno != EINTR:
             return -errno
-        again = True
+        interrupted = True
     return 0
 
 
@@ -241,7 +241,7 @@ cdef int do_discard(void *ctx, const char *path, int fd) noexcept nogil:
         if ftruncate(fd, size) or do_now_us(ctx) - start > FREE_BUSY_US:
             break
         usleep(FREE_PAUSE_US)
-    room_give_back(fd, whole)
+    btrfs_reclaim(fd, whole)
     return do_close(ctx, fd) or result
 
 
@@ -283,7 +283,7 @@ cdef int do_no_readahead(void *ctx, int fd) noexcept nogil:
 
 
 cdef int do_map(void *ctx, int fd, uint64_t size, int mode, Mapping *out) noexcept nogil:
-    if mode == MAP_NEVER or (mode == MAP_AUTO and not map_suits(fd, size)):
+    if mode == MAP_NEVER or (mode == MAP_AUTO and not map_is_suitable(fd, size)):
         return -EOPNOTSUPP
     out[0] = Mapping(map_file(fd, size), size, map_generation, size, 0, 0, 0)
     return 0 if out.at != NULL else -errno
@@ -335,35 +335,35 @@ cdef int do_load(void *ctx, Mapping *m, uint64_t offset, void *to, size_t n) noe
     return map_copy(to, m.at + offset, n, m.at + offset)
 
 
-cdef int64_t do_room(void *ctx, const char *path) noexcept nogil:
-    cdef int64_t free = room_left(path)
+cdef int64_t do_free_space(void *ctx, const char *path) noexcept nogil:
+    cdef int64_t free = free_space_left(path)
     return free if free >= 0 else -errno
 
 
-cdef int do_own(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogil:
+cdef int do_unshare(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogil:
     """On btrfs, set NOCOW on an empty file. On XFS, unshare reflinked blocks."""
-    cdef long system = system_of(fd)
+    cdef long fs_type = fs_type_of(fd)
     cdef int result = 0
-    if system == BTRFS and n == 0:
+    if fs_type == BTRFS and n == 0:
         result = write_in_place(fd)
-    elif system == XFS and n != 0:
+    elif fs_type == XFS and n != 0:
         result = c_fallocate(fd, UNSHARE, offset, n)
     return 0 if result == 0 else -errno
 
 
-cdef int do_remember(void *ctx, int fd, int memo) noexcept nogil:
+cdef int do_set_cache_state(void *ctx, int fd, int cache_state) noexcept nogil:
     """Store the state as the write lifetime hint, which Linux keeps only in the in-memory inode
     and which is otherwise unused here."""
-    cdef uint64_t hint = memo
+    cdef uint64_t hint = cache_state
     return 0 if c_fcntl(fd, SET_HINT, &hint) == 0 else -errno
 
 
-cdef int do_recall(void *ctx, int fd) noexcept nogil:
+cdef int do_get_cache_state(void *ctx, int fd) noexcept nogil:
     cdef uint64_t hint = 0
     if c_fcntl(fd, GET_HINT, &hint):
         return -errno
     # A container's overlay is remounted at every start, while the underlying page cache survives.
-    return -EOPNOTSUPP if hint == 0 and system_of(fd) == OVERLAY else <int>hint
+    return -EOPNOTSUPP if hint == 0 and fs_type_of(fd) == OVERLAY else <int>hint
 
 
 cdef uint64_t do_mount(void *ctx, int fd) noexcept nogil:
@@ -414,10 +414,10 @@ KERNEL.map = do_map
 KERNEL.unmap = do_unmap
 KERNEL.store = do_store
 KERNEL.load = do_load
-KERNEL.room = do_room
-KERNEL.own = do_own
-KERNEL.remember = do_remember
-KERNEL.recall = do_recall
+KERNEL.free_space = do_free_space
+KERNEL.unshare = do_unshare
+KERNEL.set_cache_state = do_set_cache_state
+KERNEL.get_cache_state = do_get_cache_state
 KERNEL.mount = do_mount
 KERNEL.now_us = do_now_us
 KERNEL.sleeps = do_sleeps
@@ -435,7 +435,7 @@ def free_bytes(bytes directory not None) -> int:
     cdef const char *path = directory
     cdef int64_t free
     with nogil:
-        free = do_room(NULL, path)
+        free = do_free_space(NULL, path)
     if free < 0:
         raise OSError(-free, strerror(-free), fsdecode(directory))
     return free

@@ -40,17 +40,17 @@ typedef struct live_block {
 
 #define LIVE_CHECK 0x6465206576696C20u
 
-static inline void live_list(live_site *s) {
+static inline void live_register(live_site *s) {
     if (__atomic_exchange_n(&s->listed, 1, __ATOMIC_ACQ_REL))
         return;
     s->next = live_sites();
     while (!__atomic_compare_exchange_n(&dengine_live_list, &s->next, s, 0, __ATOMIC_ACQ_REL,
                                         __ATOMIC_ACQUIRE)) {}
 }
-static inline void *live_born(live_site *s, live_block *b) {
+static inline void *live_track(live_site *s, live_block *b) {
     if (b == NULL)
         return NULL;
-    live_list(s);
+    live_register(s);
     __atomic_add_fetch(&s->blocks, 1, __ATOMIC_RELAXED);
     b->site = s;
     b->check = LIVE_CHECK ^ (uintptr_t)b;
@@ -69,10 +69,10 @@ static inline void live_free(void *p) {
     free(b != NULL ? (void *)b : p);
 }
 static inline void *live_malloc(live_site *s, size_t n) {
-    return live_born(s, (live_block *)malloc(n + sizeof(live_block)));
+    return live_track(s, (live_block *)malloc(n + sizeof(live_block)));
 }
 static inline void *live_calloc(live_site *s, size_t count, size_t n) {
-    return live_born(s, (live_block *)calloc(1, count * n + sizeof(live_block)));
+    return live_track(s, (live_block *)calloc(1, count * n + sizeof(live_block)));
 }
 static inline void *live_realloc(live_site *s, void *p, size_t n) {
     live_block *b = live_block_of(p), *moved;
@@ -84,7 +84,7 @@ static inline void *live_realloc(live_site *s, void *p, size_t n) {
         return NULL;
     if (b != NULL)
         __atomic_sub_fetch(&of->blocks, 1, __ATOMIC_RELAXED);
-    return live_born(of, moved);
+    return live_track(of, moved);
 }
 
 #define LIVE_SITE ({ static live_site site = {__FILE__, __func__, 0, 0, NULL}; &site; })

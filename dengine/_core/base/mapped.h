@@ -147,7 +147,7 @@ static void map_begin(PyObject *is_enabled)
  * coherent with read and write. Copy-on-write, network and FUSE file systems do not. An overlay
  * hides its underlying file system, but that is nearly always ext4 or XFS, and faults are handled
  * anyway. */
-static int map_suits(int fd, uint64_t size)
+static int map_is_suitable(int fd, uint64_t size)
 {
     struct statfs st;
     struct rlimit addresses;            /* under a tight ulimit -v, leave the space to the data */

@@ -15,6 +15,6 @@ cdef void *grown(void *array, size_t needed, size_t *capacity, size_t size,
 # Return whether the process-wide reserve is held, reacquiring it if it was released.
 cdef bint has_reserve() noexcept nogil
 # Return whether n more bytes can be allocated. Makes system calls, so do not call it per write.
-cdef bint has_more(size_t n) noexcept nogil
+cdef bint can_allocate(size_t n) noexcept nogil
 # Call after a failed allocation. Return False if no reserve was held, so a retry is pointless.
-cdef bint give_up_reserve() noexcept nogil
+cdef bint release_reserve() noexcept nogil

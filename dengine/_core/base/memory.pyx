@@ -27,18 +27,18 @@ cdef void *reserve = NULL
 
 cdef void *grown(void *array, size_t needed, size_t *capacity, size_t size,
                  size_t first) except NULL:
-    cdef size_t wider = capacity[0] if capacity[0] else first
+    cdef size_t new_capacity = capacity[0] if capacity[0] else first
     cdef void *moved
-    while wider < needed:
-        wider *= 2
-    if wider == capacity[0]:
+    while new_capacity < needed:
+        new_capacity *= 2
+    if new_capacity == capacity[0]:
         return array
-    moved = realloc(array, wider * size)
-    if moved == NULL and give_up_reserve():
-        moved = realloc(array, wider * size)
+    moved = realloc(array, new_capacity * size)
+    if moved == NULL and release_reserve():
+        moved = realloc(array, new_capacity * size)
     if moved == NULL:
         raise out_of_memory()
-    capacity[0] = wider
+    capacity[0] = new_capacity
     return moved
 
 
@@ -46,19 +46,19 @@ cdef bint has_reserve() noexcept nogil:
     cdef void *more
     if not missing(&reserve):
         return True
-    more = addresses(HELD_BACK)
+    more = map_anonymous(MEMORY_RESERVE)
     if more == NULL:
         return False
     more = exchange(&reserve, more)
     if more != NULL:                            # another thread was faster
-        munmap(more, HELD_BACK)
+        munmap(more, MEMORY_RESERVE)
     return True
 
 
-cdef bint has_more(size_t n) noexcept nogil:
+cdef bint can_allocate(size_t n) noexcept nogil:
     """Try one mapping from the kernel, then the freed memory that malloc has retained."""
     cdef void *pieces[PIECES]
-    cdef void *more = addresses(n)
+    cdef void *more = map_anonymous(n)
     cdef int i, got = 0
     if more != NULL:
         munmap(more, n)
@@ -73,11 +73,11 @@ cdef bint has_more(size_t n) noexcept nogil:
     return got == PIECES
 
 
-cdef bint give_up_reserve() noexcept nogil:
-    cdef void *given = exchange(&reserve, NULL)
-    return given != NULL and munmap(given, HELD_BACK) == 0
+cdef bint release_reserve() noexcept nogil:
+    cdef void *mapping = exchange(&reserve, NULL)
+    return mapping != NULL and munmap(mapping, MEMORY_RESERVE) == 0
 
 
-cdef void *addresses(size_t n) noexcept nogil:
+cdef void *map_anonymous(size_t n) noexcept nogil:
     cdef void *at = mmap(NULL, n, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0)
     return NULL if at == MAP_FAILED else at

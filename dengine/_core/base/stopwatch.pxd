@@ -30,17 +30,17 @@ ctypedef struct Stopwatch:
 cdef inline uint64_t coarse_us(const Io *io) noexcept:
     return io.coarse_us(io.ctx) if io.coarse_us != NULL else 0
 
-cdef void look(Stopwatch *w, const Io *io, uint64_t now_us) noexcept
-cdef void judge(Stopwatch *w, const Io *io, uint64_t wall_us, uint64_t blocked_us) noexcept
+cdef void read_clocks(Stopwatch *w, const Io *io, uint64_t now_us) noexcept
+cdef void record_step(Stopwatch *w, const Io *io, uint64_t wall_us, uint64_t blocked_us) noexcept
 
 # Call at the start and end of a step. blocked_us is the running total of time in system calls.
 cdef inline void start_stopwatch(Stopwatch *w, const Io *io, uint64_t now_us,
                                  uint64_t blocked_us) noexcept:
     w.blocked_us = blocked_us
     if now_us - w.read_us > STALE_US or w.thread != pthread_self():
-        look(w, io, now_us)
+        read_clocks(w, io, now_us)
 
 cdef inline void stop_stopwatch(Stopwatch *w, const Io *io, uint64_t wall_us,
                                 uint64_t blocked_us) noexcept:
     if unlikely(wall_us > w.longest_us or wall_us > BLOCKED_US):
-        judge(w, io, wall_us, blocked_us)
+        record_step(w, io, wall_us, blocked_us)

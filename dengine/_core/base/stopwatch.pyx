@@ -1,7 +1,7 @@
 """Measures the duration of a node's steps. See stopwatch.pxd."""
 
 
-cdef void look(Stopwatch *w, const Io *io, uint64_t now_us) noexcept:
+cdef void read_clocks(Stopwatch *w, const Io *io, uint64_t now_us) noexcept:
     w.read_us = now_us
     w.thread = pthread_self()
     if io.cpu_us != NULL:
@@ -9,7 +9,7 @@ cdef void look(Stopwatch *w, const Io *io, uint64_t now_us) noexcept:
         w.sleeps = io.sleeps(io.ctx)
 
 
-cdef void judge(Stopwatch *w, const Io *io, uint64_t wall_us, uint64_t blocked_us) noexcept:
+cdef void record_step(Stopwatch *w, const Io *io, uint64_t wall_us, uint64_t blocked_us) noexcept:
     cdef uint64_t took = wall_us
     if wall_us > w.longest_wall_us:
         w.longest_wall_us = wall_us

@@ -13,7 +13,7 @@ cdef enum:
     SEGMENT_FIRST = 64 << 10    # bytes of a new log's first segment
 
 cdef enum:
-    PART = 16                   # the next segment may use at most 1/16 of the free space
+    SEGMENT_DIVISOR = 16        # the next segment may use at most 1/16 of the free space
 
 
 cdef class Budget:
@@ -22,28 +22,28 @@ cdef class Budget:
     cdef uint64_t free          # free bytes at the last refresh
     cdef uint64_t due_bytes     # refresh when the log has written this many bytes in total
     cdef uint64_t due_us        # or at this time
-    cdef uint64_t kept          # bytes for the rest of the next snapshot, plus a margin
-    cdef uint64_t lacks_us      # since when that snapshot has not fit, or 0
-    cdef bint hopeless          # it has not fit for too long, so the log may use its space
+    cdef uint64_t reserved      # bytes for the rest of the next snapshot, plus a margin
+    cdef uint64_t short_since_us  # since when that snapshot has not fit, or 0
+    cdef bint gave_up           # it has not fit for too long, so the log may use its space
     cdef uint64_t floor         # bytes kept free even then, for entries in flight
-    cdef bint lacked            # a large record was rejected; a snapshot may free space for it
+    cdef bint rejected_record   # a large record was rejected; a snapshot may free space for it
 
     cdef int open(self, const Io *io, bytes directory) except -1
-    cdef uint64_t ask(self) noexcept        # update and return `free`
+    cdef uint64_t refresh(self) noexcept    # update and return `free`
     # Return the size of the next segment, at most `size`. There are only a few distinct sizes, so
     # that old segments can be recycled.
-    cdef uint64_t segment(self, uint64_t size) noexcept
+    cdef uint64_t segment_size(self, uint64_t size) noexcept
     # Reserve `bytes` for the next snapshot, plus `margin`. `written` is the log's total so far.
     # `settled` means that nothing in progress will free space.
-    cdef int keep(self, uint64_t bytes, uint64_t margin, bint settled, uint64_t written,
-                  uint64_t now_us) noexcept
+    cdef int reserve(self, uint64_t bytes, uint64_t margin, bint settled, uint64_t written,
+                     uint64_t now_us) noexcept
     # Return whether the log and the next snapshot together may grow by `size` bytes.
     cdef bint allows(self, uint64_t size) noexcept
     # Return whether to take a snapshot of `next` bytes early, because later it might not fit next
     # to the segments (of `segment` bytes each) written in the meantime.
-    cdef bint is_short(self, uint64_t next, uint64_t segment) noexcept
+    cdef bint is_low(self, uint64_t next, uint64_t segment) noexcept
     # Return whether there is space to keep the previous snapshot and the log after it.
-    cdef bint has_two(self, uint64_t next, uint64_t segment) noexcept
+    cdef bint fits_two_snapshots(self, uint64_t next, uint64_t segment) noexcept
 
 
 cdef inline bint is_due(Budget budget, uint64_t written, uint64_t now_us) noexcept:

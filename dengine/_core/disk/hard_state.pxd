@@ -16,7 +16,7 @@
 # alone decides.
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
-from dengine._core.base.interfaces cimport Io, PAGE
+from dengine._core.base.interfaces cimport PAGE, Io
 from dengine._core.disk.jobs cimport HardState
 
 cdef enum:
@@ -32,7 +32,7 @@ cdef packed struct MetaSlot:
     uint64_t incarnation        # random id of this data directory
     uint8_t boot_id[16]         # kernel boot id at the node's last start
     uint8_t dirty               # 1: that run acknowledged writes from the page cache
-    uint8_t doubt               # 1: the node may have lost entries that it acknowledged
+    uint8_t recovering          # 1: the node may have lost entries that it acknowledged
     uint16_t zero
     uint32_t zero2
     uint64_t term
@@ -40,9 +40,9 @@ cdef packed struct MetaSlot:
     uint64_t known              # an index that was committed and on this disk; never truncated
 
 cdef enum:
-    BESIDE = 256                # offset of SlotExtension in the slot, within its first sector
+    EXTENSION_AT = 256          # offset of SlotExtension in the slot, within its first sector
 
-cdef packed struct Beside:
+cdef packed struct SlotExtension:
     # Optional fields. Released versions ignore them when reading format 1 and write them as zero.
     uint32_t magic
     uint32_t crc                # of the remaining fields
@@ -57,13 +57,13 @@ cdef class Meta:
     cdef int fd
     cdef int error                      # errno of the latest StorageError
     cdef MetaSlot state
-    cdef Beside beside                  # magic is 0 if absent
-    cdef readonly str why               # why this run started as recovering, or None
-    cdef bint only_read                 # set before `open`: do not repair a bad slot
+    cdef SlotExtension extension        # magic is 0 if absent
+    cdef readonly str recovery_reason   # why this run started as recovering, or None
+    cdef bint read_only                 # set before `open`: do not repair a bad slot
     cdef uint64_t start                 # sequence of this run's first save; 0: not yet
     cdef HardState hard                                 # for the flusher
     cdef bytes path
-    cdef bytes notice                                   # owns hard.marker
+    cdef bytes marker                                   # owns hard.marker
 
     # Open or create the file. Raise FormatError, CorruptionError (both slots bad) or StorageError.
     cdef int open(self, const Io *io, bytes directory) except -1
@@ -73,7 +73,7 @@ cdef class Meta:
     # Call `begin` before sending any message. If `alone` (a single-node cluster), the run needs no
     # unique `start`, so an unchanged state is not saved.
     cdef int begin(self, bytes boot_id, bint mem_first, bint alone) except -1
-    cdef int doubt(self) except -1                      # before corrupt data is overwritten
+    cdef int mark_recovering(self) except -1            # before corrupt data is overwritten
     cdef int end(self, uint64_t known) except -1        # clean shutdown: everything is synced
     # Return a malloced slot for `term` and `vote`. The caller frees it after writing both slots.
     cdef char *page(self, uint64_t term, uint64_t vote) except NULL
@@ -81,8 +81,8 @@ cdef class Meta:
     cdef int close(self) except -1
 
     # private
-    cdef int note_mount(self, uint64_t mount) except -1
-    cdef str lost(self, const char *boot_id, uint64_t mount, int memo)
-    cdef int ready(self) except -1
+    cdef int set_mount(self, uint64_t mount) except -1
+    cdef str cache_loss_reason(self, const char *boot_id, uint64_t mount, int cache_state)
+    cdef int init_hard_state(self) except -1
     cdef int write(self, char *page, int slot) except -1
     cdef int check(self, int error, str what) except -1

@@ -3,10 +3,10 @@ from libc.stdint cimport int64_t
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcmp, memcpy, memset, strerror
 
-from dengine._core.base.interfaces cimport MEMO_INTACT, MEMO_LOST, iovec
+from dengine._core.base.interfaces cimport CACHE_INTACT, CACHE_LOST, iovec
 from dengine._core.base.crc cimport crc32c
 from dengine._core.base.fault cimport FORMAT
-from dengine._core.disk.jobs cimport says_full, write_all
+from dengine._core.disk.jobs cimport is_disk_full, write_all
 
 from os import fsdecode
 
@@ -20,9 +20,9 @@ cdef enum:
     MODE = 0o600
 
 cdef uint64_t MAGIC = 0x6174656D656E6764    # "dgnemeta"
-cdef uint32_t BESIDE_MAGIC = 0x746E756D     # "munt"
+cdef uint32_t EXTENSION_MAGIC = 0x746E756D  # "munt"
 
-NOTICES = b"/dev/shm"           # lost on reboot, like the page cache
+MARKER_DIRECTORY = b"/dev/shm"  # lost on reboot, like the page cache
 
 
 cdef int slot_decode(const char *page, MetaSlot *out) noexcept nogil:
@@ -33,21 +33,21 @@ cdef int slot_decode(const char *page, MetaSlot *out) noexcept nogil:
         return 2
     if out.crc != crc32c(page + CRC_FROM, sizeof(MetaSlot) - CRC_FROM, 0) or out.format == 0:
         return 1
-    return 2 if out.dirty > 1 or out.doubt > 1 or out.zero or out.zero2 else 0
+    return 2 if out.dirty > 1 or out.recovering > 1 or out.zero or out.zero2 else 0
 
 
 cdef void slot_seal(char *page) noexcept nogil:
     (<MetaSlot *>page).crc = crc32c(page + CRC_FROM, sizeof(MetaSlot) - CRC_FROM, 0)
 
 
-cdef void slot_doubt(char *page) noexcept nogil:
+cdef void slot_set_recovering(char *page) noexcept nogil:
     cdef MetaSlot *slot = <MetaSlot *>page
     slot.sequence += 1
-    slot.doubt = 1
+    slot.recovering = 1
     slot_seal(page)
 
 
-cdef uint32_t beside_crc(const Beside *b) noexcept nogil:
+cdef uint32_t extension_crc(const SlotExtension *b) noexcept nogil:
     return crc32c(&b.mount, sizeof(b.mount), 0)
 
 
@@ -67,7 +67,7 @@ cdef class Meta:
         self.fd = io.open(io.ctx, self.path, O_RDWR | O_CLOEXEC | O_NOFOLLOW, 0)
         self.check(-self.fd if self.fd < 0 else 0, "opened")
         self.check(-io.fdatasync(io.ctx, self.fd), "synced")    # so that we read what is on disk
-        io.own(io.ctx, self.fd, 0, sizeof(pages))
+        io.unshare(io.ctx, self.fd, 0, sizeof(pages))
         io.drop(io.ctx, self.fd, 0, sizeof(pages))
         memset(pages, 0, sizeof(pages))
         got = io.pread(io.ctx, self.fd, pages, sizeof(pages), 0)
@@ -78,8 +78,8 @@ cdef class Meta:
                 best = i
         for i in range(2):
             if faults[i] == 2 and (best < 0 or slots[i].sequence > slots[best].sequence):
-                raise FormatError(f"{fsdecode(self.path)} has a newer format; use the dengine "
-                                  "version that wrote it, or a later one")
+                raise FormatError(f"{fsdecode(self.path)} has a newer format; nothing was changed; "
+                                  "use the dengine version that wrote it, or a later one")
         if best < 0:
             raise CorruptionError(
                 f"{fsdecode(self.path)}: both copies of the hard state are damaged, so this node's "
@@ -88,20 +88,21 @@ cdef class Meta:
         self.state = slots[best]
         assert faults[1 - best] or slots[1 - best].sequence <= self.state.sequence, (
             "the newest valid slot must be used")
-        memcpy(&self.beside, pages + best * PAGE + BESIDE, sizeof(Beside))
-        if self.beside.magic != BESIDE_MAGIC or self.beside.crc != beside_crc(&self.beside):
-            memset(&self.beside, 0, sizeof(Beside))
-        if not self.only_read and (
+        memcpy(&self.extension, pages + best * PAGE + EXTENSION_AT, sizeof(SlotExtension))
+        if (self.extension.magic != EXTENSION_MAGIC
+                or self.extension.crc != extension_crc(&self.extension)):
+            memset(&self.extension, 0, sizeof(SlotExtension))
+        if not self.read_only and (
                 faults[1 - best] or slots[1 - best].sequence != self.state.sequence):
             self.write(pages + best * PAGE, 1 - best)   # a save must start from two valid slots
         memcpy(self.hard.page, pages + best * PAGE, PAGE)
-        return self.ready()
+        return self.init_hard_state()
 
-    cdef int ready(self) except -1:
-        self.notice = b"%s/dengine-%016x.doubt" % (NOTICES, self.state.incarnation)
-        self.hard.notice = self.notice
-        self.hard.doubt = slot_doubt
-        self.hard.told = False
+    cdef int init_hard_state(self) except -1:
+        self.marker = b"%s/dengine-%016x.doubt" % (MARKER_DIRECTORY, self.state.incarnation)
+        self.hard.marker = self.marker
+        self.hard.set_recovering = slot_set_recovering
+        self.hard.failure_saved = False
         self.hard.fd = self.fd
         return 0
 
@@ -113,7 +114,7 @@ cdef class Meta:
         io.unlink(io.ctx, new)
         self.fd = io.open(io.ctx, new, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC | O_NOFOLLOW, MODE)
         self.check(-self.fd if self.fd < 0 else 0, "created")
-        io.own(io.ctx, self.fd, 0, 0)
+        io.unshare(io.ctx, self.fd, 0, 0)
         self.state.magic = MAGIC
         self.state.format = FORMAT(META_FORMAT)
         self.state.cluster = cluster
@@ -121,78 +122,78 @@ cdef class Meta:
         self.state.incarnation = incarnation
         memcpy(self.state.boot_id, <const char *>boot_id, sizeof(self.state.boot_id))
         self.state.dirty = mem_first
-        self.note_mount(io.mount(io.ctx, self.fd))
+        self.set_mount(io.mount(io.ctx, self.fd))
         self.save_now()
         self.check(-io.rename(io.ctx, new, self.path), "created")
         self.check(-io.sync_dir(io.ctx, directory), "created")
         self.start = self.state.sequence
-        return self.ready()
+        return self.init_hard_state()
 
     cdef int begin(self, bytes boot_id, bint mem_first, bint alone) except -1:
         """Start a run, as recovering if the previous run's page cache may have been lost."""
-        cdef MetaSlot was = self.state
+        cdef MetaSlot previous = self.state
         cdef uint64_t mount = self.io.mount(self.io.ctx, self.fd)
-        cdef bint moved = mount != self.beside.mount or self.beside.magic == 0
-        cdef int memo = self.io.recall(self.io.ctx, self.fd)
-        cdef int notice = self.io.open(self.io.ctx, self.notice, O_RDWR | O_CLOEXEC | O_NOFOLLOW, 0)
-        if notice >= 0:
-            self.io.close(self.io.ctx, notice)
-        if notice >= 0 or memo == MEMO_LOST:
-            self.why = "a write or a sync failed"
-        elif was.dirty:
-            self.why = self.lost(boot_id, mount, memo)
-        if self.why is not None:
-            self.state.doubt = 1
-        memcpy(self.state.boot_id, <const char *>boot_id, sizeof(was.boot_id))
+        cdef bint remounted = mount != self.extension.mount or self.extension.magic == 0
+        cdef int cache_state = self.io.get_cache_state(self.io.ctx, self.fd)
+        cdef int marker = self.io.open(self.io.ctx, self.marker, O_RDWR | O_CLOEXEC | O_NOFOLLOW, 0)
+        if marker >= 0:
+            self.io.close(self.io.ctx, marker)
+        if marker >= 0 or cache_state == CACHE_LOST:
+            self.recovery_reason = "a write or a sync failed"
+        elif previous.dirty:
+            self.recovery_reason = self.cache_loss_reason(boot_id, mount, cache_state)
+        if self.recovery_reason is not None:
+            self.state.recovering = 1
+        memcpy(self.state.boot_id, <const char *>boot_id, sizeof(previous.boot_id))
         self.state.dirty = mem_first
         self.state.format = FORMAT(META_FORMAT)
-        self.note_mount(mount)
-        if ((not alone and self.start == 0) or (moved and mem_first)
-                or memcmp(&was, &self.state, sizeof(was))):
+        self.set_mount(mount)
+        if ((not alone and self.start == 0) or (remounted and mem_first)
+                or memcmp(&previous, &self.state, sizeof(previous))):
             self.save_now()
         self.start = self.state.sequence
         assert self.recovery_reason is None or (<MetaSlot *>self.hard.page).recovering, (
             "the recovering flag must be saved first")
         # Only now that the recovering flag is on disk: from here on, the next start trusts the
         # cache state of this run.
-        self.io.remember(self.io.ctx, self.fd, MEMO_INTACT)
-        if notice >= 0:
-            self.io.unlink(self.io.ctx, self.notice)
+        self.io.set_cache_state(self.io.ctx, self.fd, CACHE_INTACT)
+        if marker >= 0:
+            self.io.unlink(self.io.ctx, self.marker)
         return 0
 
-    cdef int note_mount(self, uint64_t mount) except -1:
-        self.beside.magic = BESIDE_MAGIC
-        self.beside.mount = mount
-        self.beside.crc = beside_crc(&self.beside)
+    cdef int set_mount(self, uint64_t mount) except -1:
+        self.extension.magic = EXTENSION_MAGIC
+        self.extension.mount = mount
+        self.extension.crc = extension_crc(&self.extension)
         return 0
 
-    cdef str lost(self, const char *boot_id, uint64_t mount, int memo):
+    cdef str cache_loss_reason(self, const char *boot_id, uint64_t mount, int cache_state):
         """Return why the page cache may be lost after an unclean shutdown, or None if intact."""
-        if memo == MEMO_INTACT:
+        if cache_state == CACHE_INTACT:
             return None
         if memcmp(self.state.boot_id, boot_id, sizeof(self.state.boot_id)):
             return "the boot id changed: the machine or its container was restarted"
-        if memo < 0 or self.beside.magic == 0:
+        if cache_state < 0 or self.extension.magic == 0:
             return None
-        if mount and mount == self.beside.mount:        # the inode was only evicted
+        if mount and mount == self.extension.mount:     # the inode was only evicted
             return None
         return "its file system was remounted"
 
-    cdef int doubt(self) except -1:
-        self.state.doubt = 1
+    cdef int mark_recovering(self) except -1:
+        self.state.recovering = 1
         return self.save_now()
 
     cdef int end(self, uint64_t known) except -1:
-        cdef bint doubt = self.state.doubt
+        cdef bint recovering = self.state.recovering
         if not self.state.dirty and known <= self.state.known:
             return 0
         self.state.dirty = 0
         self.state.known = max(known, self.state.known)
-        assert self.state.doubt == doubt, "a clean shutdown must keep the flag"
+        assert self.state.recovering == recovering, "a clean shutdown must keep the flag"
         try:
             return self.save_now()
         except StorageError:
-            if not says_full(self.error):
+            if not is_disk_full(self.error):
                 raise
             return 0                        # the next start sees an unclean shutdown
 
@@ -205,7 +206,7 @@ cdef class Meta:
         self.state.vote = vote
         memset(page, 0, PAGE)
         memcpy(page, &self.state, sizeof(MetaSlot))
-        memcpy(page + BESIDE, &self.beside, sizeof(Beside))
+        memcpy(page + EXTENSION_AT, &self.extension, sizeof(SlotExtension))
         slot_seal(page)
         return page
 

@@ -4,7 +4,7 @@
 # Each segment has two watermark pages, which are written alternately.
 from libc.stdint cimport int32_t, int64_t, uint32_t, uint64_t
 
-from dengine._core.base.interfaces cimport Io, Job, PAGE, Position, iovec
+from dengine._core.base.interfaces cimport PAGE, Io, Job, Position, iovec
 from dengine._core.base.histogram cimport Histogram
 
 cdef enum:
@@ -26,7 +26,7 @@ cdef extern from "<pthread.h>" nogil:
     int pthread_mutex_lock(pthread_mutex_t *)
     int pthread_mutex_unlock(pthread_mutex_t *)
 
-ctypedef struct Folder:
+ctypedef struct LogDirectory:
     # The segment directory, which all three workers sync. The kernel may report a failed sync to
     # only one of them, so they sync under a lock and never again after a failure.
     const char *path
@@ -37,18 +37,18 @@ ctypedef struct HardState:
     # Everything needed to persist the recovering flag as soon as a write or sync fails. Owned by
     # the thread that runs the jobs, except `fd`, which is constant while the log is open.
     int fd                      # of the file `meta`
-    bint told                   # saving the recovering flag has been attempted
+    bint failure_saved          # saving the recovering flag has been attempted
     char page[PAGE]             # the most recently saved slot
-    void (*doubt)(char *page) noexcept nogil        # turns it into the next slot, flag set
-    const char *notice          # in-memory file to create if the flag cannot be saved
+    void (*set_recovering)(char *page) noexcept nogil  # turns it into the next slot, flag set
+    const char *marker          # in-memory file to create if the flag cannot be saved
 
-ctypedef struct Marks:
+ctypedef struct SyncState:
     # Owned by the thread that runs the jobs, except `written`.
     Position done               # last completed sync
     int fd                      # of the segment that contains `done`
     # The first sync of a segment whose epoch is above `named` also syncs the directory. The driver
     # writes `named` with release.
-    Folder *folder
+    LogDirectory *log_dir
     uint64_t named
     bint fresh                  # `done` is not yet recorded in a watermark
     # errno of a failed write or sync, set with release by any thread, including the driver. No
@@ -69,26 +69,26 @@ ctypedef struct Marks:
     uint64_t written_lock
     Position written
 
-cdef void publish(Marks *m, const Position *p) noexcept nogil               # called by the driver
-cdef void read_written(Marks *m, Position *to) noexcept nogil               # called by the flusher
+cdef void publish(SyncState *m, const Position *p) noexcept nogil           # called by the driver
+cdef void read_written(SyncState *m, Position *to) noexcept nogil           # called by the flusher
 
 # Run one job and set job.error. A sync first writes the watermark of the previous sync.
 cdef void run(Job *job, const Io *io) noexcept nogil
 # Write up to 4 buffers completely, continuing after short writes. Return 0 or an errno.
 cdef int write_all(const Io *io, int fd, const iovec *parts, int n, int64_t offset) noexcept nogil
 # Write and sync the watermark if it is out of date (m.fresh). Return 0 or an errno.
-cdef int refresh(Marks *m, const Io *io) noexcept nogil
+cdef int refresh_mark(SyncState *m, const Io *io) noexcept nogil
 # Return whether the file has become shorter than `size`. The log reports that as ENODATA.
 cdef bint is_truncated(const Io *io, int fd, uint64_t size) noexcept nogil
 # Return whether the file is truncated and a write up to `end` would hide that from the next sync.
 cdef bint hides_truncation(const Io *io, int fd, uint64_t end, uint64_t size) noexcept nogil
 # Return whether an errno means that the disk is full. Such an error loses no data.
-cdef bint says_full(int error) noexcept nogil
+cdef bint is_disk_full(int error) noexcept nogil
 # After a failed write or sync, acknowledged entries may be lost and the next start must know.
 # Any thread may call `fail`; later jobs then do nothing except persist the failure. Only the thread
 # that runs the jobs may call `persist_failure`, which saves the recovering flag.
-cdef void fail(Marks *m, const Io *io, int error) noexcept nogil
-cdef void lied(HardState *h, const Io *io) noexcept nogil
+cdef void fail(SyncState *m, const Io *io, int error) noexcept nogil
+cdef void persist_failure(HardState *h, const Io *io) noexcept nogil
 
 cdef packed struct MarkPage:
     uint32_t magic

@@ -2,9 +2,10 @@
 from libc.errno cimport EDQUOT, EFBIG, EIDRM, EIO, EMFILE, ENFILE, ENODATA, ENOSPC
 from libc.string cimport memcmp, memcpy, memset
 
-from dengine._core.base.interfaces cimport (CLAIM_TAKEN, CLAIM_WRITING, JOB_EXTEND, JOB_FREE, JOB_MAKE,
-                                         JOB_META, JOB_NAME, JOB_READ, JOB_REMOVE, JOB_SYNC,
-                                         JOB_UNMAP, JOB_WRITE, JOB_ZEROS, MEMO_LOST, PAGE, Mapping)
+from dengine._core.base.interfaces cimport (CACHE_LOST, CLAIM_TAKEN, CLAIM_WRITING, JOB_CREATE,
+                                            JOB_EXTEND, JOB_FREE, JOB_META, JOB_READ, JOB_REMOVE,
+                                            JOB_RENAME, JOB_SYNC, JOB_UNMAP, JOB_WRITE, JOB_ZEROS,
+                                            PAGE, Mapping)
 from dengine._core.base.crc cimport crc32c
 from dengine._core.base.fault cimport FAILPOINT
 from dengine._core.base.histogram cimport count_shared
@@ -53,14 +54,14 @@ cdef int mark_decode(const char *page, Position *out, uint64_t *sequence) noexce
     return 0
 
 
-cdef void publish(Marks *m, const Position *p) noexcept nogil:
+cdef void publish(SyncState *m, const Position *p) noexcept nogil:
     # Each word is stored with release, so a reader that sees any of them also sees the odd lock.
     store_release(&m.written_lock, m.written_lock + 1)
     copy_release(&m.written, p, sizeof(Position))
     store_release(&m.written_lock, m.written_lock + 1)
 
 
-cdef void read_written(Marks *m, Position *to) noexcept nogil:
+cdef void read_written(SyncState *m, Position *to) noexcept nogil:
     cdef uint64_t before
     while True:
         before = load_acquire(&m.written_lock)
@@ -95,7 +96,7 @@ cdef int write_all(const Io *io, int fd, const iovec *parts, int n, int64_t offs
     return 0
 
 
-cdef int write_mark(Marks *m, const Io *io, int fd) noexcept nogil:
+cdef int write_mark(SyncState *m, const Io *io, int fd) noexcept nogil:
     """Record the last completed sync in the older watermark page of the segment `fd`."""
     cdef char page[PAGE]
     cdef iovec part
@@ -120,17 +121,17 @@ cdef uint64_t pages_between(const Position *synced, const Position *to) noexcept
     return (to.offset - start + PAGE - 1) // PAGE * PAGE + (0 if same else PAGE)
 
 
-cdef int sync_names(Folder *folder, const Io *io) noexcept nogil:
+cdef int sync_directory(LogDirectory *log_dir, const Io *io) noexcept nogil:
     """Sync the log directory and return 0 or an errno. EMFILE and ENFILE are not final."""
-    pthread_mutex_lock(&folder.lock)
-    cdef int error = EIO if folder.failed else -io.sync_dir(io.ctx, folder.path)
-    folder.failed = error not in (0, EMFILE, ENFILE)
-    pthread_mutex_unlock(&folder.lock)
+    pthread_mutex_lock(&log_dir.lock)
+    cdef int error = EIO if log_dir.failed else -io.sync_dir(io.ctx, log_dir.path)
+    log_dir.failed = error not in (0, EMFILE, ENFILE)
+    pthread_mutex_unlock(&log_dir.lock)
     return error
 
 
 cdef int sync(Job *job, const Io *io) noexcept nogil:
-    cdef Marks *m = <Marks *>job.state
+    cdef SyncState *m = <SyncState *>job.state
     cdef Position written
     cdef uint64_t start, epoch = m.done.epoch
     cdef bint marked
@@ -149,13 +150,13 @@ cdef int sync(Job *job, const Io *io) noexcept nogil:
     assert job.position.epoch >= epoch, "segments must be synced in order"
     assert memcmp(&m.done, &done, sizeof(Position)) == 0, "a watermark must cover only past syncs"
     if job.position.epoch > max(epoch, load_acquire(&m.named)):     # its name is not durable yet
-        error = FAILPOINT(b"flush.name") or sync_names(m.folder, io)
+        error = FAILPOINT(b"flush.name") or sync_directory(m.log_dir, io)
         if error == EMFILE or error == ENFILE:      # the sync never started
             store_release(&m.stuck, error)
     marked = m.fresh
     if marked and error == 0:
         error = write_mark(m, io, job.fd)
-        if says_full(error):
+        if is_disk_full(error):
             store_release(&m.stuck, error)
     if error == 0:
         start = io.now_us(io.ctx)
@@ -178,7 +179,7 @@ cdef int sync(Job *job, const Io *io) noexcept nogil:
         if epoch != m.done.epoch and before >= 0:
             error = write_mark(m, io, before)       # point the old segment to the new one
             m.fresh = True
-            if says_full(error):                    # redo the sync, including this watermark
+            if is_disk_full(error):                 # redo the sync, including this watermark
                 m.done = done
                 m.fd = before
                 store_release(&m.stuck, error)
@@ -193,24 +194,24 @@ cdef bint hides_truncation(const Io *io, int fd, uint64_t end, uint64_t size) no
     return end + PAGE > size and is_truncated(io, fd, size)
 
 
-cdef bint says_full(int error) noexcept nogil:
+cdef bint is_disk_full(int error) noexcept nogil:
     return error == ENOSPC or error == EDQUOT
 
 
-cdef void fail(Marks *m, const Io *io, int error) noexcept nogil:
+cdef void fail(SyncState *m, const Io *io, int error) noexcept nogil:
     if m.hard != NULL:
-        io.remember(io.ctx, m.hard.fd, MEMO_LOST)       # in memory only, so it cannot block
+        io.set_cache_state(io.ctx, m.hard.fd, CACHE_LOST)  # in memory only, so it cannot block
     store_release(&m.failed, error)
 
 
-cdef void lied(HardState *h, const Io *io) noexcept nogil:
+cdef void persist_failure(HardState *h, const Io *io) noexcept nogil:
     cdef iovec part
     cdef int slot, fd, error = 0
-    if h == NULL or h.told:
+    if h == NULL or h.failure_saved:
         return
-    h.told = True
-    io.remember(io.ctx, h.fd, MEMO_LOST)
-    h.doubt(h.page)
+    h.failure_saved = True
+    io.set_cache_state(io.ctx, h.fd, CACHE_LOST)
+    h.set_recovering(h.page)
     part.iov_base = h.page
     part.iov_len = PAGE
     for slot in range(2):
@@ -219,12 +220,12 @@ cdef void lied(HardState *h, const Io *io) noexcept nogil:
         if error == 0:
             error = -io.fdatasync(io.ctx, h.fd)
     if error:
-        fd = io.open(io.ctx, h.notice, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW, MODE)
+        fd = io.open(io.ctx, h.marker, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW, MODE)
         if fd >= 0:
             io.close(io.ctx, fd)
 
 
-cdef int make(Job *job, const Io *io) noexcept nogil:
+cdef int create_file(Job *job, const Io *io) noexcept nogil:
     """Create a file. If its blocks can be preallocated, syncing is left to the log's first sync."""
     cdef bint allocated = False
     cdef int error = 0
@@ -235,7 +236,7 @@ cdef int make(Job *job, const Io *io) noexcept nogil:
                          MODE)
         if job.fd < 0:
             return -job.fd
-        io.own(io.ctx, job.fd, 0, 0)
+        io.unshare(io.ctx, job.fd, 0, 0)
     if job.least:
         error = FAILPOINT(b"prepare.write") or -io.allocate(io.ctx, job.fd, 0, job.size)
         allocated = error in (0, ENOSPC, EDQUOT, EFBIG, EIO)
@@ -243,7 +244,7 @@ cdef int make(Job *job, const Io *io) noexcept nogil:
             error, job.size, job.least = 0, job.least, 0
     if error == 0 and not allocated:
         error = write_zeros(job, io, job.fd)
-    error = error or give_name(job, io, not allocated)
+    error = error or rename_file(job, io, not allocated)
     if error:                                       # clean up now: it may be filling the disk
         io.unlink(io.ctx, job.path)
         if job.old != NULL:
@@ -258,21 +259,22 @@ cdef int extend(Job *job, const Io *io) noexcept nogil:
     return error if error in (0, ENOSPC, EDQUOT, EFBIG, EIO) else write_zeros(job, io, job.fd)
 
 
-cdef int give_name(const Job *job, const Io *io, bint durable) noexcept nogil:
+cdef int rename_file(const Job *job, const Io *io, bint durable) noexcept nogil:
     """Rename a file. Unless `durable`, a crash may restore the old name over the new records."""
     cdef int error = -io.rename(io.ctx, job.path, job.to) or FAILPOINT(b"prepare.renamed")
-    return sync_names(<Folder *>job.folder, io) if durable and error == 0 else error
+    return sync_directory(<LogDirectory *>job.log_dir, io) if durable and error == 0 else error
 
 
-cdef int fill(Job *job, const Io *io) noexcept nogil:
+cdef int zero_fill(Job *job, const Io *io) noexcept nogil:
     """Zero-fill a file through a separate descriptor.
 
     The kernel reports a failed sync once per open file, and the flusher must see the error too if
     the log takes the file in the meantime.
     """
-    cdef int fd, error = sync_names(<Folder *>job.folder, io) if job.folder != NULL else 0
+    cdef int fd
+    cdef int error = sync_directory(<LogDirectory *>job.log_dir, io) if job.log_dir != NULL else 0
     if error:
-        job.folder = NULL
+        job.log_dir = NULL
         return 0 if error == EMFILE or error == ENFILE else error
     fd = io.open(io.ctx, job.path, O_WRONLY | O_CLOEXEC | O_NOFOLLOW, 0)
     if fd < 0:
@@ -316,14 +318,14 @@ cdef int read_all(Job *job, const Io *io) noexcept nogil:
 
 cdef inline bint is_in_order(const Job *job) noexcept nogil:
     """Check that a meta write leaves one valid slot at all times. True for other jobs."""
-    cdef const Marks *m = <const Marks *>job.state
+    cdef const SyncState *m = <const SyncState *>job.state
     if not job.kind & JOB_META or m == NULL or m.hard == NULL:
         return True
     return (memcmp(m.hard.page, job.iov[0].iov_base, PAGE) == 0) == (job.offset == PAGE)
 
 
 cdef void run(Job *job, const Io *io) noexcept nogil:
-    cdef Marks *m = <Marks *>job.state
+    cdef SyncState *m = <SyncState *>job.state
     job.error = <int>(load_acquire(&m.failed) or load_acquire(&m.stuck)) if m != NULL else 0
     assert job.error or is_in_order(job), "a save must write slot 0, then the same data to slot 1"
     if job.error == 0 and job.kind & JOB_WRITE and job.position.offset and hides_truncation(
@@ -332,7 +334,7 @@ cdef void run(Job *job, const Io *io) noexcept nogil:
     if job.error == 0 and job.kind & (JOB_WRITE | JOB_META):
         job.error = FAILPOINT(b"flush.write") or write_all(
             io, job.fd, job.iov, job.parts, job.offset)
-        if m != NULL and says_full(job.error):
+        if m != NULL and is_disk_full(job.error):
             store_release(&m.stuck, job.error)
     if job.error == 0 and job.kind & JOB_META:
         job.error = -io.fdatasync(io.ctx, job.fd) or FAILPOINT(b"meta.slot")
@@ -345,17 +347,17 @@ cdef void run(Job *job, const Io *io) noexcept nogil:
     if m != NULL and job.error and load_acquire(&m.stuck) == 0:
         if load_acquire(&m.failed) == 0:
             fail(m, io, job.error)
-        lied(m.hard, io)
-        assert m.hard == NULL or m.hard.told, "a failure must be persisted"
+        persist_failure(m.hard, io)
+        assert m.hard == NULL or m.hard.failure_saved, "a failure must be persisted"
     assert m == NULL or job.error == 0 or m.failed or m.stuck, "a failure must block later jobs"
-    if job.kind & JOB_MAKE:
-        job.error = make(job, io)
+    if job.kind & JOB_CREATE:
+        job.error = create_file(job, io)
     if job.kind & JOB_EXTEND:
         job.error = extend(job, io)
     if job.kind & JOB_ZEROS:
-        job.error = fill(job, io)
-    if job.kind & JOB_NAME:
-        job.error = give_name(job, io, True)
+        job.error = zero_fill(job, io)
+    if job.kind & JOB_RENAME:
+        job.error = rename_file(job, io, True)
     if job.kind & JOB_READ:
         job.error = read_all(job, io)
     if job.kind & JOB_REMOVE:                   # errors are ignored: a leftover file is harmless
@@ -368,15 +370,15 @@ cdef void run(Job *job, const Io *io) noexcept nogil:
         job.release = NULL
 
 
-cdef int refresh(Marks *m, const Io *io) noexcept nogil:
+cdef int refresh_mark(SyncState *m, const Io *io) noexcept nogil:
     cdef int error
     if not m.fresh or m.fd < 0 or load_acquire(&m.failed):
         return 0
     error = write_mark(m, io, m.fd)
-    if says_full(error):                            # the records are valid without the watermark
+    if is_disk_full(error):                         # the records are valid without the watermark
         return 0
     error = error or -io.fdatasync(io.ctx, m.fd)
     if error:
         fail(m, io, error)
-        lied(m.hard, io)
+        persist_failure(m.hard, io)
     return error

@@ -6,12 +6,12 @@
 # are stored. Only the driver uses it, with the GIL held. Jobs for the flusher are self-contained.
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
-from dengine._core.base.interfaces cimport RECORD_HEADER, DiskRoom, Io, Job, Position, likely
+from dengine._core.base.interfaces cimport RECORD_HEADER, DiskSpace, Io, Job, Position, likely
 from dengine._core.base.fields cimport padded
-from dengine._core.disk.jobs cimport Marks
-from dengine._core.disk.recovery cimport Found
+from dengine._core.disk.jobs cimport SyncState
+from dengine._core.disk.recovery cimport RecoveredLog
 from dengine._core.disk.segments cimport Segments
-from dengine._core.disk.preallocation cimport Segment, Supply
+from dengine._core.disk.preallocation cimport Preallocator, Segment
 from dengine._core.disk.worker cimport Worker
 
 cdef enum:
@@ -28,7 +28,7 @@ ctypedef struct Tail:
     uint64_t last               # index of its last record; 0: none
     uint64_t term               # of that record
     uint32_t crc
-    bint flying                 # owned by a job, and therefore immutable
+    bint in_flight              # owned by a job, and therefore immutable
     char *page                  # header page to be written with it, or NULL
     Tail *next
 
@@ -36,7 +36,7 @@ ctypedef struct Tail:
 cdef class Log:
     cdef const Io *io
     cdef readonly Segments segments
-    cdef readonly Supply supply             # same as segments.prealloc
+    cdef readonly Preallocator prealloc     # same as segments.prealloc
     # set by the caller
     cdef uint8_t strategy
     cdef uint64_t threshold                 # entries, MemFirst
@@ -64,13 +64,13 @@ cdef class Log:
     cdef uint64_t late_epoch                # of its segment
     cdef uint64_t synced_epoch              # epoch of the segment covered by the newest sync
     cdef uint64_t marked_epoch              # the same for the previous sync, which has a watermark
-    cdef Marks marks
+    cdef SyncState sync_state
 
     # Open the recovered log for reading. No file is modified yet.
-    cdef int open(self, Found found) except -1
+    cdef int open(self, RecoveredLog found) except -1
     # Make the log appendable and remove stale files. The caller must first set `shared` and, if
     # entries are missing, persist the recovering flag.
-    cdef int make_ready(self, Found found) except -1
+    cdef int activate(self, RecoveredLog found) except -1
     cdef int close(self) except -1          # after the flusher has stopped
     cdef uint64_t first(self) noexcept      # index of the oldest record
 
@@ -78,14 +78,14 @@ cdef class Log:
     cdef uint64_t append(self, uint64_t term, uint8_t kind, const char *payload, size_t n) except 0
     # Append an already validated record received from the leader.
     cdef int append_record(self, const char *record) except -1
-    cdef int cut(self, uint64_t to) except -1
+    cdef int truncate(self, uint64_t to) except -1
     # Drop the records that a full disk rejected, provided that recovery cannot find any of them.
     # Return whether they were dropped. No job may be in flight.
     cdef bint retract(self) except -1
     # Write the appended records, inline or through jobs. `commit` is recorded in the watermarks.
     cdef int write(self, Worker flusher, uint64_t commit, uint64_t now_us) except -1
     # At startup, unshare the blocks that will be overwritten from any copy of this directory.
-    cdef int own(self) except -1
+    cdef int unshare(self) except -1
     # Return whether log and hard state writes are suspended because one ran out of space.
     cdef bint is_stuck(self, Worker flusher, uint64_t now_us) noexcept
     # Discard all records because a snapshot replaced them. None may be in flight.
@@ -96,13 +96,13 @@ cdef class Log:
     cdef int finished(self, const Job *job, uint64_t now_us) except -1      # handle a flusher job
     # Return whether `size` bytes of records can be appended, after a truncation if `cut`. True
     # guarantees space in the active segment, a prepared one or the reserve. May allocate a file.
-    cdef bint takes(self, size_t size, bint cut) except -1
+    cdef bint can_append(self, size_t size, bint cut) except -1
     # The same for a full log and records that are needed to free space. These may use the space
     # reserved for the next snapshot.
-    cdef bint takes_urgent(self, size_t size, bint cut) except -1
+    cdef bint can_append_urgent(self, size_t size, bint cut) except -1
     # Return the current DiskSpace. A full log accepts data again once everything is written and
     # both the next segment and the reserve exist.
-    cdef DiskRoom look_at_room(self) noexcept
+    cdef DiskSpace update_disk_space(self) noexcept
     # Return the highest index that this node may acknowledge under its persistence strategy.
     cdef uint64_t durable(self, uint64_t now_us) noexcept
 
@@ -113,8 +113,8 @@ cdef class Log:
                      uint64_t *count) noexcept
     # Find the file range of written records from `first` up to `last` and about max_bytes, at least
     # one. Return its size, or 0 if the log does not contain `first`.
-    cdef size_t place(self, uint64_t first, uint64_t last, size_t max_bytes, int *fd,
-                      int64_t *offset, uint64_t *count) noexcept
+    cdef size_t locate(self, uint64_t first, uint64_t last, size_t max_bytes, int *fd,
+                       int64_t *offset, uint64_t *count) noexcept
     cdef const char *record(self, uint64_t index) except NULL   # from memory or from its file
     cdef uint32_t crc_at(self, uint64_t index) except? 0xFFFFFFFF
 
@@ -123,11 +123,11 @@ cdef class Log:
     cdef uint64_t term_of(self, uint64_t index) except? 0
     cdef char *in_memory(self, Segment *s, uint64_t offset, size_t *left) noexcept
     cdef const char *find_record(self, uint64_t index) except NULL
-    cdef void note_noop(self) noexcept
-    cdef char *place_for(self, size_t size) except NULL
+    cdef void track_noop(self) noexcept
+    cdef char *reserve_record(self, size_t size) except NULL
     cdef int appended(self, size_t size, uint64_t term, uint32_t crc) except -1
-    cdef int drop_above(self, uint64_t to) except -1
-    cdef bint has_room_for(self, size_t size, bint cut) noexcept
+    cdef int discard_after(self, uint64_t to) except -1
+    cdef bint has_space_for(self, size_t size, bint cut) noexcept
     cdef int write_records(self, const Tail *t, uint64_t now_us) noexcept
     cdef int roll(self, size_t size) except -1
     cdef int open_tail(self, Segment *s) except -1
@@ -135,7 +135,7 @@ cdef class Log:
     cdef bint write_inline(self, Tail *t, uint64_t commit, uint64_t now_us) except -1
     cdef int failed(self, int error) except -1
     cdef int submit(self, Worker flusher, uint64_t commit, uint64_t now_us) except -1
-    cdef int ask_sync(self, Worker flusher, uint64_t commit, uint64_t now_us) except -1
+    cdef int request_sync(self, Worker flusher, uint64_t commit, uint64_t now_us) except -1
     cdef int sync_before_roll(self, Worker flusher, Tail *t, uint64_t commit,
                               uint64_t now_us) except -1
     cdef int sync_skipped(self, Worker flusher, uint64_t commit, uint64_t now_us) except -1
@@ -143,13 +143,13 @@ cdef class Log:
     cdef void retire(self) noexcept
 
 
-cdef inline bint goes_on(Log log, size_t size) noexcept:
+cdef inline bint fits_in_active(Log log, size_t size) noexcept:
     """Return whether a record of `size` bytes fits in the active segment."""
     cdef const Tail *t = log.filling
     return likely(t != NULL and not log.must_roll and t.segment.end + size <= t.segment.size)
 
 
-cdef inline size_t room_for(size_t payload) noexcept:
+cdef inline size_t space_for(size_t payload) noexcept:
     """Return the size to pass to `can_append` for a command, which may not use no-op space."""
     return max(padded(RECORD_HEADER + payload), <size_t>SMALL + 1)
 
@@ -157,4 +157,4 @@ cdef inline size_t room_for(size_t payload) noexcept:
 cdef inline bint has_file_for(Log log, size_t payload) except -1:
     """Return False while the file for this entry is being created. Callers should wait if able."""
     cdef size_t size = padded(RECORD_HEADER + payload)
-    return goes_on(log, size) or log.supply.is_ready(size, log.segments.active())
+    return fits_in_active(log, size) or log.prealloc.is_ready(size, log.segments.active())

@@ -9,17 +9,17 @@ from libc.stdlib cimport calloc, free
 from libc.string cimport memcmp, memcpy, memset
 
 from dengine._core.base.interfaces cimport (DISK_FIRST, JOB_SYNC, JOB_WRITE, MEM_FIRST, PAGE,
-                                         RECORD_HEADER, ROOM_AMPLE, ROOM_NONE, ROOM_RESERVE,
-                                         ROOM_SPENT, iovec, likely, unlikely)
+                                            RECORD_HEADER, SPACE_AMPLE, SPACE_NONE, SPACE_RESERVE,
+                                            SPACE_SPENT, iovec, likely, unlikely)
 from dengine._core.base.fault cimport FAILPOINT
 from dengine._core.base.fields cimport padded
 from dengine._core.base.memory cimport grown
 from dengine._core.base.stopwatch cimport coarse_us
-from dengine._core.disk.jobs cimport (SEGMENT_DATA, hides_truncation, is_truncated, load_acquire,
-                                      publish, refresh, says_full, store_release, write_all)
+from dengine._core.disk.jobs cimport (SEGMENT_DATA, hides_truncation, is_disk_full, is_truncated,
+                                      load_acquire, publish, refresh_mark, store_release, write_all)
 from dengine._core.disk.record cimport ENTRY_CONFIG, ENTRY_NOOP, Record, record_encode
-from dengine._core.disk.recovery cimport mend, tidy
-from dengine._core.disk.segments cimport header_encode, measure, offset_of, segment_note
+from dengine._core.disk.recovery cimport remove_stale, repair
+from dengine._core.disk.segments cimport header_encode, measure, offset_of, segment_add_record
 
 from dengine.errors import InvariantError
 
@@ -44,8 +44,8 @@ cdef class Log:
         self.filling = NULL
         self.spare = NULL
         self.must_roll = True
-        memset(&self.marks, 0, sizeof(self.marks))
-        self.marks.fd = -1
+        memset(&self.sync_state, 0, sizeof(self.sync_state))
+        self.sync_state.fd = -1
 
     def __dealloc__(self):
         cdef Tail *t = self.oldest
@@ -56,32 +56,32 @@ cdef class Log:
             t = next
         tail_free(self.spare)
 
-    cdef int open(self, Found found) except -1:
+    cdef int open(self, RecoveredLog found) except -1:
         self.segments = found.segments
-        self.supply = self.segments.supply
+        self.prealloc = self.segments.prealloc
         self.io = self.segments.io
         self.last = self.written = self.synced = found.last
         self.last_term = found.last_term
         self.last_crc = found.last_crc
-        self.marks.sequence = found.sequence
-        self.marks.folder = &self.supply.folder
+        self.sync_state.sequence = found.sequence
+        self.sync_state.log_dir = &self.prealloc.log_dir
         return 0
 
-    cdef int make_ready(self, Found found) except -1:
+    cdef int activate(self, RecoveredLog found) except -1:
         cdef Segment *s = self.segments.active()
         cdef Position end
         if s != NULL:
-            if mend(found):
+            if repair(found):
                 self.must_roll = False
                 self.open_tail(s)
             self.end_of(s, found.commit, &end)
-            self.marks.done = self.marks.written = end
-            self.marks.fd = s.fd
-            self.marks.fresh = True
+            self.sync_state.done = self.sync_state.written = end
+            self.sync_state.fd = s.fd
+            self.sync_state.fresh = True
             self.synced_epoch = s.epoch
         if found.stale:                         # they may hold or be named by the newest watermark
-            self.supply.check(refresh(&self.marks, self.io), "synced")
-        return tidy(found)
+            self.prealloc.check(refresh_mark(&self.sync_state, self.io), "synced")
+        return remove_stale(found)
 
     cdef void end_of(self, const Segment *s, uint64_t commit, Position *to) noexcept:
         """Set `to` to the end of the log, which must be fully synced."""
@@ -103,11 +103,11 @@ cdef class Log:
     cdef uint64_t append(self, uint64_t term, uint8_t kind, const char *payload,
                          size_t n) except 0:
         cdef size_t size = padded(RECORD_HEADER + n)
-        cdef char *at = self.place_for(size)
+        cdef char *at = self.reserve_record(size)
         cdef uint32_t crc = record_encode(at, term, self.last + 1, kind, payload, n, self.last_crc)
         self.appended(size, term, crc)
         if kind == ENTRY_NOOP or kind == ENTRY_CONFIG:
-            self.note_noop()
+            self.track_noop()
         return self.last
 
     cdef int append_record(self, const char *record) except -1:
@@ -115,24 +115,24 @@ cdef class Log:
         cdef size_t size = padded(r.length)
         if unlikely(r.index != self.last + 1):
             raise InvariantError(f"record {r.index} appended after {self.last}")
-        memcpy(self.place_for(size), record, size)
+        memcpy(self.reserve_record(size), record, size)
         self.appended(size, r.term, r.crc)
         if r.kind == ENTRY_NOOP or r.kind == ENTRY_CONFIG:
-            self.note_noop()
+            self.track_noop()
         return 0
 
-    cdef void note_noop(self) noexcept:
+    cdef void track_noop(self) noexcept:
         if self.noop <= self.synced:
             self.first_noop = self.last
         self.noop = self.last
 
-    cdef char *place_for(self, size_t size) except NULL:
+    cdef char *reserve_record(self, size_t size) except NULL:
         """Return space for one record at the end of the tail, rolling to a new segment if full."""
         cdef Tail *t = self.filling
-        if not goes_on(self, size):
+        if not fits_in_active(self, size):
             self.roll(size)
             t = self.filling
-        elif t.flying:
+        elif t.in_flight:
             self.open_tail(t.segment)
             t = self.filling
         elif t.written == t.size:               # fully written: reuse the buffer
@@ -149,7 +149,7 @@ cdef class Log:
 
     cdef int appended(self, size_t size, uint64_t term, uint32_t crc) except -1:
         cdef Tail *t = self.filling
-        segment_note(t.segment, t.segment.end)
+        segment_add_record(t.segment, t.segment.end)
         t.segment.end += size
         t.size += size
         assert t.segment.end <= t.segment.size, "a record must fit in one segment"
@@ -166,7 +166,7 @@ cdef class Log:
         """Switch to the next segment. Its header is written with its first batch."""
         cdef Segment *s = self.segments.roll_to(size, self.last, self.last_term, self.last_crc)
         cdef char *page
-        store_release(&self.marks.named, self.supply.named)
+        store_release(&self.sync_state.named, self.prealloc.named)
         self.must_roll = False
         self.open_tail(s)
         page = <char *>calloc(1, PAGE)
@@ -188,7 +188,7 @@ cdef class Log:
         t.size = 0
         t.written = 0
         t.last = 0
-        t.flying = False
+        t.in_flight = False
         free(t.page)                            # left over if no record followed the header
         t.page = NULL
         t.next = NULL
@@ -200,9 +200,9 @@ cdef class Log:
         return 0
 
     # --------------------------------------------------------------------------------- truncate
-    cdef int cut(self, uint64_t to) except -1:
+    cdef int truncate(self, uint64_t to) except -1:
         """Discard entries after `to`. Opens a new segment, so no valid record is overwritten."""
-        self.drop_above(to)
+        self.discard_after(to)
         return self.roll(0)
 
     cdef bint retract(self) except -1:
@@ -211,19 +211,19 @@ cdef class Log:
             t = t.next
         if t == NULL or self.noop > self.written or may_be_in_file(self.io, t):
             return False
-        self.drop_above(self.written)
+        self.discard_after(self.written)
         self.must_roll = True                   # the first record may be partly written
         return True
 
-    cdef int drop_above(self, uint64_t to) except -1:
+    cdef int discard_after(self, uint64_t to) except -1:
         cdef uint32_t crc = self.crc_at(to)
         cdef uint64_t term = self.term_of(to)
         cdef Tail *t
         cdef uint64_t end
-        self.segments.keep(to)
+        self.segments.truncate(to)
         t = self.oldest
         while t != NULL:
-            if not t.flying and t.last > to:    # never write the discarded records
+            if not t.in_flight and t.last > to:  # never write the discarded records
                 end = t.segment.end if t.segment.count else t.offset
                 t.size = end - t.offset if end > t.offset else 0
                 if t.written > t.size:
@@ -251,7 +251,7 @@ cdef class Log:
         cdef Segment *s
         if index == 0:
             return 0
-        s = self.segments.holder(index)
+        s = self.segments.containing(index)
         if s == NULL:
             return self.segments.live[0].anchor_term
         return (<const Record *>self.record(index)).term
@@ -268,14 +268,14 @@ cdef class Log:
         for _ in range(n):
             s = self.segments.live[0]
             # The flusher may still use the file of the newest sync, and the tail serves reads.
-            if (s.epoch >= self.synced_epoch or not self.segments.preparer.has_slots(SLOTS)
+            if (s.epoch >= self.synced_epoch or not self.segments.background.has_slots(SLOTS)
                     or (self.oldest != NULL and self.oldest.segment.epoch <= s.epoch)):
                 break
             if self.segments.live[1].first - 1 > needed and bytes <= spare:
                 break
             bytes -= s.size
-            if self.supply.full:
-                self.supply.again_us = 0        # space is being freed: retry now
+            if self.prealloc.full:
+                self.prealloc.retry_us = 0      # space is being freed: retry now
             assert self.segments.live[1].first <= to + 1, "a snapshot must cover removed entries"
             assert s.epoch < self.synced_epoch, "a watermark must not refer to a removed file"
             self.segments.drop_oldest()
@@ -287,11 +287,11 @@ cdef class Log:
         while self.oldest != NULL:
             t = self.oldest
             self.oldest = t.next
-            assert not t.flying, "a discarded tail must not be in flight"
+            assert not t.in_flight, "a discarded tail must not be in flight"
             tail_free(t)
         self.filling = NULL
         while self.segments.count:
-            self.segments.cut_off()
+            self.segments.drop_newest()
         self.last = self.written = self.synced = index
         self.last_term = term
         self.last_crc = crc
@@ -306,7 +306,7 @@ cdef class Log:
         if not flusher.has_slots(SLOTS):
             return 0
         while t != NULL:
-            if t.flying:
+            if t.in_flight:
                 return 0                        # preserve order: later tails wait for it
             size += t.size - t.written
             t = t.next
@@ -314,16 +314,16 @@ cdef class Log:
             return 0
         if size == 0:
             if self.strategy == MEM_FIRST and self.written > self.synced:
-                return self.ask_sync(flusher, commit, now_us)
+                return self.request_sync(flusher, commit, now_us)
             # Dead files are only removed after the next watermark. If they fill the disk, no write
             # will trigger one, so request a sync.
-            if unlikely(self.supply.full) and self.segments.dead_count and flusher.settled() and (
-                    self.marked_epoch < self.synced_epoch == self.marks.written.epoch):
-                return self.ask_sync(flusher, commit, now_us)
+            if (unlikely(self.prealloc.full) and self.segments.dead_count and flusher.is_drained()
+                    and self.marked_epoch < self.synced_epoch == self.sync_state.written.epoch):
+                return self.request_sync(flusher, commit, now_us)
             return 0
         if self.unsynced_us == 0:
             self.unsynced_us = now_us
-        if unlikely(self.supply.overwriting or self.supply.naming):
+        if unlikely(self.prealloc.overwriting or self.prealloc.renaming):
             return 0
         if self.strategy == DISK_FIRST or size > WRITE_INLINE:
             return self.submit(flusher, commit, now_us)
@@ -336,32 +336,32 @@ cdef class Log:
                     return 0
             t = t.next
         self.retire()
-        return self.ask_sync(flusher, commit, now_us)
+        return self.request_sync(flusher, commit, now_us)
 
-    cdef int own(self) except -1:
+    cdef int unshare(self) except -1:
         """Errors are ignored: if the disk is full, later writes will report it."""
         cdef Segment *s = self.segments.active()
         if s != NULL:
-            self.io.own(self.io.ctx, s.fd, 0, s.size)
-        if self.supply.prepared != NULL:
-            self.io.own(self.io.ctx, self.supply.prepared.fd, 0, self.supply.prepared.size)
+            self.io.unshare(self.io.ctx, s.fd, 0, s.size)
+        if self.prealloc.prepared != NULL:
+            self.io.unshare(self.io.ctx, self.prealloc.prepared.fd, 0, self.prealloc.prepared.size)
         return 0
 
     cdef bint is_stuck(self, Worker flusher, uint64_t now_us) noexcept:
-        if load_acquire(&self.marks.stuck) == 0:
+        if load_acquire(&self.sync_state.stuck) == 0:
             return False
-        if now_us < self.supply.again_us or not flusher.settled():
+        if now_us < self.prealloc.retry_us or not flusher.is_drained():
             return True
-        store_release(&self.marks.stuck, 0)
+        store_release(&self.sync_state.stuck, 0)
         return False
 
     cdef int failed(self, int error) except -1:
         """Handle a write error. If the disk is full, the same range is rewritten later; none of
         it has been acknowledged."""
-        if not says_full(error):
-            self.supply.check(error, "written")
-        store_release(&self.marks.stuck, error)
-        return self.supply.ran_out(error, "written", True)
+        if not is_disk_full(error):
+            self.prealloc.check(error, "written")
+        store_release(&self.sync_state.stuck, error)
+        return self.prealloc.on_shortage(error, "written", True)
 
     cdef int write_records(self, const Tail *t, uint64_t now_us) noexcept:
         """Return 0 or an errno. A fault in the mapping has no errno, so fall back to pwrite, after
@@ -395,12 +395,12 @@ cdef class Log:
         if unlikely(t.page != NULL):            # only now: a retry must rewrite the header
             free(t.page)
             t.page = NULL
-        self.supply.blocked_us += coarse_us(self.io) - start
+        self.prealloc.blocked_us += coarse_us(self.io) - start
         self.bytes_written += t.size - t.written
         t.written = t.size
         self.written = t.last
         self.position(t, commit, &p)
-        publish(&self.marks, &p)
+        publish(&self.sync_state, &p)
         return True
 
     cdef int submit(self, Worker flusher, uint64_t commit, uint64_t now_us) except -1:
@@ -429,7 +429,7 @@ cdef class Log:
                 job.owner = t
                 job.from_us = now_us
                 self.position(t, commit, &job.position)
-                t.flying = True
+                t.in_flight = True
                 flusher.submit()
             t = t.next
         return 0
@@ -437,7 +437,7 @@ cdef class Log:
     cdef int sync_before_roll(self, Worker flusher, Tail *t, uint64_t commit,
                               uint64_t now_us) except -1:
         """In MemFirst, sync the previous segment before the first batch of a new one."""
-        cdef Position before = self.marks.written
+        cdef Position before = self.sync_state.written
         cdef Tail *earlier = self.oldest
         cdef Segment *s
         cdef Job *job
@@ -464,12 +464,12 @@ cdef class Log:
 
         Segments are synced one at a time and in order. Return 1 while other writes must wait.
         """
-        cdef Segment *s = self.segments.holder(self.synced + 1)
+        cdef Segment *s = self.segments.containing(self.synced + 1)
         cdef Job *job
-        if s == NULL or s.epoch >= self.marks.written.epoch:
+        if s == NULL or s.epoch >= self.sync_state.written.epoch:
             self.skipped = False
             return 0
-        if flusher.settled():
+        if flusher.is_drained():
             job = flusher.slot()
             job.kind = JOB_SYNC
             job.fd = s.fd
@@ -484,18 +484,18 @@ cdef class Log:
             flusher.submit()
         return 1
 
-    cdef int ask_sync(self, Worker flusher, uint64_t commit, uint64_t now_us) except -1:
+    cdef int request_sync(self, Worker flusher, uint64_t commit, uint64_t now_us) except -1:
         """In MemFirst, make sure that a sync is queued and not yet started for unsynced data."""
         cdef bint urgent = (self.noop > self.synced or self.interval_us == 0
                             or self.written - self.synced >= self.threshold)
         cdef Job *job
         cdef Segment *s
-        if (self.late and self.late_epoch == self.marks.written.epoch
+        if (self.late and self.late_epoch == self.sync_state.written.epoch
                 and not flusher.has_started(self.late)):
             if urgent:
                 flusher.hurry()
             return 0
-        s = self.segments.segment_of(self.marks.written.epoch)
+        s = self.segments.segment_of(self.sync_state.written.epoch)
         if s == NULL:
             return 0
         job = flusher.slot()
@@ -505,26 +505,26 @@ cdef class Log:
         job.size = s.size
         job.not_before_us = now_us if urgent else now_us + self.interval_us
         job.from_us = now_us
-        job.position = self.marks.written
-        self.late_epoch = self.marks.written.epoch      # it covers no other segment
+        job.position = self.sync_state.written
+        self.late_epoch = self.sync_state.written.epoch  # it covers no other segment
         self.late = flusher.submit()
         return 0
 
     cdef int finished(self, const Job *job, uint64_t now_us) except -1:
         cdef Tail *t = <Tail *>job.owner
         cdef uint64_t index = job.position.index
-        if unlikely(job.error and load_acquire(&self.marks.stuck)):
+        if unlikely(job.error and load_acquire(&self.sync_state.stuck)):
             if t != NULL:
-                t.flying = False
+                t.in_flight = False
             self.skipped |= job.kind == JOB_SYNC
-            return self.supply.ran_out(job.error, "written", True)
-        self.supply.check(job.error, "synced" if job.kind & JOB_SYNC else "written")
+            return self.prealloc.on_shortage(job.error, "written", True)
+        self.prealloc.check(job.error, "synced" if job.kind & JOB_SYNC else "written")
         assert job.error == 0, "a failed job must not count"
         if index:
             index = min(index, self.segments.live_until(job.position.epoch))
         assert index <= min(self.last, job.position.index), "index exceeds what the job covered"
         if job.kind & JOB_WRITE and t != NULL:
-            t.flying = False
+            t.in_flight = False
             t.written = t.size
             free(t.page)
             t.page = NULL
@@ -532,7 +532,7 @@ cdef class Log:
             if index > self.written:
                 self.written = index
             if self.segments.segment_of(job.position.epoch) != NULL:
-                publish(&self.marks, &job.position)
+                publish(&self.sync_state, &job.position)
             self.retire()
         if job.kind & JOB_SYNC:
             assert is_next(self, job), "earlier segments must be synced first"
@@ -545,50 +545,50 @@ cdef class Log:
         assert self.synced <= self.written <= self.last, "entries must be written before synced"
         return 0
 
-    cdef bint takes(self, size_t size, bint cut) except -1:
-        cdef Supply supply = self.supply
-        if likely(not supply.full):
-            if likely(not cut and goes_on(self, size)) or self.has_room_for(size, cut):
+    cdef bint can_append(self, size_t size, bint cut) except -1:
+        cdef Preallocator prealloc = self.prealloc
+        if likely(not prealloc.full):
+            if likely(not cut and fits_in_active(self, size)) or self.has_space_for(size, cut):
                 return True
-            if supply.secure(size, self.segments.active()):
+            if prealloc.ensure_prepared(size, self.segments.active()):
                 return True
-        return self.has_room_for(size, cut) and load_acquire(&self.marks.stuck) == 0
+        return self.has_space_for(size, cut) and load_acquire(&self.sync_state.stuck) == 0
 
-    cdef bint takes_urgent(self, size_t size, bint cut) except -1:
-        if load_acquire(&self.marks.stuck):
+    cdef bint can_append_urgent(self, size_t size, bint cut) except -1:
+        if load_acquire(&self.sync_state.stuck):
             return False
-        if not self.has_room_for(size, cut):
-            self.supply.overdraw(size + RESERVE_NOOPS)
-        return self.has_room_for(size, cut)
+        if not self.has_space_for(size, cut):
+            self.prealloc.overdraw(size + RESERVE_NOOPS)
+        return self.has_space_for(size, cut)
 
-    cdef bint has_room_for(self, size_t size, bint cut) noexcept:
+    cdef bint has_space_for(self, size_t size, bint cut) noexcept:
         """Return whether the existing files can hold `size` bytes plus later no-ops."""
-        cdef Supply supply = self.supply
+        cdef Preallocator prealloc = self.prealloc
         cdef const Segment *active = self.segments.active()
         cdef uint64_t here = 0, next = 0, last = 0
         cdef uint64_t noops = 0 if size <= SMALL else RESERVE_NOOPS
         if not cut and active != NULL and not self.must_roll:
             here = active.size - active.end
-        if supply.reserve != NULL:
-            next = last = supply.reserve.size - SEGMENT_DATA
-        if supply.prepared != NULL:
-            next = supply.prepared.size - SEGMENT_DATA
-        if supply.prepared != NULL and supply.reserve != NULL:
+        if prealloc.reserve != NULL:
+            next = last = prealloc.reserve.size - SEGMENT_DATA
+        if prealloc.prepared != NULL:
+            next = prealloc.prepared.size - SEGMENT_DATA
+        if prealloc.prepared != NULL and prealloc.reserve != NULL:
             return size <= max(here, next) or size + noops <= last
         return size + noops <= max(here, next) or (size <= here and noops <= next)
 
-    cdef DiskRoom look_at_room(self) noexcept:
-        cdef Supply supply = self.supply
-        cdef bint stuck = load_acquire(&self.marks.stuck) != 0
-        if (supply.full and supply.prepared != NULL and supply.reserve != NULL
+    cdef DiskSpace update_disk_space(self) noexcept:
+        cdef Preallocator prealloc = self.prealloc
+        cdef bint stuck = load_acquire(&self.sync_state.stuck) != 0
+        if (prealloc.full and prealloc.prepared != NULL and prealloc.reserve != NULL
                 and self.written == self.last and not stuck):
-            supply.full = False                 # only an overwrite had failed
-        assert supply.full or supply.reserve != NULL, "the reserve must exist unless full"
-        if not supply.full:
-            return ROOM_AMPLE
+            prealloc.full = False               # only an overwrite had failed
+        assert prealloc.full or prealloc.reserve != NULL, "the reserve must exist unless full"
+        if not prealloc.full:
+            return SPACE_AMPLE
         if stuck:
-            return ROOM_NONE
-        return ROOM_RESERVE if self.has_room_for(NEW_TERM, False) else ROOM_SPENT
+            return SPACE_NONE
+        return SPACE_RESERVE if self.has_space_for(NEW_TERM, False) else SPACE_SPENT
 
     cdef uint64_t durable(self, uint64_t now_us) noexcept:
         cdef uint64_t index
@@ -619,7 +619,7 @@ cdef class Log:
         """Drop fully written tails, except the newest of them, which serves reads."""
         cdef Tail *t
         while (self.oldest.next != NULL and self.oldest.written == self.oldest.size
-               and not self.oldest.flying and not self.oldest.next.flying
+               and not self.oldest.in_flight and not self.oldest.next.in_flight
                and self.oldest.next.written == self.oldest.next.size):
             t = self.oldest
             self.oldest = t.next
@@ -642,26 +642,26 @@ cdef class Log:
                     limit = t.offset
             t = t.next
         left[0] = limit - offset
-        return self.segments.lent_at(s, offset, left)
+        return self.segments.find_slice(s, offset, left)
 
-    cdef size_t place(self, uint64_t first, uint64_t last, size_t max_bytes, int *fd,
-                      int64_t *offset, uint64_t *count) noexcept:
+    cdef size_t locate(self, uint64_t first, uint64_t last, size_t max_bytes, int *fd,
+                       int64_t *offset, uint64_t *count) noexcept:
         last = max(first, min(last, self.written))
         assert last == first or last <= self.written, "only written records can be read from disk"
-        return self.segments.place(first, last, max_bytes, fd, offset, count)
+        return self.segments.locate(first, last, max_bytes, fd, offset, count)
 
     cdef size_t span(self, uint64_t first, uint64_t last, size_t max_bytes, const char **at,
                      uint64_t *count) noexcept:
-        cdef Segment *s = self.segments.holder(first)
+        cdef Segment *s = self.segments.containing(first)
         cdef size_t left, size
         if s == NULL:
             return 0
         at[0] = self.in_memory(s, offset_of(s, first), &left)
-        if at[0] == NULL and not self.segments.recent(s):
+        if at[0] == NULL and not self.segments.is_recent(s):
             return 0
         size = measure(s, first, last, min(left, max_bytes), count)
         if at[0] == NULL:
-            at[0] = self.segments.lend(s, first, size)
+            at[0] = self.segments.read_slice(s, first, size)
         return size if at[0] != NULL else 0
 
     cdef const char *record(self, uint64_t index) except NULL:
@@ -672,7 +672,7 @@ cdef class Log:
         return self.find_record(index)
 
     cdef const char *find_record(self, uint64_t index) except NULL:
-        cdef Segment *s = self.segments.holder(index)
+        cdef Segment *s = self.segments.containing(index)
         cdef size_t left
         cdef char *at
         if unlikely(s == NULL):
@@ -688,12 +688,12 @@ cdef class Log:
         cdef char *at
         if index == self.last:
             return self.last_crc
-        s = self.segments.holder(index)
+        s = self.segments.containing(index)
         if s == NULL:
             return self.segments.crc_at(index)
         # Common case: replication continues from the end of the last written batch.
-        if index == self.marks.written.index and s.epoch == self.marks.written.epoch:
-            return self.marks.written.crc
+        if index == self.sync_state.written.index and s.epoch == self.sync_state.written.epoch:
+            return self.sync_state.written.crc
         at = self.in_memory(s, offset_of(s, index), &left)
         if at != NULL:
             return (<const Record *>at).crc

@@ -17,11 +17,11 @@ from libc.stdint cimport uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport Io, Job, Mapping
 from dengine._core.disk.budget cimport Budget
-from dengine._core.disk.jobs cimport Folder
+from dengine._core.disk.jobs cimport LogDirectory
 from dengine._core.disk.worker cimport Worker
 
 cdef enum:
-    FULL_AGAIN_US = 1000000     # retry interval while the disk is full
+    FULL_RETRY_US = 1000000     # retry interval while the disk is full
 
 ctypedef struct Segment:
     uint64_t epoch
@@ -38,13 +38,13 @@ ctypedef struct Segment:
     Mapping map                 # only the two newest segments are mapped, if any
 
 
-cdef class Supply:
+cdef class Preallocator:
     cdef const Io *io
     cdef bytes directory
-    cdef Folder folder                      # the same directory, as shared by the workers
+    cdef LogDirectory log_dir               # the same directory, as shared by the workers
     cdef Budget budget
-    cdef Worker maker                       # dedicated, so that no slow job delays an allocation
-    cdef Worker preparer
+    cdef Worker allocator                   # dedicated, so that no slow job delays an allocation
+    cdef Worker background
     cdef uint64_t segment_bytes             # maximum segment size
     cdef uint64_t part                      # bytes zero-filled at a time
     cdef Segment *prepared                  # the next segment, or NULL
@@ -53,43 +53,43 @@ cdef class Supply:
     cdef uint64_t zeroed_at                 # end of the active segment at the last zero-fill job
     cdef uint64_t named                     # files up to this epoch have durable names
     cdef Job *zeroing                       # job in flight, tagged with the epoch, or NULL
-    cdef Job *making                        # likewise
-    cdef uint64_t making_size               # size of that file; the allocator owns the job itself
+    cdef Job *creating                      # likewise
+    cdef uint64_t creating_size             # size of that file; the allocator owns the job itself
     # Nothing may be written to the log while either of these is set:
     cdef bint overwriting                   # zeros are being written to the active segment
-    cdef bint naming                        # the active segment is still named "reserve"
+    cdef bint renaming                      # the active segment is still named "reserve"
     cdef uint64_t next_epoch
     cdef uint64_t next_size
     cdef Segment *reserve                   # its epoch is 0 until it is taken
     cdef bint extending                     # the allocator is extending the reserve
-    cdef bint spent                         # the background worker may still be removing it
+    cdef bint dropping_reserve              # the background worker may still be removing it
     # The next segment or the reserve could not be created, so only existing files can be used.
     cdef bint full
-    cdef int why                            # the errno that set `full`
+    cdef int full_errno                     # the errno that set `full`
     cdef int error                          # errno of the latest StorageError raised by `check`
-    cdef uint64_t again_us                  # no retry before this time; 0 after a success
-    cdef bint costly                        # the file system does not support fallocate
-    cdef uint64_t fulls                     # times that the log became full
+    cdef uint64_t retry_us                  # no retry before this time; 0 after a success
+    cdef bint needs_zeros                   # the file system does not support fallocate
+    cdef uint64_t full_count                # times that the log became full
     cdef uint64_t stalls                    # times that the log had to wait for a segment
     cdef uint64_t stall_us                  # total duration of those stalls
     cdef uint64_t stalled_us                # since when a write has waited for a file, or 0
     cdef uint64_t recycled                  # segments created by reusing old files
     cdef uint64_t blocked_us                # time that the driver spent in blocking system calls
 
-    cdef int stock(self, const Io *io, bytes directory, uint64_t segment_bytes,
-                   Worker preparer) except -1
-    cdef int shut(self) except -1           # after its workers have stopped
+    cdef int open(self, const Io *io, bytes directory, uint64_t segment_bytes,
+                  Worker background) except -1
+    cdef int close(self) except -1          # after its workers have stopped
     cdef int check(self, int error, str what) except -1         # raises StorageError
     # At startup, open or create the reserve. If that fails, the log is full.
-    cdef int keep_reserve(self) except -1
+    cdef int open_reserve(self) except -1
     # In the methods below, `active` is the log's last segment, or NULL.
     # Return False while the file for a record of `size` bytes is being created; retry after `reap`.
     cdef bint is_ready(self, size_t size, const Segment *active) except -1
     # Prepare a file for `size` bytes of records now if none is ready. Return False if full.
-    cdef bint secure(self, size_t size, const Segment *active) except -1
+    cdef bint ensure_prepared(self, size_t size, const Segment *active) except -1
     # Return whether the budget allows a file for a large record. A refusal does not mark the log
     # full, because the leader would step down and its successor would face the same record.
-    cdef bint affords(self, size_t size, const Segment *active) noexcept
+    cdef bint can_afford(self, size_t size, const Segment *active) noexcept
     # Prepare a small file for a full log, using space reserved for the next snapshot. The log
     # stays full.
     cdef int overdraw(self, size_t size) except -1
@@ -97,35 +97,35 @@ cdef class Supply:
     cdef Segment *take(self, size_t size, const Segment *active) except NULL
     cdef int plan(self, const Segment *active) except -1        # every step: submit due jobs
     cdef int reap(self) except -1                               # collect the allocator's jobs
-    cdef int was_zeroed(self, const Job *job) except -1         # handle a finished ZEROS job
-    cdef Worker awaited(self)               # the worker that writes are waiting for, or None
+    cdef int on_zeroed(self, const Job *job) except -1          # handle a finished ZEROS job
+    cdef Worker blocking_worker(self)       # the worker that writes are waiting for, or None
     cdef void grow(self, uint64_t size) noexcept
     cdef uint64_t due_size(self) noexcept   # size of the next segment given the current free space
     # Try to reuse the obsolete segment `s` as the next file. If False, the caller still owns it.
     cdef bint recycle(self, const Segment *s, const Segment *active) except -1
     # Remove the reserve of a full log so that a snapshot fits. It is recreated afterwards.
-    cdef int spend_reserve(self) except -1
+    cdef int drop_reserve(self) except -1
     cdef bytes path(self, uint64_t epoch)
 
     # Handle a resource shortage: mark the log full and schedule a retry. `needed` means that the
     # file is required now. Raise StorageError for any other errno.
-    cdef int ran_out(self, int error, str what, bint needed) except -1
+    cdef int on_shortage(self, int error, str what, bint needed) except -1
 
     # private
-    cdef int order(self, uint64_t least, const Segment *active) except -1
-    cdef int describe(self, Job *job, uint64_t epoch, uint64_t size, bytes old) except -1
-    cdef int was_made(self, const Job *job) except -1
+    cdef int request_file(self, uint64_t least, const Segment *active) except -1
+    cdef int init_create_job(self, Job *job, uint64_t epoch, uint64_t size, bytes old) except -1
+    cdef int on_created(self, const Job *job) except -1
     cdef int zero_more(self, const Segment *active) except -1
     cdef bint stop_zeros(self) noexcept
     cdef bint fits(self, size_t size) except -1
     cdef int discard(self, uint64_t epoch, int fd) except -1
-    cdef int pass_over(self) except -1
-    cdef Segment *make_here(self, uint64_t epoch, uint64_t size, uint64_t least,
-                            int *error) except? NULL
-    cdef int prepare_here(self, uint64_t least, const Segment *active) except -1
+    cdef int discard_prepared(self) except -1
+    cdef Segment *create_inline(self, uint64_t epoch, uint64_t size, uint64_t least,
+                                int *error) except? NULL
+    cdef int prepare_inline(self, uint64_t least, const Segment *active) except -1
     cdef uint64_t reserve_size(self) noexcept
     cdef int extend_reserve(self) except -1
-    cdef int was_extended(self, const Job *job) except -1
+    cdef int on_extended(self, const Job *job) except -1
     cdef Segment *take_reserve(self, uint64_t least) except NULL
 
 

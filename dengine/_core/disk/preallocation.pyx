@@ -5,8 +5,8 @@ from libc.stdint cimport int64_t
 from libc.stdlib cimport calloc, free, malloc
 from libc.string cimport memcpy, memset, strerror, strlen
 
-from dengine._core.base.interfaces cimport (CLAIM_TAKEN, CLAIM_WRITING, JOB_EXTEND, JOB_MAKE, JOB_NAME,
-                                         JOB_ZEROS, PAGE, unlikely)
+from dengine._core.base.interfaces cimport (CLAIM_TAKEN, CLAIM_WRITING, JOB_CREATE, JOB_EXTEND,
+                                            JOB_RENAME, JOB_ZEROS, PAGE, unlikely)
 from dengine._core.disk.budget cimport SEGMENT_FIRST
 from dengine._core.disk.jobs cimport (SEGMENT_DATA, add_acq_rel, pthread_mutex_destroy,
                                       pthread_mutex_init, run)
@@ -16,7 +16,7 @@ from os import fsdecode
 from dengine.errors import StorageError
 
 cdef enum:
-    RESERVE_LEAST = 128 << 10   # minimum size of the reserve, in bytes
+    RESERVE_MIN = 128 << 10     # minimum size of the reserve, in bytes
     RESERVE = 4 << 20           # maximum size of the reserve
     OVERDRAFT = 256 << 10       # size of a segment beyond the budget, unless a record needs more
 
@@ -29,6 +29,10 @@ cdef enum:
     CATCH_UP = 16               # maximum bytes of zeros per byte appended to the log
     FIRST_PARTS = 4             # parts in the first job, so small segments are filled at once
 
+# These complete the error message "the log could not be ...".
+cdef str ADD_SEGMENT = "extended with a new segment"
+cdef str ADD_RESERVE = "extended with a reserve file"
+
 
 def segment_name(uint64_t epoch) -> str:
     """Return the file name of a segment, or of the reserve if `epoch` is 0."""
@@ -36,23 +40,23 @@ def segment_name(uint64_t epoch) -> str:
 
 
 @cython.final
-cdef class Supply:
+cdef class Preallocator:
     def __cinit__(self):
-        pthread_mutex_init(&self.folder.lock, NULL)
+        pthread_mutex_init(&self.log_dir.lock, NULL)
 
     def __dealloc__(self):
-        pthread_mutex_destroy(&self.folder.lock)
+        pthread_mutex_destroy(&self.log_dir.lock)
         segment_free(self.prepared)
         segment_free(self.reserve)
 
-    cdef int stock(self, const Io *io, bytes directory, uint64_t segment_bytes,
-                   Worker preparer) except -1:
+    cdef int open(self, const Io *io, bytes directory, uint64_t segment_bytes,
+                  Worker background) except -1:
         self.io = io
-        self.preparer = preparer
-        self.maker = Worker()
-        self.maker.open(io, NULL, 0)
+        self.background = background
+        self.allocator = Worker()
+        self.allocator.open(io, NULL, 0)
         self.directory = directory
-        self.folder.path = directory
+        self.log_dir.path = directory
         self.segment_bytes = segment_bytes
         self.next_epoch = 1
         self.next_size = min(<uint64_t>SEGMENT_FIRST, segment_bytes)
@@ -66,13 +70,13 @@ cdef class Supply:
             self.next_size = min(2 * self.next_size, self.segment_bytes)
 
     cdef uint64_t due_size(self) noexcept:
-        return self.budget.segment(self.next_size)
+        return self.budget.segment_size(self.next_size)
 
-    cdef int shut(self) except -1:
+    cdef int close(self) except -1:
         if self.prepared != NULL:
             self.io.close(self.io.ctx, self.prepared.fd)
-        if self.making != NULL and self.making.fd >= 0 and self.making.error == 0:
-            self.io.close(self.io.ctx, self.making.fd)
+        if self.creating != NULL and self.creating.fd >= 0 and self.creating.error == 0:
+            self.io.close(self.io.ctx, self.creating.fd)
         if self.reserve != NULL:
             self.io.close(self.io.ctx, self.reserve.fd)
         return 0
@@ -96,24 +100,24 @@ cdef class Supply:
     cdef bint is_ready(self, size_t size, const Segment *active) except -1:
         if self.fits(size):
             return True
-        self.order(whole_pages(SEGMENT_DATA + size), active)
-        if self.making == NULL:                 # cannot create one: `take` uses the reserve
+        self.request_file(whole_pages(SEGMENT_DATA + size), active)
+        if self.creating == NULL:               # cannot create one: `take` uses the reserve
             return True
         if self.stalled_us == 0:
             self.stalls += 1
             self.stalled_us = self.io.now_us(self.io.ctx)
         return False
 
-    cdef bint secure(self, size_t size, const Segment *active) except -1:
+    cdef bint ensure_prepared(self, size_t size, const Segment *active) except -1:
         cdef uint64_t start = self.io.now_us(self.io.ctx), took
-        cdef bint stalled = (self.making != NULL and self.making.tag + 1 == self.next_epoch
-                             and self.making.tag != 0 and self.making.old == NULL
-                             and not self.costly and not self.extending
-                             and self.maker.run_here())                         # needs no sync
+        cdef bint stalled = (self.creating != NULL and self.creating.tag + 1 == self.next_epoch
+                             and self.creating.tag != 0 and self.creating.old == NULL
+                             and not self.needs_zeros and not self.extending
+                             and self.allocator.run_here())                     # needs no sync
         self.reap()
         if not self.fits(size):
             stalled = active != NULL
-            self.prepare_here(whole_pages(SEGMENT_DATA + size), active)
+            self.prepare_inline(whole_pages(SEGMENT_DATA + size), active)
         took = self.io.now_us(self.io.ctx) - start
         self.blocked_us += took
         if stalled:
@@ -123,7 +127,7 @@ cdef class Supply:
 
     cdef Segment *take(self, size_t size, const Segment *active) except NULL:
         cdef Segment *s
-        if self.secure(size, active):
+        if self.ensure_prepared(size, active):
             self.overwriting |= self.stop_zeros()
             if self.zeroing != NULL and self.zeroing.tag == self.prepared.epoch:
                 self.zeroed = self.zeroing.offset       # the job may not have written anything
@@ -136,10 +140,10 @@ cdef class Supply:
     cdef bint fits(self, size_t size) except -1:
         """Return whether the prepared file can hold this record. Discard it if it is too small."""
         if self.prepared != NULL and SEGMENT_DATA + size > self.prepared.size:
-            self.pass_over()
+            self.discard_prepared()
         return self.prepared != NULL
 
-    cdef int pass_over(self) except -1:
+    cdef int discard_prepared(self) except -1:
         self.stop_zeros()
         self.discard(self.prepared.epoch, self.prepared.fd)
         segment_free(self.prepared)
@@ -147,60 +151,61 @@ cdef class Supply:
         return 0
 
     cdef int discard(self, uint64_t epoch, int fd) except -1:
-        if self.preparer.has_slots(1):
-            return self.preparer.remove(self.path(epoch), fd)
+        if self.background.has_slots(1):
+            return self.background.remove(self.path(epoch), fd)
         self.io.close(self.io.ctx, fd)          # the next start removes it
         return 0
 
-    cdef Worker awaited(self):
+    cdef Worker blocking_worker(self):
         if self.overwriting:
-            return self.preparer
-        return self.maker if self.naming or self.stalled_us else None
+            return self.background
+        return self.allocator if self.renaming or self.stalled_us else None
 
     # ----------------------------------------------------------------------------------- create
     cdef int plan(self, const Segment *active) except -1:
         """Request the next segment once the active one starts to fill. If the log is full, request
         it and the reserve immediately."""
         if unlikely(self.full):
-            return self.order(0, active) if self.prepared == NULL or self.reserve == NULL else 0
+            return (self.request_file(0, active)
+                    if self.prepared == NULL or self.reserve == NULL else 0)
         if active == NULL:
             return 0
         if self.prepared == NULL:
-            return self.order(0, active) if active.end * EARLY >= active.size else 0
+            return self.request_file(0, active) if active.end * EARLY >= active.size else 0
         if self.zeroing == NULL and self.zeroed < self.prepared.size:
             return self.zero_more(active)
         return 0
 
-    cdef int order(self, uint64_t least, const Segment *active) except -1:
+    cdef int request_file(self, uint64_t least, const Segment *active) except -1:
         """Have the allocator create the reserve if a full log lacks it, else the next segment."""
         cdef uint64_t epoch = 0, size
-        if self.making != NULL or self.naming or self.io.now_us(self.io.ctx) < self.again_us:
+        if self.creating != NULL or self.renaming or self.io.now_us(self.io.ctx) < self.retry_us:
             return 0
-        if self.spent and not self.preparer.idle():         # it would remove the new reserve
+        if self.dropping_reserve and not self.background.idle():  # it would remove the new reserve
             return 0
-        self.spent = False
-        self.budget.ask()
+        self.dropping_reserve = False
+        self.budget.refresh()
         if self.full and self.reserve == NULL:
             size = self.reserve_size()
             if not self.budget.allows(size):
-                return self.ran_out(ENOSPC, "given its reserve", False)
+                return self.on_shortage(ENOSPC, ADD_RESERVE, False)
         else:
             size = max(self.due_size(), least)
             if not self.budget.allows(size + growth(size, active)):
-                return self.ran_out(ENOSPC, "given the next segment", False)
+                return self.on_shortage(ENOSPC, ADD_SEGMENT, False)
             epoch = self.next_epoch
             self.next_epoch += 1
             self.zeroed_from = active.end if active != NULL else 0
-        self.making = self.maker.slot()
-        self.making_size = size
-        self.describe(self.making, epoch, size, None)
+        self.creating = self.allocator.slot()
+        self.creating_size = size
+        self.init_create_job(self.creating, epoch, size, None)
         if epoch:                               # the reserve is always zero-filled
-            self.making.least = written_size(size, least)
-        self.maker.submit()
+            self.creating.least = written_size(size, least)
+        self.allocator.submit()
         return self.extend_reserve() if epoch else 0
 
     cdef uint64_t reserve_size(self) noexcept:
-        return min(max(self.due_size(), <uint64_t>RESERVE_LEAST), <uint64_t>RESERVE)
+        return min(max(self.due_size(), <uint64_t>RESERVE_MIN), <uint64_t>RESERVE)
 
     cdef int extend_reserve(self) except -1:
         """Extend the reserve in place. Meanwhile the log may still take it at its old size."""
@@ -208,71 +213,71 @@ cdef class Supply:
         cdef Job *job
         if self.full or self.extending or self.reserve == NULL or self.reserve.size >= size:
             return 0
-        job = self.maker.slot()
+        job = self.allocator.slot()
         job.kind = JOB_EXTEND
         job.fd = self.reserve.fd
         job.offset = self.reserve.size
         job.size = size
         self.extending = True
-        self.maker.submit()
+        self.allocator.submit()
         return 0
 
-    cdef int was_extended(self, const Job *job) except -1:
+    cdef int on_extended(self, const Job *job) except -1:
         """Handle a finished EXTEND job. After a failure the reserve is usable at its old size."""
         self.extending = False
         if job.error == 0 and self.reserve != NULL:
             self.reserve.size = job.size
         return 0 if job.error == 0 or is_shortage(job.error) else self.check(
-            job.error, "given its reserve")
+            job.error, ADD_RESERVE)
 
     cdef bint recycle(self, const Segment *s, const Segment *active) except -1:
         """Recycling keeps a small disk's blocks allocated to the log. The file must be completely
         zero-filled first, which takes too long for large segments."""
-        if (self.prepared != NULL or self.making != NULL or s.size != self.due_size()
+        if (self.prepared != NULL or self.creating != NULL or s.size != self.due_size()
                 or s.size > RESERVE or not self.budget.allows(growth(s.size, active))):
             return False
         assert active == NULL or s.epoch != active.epoch, "cannot recycle the active segment"
-        self.making = self.maker.slot()
-        self.describe(self.making, self.next_epoch, s.size, self.path(s.epoch))
-        self.making.fd = s.fd
-        self.making_size = s.size
-        self.maker.submit()
+        self.creating = self.allocator.slot()
+        self.init_create_job(self.creating, self.next_epoch, s.size, self.path(s.epoch))
+        self.creating.fd = s.fd
+        self.creating_size = s.size
+        self.allocator.submit()
         self.next_epoch += 1
         self.recycled += 1
         return True
 
-    cdef int describe(self, Job *job, uint64_t epoch, uint64_t size, bytes old) except -1:
+    cdef int init_create_job(self, Job *job, uint64_t epoch, uint64_t size, bytes old) except -1:
         """Fill in a CREATE job. `old` is the path of a file to reuse, or None."""
-        job.kind = JOB_MAKE
+        job.kind = JOB_CREATE
         job.fd = -1
         job.tag = epoch
         job.size = size
-        job.folder = &self.folder
-        return give_paths(job, self.path(epoch) + b".new", self.path(epoch), old)
+        job.log_dir = &self.log_dir
+        return set_paths(job, self.path(epoch) + b".new", self.path(epoch), old)
 
     cdef int reap(self) except -1:
-        cdef Job *job = self.maker.take()
+        cdef Job *job = self.allocator.take()
         while job != NULL:
-            if job.kind & JOB_NAME:
-                self.check(job.error, "given its reserve")
-                self.naming = False
+            if job.kind & JOB_RENAME:
+                self.check(job.error, ADD_RESERVE)
+                self.renaming = False
             elif job.kind & JOB_EXTEND:
-                self.was_extended(job)
+                self.on_extended(job)
             else:
-                self.was_made(job)
-            self.maker.give_back()
-            job = self.maker.take()
+                self.on_created(job)
+            self.allocator.free_slot()
+            job = self.allocator.take()
         return 0
 
-    cdef int was_made(self, const Job *job) except -1:
-        self.making = NULL
+    cdef int on_created(self, const Job *job) except -1:
+        self.creating = NULL
         if self.stalled_us:
             self.stall_us += self.io.now_us(self.io.ctx) - self.stalled_us
             self.stalled_us = 0
         if job.error:
-            return self.ran_out(job.error, "given the next segment", False)
-        self.again_us = 0
-        self.costly |= job.tag != 0 and job.least == 0 and job.old == NULL
+            return self.on_shortage(job.error, ADD_SEGMENT, False)
+        self.retry_us = 0
+        self.needs_zeros |= job.tag != 0 and job.least == 0 and job.old == NULL
         if job.tag == 0:
             self.reserve = segment_new(0, job.size, job.fd)
         elif job.tag + 1 == self.next_epoch:
@@ -284,16 +289,16 @@ cdef class Supply:
             self.full = self.prepared == NULL or self.reserve == NULL
         return 0
 
-    cdef Segment *make_here(self, uint64_t epoch, uint64_t size, uint64_t least,
-                            int *error) except? NULL:
+    cdef Segment *create_inline(self, uint64_t epoch, uint64_t size, uint64_t least,
+                                int *error) except? NULL:
         """Create a file in the calling thread. On failure, return NULL and set `error`."""
         cdef Job job
         memset(&job, 0, sizeof(job))
-        self.describe(&job, epoch, size, None)
+        self.init_create_job(&job, epoch, size, None)
         job.least = least
         run(&job, self.io)
         free(job.owned)
-        self.costly |= job.least != least
+        self.needs_zeros |= job.least != least
         error[0] = job.error
         return NULL if job.error else segment_new(epoch, job.size, job.fd)
 
@@ -309,18 +314,18 @@ cdef class Supply:
                                        + 2 * s.size * (active.end - self.zeroed_from) // left))
         if self.zeroed and self.zeroed_at <= active.end:    # limit bursts after a quiet period
             due = min(due, self.zeroed + whole_pages(CATCH_UP * (active.end - self.zeroed_at)))
-        if due < min(s.size, self.zeroed + self.part) or not self.preparer.has_slots(1):
+        if due < min(s.size, self.zeroed + self.part) or not self.background.has_slots(1):
             return 0
-        self.zeroing = self.preparer.slot()
+        self.zeroing = self.background.slot()
         self.zeroing.kind = JOB_ZEROS
         self.zeroing.tag = s.epoch
         if self.named < s.epoch:                # saves the flusher a directory sync
-            self.zeroing.folder = &self.folder
+            self.zeroing.log_dir = &self.log_dir
         self.zeroed_at = active.end
         self.zeroing.offset = self.zeroed
         self.zeroing.size = self.zeroed = min(due, s.size)
-        give_paths(self.zeroing, self.path(s.epoch), b"", None)
-        self.preparer.submit()
+        set_paths(self.zeroing, self.path(s.epoch), b"", None)
+        self.background.submit()
         return 0
 
     cdef bint stop_zeros(self) noexcept:
@@ -329,120 +334,121 @@ cdef class Supply:
             return False
         return add_acq_rel(&self.zeroing.claim, CLAIM_TAKEN) & CLAIM_WRITING
 
-    cdef int was_zeroed(self, const Job *job) except -1:
+    cdef int on_zeroed(self, const Job *job) except -1:
         self.zeroing = NULL
         self.overwriting = False
-        if job.folder != NULL:
+        if job.log_dir != NULL:
             self.named = job.tag
         if job.error == 0:
             return 0
         if not job.claim & CLAIM_TAKEN:         # its allocated blocks are not usable
-            self.pass_over()
-        return self.ran_out(job.error, "given the next segment", False)
+            self.discard_prepared()
+        return self.on_shortage(job.error, ADD_SEGMENT, False)
 
     # -------------------------------------------------------------------------------- full disk
-    cdef int prepare_here(self, uint64_t least, const Segment *active) except -1:
+    cdef int prepare_inline(self, uint64_t least, const Segment *active) except -1:
         """Allocate the next segment in the driver's thread, for records that cannot wait."""
         cdef uint64_t size
         cdef int error = 0
-        self.budget.ask()
+        self.budget.refresh()
         size = max(self.due_size(), least)
         if (not self.full and self.reserve != NULL
                 and not self.budget.allows(size + growth(size, active))):
-            self.ran_out(ENOSPC, "given a new segment", True)
+            self.on_shortage(ENOSPC, ADD_SEGMENT, True)
         if self.full:
             return 0
         self.next_epoch += 1
-        self.prepared = self.make_here(self.next_epoch - 1, size, written_size(size, least), &error)
+        self.prepared = self.create_inline(self.next_epoch - 1, size, written_size(size, least),
+                                           &error)
         if self.prepared == NULL:
-            return self.ran_out(error, "given a new segment", True)
-        self.zeroed = self.prepared.size if self.costly else 0
+            return self.on_shortage(error, ADD_SEGMENT, True)
+        self.zeroed = self.prepared.size if self.needs_zeros else 0
         self.zeroed_from = active.end if active != NULL else 0
         return 0
 
-    cdef bint affords(self, size_t size, const Segment *active) noexcept:
+    cdef bint can_afford(self, size_t size, const Segment *active) noexcept:
         cdef uint64_t bytes = whole_pages(SEGMENT_DATA + size)
         if (self.full or active == NULL or active.end + size <= active.size
                 or (self.prepared != NULL and bytes <= self.prepared.size)
-                or (self.making != NULL and bytes <= self.making_size)):
+                or (self.creating != NULL and bytes <= self.creating_size)):
             return True
-        self.budget.ask()
+        self.budget.refresh()
         if self.budget.allows(bytes + growth(bytes, active)):
             return True
-        self.budget.lacked = True
+        self.budget.rejected_record = True
         self.budget.due_us = 0
         return False
 
     cdef int overdraw(self, size_t size) except -1:
         cdef uint64_t bytes = max(whole_pages(SEGMENT_DATA + size), <uint64_t>OVERDRAFT)
         cdef int error = 0
-        if self.naming or self.budget.ask() < bytes or self.fits(size):
+        if self.renaming or self.budget.refresh() < bytes or self.fits(size):
             return 0
         self.budget.due_us = 0                  # take a snapshot while it still fits
         self.next_epoch += 1
-        self.prepared = self.make_here(self.next_epoch - 1, bytes, bytes, &error)
-        self.zeroed = bytes if self.costly else 0
-        return 0 if self.prepared != NULL else self.ran_out(error, "given a new segment", True)
+        self.prepared = self.create_inline(self.next_epoch - 1, bytes, bytes, &error)
+        self.zeroed = bytes if self.needs_zeros else 0
+        return 0 if self.prepared != NULL else self.on_shortage(error, ADD_SEGMENT, True)
 
     cdef Segment *take_reserve(self, uint64_t least) except NULL:
         cdef Segment *s = self.reserve
         cdef Job *job
         if s == NULL or s.size < least:
-            self.check(self.why, "given a new segment")
+            self.check(self.full_errno, ADD_SEGMENT)
         s.epoch = self.next_epoch
         self.next_epoch += 1
-        job = self.maker.slot()
-        job.kind = JOB_NAME
-        job.folder = &self.folder
-        give_paths(job, self.path(0), self.path(s.epoch), None)
-        self.maker.submit()
-        self.naming = True
+        job = self.allocator.slot()
+        job.kind = JOB_RENAME
+        job.log_dir = &self.log_dir
+        set_paths(job, self.path(0), self.path(s.epoch), None)
+        self.allocator.submit()
+        self.renaming = True
         self.reserve = NULL
         return s
 
-    cdef int spend_reserve(self) except -1:
+    cdef int drop_reserve(self) except -1:
         assert self.full, "only a full log may drop its reserve"
-        if self.extending or not self.preparer.has_slots(1):
+        if self.extending or not self.background.has_slots(1):
             return 0
-        self.preparer.remove(self.path(0), self.reserve.fd)
+        self.background.remove(self.path(0), self.reserve.fd)
         segment_free(self.reserve)
         self.reserve = NULL
-        self.spent = True
-        self.again_us = self.io.now_us(self.io.ctx) + FULL_AGAIN_US     # the snapshot goes first
+        self.dropping_reserve = True
+        self.retry_us = self.io.now_us(self.io.ctx) + FULL_RETRY_US     # the snapshot goes first
         return 0
 
-    cdef int ran_out(self, int error, str what, bint needed) except -1:
+    cdef int on_shortage(self, int error, str what, bint needed) except -1:
         """A full disk does not stop the node, which uses its prepared files and retries later.
         A transient lack of descriptors or memory is ignored unless the file is needed now."""
-        cdef bint passing = error in (EMFILE, ENFILE, ENOMEM)
+        cdef bint transient = error in (EMFILE, ENFILE, ENOMEM)
         if not is_shortage(error):
             return self.check(error, what)
-        self.again_us = self.io.now_us(self.io.ctx) + FULL_AGAIN_US
-        if passing and not needed and self.reserve != NULL:
+        self.retry_us = self.io.now_us(self.io.ctx) + FULL_RETRY_US
+        if transient and not needed and self.reserve != NULL:
             return 0
         self.full = True
-        self.why = error
+        self.full_errno = error
         self.next_size = min(<uint64_t>RESERVE, self.next_size)
         return 0
 
-    cdef int keep_reserve(self) except -1:
+    cdef int open_reserve(self) except -1:
         cdef int error = 0
         cdef int fd = self.io.open(self.io.ctx, self.path(0), O_RDWR | O_CLOEXEC | O_NOFOLLOW, 0)
         cdef int64_t size = self.io.size(self.io.ctx, fd) if fd >= 0 else 0
-        if RESERVE_LEAST <= size <= RESERVE and size % PAGE == 0:
-            self.io.own(self.io.ctx, fd, 0, size)
+        if RESERVE_MIN <= size <= RESERVE and size % PAGE == 0:
+            self.io.unshare(self.io.ctx, fd, 0, size)
             self.reserve = segment_new(0, size, fd)
             return 0
         if fd >= 0:
             self.io.close(self.io.ctx, fd)
-        self.reserve = self.make_here(0, self.reserve_size(), 0, &error)
+        self.reserve = self.create_inline(0, self.reserve_size(), 0, &error)
         if self.reserve == NULL:
-            self.ran_out(error, "given its reserve", True)
-            self.again_us = 0
+            self.on_shortage(error, ADD_RESERVE, True)
+            self.retry_us = 0
         return 0
 
 
-cdef int give_paths(Job *job, bytes path, bytes to, bytes old) except -1:
+cdef int set_paths(Job *job, bytes path, bytes to, bytes old) except -1:
     """Give the job its own copies of the paths."""
     cdef bytes all = b"\0".join([path, to, old or b""])
     job.owned = malloc(len(all) + 1)

@@ -19,7 +19,7 @@ ctypedef struct Base:
     uint64_t newest             # index of the newest snapshot file, even if it is damaged
 
 
-cdef class Found:
+cdef class RecoveredLog:
     # The chain of records, from the start of `segments` up to `last`
     cdef Segments segments                  # oldest first; the log takes them over
     cdef readonly uint64_t last             # last index; without records, that of the anchor
@@ -43,11 +43,11 @@ cdef class Found:
 # Load the files `names` into the empty `segments`. Entries up to `known` must be in the log or in
 # the snapshot `base`. The log ends before the first corrupt record. A failed sync is persisted
 # through `hard`, unless that is NULL. Raise FormatError or StorageError after closing all files.
-cdef Found recover(Segments segments, list names, const Base *base, uint64_t known,
-                   HardState *hard, object progress)
+cdef RecoveredLog recover(Segments segments, list names, const Base *base, uint64_t known,
+                          HardState *hard, object progress)
 # Restore the length and header of damaged files. Return True if the log may keep appending to its
 # last segment, because no stale bytes follow the last record.
-cdef bint mend(Found found) except -1
+cdef bint repair(RecoveredLog found) except -1
 # Remove stale files, or rename them if entries are missing, then sync the directory. A watermark
 # that lies in a live segment must already be on disk.
-cdef int tidy(Found found) except -1
+cdef int remove_stale(RecoveredLog found) except -1

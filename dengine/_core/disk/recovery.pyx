@@ -15,12 +15,13 @@ from dengine._core.base.interfaces cimport MAX_RECORD, PAGE, Io, iovec
 from dengine._core.base.fault cimport FAILPOINT, FORMAT
 from dengine._core.base.fields cimport padded
 from dengine._core.base.memory cimport grown
-from dengine._core.disk.jobs cimport SEGMENT_DATA, lied, mark_decode, write_all
+from dengine._core.disk.jobs cimport SEGMENT_DATA, mark_decode, persist_failure, write_all
 from dengine._core.disk.record cimport (ENTRY_CONFIG, RECORD_END, RECORD_KIND, RECORD_OK, Record,
                                         record_check)
 from dengine._core.disk.segments cimport (SEGMENT_FORMAT, UNIT, SegmentHeader, chain_start,
-                                          header_decode, header_encode, offset_of, segment_note)
-from dengine._core.disk.preallocation cimport Segment, Supply, segment_free, segment_new
+                                          header_decode, header_encode, offset_of,
+                                          segment_add_record)
+from dengine._core.disk.preallocation cimport Preallocator, Segment, segment_free, segment_new
 
 from dengine._core.disk.preallocation import segment_name
 from dengine.errors import FormatError
@@ -36,7 +37,7 @@ FAULTS = {2: "is truncated", 3: "has an invalid length", 4: "does not match its 
           5: "does not continue the log"}
 
 
-cdef class Found:
+cdef class RecoveredLog:
     def __cinit__(self):
         self.terms = Terms()
         self.configs = []
@@ -46,8 +47,8 @@ cdef class Found:
         memset(&self.mark, 0, sizeof(self.mark))
 
 
-cdef Found recover(Segments segments, list names, const Base *base, uint64_t known,
-                   HardState *hard, object progress):
+cdef RecoveredLog recover(Segments segments, list names, const Base *base, uint64_t known,
+                          HardState *hard, object progress):
     cdef Recovery recovery = Recovery(segments)
     recovery.base = base[0]
     recovery.hard = hard
@@ -58,7 +59,7 @@ cdef Found recover(Segments segments, list names, const Base *base, uint64_t kno
         segments.close()
         raise
     finally:
-        for fd in recovery.loose:
+        for fd in recovery.unowned_fds:
             segments.io.close(segments.io.ctx, fd)
     return recovery.found
 
@@ -67,9 +68,9 @@ cdef Found recover(Segments segments, list names, const Base *base, uint64_t kno
 cdef class Recovery:
     """A single read-only pass over the segments of a log."""
     cdef const Io *io
-    cdef Found found                        # the result so far
+    cdef RecoveredLog found                 # the result so far
     cdef Segments segments                  # same as found.segments
-    cdef Supply supply                      # same as segments.prealloc
+    cdef Preallocator prealloc              # same as segments.prealloc
     cdef HardState *hard                    # persists a failed sync
     cdef object progress                    # called with each number of bytes read, or None
     cdef Base base
@@ -77,7 +78,7 @@ cdef class Recovery:
     cdef size_t capacity
     cdef uint64_t window_at                 # its file offset, while records are read
     cdef uint64_t window_size
-    cdef set loose                          # open files that no segment owns
+    cdef set unowned_fds                    # open files that no segment owns
     cdef bint proved                        # the watermark's segment was read up to the watermark
     cdef str fault                          # the first problem found in synced data
     cdef str torn                           # the note about the previous segment's torn tail
@@ -86,11 +87,11 @@ cdef class Recovery:
     def __cinit__(self, Segments segments not None):
         self.io = segments.io
         self.segments = segments
-        self.supply = segments.supply
-        self.found = Found()
+        self.prealloc = segments.prealloc
+        self.found = RecoveredLog()
         self.found.segments = segments
         self.found.last_crc = chain_start(segments.cluster)
-        self.loose = set()
+        self.unowned_fds = set()
         self.window = <char *>grown(NULL, WINDOW, &self.capacity, 1, WINDOW)
 
     def __dealloc__(self):
@@ -108,21 +109,21 @@ cdef class Recovery:
         for epoch in epochs:
             opened.append((epoch, self.open(epoch)))
         if opened:                              # directory entries may be unsynced too
-            self.synced(-self.io.sync_dir(self.io.ctx, self.supply.directory))
+            self.check_sync(-self.io.sync_dir(self.io.ctx, self.prealloc.directory))
         for epoch, fd in opened:
             self.read_marks(epoch, fd)
-        dead = self.dead(opened)
+        dead = self.find_dead(opened)
         cdef list notes = list(self.found.notes)
         for i, (epoch, fd) in enumerate(opened):
             if epoch in dead:
-                self.leave(epoch)
+                self.mark_stale(epoch)
             else:
-                self.segment(epoch, fd, i == len(opened) - 1)
-        if self.base.index and not self.holds_base():
-            self.go_on([e for e in epochs if e not in dead], notes)
-        return self.judge(known)
+                self.load_segment(epoch, fd, i == len(opened) - 1)
+        if self.base.index and not self.contains_base():
+            self.resume_after_snapshot([e for e in epochs if e not in dead], notes)
+        return self.verify_complete(known)
 
-    cdef int go_on(self, list epochs, list notes) except -1:
+    cdef int resume_after_snapshot(self, list epochs, list notes) except -1:
         """Skip damage that the snapshot covers.
 
         If a file contains the entry after the snapshot, restart the chain there and follow the
@@ -133,7 +134,7 @@ cdef class Recovery:
         cdef uint64_t offset = 0, last = self.found.last
         for i in range(len(epochs)):
             epoch = epochs[i]
-            if self.supply.prepared != NULL and self.supply.prepared.epoch == epoch:
+            if self.prealloc.prepared != NULL and self.prealloc.prepared.epoch == epoch:
                 continue
             fd = self.open(epoch)
             size = size_of(self.segments, fd)
@@ -153,17 +154,17 @@ cdef class Recovery:
         s.anchor_crc = self.base.crc
         s.end = offset
         self.segments.push(s)
-        self.loose.discard(fd)
+        self.unowned_fds.discard(fd)
         self.found.stale = [n for n in self.found.stale if n != segment_name(epoch)]
         self.found.notes = notes + [
             f"{segment_name(epoch)} is damaged after entry {last}, but a snapshot covers entries "
             f"up to {self.base.index}; the log continues from there"]
         self.fault = None
-        self.records(s)
+        self.read_records(s)
         for later in epochs[i + 1:]:
-            if self.supply.prepared == NULL or self.supply.prepared.epoch != later:
+            if self.prealloc.prepared == NULL or self.prealloc.prepared.epoch != later:
                 self.found.stale = [n for n in self.found.stale if n != segment_name(later)]
-                self.segment(later, self.open(later), False)
+                self.load_segment(later, self.open(later), False)
         return 0
 
     cdef uint64_t successor(self, int fd, uint64_t size) except? 0:
@@ -204,11 +205,11 @@ cdef class Recovery:
             p = self.bytes_at(fd, size, at, padded((<const Record *>p).length))
         return record_check(p, self.window_at + self.window_size - at, index, term, crc)
 
-    cdef int judge(self, uint64_t known) except -1:
+    cdef int verify_complete(self, uint64_t known) except -1:
         """Check that the log reaches the watermark, the hard state and the newest snapshot."""
         cdef Position *mark = &self.found.mark
         cdef uint64_t end
-        if self.base.index and not self.holds_base():
+        if self.base.index and not self.contains_base():
             if self.found.last:
                 self.found.notes.append(
                     f"the log ends at entry {self.found.last} and does not lead to the snapshot "
@@ -224,12 +225,12 @@ cdef class Recovery:
             self.corrupt(self.fault or f"{self.name(mark.epoch)} is missing, but entries up to "
                          f"{mark.index} were synced to it")
         if end < known:
-            self.corrupt(f"{fsdecode(self.supply.directory)} ends at entry {end}, but entry "
+            self.corrupt(f"{fsdecode(self.prealloc.directory)} ends at entry {end}, but entry "
                          f"{known} was on this disk when the hard state was saved: a segment is "
                          "missing or truncated")
         if end < self.base.newest:
             self.corrupt(f"the snapshot at entry {self.base.newest} is damaged, and "
-                         f"{fsdecode(self.supply.directory)} ends at entry {end}")
+                         f"{fsdecode(self.prealloc.directory)} ends at entry {end}")
         assert self.found.corrupt or end >= max(known, self.base.newest), "undetected entry loss"
         return 0
 
@@ -246,23 +247,23 @@ cdef class Recovery:
         return 0
 
     cdef str name(self, uint64_t epoch):
-        return f"{fsdecode(self.supply.directory)}/{segment_name(epoch)}"
+        return f"{fsdecode(self.prealloc.directory)}/{segment_name(epoch)}"
 
     cdef int open(self, uint64_t epoch) except -1:
         """Open and sync a segment, so that later reads return what is on disk."""
         path = fsencode(self.name(epoch))
         cdef int fd = self.io.open(self.io.ctx, path, O_RDWR | O_CLOEXEC | O_NOFOLLOW, 0)
-        self.supply.check(-fd if fd < 0 else 0, "opened")
-        self.loose.add(fd)
-        self.synced(-self.io.fdatasync(self.io.ctx, fd))
-        if epoch >= self.supply.next_epoch:
-            self.supply.next_epoch = epoch + 1
+        self.prealloc.check(-fd if fd < 0 else 0, "opened")
+        self.unowned_fds.add(fd)
+        self.check_sync(-self.io.fdatasync(self.io.ctx, fd))
+        if epoch >= self.prealloc.next_epoch:
+            self.prealloc.next_epoch = epoch + 1
         return fd
 
-    cdef int synced(self, int error) except -1:
+    cdef int check_sync(self, int error) except -1:
         if error:
-            lied(self.hard, self.io)
-        return self.supply.check(error, "synced")
+            persist_failure(self.hard, self.io)
+        return self.prealloc.check(error, "synced")
 
     cdef int read_marks(self, uint64_t epoch, int fd) except -1:
         cdef Position p
@@ -273,11 +274,11 @@ cdef class Recovery:
             if mark_decode(self.window, &p, &sequence) == 0 and sequence > self.found.sequence:
                 self.found.mark = p
                 self.found.sequence = sequence
-                if p.epoch >= self.supply.next_epoch:      # never reuse a lost file's epoch
-                    self.supply.next_epoch = p.epoch + 1
+                if p.epoch >= self.prealloc.next_epoch:    # never reuse a lost file's epoch
+                    self.prealloc.next_epoch = p.epoch + 1
         return 0
 
-    cdef set dead(self, list opened):
+    cdef set find_dead(self, list opened):
         """Return the epochs that a newer, synced anchor fully supersedes. They are not read."""
         cdef SegmentHeader h
         cdef uint64_t lowest = <uint64_t>-1
@@ -285,22 +286,22 @@ cdef class Recovery:
         for epoch, fd in reversed(opened):
             read(self.segments, fd, self.window, PAGE, 0)
             if (epoch <= self.found.mark.epoch and header_decode(self.window, &h) == 0
-                    and self.ours(&h, epoch)):
+                    and self.is_ours(&h, epoch)):
                 if h.anchor_index >= lowest:
                     dead.add(epoch)
                 lowest = min(lowest, h.anchor_index)
         return dead
 
-    cdef bint ours(self, const SegmentHeader *h, uint64_t epoch) noexcept:
+    cdef bint is_ours(self, const SegmentHeader *h, uint64_t epoch) noexcept:
         return (h.cluster == self.segments.cluster and h.incarnation == self.segments.incarnation
                 and h.epoch == epoch)
 
-    cdef int leave(self, uint64_t epoch) except -1:
+    cdef int mark_stale(self, uint64_t epoch) except -1:
         """Schedule a segment without live records for removal."""
         self.found.stale.append(segment_name(epoch))
         return 0
 
-    cdef int segment(self, uint64_t epoch, int fd, bint newest) except -1:
+    cdef int load_segment(self, uint64_t epoch, int fd, bint newest) except -1:
         cdef SegmentHeader h
         cdef Segment *s
         cdef int fault
@@ -313,41 +314,41 @@ cdef class Recovery:
         read(self.segments, fd, self.window, PAGE, 0)
         fault = header_decode(self.window, &h)
         if fault == 3:
-            raise FormatError(f"{self.name(epoch)} has a newer format; use the dengine version "
-                              "that wrote it, or a later one")
+            raise FormatError(f"{self.name(epoch)} has a newer format; nothing was changed; use "
+                              "the dengine version that wrote it, or a later one")
         if (fault == 1 and newest and size >= SEGMENT_DATA and size % PAGE == 0 and not proven
                 and is_blank(self.segments, fd, 0, size)):      # otherwise it may hold records
-            self.supply.prepared = segment_new(epoch, size, fd)    # zero-filled and unused
-            self.supply.zeroed = size
-            self.loose.discard(fd)
+            self.prealloc.prepared = segment_new(epoch, size, fd)  # zero-filled and unused
+            self.prealloc.zeroed = size
+            self.unowned_fds.discard(fd)
             return 0
-        if fault == 0 and not self.ours(&h, epoch):
+        if fault == 0 and not self.is_ours(&h, epoch):
             raise FormatError(f"{self.name(epoch)} belongs to another node, cluster or log "
                               "position; move it out of the directory")
-        if fault and proven and self.tells(fd, size, &h):
+        if fault and proven and self.rebuild_header(fd, size, &h):
             fault = 0
             self.found.headless.add(epoch)
             self.found.notes.append(f"{segment_name(epoch)}: its header is damaged, but its "
                                     f"records continue the log after entry {h.anchor_index}; "
                                     "rewriting the header")
-        if fault or not (self.reaches(&h) or self.starts_anew(&h)):
+        if fault or not (self.contains_anchor(&h) or self.restart_at_anchor(&h)):
             # A blank segment with a lower epoch may just be unused; the next anchor will show.
             if proven and (fault != 1 or epoch == self.found.mark.epoch):
-                self.suspect(self.gap(epoch, fault, h.anchor_index))
+                self.suspect(self.describe_gap(epoch, fault, h.anchor_index))
             elif fault != 1:
                 self.found.notes.append(f"{segment_name(epoch)} was never synced and is ignored")
-            return self.leave(epoch)
+            return self.mark_stale(epoch)
         s = segment_new(epoch, h.size, fd)      # ignore bytes appended by other programs
         s.format = h.format
         s.first = h.anchor_index + 1
         s.anchor_term = h.anchor_term
         s.anchor_crc = h.anchor_crc
-        self.keep_to(h.anchor_index, h.anchor_term, h.anchor_crc)
+        self.truncate_to(h.anchor_index, h.anchor_term, h.anchor_crc)
         self.segments.push(s)
-        self.loose.discard(fd)
-        return self.records(s)
+        self.unowned_fds.discard(fd)
+        return self.read_records(s)
 
-    cdef bint tells(self, int fd, uint64_t size, SegmentHeader *h) except -1:
+    cdef bint rebuild_header(self, int fd, uint64_t size, SegmentHeader *h) except -1:
         """Rebuild a damaged header from the first record, whose checksum chains it to the log.
 
         Return whether that succeeded.
@@ -367,17 +368,17 @@ cdef class Recovery:
         return self.check_record(fd, size, SEGMENT_DATA, r.index, h.anchor_term,
                                  h.anchor_crc) == RECORD_OK
 
-    cdef str gap(self, uint64_t epoch, int fault, uint64_t anchor):
+    cdef str describe_gap(self, uint64_t epoch, int fault, uint64_t anchor):
         """Describe why this synced segment does not continue the chain."""
-        proves = f"entries up to {self.found.mark.index} were synced"
+        evidence = f"entries up to {self.found.mark.index} were synced"
         if fault:
-            return f"{self.name(epoch)}: its header and its first record are damaged, but {proves}"
+            return f"{self.name(epoch)}: its header and first record are damaged, but {evidence}"
         if self.ended is not None and anchor > self.found.last:
             return (f"{self.ended}, but {segment_name(epoch)} continues after entry {anchor}, and "
-                    f"{proves}")
-        return f"{self.name(epoch)}: its header does not continue the log, but {proves}"
+                    f"{evidence}")
+        return f"{self.name(epoch)}: its header does not continue the log, but {evidence}"
 
-    cdef bint reaches(self, const SegmentHeader *h) except -1:
+    cdef bint contains_anchor(self, const SegmentHeader *h) except -1:
         """Return whether the chain contains this segment's anchor entry."""
         if h.anchor_index > self.found.last:
             return False
@@ -385,17 +386,17 @@ cdef class Recovery:
             return False
         return self.crc_at(h.anchor_index) == h.anchor_crc
 
-    cdef bint starts_anew(self, const SegmentHeader *h) except -1:
+    cdef bint restart_at_anchor(self, const SegmentHeader *h) except -1:
         """Restart the chain at this anchor if the snapshot covers everything before it.
 
         `verify_complete` later checks that the new chain matches the snapshot.
         """
-        if self.base.index == 0 or h.anchor_index > self.base.index or self.holds_base():
+        if self.base.index == 0 or h.anchor_index > self.base.index or self.contains_base():
             return False
         self.restart(h.anchor_index, h.anchor_term, h.anchor_crc)
         return True
 
-    cdef bint holds_base(self) except -1:
+    cdef bint contains_base(self) except -1:
         """Return whether the chain contains the snapshot's last entry."""
         return (self.found.last >= self.base.index
                 and self.found.terms.at(self.base.index) == self.base.term
@@ -426,7 +427,7 @@ cdef class Recovery:
         segment_free(s)
         return 0
 
-    cdef int keep_to(self, uint64_t index, uint64_t term, uint32_t crc) except -1:
+    cdef int truncate_to(self, uint64_t index, uint64_t term, uint32_t crc) except -1:
         """Discard the records after `index`, which a newer anchor supersedes."""
         cdef Segment *s
         assert self.found.terms.at(index) == term and self.crc_at(index) == crc, (
@@ -447,7 +448,7 @@ cdef class Recovery:
         self.found.last_crc = crc
         return 0
 
-    cdef int records(self, Segment *s) except -1:
+    cdef int read_records(self, Segment *s) except -1:
         """Follow the chain through one segment, up to its end or the first bad record."""
         cdef const Record *r
         cdef int fault
@@ -458,7 +459,7 @@ cdef class Recovery:
             if fault != RECORD_OK:
                 break
             r = <const Record *>(self.window + (s.end - self.window_at))
-            segment_note(s, s.end)
+            segment_add_record(s, s.end)
             s.end += padded(r.length)
             self.found.terms.append(r.term, 1)
             if r.kind == ENTRY_CONFIG:
@@ -468,12 +469,12 @@ cdef class Recovery:
             self.found.last_crc = r.crc
         if fault == RECORD_KIND:
             raise FormatError(f"{self.name(s.epoch)}, offset {s.end}: entry {self.found.last + 1} "
-                              "has a type unknown to this version; use the dengine version that "
-                              "wrote it, or a later one")
+                              "has a type unknown to this version; nothing was changed; use the "
+                              "dengine version that wrote it, or a later one")
         if self.torn in self.found.notes:       # an earlier start already discarded that tail
             self.found.notes.remove(self.torn)
         self.ended = (f"{self.name(s.epoch)}, offset {s.end}: entry {self.found.last + 1} "
-                      f"{self.missing(s, fault)}")
+                      f"{self.describe_fault(s, fault)}")
         if s.epoch == self.found.mark.epoch:
             self.proved = s.end >= self.found.mark.offset
         if s.epoch == self.found.mark.epoch and not self.proved:
@@ -484,7 +485,7 @@ cdef class Recovery:
             self.found.notes.append(self.torn)
         return 0
 
-    cdef str missing(self, const Segment *s, int fault):
+    cdef str describe_fault(self, const Segment *s, int fault):
         """Describe what is wrong with the record after the last valid one."""
         size = size_of(self.segments, s.fd)
         if size < s.size and (fault != RECORD_END or s.end >= size):
@@ -493,17 +494,17 @@ cdef class Recovery:
 
 
 # ---------------------------------------------------------------------------------------- repair
-cdef bint mend(Found found) except -1:
+cdef bint repair(RecoveredLog found) except -1:
     cdef Segment *s = found.segments.active()
     cdef int i
     for i in range(found.segments.count):
-        mend_segment(found, found.segments.live[i])
+        repair_segment(found, found.segments.live[i])
     # Never overwrite existing data, and never append records under a header of an older format.
     return s != NULL and s.format == FORMAT(SEGMENT_FORMAT) and is_blank(
         found.segments, s.fd, s.end, s.size)
 
 
-cdef int mend_segment(Found found, Segment *s) except -1:
+cdef int repair_segment(RecoveredLog found, Segment *s) except -1:
     """Extend a truncated file with zeros to its original length, and rewrite a rebuilt header."""
     cdef const Io *io = found.segments.io
     cdef uint64_t size = size_of(found.segments, s.fd)
@@ -524,29 +525,29 @@ cdef int write_header(Segments segments, Segment *s) except -1:
     header_encode(page, s, segments.cluster, segments.incarnation)
     part.iov_base = page
     part.iov_len = PAGE
-    segments.supply.check(write_all(segments.io, s.fd, &part, 1, 0), "written")
-    segments.supply.check(-segments.io.fdatasync(segments.io.ctx, s.fd), "synced")
+    segments.prealloc.check(write_all(segments.io, s.fd, &part, 1, 0), "written")
+    segments.prealloc.check(-segments.io.fdatasync(segments.io.ctx, s.fd), "synced")
     s.format = FORMAT(SEGMENT_FORMAT)
     return 0
 
 
-cdef int tidy(Found found) except -1:
+cdef int remove_stale(RecoveredLog found) except -1:
     cdef const Io *io = found.segments.io
-    cdef Supply supply = found.segments.supply
+    cdef Preallocator prealloc = found.segments.prealloc
     FAILPOINT(b"recovery.tidy")
     for name in found.stale:
-        path = supply.directory + b"/" + name.encode()
+        path = prealloc.directory + b"/" + name.encode()
         if found.corrupt and not name.endswith(".new"):
             io.rename(io.ctx, path, path + b".corrupt")     # keep it for inspection
         else:
             io.unlink(io.ctx, path)
-    return supply.check(-io.sync_dir(io.ctx, supply.directory), "synced")
+    return prealloc.check(-io.sync_dir(io.ctx, prealloc.directory), "synced")
 
 
 # ----------------------------------------------------------------------------------------- files
 cdef uint64_t size_of(Segments segments, int fd) except? 0:
     cdef int64_t size = segments.io.size(segments.io.ctx, fd)
-    segments.supply.check(<int>-size if size < 0 else 0, "read")
+    segments.prealloc.check(<int>-size if size < 0 else 0, "read")
     return size
 
 
@@ -556,7 +557,7 @@ cdef int read(Segments segments, int fd, char *to, size_t n, uint64_t offset) ex
     cdef size_t have = 0
     while have < n:
         got = segments.io.pread(segments.io.ctx, fd, to + have, n - have, offset + have)
-        segments.supply.check(<int>-got if got < 0 else 0, "read")
+        segments.prealloc.check(<int>-got if got < 0 else 0, "read")
         if got == 0:
             memset(to + have, 0, n - have)
             break

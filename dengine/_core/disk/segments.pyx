@@ -3,7 +3,8 @@ cimport cython
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcpy, memmove
 
-from dengine._core.base.interfaces cimport JOB_UNMAP, MAP_NEVER, PAGE, Job, Mapping, likely, unlikely
+from dengine._core.base.interfaces cimport (JOB_UNMAP, MAP_NEVER, PAGE, Job, Mapping, likely,
+                                            unlikely)
 from dengine._core.base.crc cimport crc32c
 from dengine._core.base.fault cimport FORMAT
 from dengine._core.base.fields cimport padded
@@ -21,7 +22,7 @@ cdef enum:
     HEADER_CRC_FROM = 16
     SLOTS = 16                  # job slots to keep free in the background worker
     SCRATCH = 1 << 20           # read-ahead in bytes when records are applied one by one
-    SHELF = 8 << 20             # bytes; enough for two followers with nothing in flight
+    SLICE_BUFFER = 8 << 20      # bytes; enough for two followers with nothing in flight
 
 cdef uint64_t SEGMENT_MAGIC = 0x676573656E676E64    # "dngneseg"
 
@@ -32,7 +33,7 @@ cdef class Segments:
         self.live = NULL
         self.dead = NULL
         self.scratch = NULL
-        self.shelf = NULL
+        self.slice_buffer = NULL
 
     def __dealloc__(self):
         cdef int i
@@ -43,16 +44,16 @@ cdef class Segments:
         free(self.live)
         free(self.dead)
         free(self.scratch)
-        free(self.shelf)
+        free(self.slice_buffer)
 
     cdef int open(self, const Io *io, bytes directory, uint64_t cluster, uint64_t incarnation,
-                  uint64_t segment_bytes, Worker preparer) except -1:
+                  uint64_t segment_bytes, Worker background) except -1:
         self.io = io
-        self.preparer = preparer
+        self.background = background
         self.cluster = cluster
         self.incarnation = incarnation
-        self.supply = Supply()
-        return self.supply.stock(io, directory, segment_bytes, preparer)
+        self.prealloc = Preallocator()
+        return self.prealloc.open(io, directory, segment_bytes, background)
 
     cdef int close(self) except -1:
         cdef Segment *s
@@ -64,7 +65,7 @@ cdef class Segments:
             if s.fd >= 0:
                 self.io.close(self.io.ctx, s.fd)
                 s.fd = -1
-        return self.supply.shut()
+        return self.prealloc.close()
 
     # --------------------------------------------------------------------------------- mappings
     cdef void begin_mapping(self, int mode) noexcept:
@@ -83,23 +84,23 @@ cdef class Segments:
         cdef Job *job
         if s.map.at == NULL:
             return 0
-        if self.preparer.has_slots(2 * SLOTS):
+        if self.background.has_slots(2 * SLOTS):
             m = <Mapping *>malloc(sizeof(Mapping))
         if m == NULL:
             self.io.unmap(self.io.ctx, &s.map)
             return 0
         m[0] = s.map
         s.map.at = NULL
-        job = self.preparer.slot()
+        job = self.background.slot()
         job.kind = JOB_UNMAP
         job.owned = m
-        self.preparer.submit()
+        self.background.submit()
         return 0
 
     # ------------------------------------------------------------------------------------- roll
     cdef Segment *roll_to(self, size_t size, uint64_t last, uint64_t term,
                           uint32_t crc) except NULL:
-        cdef Segment *s = self.supply.take(size, self.active())
+        cdef Segment *s = self.prealloc.take(size, self.active())
         s.first = last + 1
         s.count = 0
         s.end = SEGMENT_DATA
@@ -107,7 +108,7 @@ cdef class Segments:
         s.anchor_crc = crc
         self.push(s)
         self.begin_mapping(self.map_mode)
-        s.map.unwritten = s.size if self.supply.naming else self.supply.zeroed
+        s.map.unwritten = s.size if self.prealloc.renaming else self.prealloc.zeroed
         if self.count > 2:
             self.unmap(self.live[self.count - 3])
         return s
@@ -121,16 +122,16 @@ cdef class Segments:
             "a segment must start where the previous one ends")
         self.live[self.count] = s
         self.count += 1
-        if self.lent_count == 0:                # no follower has lagged recently
-            free(self.shelf)
-            self.shelf = NULL
-        self.supply.grow(s.size)
+        if self.slice_count == 0:               # no follower has lagged recently
+            free(self.slice_buffer)
+            self.slice_buffer = NULL
+        self.prealloc.grow(s.size)
         return 0
 
-    cdef int keep(self, uint64_t to) except -1:
+    cdef int truncate(self, uint64_t to) except -1:
         cdef Segment *s
         while self.count and self.live[self.count - 1].first > to + 1:
-            self.cut_off()
+            self.drop_newest()
         if self.count:
             s = self.live[self.count - 1]
             if to + 1 - s.first < s.count:
@@ -139,7 +140,7 @@ cdef class Segments:
         self.scratch_first = 0
         return 0
 
-    cdef int cut_off(self) except -1:
+    cdef int drop_newest(self) except -1:
         cdef Segment *s
         self.dead = <Segment **>grown(self.dead, self.dead_count + 1, &self.dead_capacity,
                                       sizeof(Segment *), 16)
@@ -158,7 +159,7 @@ cdef class Segments:
         memmove(self.live, self.live + 1, self.count * sizeof(Segment *))
         return 0
 
-    cdef int bury(self, uint64_t marked) except -1:
+    cdef int remove_dead(self, uint64_t marked) except -1:
         cdef int i
         for i in range(self.dead_count):        # keep the chain that leads to the watermark
             if self.dead[i].epoch >= marked:
@@ -166,7 +167,7 @@ cdef class Segments:
         assert all([self.dead[i].epoch < marked for i in range(self.dead_count)]), (
             "the newest watermark must not be in a removed file")
         while (self.dead_count and self.dead[self.dead_count - 1].epoch < marked
-               and self.preparer.has_slots(SLOTS)):
+               and self.background.has_slots(SLOTS)):
             self.dead_count -= 1
             self.remove(self.dead[self.dead_count])
         return 0
@@ -177,15 +178,15 @@ cdef class Segments:
     cdef int remove(self, Segment *s) except -1:
         self.unmap(s)
         # Do not recycle a file whose length another program has changed.
-        if self.io.size(self.io.ctx, s.fd) != <int64_t>s.size or not self.supply.recycle(
+        if self.io.size(self.io.ctx, s.fd) != <int64_t>s.size or not self.prealloc.recycle(
                 s, self.active()):
-            self.preparer.remove(self.supply.path(s.epoch), s.fd)
+            self.background.remove(self.prealloc.path(s.epoch), s.fd)
         segment_free(s)
         self.scratch_first = 0
         return 0
 
     # ------------------------------------------------------------------------------------ reads
-    cdef uint64_t bytes_behind(self, uint64_t index) noexcept:
+    cdef uint64_t bytes_after(self, uint64_t index) noexcept:
         cdef Segment *s
         cdef uint64_t bytes = 0
         cdef int i
@@ -198,7 +199,7 @@ cdef class Segments:
             bytes += s.end - offset_of(s, max(s.first, index + 1))
         return bytes
 
-    cdef Segment *holder(self, uint64_t index) noexcept:
+    cdef Segment *containing(self, uint64_t index) noexcept:
         cdef int low = 0, high = self.count - 1, middle
         cdef Segment *s
         if self.count == 0 or index < self.live[0].first:
@@ -229,9 +230,9 @@ cdef class Segments:
                 return self.live[i].first + self.live[i].count - 1
         return self.live[0].first - 1 if self.count else 0
 
-    cdef size_t place(self, uint64_t first, uint64_t last, size_t max_bytes, int *fd,
-                      int64_t *offset, uint64_t *count) noexcept:
-        cdef Segment *s = self.holder(first)
+    cdef size_t locate(self, uint64_t first, uint64_t last, size_t max_bytes, int *fd,
+                       int64_t *offset, uint64_t *count) noexcept:
+        cdef Segment *s = self.containing(first)
         if s == NULL:
             return 0
         fd[0] = s.fd
@@ -241,45 +242,45 @@ cdef class Segments:
     # -------------------------------------------------------------------------------- from files
     cdef int plan(self) except -1:
         """Release all slices. The frames that referenced them have been sent by now."""
-        self.lent_count = 0
-        self.shelf_size = 0
+        self.slice_count = 0
+        self.slice_bytes = 0
         if unlikely(self.scratch_capacity > SCRATCH):       # it was grown for a large record
             free(self.scratch)
             self.scratch = NULL
             self.scratch_capacity = self.scratch_first = 0
-        return self.supply.plan(self.active())
+        return self.prealloc.plan(self.active())
 
-    cdef bint recent(self, const Segment *s) noexcept:
+    cdef bint is_recent(self, const Segment *s) noexcept:
         return s.epoch >= self.live[self.count - 2 if self.count > 1 else 0].epoch
 
-    cdef char *lent_at(self, const Segment *s, uint64_t offset, size_t *left) noexcept:
-        cdef Lent *piece
+    cdef char *find_slice(self, const Segment *s, uint64_t offset, size_t *left) noexcept:
+        cdef Slice *piece
         cdef int i
-        for i in range(self.lent_count - 1, -1, -1):
-            piece = &self.lent[i]
+        for i in range(self.slice_count - 1, -1, -1):
+            piece = &self.slices[i]
             if (piece.epoch == s.epoch
                     and piece.offset <= offset < piece.offset + piece.size):
                 left[0] = piece.offset + piece.size - offset
                 return piece.at + (offset - piece.offset)
         return NULL
 
-    cdef char *lend(self, const Segment *s, uint64_t first, size_t size) noexcept:
-        cdef Lent *piece
-        if self.lent_count == LENT or self.shelf_size + size > SHELF:
+    cdef char *read_slice(self, const Segment *s, uint64_t first, size_t size) noexcept:
+        cdef Slice *piece
+        if self.slice_count == MAX_SLICES or self.slice_bytes + size > SLICE_BUFFER:
             return NULL
-        if self.shelf == NULL:
-            self.shelf = <char *>malloc(SHELF)
-            if self.shelf == NULL:
+        if self.slice_buffer == NULL:
+            self.slice_buffer = <char *>malloc(SLICE_BUFFER)
+            if self.slice_buffer == NULL:
                 return NULL
-        piece = &self.lent[self.lent_count]
+        piece = &self.slices[self.slice_count]
         piece.epoch = s.epoch
         piece.offset = offset_of(s, first)
         piece.size = size
-        piece.at = self.shelf + self.shelf_size
+        piece.at = self.slice_buffer + self.slice_bytes
         if self.read_back(s, first, piece.at, size):
             return NULL
-        self.lent_count += 1
-        self.shelf_size += size
+        self.slice_count += 1
+        self.slice_bytes += size
         return piece.at
 
     cdef const char *from_file(self, const Segment *s, uint64_t index,
@@ -296,7 +297,7 @@ cdef class Segments:
                 size = measure(s, index, index, 0, &count)
                 fault = self.read_back(s, index, self.scratch, size)
             if fault:
-                self.complain(s, index, fault)
+                self.raise_read_error(s, index, fault)
             self.scratch_first = index
             self.scratch_last = index + count - 1
         return self.scratch + (offset_of(s, index) - offset_of(s, self.scratch_first))
@@ -307,20 +308,20 @@ cdef class Segments:
         if index < s.first:
             crc[0] = s.anchor_crc
             return 0
-        if index != self.seen or s.epoch != self.seen_epoch:
+        if index != self.cached_index or s.epoch != self.cached_epoch:
             fault = self.read_bytes(s, <char *>&r, sizeof(Record), offset_of(s, index))
             if fault:
                 return fault
             if r.index != index:
                 return CHANGED
-            self.seen = index
-            self.seen_epoch = s.epoch
-            self.seen_crc = r.crc
-        crc[0] = self.seen_crc
+            self.cached_index = index
+            self.cached_epoch = s.epoch
+            self.cached_crc = r.crc
+        crc[0] = self.cached_crc
         return 0
 
     cdef uint32_t crc_at(self, uint64_t index) except? 0xFFFFFFFF:
-        cdef Segment *s = self.holder(index)
+        cdef Segment *s = self.containing(index)
         cdef uint32_t crc
         cdef int fault
         if self.count and index == self.live[0].first - 1:
@@ -329,7 +330,7 @@ cdef class Segments:
             raise InvariantError(f"entry {index} is in no segment of the log")
         fault = self.crc_in_file(s, index, &crc)
         if fault:
-            self.complain(s, index, fault)
+            self.raise_read_error(s, index, fault)
         return crc
 
     cdef int read_back(self, const Segment *s, uint64_t first, char *to, size_t size) noexcept:
@@ -343,7 +344,7 @@ cdef class Segments:
         cdef uint32_t crc
         cdef bint chained = self.crc_in_file(s, first - 1, &crc) == 0
         cdef int fault = self.read_bytes(s, to, size, offset_of(s, first))
-        self.supply.blocked_us += coarse_us(self.io) - from_us
+        self.prealloc.blocked_us += coarse_us(self.io) - from_us
         while at < size and fault == 0:
             r = <const Record *>(to + at)
             if likely(record_check(to + at, size - at, index, 0, crc) == RECORD_OK if chained else
@@ -355,9 +356,9 @@ cdef class Segments:
             else:
                 fault = CHANGED
         if fault == 0:
-            self.seen = index - 1
-            self.seen_epoch = s.epoch
-            self.seen_crc = crc
+            self.cached_index = index - 1
+            self.cached_epoch = s.epoch
+            self.cached_crc = crc
         return fault
 
     cdef int read_bytes(self, const Segment *s, char *to, size_t size, uint64_t offset) noexcept:
@@ -369,17 +370,17 @@ cdef class Segments:
         while at < size:
             got = self.io.pread(self.io.ctx, s.fd, to + at, size - at, offset + at)
             if got <= 0:
-                return <int>-got if got < 0 else CUT_SHORT
+                return <int>-got if got < 0 else TRUNCATED
             at += got
         return 0
 
-    cdef int complain(self, const Segment *s, uint64_t index, int fault) except -1:
+    cdef int raise_read_error(self, const Segment *s, uint64_t index, int fault) except -1:
         """Raise an error that stops the node. Recovery handles the damage at the next start."""
         if fault > 0:
-            self.supply.check(fault, "read")
+            self.prealloc.check(fault, "read")
         raise CorruptionError(
-            f"{fsdecode(self.supply.path(s.epoch))}, offset {offset_of(s, index)}: entry {index} "
-            f"{'was lost: the file was truncated' if fault == CUT_SHORT else 'was changed'} while "
+            f"{fsdecode(self.prealloc.path(s.epoch))}, offset {offset_of(s, index)}: entry {index} "
+            f"{'was lost: the file was truncated' if fault == TRUNCATED else 'was changed'} while "
             "this node had it open; the node stops; check the disk and whether another program "
             "writes to this directory, then restart the node to see what remains")
 

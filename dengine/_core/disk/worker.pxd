@@ -6,7 +6,7 @@
 from libc.stdint cimport uint64_t
 
 from dengine._core.base.interfaces cimport Io, Job
-from dengine._core.disk.jobs cimport Marks, load_acquire, pthread_mutex_t
+from dengine._core.disk.jobs cimport SyncState, load_acquire, pthread_mutex_t
 
 cdef enum:
     JOBS = 64                   # capacity of the ring
@@ -33,7 +33,7 @@ cdef struct Ring:
     int event_fd                # signaled after each job, or -1
     uint64_t idle_us            # refresh the watermark after this much idle time; 0: never
     const Io *io
-    Marks *marks
+    SyncState *sync_state
     pthread_mutex_t lock        # protects `work`, `finished`, `busy` and `sleeps`
     pthread_cond_t work         # signaled when a job is submitted
     pthread_cond_t finished     # signaled when a job finishes; a Store call may wait on it
@@ -45,7 +45,7 @@ cdef class Worker:
     cdef readonly bint started
     cdef bint quiet                         # submit does not wake the thread; use run_here or kick
 
-    cdef int open(self, const Io *io, Marks *marks, uint64_t idle_us) except -1
+    cdef int open(self, const Io *io, SyncState *sync_state, uint64_t idle_us) except -1
     cdef int start(self, str name, int event_fd) except -1
     # Finish the submitted jobs and join the thread.
     cdef int stop(self) except -1
@@ -61,10 +61,10 @@ cdef class Worker:
     cdef bint has_started(self, uint64_t number) noexcept
     cdef bint has_slots(self, int n) noexcept
     cdef bint idle(self) noexcept                       # all submitted jobs have finished
-    cdef bint settled(self) noexcept                    # all submitted jobs have been collected
+    cdef bint is_drained(self) noexcept                 # all submitted jobs have been collected
     cdef void hurry(self) noexcept
     cdef Job *take(self) noexcept                       # the oldest finished job, or NULL
-    cdef void give_back(self) noexcept                  # after `take`: free the job and its data
+    cdef void free_slot(self) noexcept                  # after `take`: free the job and its data
     # Wait for job `number`. Return 0, or non-zero after `for_us`. Release the GIL if possible.
     cdef int wait(self, uint64_t number, uint64_t for_us) noexcept nogil
     # Run the oldest job in the calling thread, which saves two wake-ups. Return False if there is
@@ -76,6 +76,6 @@ cdef class Worker:
     cdef int run_inline(self) except -1
 
 
-cdef inline bint has_news(const Ring *r) noexcept:
+cdef inline bint has_finished_job(const Ring *r) noexcept:
     """Return whether a finished job is waiting to be collected. Usually there is none."""
     return r.taken != load_acquire(&r.done)

@@ -7,7 +7,7 @@ from libc.string cimport memcpy, memset
 from dengine._core.base.interfaces cimport JOB_FREE, JOB_REMOVE, unlikely
 from dengine._core.disk.jobs cimport (fence_full, load_acquire, pthread_mutex_destroy,
                                       pthread_mutex_init, pthread_mutex_lock, pthread_mutex_unlock,
-                                      refresh, run, store_release)
+                                      refresh_mark, run, store_release)
 
 from dengine.errors import InvariantError, StorageError
 
@@ -43,7 +43,7 @@ cdef extern from "<pthread.h>" nogil:
     int pthread_cond_broadcast(pthread_cond_t *)
 
 
-cdef void until(timespec *to, uint64_t us) noexcept nogil:
+cdef void deadline_after(timespec *to, uint64_t us) noexcept nogil:
     """Set `to` to `us` microseconds from now on the condition variables' clock."""
     clock_gettime(CLOCK_MONOTONIC, to)
     to.tv_sec += us // 1000000
@@ -53,11 +53,11 @@ cdef void until(timespec *to, uint64_t us) noexcept nogil:
         to.tv_nsec -= 1000000000
 
 
-cdef void brush_up(Ring *r) noexcept nogil:
+cdef void refresh_idle_mark(Ring *r) noexcept nogil:
     """Refresh the watermark. A failed sync is fatal, because the kernel reports it only once."""
-    cdef int error = refresh(r.marks, r.io)
+    cdef int error = refresh_mark(r.sync_state, r.io)
     cdef uint64_t one = 1
-    r.marks.fresh = False
+    r.sync_state.fresh = False
     if error:
         store_release(&r.failed, error)
         if r.event_fd >= 0:
@@ -73,9 +73,9 @@ cdef bint await_work(Ring *r) noexcept nogil:
     cdef timespec deadline
     cdef Job *job
     cdef uint64_t now
-    cdef bint ready = False, going = True
+    cdef bint ready = False, running = True
     pthread_mutex_lock(&r.lock)
-    while going and not ready:
+    while running and not ready:
         done = r.done
         if r.busy:
             pthread_cond_wait(&r.finished, &r.lock)
@@ -86,17 +86,17 @@ cdef bint await_work(Ring *r) noexcept nogil:
                     or load_acquire(&r.head) > done + 1 or load_acquire(&r.stop)):
                 ready = True
             else:
-                until(&deadline, job.not_before_us - now)
+                deadline_after(&deadline, job.not_before_us - now)
                 pthread_cond_timedwait(&r.work, &r.lock, &deadline)
         elif load_acquire(&r.stop):
-            going = False
-        elif r.idle_us and r.marks.fresh and r.marks.fd >= 0:
-            until(&deadline, r.idle_us)
+            running = False
+        elif r.idle_us and r.sync_state.fresh and r.sync_state.fd >= 0:
+            deadline_after(&deadline, r.idle_us)
             if (pthread_cond_timedwait(&r.work, &r.lock, &deadline)
                     and load_acquire(&r.head) == done == r.done and not r.busy):
                 r.busy = True
                 pthread_mutex_unlock(&r.lock)
-                brush_up(r)
+                refresh_idle_mark(r)
                 pthread_mutex_lock(&r.lock)
                 r.busy = False
         else:
@@ -105,7 +105,7 @@ cdef bint await_work(Ring *r) noexcept nogil:
             r.sleeps = False
     r.busy = ready
     pthread_mutex_unlock(&r.lock)
-    return going
+    return running
 
 
 cdef void do_next(Ring *r) noexcept nogil:
@@ -133,7 +133,7 @@ cdef void *loop(void *argument) noexcept nogil:
     while await_work(r):
         do_next(r)
     if r.idle_us:
-        brush_up(r)
+        refresh_idle_mark(r)
     return NULL
 
 
@@ -154,15 +154,15 @@ cdef class Worker:
         if self.started:
             return                                  # never free it under a running thread
         while self.ring.taken != self.ring.head:    # uncollected jobs
-            self.give_back()
+            self.free_slot()
         pthread_cond_destroy(&self.ring.work)
         pthread_cond_destroy(&self.ring.finished)
         pthread_mutex_destroy(&self.ring.lock)
         free(self.ring)
 
-    cdef int open(self, const Io *io, Marks *marks, uint64_t idle_us) except -1:
+    cdef int open(self, const Io *io, SyncState *sync_state, uint64_t idle_us) except -1:
         self.ring.io = io
-        self.ring.marks = marks
+        self.ring.sync_state = sync_state
         self.ring.idle_us = idle_us
         return 0
 
@@ -182,7 +182,7 @@ cdef class Worker:
         if not self.started:
             if self.ring.idle_us:                   # do what the thread would do on exit
                 self.run_inline()
-                brush_up(self.ring)
+                refresh_idle_mark(self.ring)
             return 0
         with nogil:
             pthread_mutex_lock(&self.ring.lock)
@@ -199,7 +199,7 @@ cdef class Worker:
     cdef bint idle(self) noexcept:
         return self.ring.head == load_acquire(&self.ring.done)
 
-    cdef bint settled(self) noexcept:
+    cdef bint is_drained(self) noexcept:
         return self.ring.head == self.ring.taken
 
     cdef Job *slot(self) except NULL:
@@ -207,7 +207,7 @@ cdef class Worker:
             raise InvariantError("the job ring is full")
         cdef Job *job = &self.ring.jobs[self.ring.head % JOBS]
         memset(job, 0, sizeof(Job))
-        job.state = self.ring.marks
+        job.state = self.ring.sync_state
         return job
 
     cdef uint64_t submit(self) noexcept:
@@ -263,11 +263,11 @@ cdef class Worker:
         pthread_mutex_unlock(&self.ring.lock)
 
     cdef Job *take(self) noexcept:
-        if not has_news(self.ring):
+        if not has_finished_job(self.ring):
             return NULL
         return &self.ring.jobs[self.ring.taken % JOBS]
 
-    cdef void give_back(self) noexcept:
+    cdef void free_slot(self) noexcept:
         cdef Job *job = &self.ring.jobs[self.ring.taken % JOBS]
         free(job.owned)
         if job.release != NULL:                     # it was never run
@@ -277,7 +277,7 @@ cdef class Worker:
     cdef int wait(self, uint64_t number, uint64_t for_us) noexcept nogil:
         cdef timespec deadline
         cdef int late = 0
-        until(&deadline, for_us)
+        deadline_after(&deadline, for_us)
         pthread_mutex_lock(&self.ring.lock)
         while load_acquire(&self.ring.done) < number and late == 0:
             late = pthread_cond_timedwait(&self.ring.finished, &self.ring.lock, &deadline)

@@ -21,12 +21,12 @@ cdef class Reader:
     cdef readonly uint64_t term
     cdef readonly uint32_t crc
     cdef readonly uint64_t padding      # offset of the first record with non-zero padding, or 0
-    cdef readonly uint64_t strange      # index of the first record with an invalid payload, or 0
-    cdef readonly uint64_t strange_at   # its offset
+    cdef readonly uint64_t bad_payload  # index of the first record with an invalid payload, or 0
+    cdef readonly uint64_t bad_payload_at  # its offset
     cdef readonly bint newer            # that payload has a newer format
 
     cdef int get(self, int fd, char *to, size_t n, uint64_t offset) except -1
     cdef int fill(self) except -1
-    cdef bint hungry(self) noexcept nogil
+    cdef bint needs_refill(self) noexcept nogil
     cdef size_t needed(self) noexcept nogil
     cdef int take(self) noexcept nogil

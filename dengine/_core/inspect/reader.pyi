@@ -4,8 +4,8 @@ from typing import Any
 PAGE: int
 SEGMENT_DATA: int
 SLOT_BYTES: int
-BESIDE_AT: int
-BESIDE_END: int
+EXTENSION_START: int
+EXTENSION_END: int
 HEADER_BYTES: int
 MARK_BYTES: int
 
@@ -25,15 +25,15 @@ class Reader:
     @property
     def padding(self) -> int: ...
     @property
-    def strange(self) -> int: ...
+    def bad_payload(self) -> int: ...
     @property
-    def strange_at(self) -> int: ...
+    def bad_payload_at(self) -> int: ...
     @property
     def newer(self) -> bool: ...
     def open(self, path: bytes) -> int:
         """Open a file read-only, without following symlinks or blocking. Return its descriptor."""
     def close(self, fd: int) -> None: ...
-    def bytes_of(self, fd: int) -> int:
+    def file_size(self, fd: int) -> int:
         """Return the file's size in bytes."""
     def drop(self, fd: int, size: int) -> None:
         """Evict the file's clean pages from the page cache, so that reads come from the disk."""

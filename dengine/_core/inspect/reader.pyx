@@ -6,7 +6,7 @@ from dengine._core.base.interfaces cimport MAX_RECORD, PAGE as PAGE_BYTES, RECOR
 from dengine._core.base.crc cimport crc32c
 from dengine._core.base.fields cimport padded
 from dengine._core.base.kernel cimport kernel
-from dengine._core.disk.hard_state cimport BESIDE, Beside, MetaSlot, slot_decode
+from dengine._core.disk.hard_state cimport EXTENSION_AT, MetaSlot, SlotExtension, slot_decode
 from dengine._core.disk.jobs cimport SEGMENT_DATA as DATA_AT, MarkPage, mark_decode
 from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_RENEWAL, ENTRY_TICK,
                                         RECORD_END, RECORD_OK, Record, is_switch, record_check)
@@ -60,7 +60,7 @@ cdef class Reader:
     def close(self, int fd):
         self.io.close(self.io.ctx, fd)
 
-    def bytes_of(self, int fd) -> int:
+    def file_size(self, int fd) -> int:
         """Return the file's size in bytes."""
         cdef int64_t size = self.io.size(self.io.ctx, fd)
         if size < 0:
@@ -133,10 +133,10 @@ cdef class Reader:
         self.start(fd, size, index, term, crc)
         for at in range(DATA_AT, size, UNIT):
             self.offset = at
-            if at + RECORD_HEADER > self.base + self.have and self.hungry():
+            if at + RECORD_HEADER > self.base + self.have and self.needs_refill():
                 self.fill()
             if (<const Record *>(self.window + (at - self.base))).index == index + 1:
-                if self.hungry():
+                if self.needs_refill():
                     self.fill()
                 if self.take() == RECORD_OK:
                     return at
@@ -153,17 +153,17 @@ cdef class Reader:
         self.index = index
         self.term = term
         self.crc = crc
-        self.padding = self.strange = self.strange_at = 0
+        self.padding = self.bad_payload = self.bad_payload_at = 0
         self.newer = False
 
     def follow(self, uint64_t until, uint64_t budget) -> bool:
         """Verify records up to entry `until` or about `budget` bytes. Return False on a `fault`."""
         cdef uint64_t stop = self.offset + budget
         while self.index < until and self.offset < stop and self.fault == RECORD_OK:
-            if self.hungry():
+            if self.needs_refill():
                 self.fill()
             with nogil:
-                while (self.index < until and self.offset < stop and not self.hungry()
+                while (self.index < until and self.offset < stop and not self.needs_refill()
                        and self.take() == RECORD_OK):
                     pass
         return self.fault == RECORD_OK
@@ -171,13 +171,13 @@ cdef class Reader:
     def next(self) -> dict | None:
         """Decode and return the next record, or return None and set `fault`."""
         cdef uint64_t at = self.offset
-        if self.hungry():
+        if self.needs_refill():
             self.fill()
         if self.take() != RECORD_OK:
             return None
         return decoded(self.window + (at - self.base), at)
 
-    cdef bint hungry(self) noexcept nogil:
+    cdef bint needs_refill(self) noexcept nogil:
         """Return whether the next record may extend beyond the window."""
         return (self.offset + self.needed() > self.base + self.have
                 and self.base + self.have < self.size)
@@ -195,7 +195,7 @@ cdef class Reader:
         if self.base < self.size:
             self.have = min(<uint64_t>WINDOW, self.size - self.base)
             self.get(self.fd, self.window, self.have, self.base)
-        if self.hungry():
+        if self.needs_refill():
             self.have = min(self.needed(), self.size - self.base)
             self.get(self.fd, self.window, self.have, self.base)
         return 0
@@ -214,9 +214,9 @@ cdef class Reader:
         if self.fault != RECORD_OK:
             return self.fault
         bad = payload_fault(at)
-        if bad and not self.strange:
-            self.strange = r.index
-            self.strange_at = self.offset
+        if bad and not self.bad_payload:
+            self.bad_payload = r.index
+            self.bad_payload_at = self.offset
             self.newer = bad == -2
         for i in range(r.length, padded(r.length)):
             if at[i] and not self.padding:
@@ -333,7 +333,7 @@ def slot(bytes page not None) -> tuple:
     fault = slot_decode(page, &s)
     return fault, {"sequence": s.sequence, "cluster": s.cluster, "node": s.node,
                    "incarnation": s.incarnation, "term": s.term, "vote": s.vote,
-                   "dirty": s.dirty, "doubt": s.doubt, "known": s.known}
+                   "dirty": s.dirty, "doubt": s.recovering, "known": s.known}
 
 
 def header(bytes page not None) -> tuple:

@@ -13,11 +13,11 @@ from dengine.errors import CorruptionError, FormatError, StorageError
 
 cdef class Checkpoint:
     cdef KV open(self, const Io *io, bytes directory, list names, uint64_t cluster,
-                 Worker preparer, list notes, object progress):
+                 Worker background, list notes, object progress):
         cdef KV kv = KV()
         self.io = io
         self.directory = directory
-        self.preparer = preparer
+        self.background = background
         self.damaged = []
         found, self.stale = sort_names(names)
         self.base.newest = index_of(found[0]) if found else 0
@@ -36,7 +36,7 @@ cdef class Checkpoint:
                 self.stale = [n for n in self.stale if n != name]
                 break
         self.indexes = [index_of(n) for n in found if n not in self.damaged + self.stale]
-        self.wait = 256 + (0 if self.indexes else self.place)
+        self.wait = 256 + (0 if self.indexes else self.stagger)
         return kv
 
     def load(self, str name not None, uint64_t cluster, KV kv not None, progress):
@@ -46,7 +46,7 @@ cdef class Checkpoint:
         try:
             if reader.header.cluster != cluster:
                 raise FormatError(f"{fsdecode(self.directory)}/{name} belongs to another cluster; "
-                                  "move it out of the directory")
+                                  "nothing was changed; move it out of the directory")
             while reader.step():
                 if progress is not None:
                     progress(reader.at - at)
@@ -61,7 +61,7 @@ cdef class Checkpoint:
         finally:
             reader.close()
 
-    cdef int settle(self) except -1:
+    cdef int sync_directory(self) except -1:
         """The previous process may have been killed between the rename and the directory sync."""
         cdef int error
         if self.base.index == 0:
@@ -72,7 +72,7 @@ cdef class Checkpoint:
                                f"{strerror(error).decode()}; check the disk")
         return 0
 
-    cdef int tidy(self, uint64_t first) except -1:
+    cdef int clean_up(self, uint64_t first) except -1:
         cdef bytes path
         cdef list useless = [i for i in self.indexes[1:] if i + 1 < first]
         for name in self.damaged:
@@ -87,20 +87,20 @@ cdef class Checkpoint:
 
     cdef bint due(self, uint64_t applied, uint64_t last, uint64_t written,
                   uint64_t now_us) noexcept:
-        if self.writer is not None or applied == self.base.index or now_us < self.again_us:
+        if self.writer is not None or applied == self.base.index or now_us < self.retry_us:
             return False
-        if self.asked:
+        if self.requested:
             return True
         return applied >= min(self.replayed, last) and (
             applied - self.base.index >= self.entries * self.wait // 256
             or written - self.written >= max(self.bytes, self.size) * self.wait // 256)
 
-    cdef int begin(self, SnapshotHeader *header, KV kv, bytes engine, Answers answers,
+    cdef int begin(self, SnapshotHeader *header, KV kv, bytes engine, Answers responses,
                    uint64_t written) except -1:
         cdef SnapshotWriter writer = SnapshotWriter()
-        self.asked = False
+        self.requested = False
         self.begun = written
-        writer.open(self.io, self.directory, header, engine, answers, kv.pin())
+        writer.open(self.io, self.directory, header, engine, responses, kv.pin())
         writer.old = [snapshot_name(i) for i in self.indexes[SNAPSHOTS_KEPT - 1:]]
         self.writer = writer
         return 0
@@ -112,7 +112,7 @@ cdef class Checkpoint:
             return self.discard(writer.index)
         if not writer.complete:
             self.failed += 1
-            self.again_us = now_us + SNAPSHOT_RETRY_US
+            self.retry_us = now_us + SNAPSHOT_RETRY_US
             return 0
         self.taken += 1
         self.written = self.begun
@@ -128,8 +128,8 @@ cdef class Checkpoint:
         self.header_crc = writer.header_crc
         return 0
 
-    cdef int thin(self) except -1:
-        if self.base.index == 0 or not self.preparer.has_slots(SNAPSHOTS_KEPT):
+    cdef int keep_newest_only(self) except -1:
+        if self.base.index == 0 or not self.background.has_slots(SNAPSHOTS_KEPT):
             return 0
         for index in self.indexes[1:]:
             self.remove(index)
@@ -141,7 +141,7 @@ cdef class Checkpoint:
         assert offer.index > self.base.index, "only older snapshots may be replaced"
         for index in self.indexes:
             self.remove(index)
-        self.wait = 256 + (self.place or 128)   # stay out of phase with the leader
+        self.wait = 256 + (self.stagger or 128)  # stay out of phase with the leader
         self.indexes = [offer.index]
         self.keep = offer.index
         self.base.index = self.base.newest = offer.index
@@ -157,8 +157,8 @@ cdef class Checkpoint:
         return self.remove(index) if index not in self.indexes else 0
 
     cdef int remove(self, uint64_t index) except -1:
-        if self.preparer.has_slots(1):           # otherwise the next start removes it
-            self.preparer.remove(self.directory + b"/" + snapshot_name(index).encode(), -1)
+        if self.background.has_slots(1):         # otherwise the next start removes it
+            self.background.remove(self.directory + b"/" + snapshot_name(index).encode(), -1)
         return 0
 
     cdef bint offer(self, Offer *out) noexcept:

@@ -47,10 +47,10 @@ cdef enum FrameKind:
     ENGINE = 1
     MACHINE = 2
     FOOTER = 3
-    ANSWERS = 4
+    RESPONSES = 4
     LEASES = 5
     STATES = 6
-    ORDERS = 7
+    COMMANDS = 7
     TOKENS = 8
 
 cdef enum:
@@ -93,10 +93,10 @@ cdef class SnapshotWriter(Work):
     cdef int stage                          # Stage
     cdef bytes engine                       # written up to offset `engine_at`
     cdef size_t engine_at
-    cdef Answers answers                    # or None
-    cdef size_t kept_bytes                  # encoded size of each response
+    cdef Answers responses                  # or None
+    cdef size_t response_bytes              # encoded size of each response
     cdef PinnedLeases leases                # or None; the caller sets it after `open`
-    cdef PinnedOrders orders                # likewise
+    cdef PinnedOrders commands              # likewise
     cdef bytes tokens                       # likewise; written up to offset `tokens_at`
     cdef size_t tokens_at
     cdef Node *root                         # held until close
@@ -117,7 +117,7 @@ cdef class SnapshotWriter(Work):
     # incarnation, index, term and last_crc, and may drop `pin` afterwards. Makes no system call:
     # the first step creates the file, replacing any leftover temporary file.
     cdef int open(self, const Io *io, bytes directory, const SnapshotHeader *header, bytes engine,
-                  Answers answers, Pin pin) except -1
+                  Answers responses, Pin pin) except -1
     # Write or verify one frame. Return False once the snapshot is complete and durable. Raise
     # StorageError, or CorruptionError if verification fails, after removing the file.
     cpdef bint step(self) except -1
@@ -143,10 +143,10 @@ cdef class SnapshotReader:
     cdef Idempotency idempotency            # likewise
     cdef Leases leases                      # likewise
     cdef list states                        # chunks in file order
-    cdef list orders
+    cdef list commands
     cdef list tokens
     cdef uint64_t last_lease                # id of the last lease read
-    cdef int64_t unfound                    # keys of single-key leases not yet seen
+    cdef int64_t pending_lease_keys         # keys of single-key leases not yet seen
     cdef KV into                            # None: only verify
     cdef uint64_t size                      # file size in bytes
     cdef uint64_t at                        # offset of the next frame
@@ -173,13 +173,13 @@ cdef class SnapshotReader:
     cdef bytes unpack(self, const SnapshotFrame *f)
     cdef int items(self, const char *raw, size_t n) except -1
     cdef int load(self, const char *raw, size_t n) except -1
-    cdef int results(self, const char *raw, size_t n) except -1
-    cdef int terms(self, const char *raw, size_t n) except -1
-    cdef int hang(self, const ItemFields *x) except -1
+    cdef int load_responses(self, const char *raw, size_t n) except -1
+    cdef int load_leases(self, const char *raw, size_t n) except -1
+    cdef int attach_lease(self, const ItemFields *x) except -1
     cdef int finish(self, const SnapshotFrame *f, const char *raw) except -1
     cdef int read(self, void *to, size_t n, uint64_t offset) except -1
     cdef int corrupt(self, str what) except -1
-    cdef int newer(self, str what) except -1
+    cdef int raise_newer(self, str what) except -1
     cdef int check(self, int error, str what) except -1
 
 

@@ -21,7 +21,7 @@ from dengine._core.base.memory cimport grown
 from dengine._core.disk.jobs cimport write_all
 from dengine._core.snapshot.items cimport (SNAPSHOT_FRAME, SNAPSHOT_FRAME_MAX, ItemFields,
                                            encoded_size, item_take, items_check, items_encode)
-from dengine._core.snapshot.leases cimport terms_encode, terms_load
+from dengine._core.snapshot.leases cimport leases_encode, leases_load
 from dengine._core.store.idempotency cimport IDEMPOTENCY_MAX, Kept
 from dengine._core.store.tree cimport tree_drop, tree_hold, tree_seek
 
@@ -89,7 +89,7 @@ cdef class SnapshotWriter(Work):
         free(self.raw)
 
     cdef int open(self, const Io *io, bytes directory, const SnapshotHeader *header, bytes engine,
-                  Answers answers, Pin pin) except -1:
+                  Answers responses, Pin pin) except -1:
         cdef SnapshotHeader *h = <SnapshotHeader *>self.raw
         if unlikely(PyBytes_GET_SIZE(engine) > SNAPSHOT_ENGINE):
             raise InvariantError(
@@ -99,8 +99,8 @@ cdef class SnapshotWriter(Work):
         self.path = directory + b"/" + snapshot_name(header.index).encode()
         self.temporary = self.path + b".new"
         self.engine = engine
-        self.answers = answers
-        self.kept_bytes = kept_bytes(header.format)
+        self.responses = responses
+        self.response_bytes = response_bytes(header.format)
         self.index = header.index
         self.term = header.term
         self.last_crc = header.last_crc
@@ -188,23 +188,23 @@ cdef class SnapshotWriter(Work):
             self.write_frame(ENGINE, PyBytes_AS_STRING(self.engine) + self.engine_at, n)
             self.engine_at += n
             return 0
-        results = 0 if self.answers is None else (
-            self.answers.take(SNAPSHOT_FRAME // self.kept_bytes, &kept))
+        results = 0 if self.responses is None else (
+            self.responses.take(SNAPSHOT_FRAME // self.response_bytes, &kept))
         if results:
             for i in range(results):
-                memcpy(self.raw + i * self.kept_bytes, &kept[i], self.kept_bytes)
-            return self.write_frame(ANSWERS, self.raw, results * self.kept_bytes)
+                memcpy(self.raw + i * self.response_bytes, &kept[i], self.response_bytes)
+            return self.write_frame(RESPONSES, self.raw, results * self.response_bytes)
         if self.leases is not None and self.leases.next != NULL:
             with nogil:
-                n = terms_encode(self.raw, self.leases)
+                n = leases_encode(self.raw, self.leases)
             return self.write_frame(LEASES, self.raw, n)
-        if self.orders is not None:
-            piece = self.orders.take_state(SNAPSHOT_FRAME)
+        if self.commands is not None:
+            piece = self.commands.take_state(SNAPSHOT_FRAME)
             if piece:
                 return self.write_frame(STATES, PyBytes_AS_STRING(piece), PyBytes_GET_SIZE(piece))
-            piece = self.orders.take_orders(SNAPSHOT_FRAME)
+            piece = self.commands.take_orders(SNAPSHOT_FRAME)
             if piece:
-                return self.write_frame(ORDERS, PyBytes_AS_STRING(piece), PyBytes_GET_SIZE(piece))
+                return self.write_frame(COMMANDS, PyBytes_AS_STRING(piece), PyBytes_GET_SIZE(piece))
         if self.tokens is not None and self.tokens_at < <size_t>PyBytes_GET_SIZE(self.tokens):
             piece = self.tokens[self.tokens_at:self.tokens_at + SNAPSHOT_FRAME]
             self.tokens_at += PyBytes_GET_SIZE(piece)
@@ -294,7 +294,7 @@ cdef class SnapshotWriter(Work):
         return 0
 
 
-cdef inline size_t kept_bytes(uint32_t format) noexcept nogil:
+cdef inline size_t response_bytes(uint32_t format) noexcept nogil:
     return UNNUMBERED if format == 1 else sizeof(Kept)
 
 
@@ -317,7 +317,7 @@ cdef class SnapshotReader:
         self.fd = -1
         self.parts = []
         self.states = []
-        self.orders = []
+        self.commands = []
         self.tokens = []
         self.stored = <char *>grown(NULL, BUFFER, &self.capacity, 1, BUFFER)
         self.last_key = <char *>malloc(MAX_KEY)
@@ -371,13 +371,13 @@ cdef class SnapshotReader:
             self.items(raw, f.raw)
         elif self.counted.keys:
             self.corrupt("a metadata frame follows the store's items")
-        elif f.kind == ANSWERS:
-            self.results(raw, f.raw)
+        elif f.kind == RESPONSES:
+            self.load_responses(raw, f.raw)
         elif f.kind == LEASES:
-            self.terms(raw, f.raw)
+            self.load_leases(raw, f.raw)
         elif f.kind >= STATES:
             if self.into is not None:
-                (self.states if f.kind == STATES else self.orders if f.kind == ORDERS
+                (self.states if f.kind == STATES else self.commands if f.kind == COMMANDS
                  else self.tokens).append(PyBytes_FromStringAndSize(raw, f.raw))
         else:
             self.engine_bytes += f.raw
@@ -409,12 +409,12 @@ cdef class SnapshotReader:
         if h.format == 0 or h.crc != self.crc:
             self.corrupt("the header does not match its checksum")
         if h.format > FORMAT(SNAPSHOT_FORMAT):
-            self.newer(f"format {h.format}")
+            self.raise_newer(f"format {h.format}")
         for i in range(sizeof(SnapshotHeader), <size_t>PAGE):
             if page[i] != 0:
                 h.zero = 1
         if h.zero != 0:
-            self.newer("unknown header fields")
+            self.raise_newer("unknown header fields")
         if h.engine_bytes > SNAPSHOT_ENGINE:
             self.corrupt("the header has an invalid length")
         self.at = PAGE
@@ -438,7 +438,7 @@ cdef class SnapshotReader:
         if crc != f.crc:
             self.corrupt("a frame does not match its checksum")
         if f.kind < ENGINE or f.kind > TOKENS or f.flags & ~LZ4 or f.zero:
-            self.newer(f"frame type {f.kind} with flags {f.flags} at offset {self.at}")
+            self.raise_newer(f"frame type {f.kind} with flags {f.flags} at offset {self.at}")
         self.crc = crc
         return 0
 
@@ -477,21 +477,21 @@ cdef class SnapshotReader:
             item.version = x.version
             item.lease = x.lease
             if unlikely(x.lease != 0):
-                self.hang(&x)
+                self.attach_lease(&x)
         return 0
 
-    cdef int hang(self, const ItemFields *x) except -1:
+    cdef int attach_lease(self, const ItemFields *x) except -1:
         """Attach an item's key to its lease."""
         cdef const Item *lease = self.leases.find(x.lease)
-        self.unfound -= lease != NULL and lease.value_size != 0
+        self.pending_lease_keys -= lease != NULL and lease.value_size != 0
         try:
             return self.leases.attach(x.lease, x.key, x.key_size)
         except InvariantError as error:
             self.corrupt(str(error))
 
-    cdef int results(self, const char *raw, size_t n) except -1:
+    cdef int load_responses(self, const char *raw, size_t n) except -1:
         cdef Kept k
-        cdef size_t i, size = kept_bytes(self.header.format)
+        cdef size_t i, size = response_bytes(self.header.format)
         if n % size:
             self.corrupt("a frame of idempotency results has an invalid length")
         k.number = 0
@@ -502,11 +502,11 @@ cdef class SnapshotReader:
             self.idempotency.add(&k)
         return 0
 
-    cdef int terms(self, const char *raw, size_t n) except -1:
-        cdef int64_t single = terms_load(raw, n, &self.last_lease, self.leases)
+    cdef int load_leases(self, const char *raw, size_t n) except -1:
+        cdef int64_t single = leases_load(raw, n, &self.last_lease, self.leases)
         if single < 0:
             self.corrupt("a frame contains invalid leases")
-        self.unfound += single
+        self.pending_lease_keys += single
         return 0
 
     cdef int finish(self, const SnapshotFrame *f, const char *raw) except -1:
@@ -520,7 +520,7 @@ cdef class SnapshotReader:
             self.corrupt("the header's key or byte count does not match the contents")
         self.size = self.at + sizeof(SnapshotFrame) + f.stored      # ignore any trailing bytes
         if self.into is not None:
-            if self.unfound:
+            if self.pending_lease_keys:
                 self.corrupt("a lease refers to a key that is not in the store")
             self.into.revision = self.header.revision
             self.engine = b"".join(self.parts)
@@ -542,17 +542,17 @@ cdef class SnapshotReader:
     cdef int corrupt(self, str what) except -1:
         # dengine._fsck extracts `what` from between the first ": " and the next ";".
         raise CorruptionError(
-            f"{fsdecode(self.path)}, offset {self.at}: {what}; check the disk, then use the "
-            "previous snapshot or a backup")
+            f"{fsdecode(self.path)}, offset {self.at}: {what}; nothing was changed; check the "
+            "disk, then use the previous snapshot or a backup")
 
-    cdef int newer(self, str what) except -1:
+    cdef int raise_newer(self, str what) except -1:
         raise FormatError(
-            f"{fsdecode(self.path)} has a newer format ({what}); use the dengine version that "
-            "wrote it, or a later one")
+            f"{fsdecode(self.path)} has a newer format ({what}); nothing was changed; use the "
+            "dengine version that wrote it, or a later one")
 
     cdef int check(self, int error, str what) except -1:
         if unlikely(error):
             raise StorageError(
-                f"{fsdecode(self.path)} could not be {what}: {strerror(error).decode()}; check "
-                "the disk, then use the previous snapshot or a backup")
+                f"{fsdecode(self.path)} could not be {what}: {strerror(error).decode()}; nothing "
+                "was changed; check the disk, then use the previous snapshot or a backup")
         return 0

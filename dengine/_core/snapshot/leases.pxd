@@ -8,10 +8,10 @@ from libc.stdint cimport int64_t, uint64_t
 from dengine._core.store.leases cimport Leases, PinnedLeases
 
 cdef enum:
-    TERM_BYTES = 28             # encoded size of a lease without a key
+    LEASE_BYTES = 28            # encoded size of a lease without a key
 
 # Encode one frame of leases like items_encode, advancing `leases.next`.
-cdef int64_t terms_encode(char *to, PinnedLeases leases) noexcept nogil
+cdef int64_t leases_encode(char *to, PinnedLeases leases) noexcept nogil
 # Validate leases and add them to `into`, unless it is None. Return the number of single-key leases,
 # or -1 if any is invalid or its id is not above `last`. Updates `last`.
-cdef int64_t terms_load(const char *p, size_t n, uint64_t *last, Leases into) except -2
+cdef int64_t leases_load(const char *p, size_t n, uint64_t *last, Leases into) except -2

@@ -9,7 +9,7 @@ from dengine._core.store.leases cimport LEASE_TTL_MAX, deadline_of, id_of, ttl_o
 from dengine._core.store.tree cimport tree_next
 
 
-cdef int64_t terms_encode(char *to, PinnedLeases leases) noexcept nogil:
+cdef int64_t leases_encode(char *to, PinnedLeases leases) noexcept nogil:
     cdef Writer w
     w.at = <uint8_t *>to
     w.end = w.at + SNAPSHOT_FRAME_MAX
@@ -24,7 +24,7 @@ cdef int64_t terms_encode(char *to, PinnedLeases leases) noexcept nogil:
     return -1 if w.bad else w.at - <uint8_t *>to
 
 
-cdef int64_t terms_load(const char *p, size_t n, uint64_t *last, Leases into) except -2:
+cdef int64_t leases_load(const char *p, size_t n, uint64_t *last, Leases into) except -2:
     cdef Reader r
     cdef uint64_t id, ttl, deadline
     cdef uint32_t size

@@ -5,8 +5,8 @@ from libc.string cimport memset
 
 from dengine._core.base.interfaces cimport MAX_MEMBERS
 from dengine._core.base.fault cimport FORMAT
-from dengine._core.base.fields cimport (Reader, Writer, give_bytes, give_u8, give_u32, give_u64,
-                                        read_from, take_bytes, take_u8, take_u32, take_u64)
+from dengine._core.base.fields cimport (Reader, Writer, give_bytes, give_u32, give_u64, give_u8,
+                                        read_from, take_bytes, take_u32, take_u64, take_u8)
 from dengine._core.snapshot.file cimport SNAPSHOT_FORMAT
 from dengine._core.store.command cimport LEVEL
 from dengine._core.store.machine_log cimport orders_from
@@ -123,7 +123,7 @@ cdef tuple engine_decode(SnapshotReader loaded, Machine machine):
     machine.leases.made = take_u64(&r) if numbered else 0
     machine.compacted = take_u64(&r) if numbered else 0
     machine.tokens = tokens_from(loaded.tokens)
-    machine.orders = orders_from(take_u64(&r) if numbered else 0, loaded.states, loaded.orders)
+    machine.orders = orders_from(take_u64(&r) if numbered else 0, loaded.states, loaded.commands)
     for _ in range(<uint32_t>RESERVED if numbered else 0):
         r.bad |= take_u64(&r) != 0
     machine.clock.now_ms = take_u64(&r)

@@ -41,9 +41,9 @@ ctypedef struct Source:         # the file being sent to one follower
     uint64_t size               # file size in bytes
     bint reading
     int sent                    # times it was sent completely over this connection
-    PieceFields asked           # the pending request, if the slot's bit in `requesting` is set
+    PieceFields request         # the pending request, if the slot's bit in `requesting` is set
     uint64_t number             # of the requesting connection
-    uint64_t asked_us           # time of the request
+    uint64_t requested_us       # time of the request
 
 
 cdef class Loader(Work):
@@ -66,68 +66,68 @@ cdef class Transfer:
     cdef const Io *io
     cdef bytes directory
     cdef uint64_t cluster
-    cdef Worker preparer
+    cdef Worker background
     # the leader's side
     cdef Source sources[MAX_MEMBERS]
-    cdef uint32_t asking                    # bit mask of slots with a pending request
-    cdef Offer useless                      # a file that cannot be sent intact; index 0: none
+    cdef uint32_t requesting                # bit mask of slots with a pending request
+    cdef Offer unusable                     # a file that cannot be sent intact; index 0: none
     cdef uint64_t next_us                   # when the next piece may be read, if the log is growing
     cdef uint64_t last                      # the log's last index when a piece was last read
     # the follower's side
     cdef Offer offer                        # index 0: no transfer in progress
     cdef int fd                             # of the .part file, or -1
-    cdef uint64_t have                      # bytes written
+    cdef uint64_t written                   # bytes written
     cdef uint64_t due_us                    # when to request the next piece again
-    cdef uint64_t asked_us                  # when it was first requested
+    cdef uint64_t requested_us              # when it was first requested
     cdef uint64_t wait_us                   # request timeout: a multiple of the last piece's time
     cdef bint writing                       # the background worker is writing a piece
     cdef uint64_t unsynced                  # bytes written since the last sync
-    cdef uint64_t again_us                  # when to retry after a disk error
+    cdef uint64_t retry_us                  # when to retry after a disk error
     cdef uint64_t pause_us                  # backoff; doubles with each consecutive error
     cdef Loader loader                      # None until the whole file has arrived
     cdef list parts                         # names of the .part files in the directory
     cdef list notes                         # the node's log messages; set by the owner
     # Optional callback: returns whether this many more bytes fit on the disk next to the log.
-    cdef public object has_room
+    cdef public object has_space
     cdef readonly uint64_t received         # counters: bytes, snapshots
     cdef readonly uint64_t installed
 
     # `names` are the files in the directory.
     cdef int open(self, const Io *io, bytes directory, list names, uint64_t cluster,
-                  Worker preparer) except -1
+                  Worker background) except -1
     cdef int close(self) except -1
     # Leader side. Record a request from the node in `slot`, received over connection `number`.
-    cdef int ask(self, int slot, uint64_t number, const PieceFields *asked,
-                 uint64_t now_us) noexcept
+    cdef int on_request(self, int slot, uint64_t number, const PieceFields *request,
+                        uint64_t now_us) noexcept
     # Call every step to start reading one requested piece. `last` is the log's last index. Return
     # the slot of a follower that must be notified that its file is gone, or -1.
     cdef int serve(self, uint64_t now_us, uint64_t last) except -2
     # Return the piece, borrowed from the job, or NULL if the read failed.
-    cdef Piece *was_read(self, const Job *job) except? NULL
+    cdef Piece *on_read(self, const Job *job) except? NULL
     # Close the file being sent to this slot, unless a read is in progress. It may be unlinked.
-    cdef int let_go(self, int slot) except -1
+    cdef int close_source(self, int slot) except -1
     # Follower side.
     cdef int reconnected(self) noexcept     # the pending request may have been lost
     # `commit` is the follower's commit index. Return True to request the piece at `written`.
-    cdef bint offered(self, const Offer *offer, uint64_t commit, uint64_t now_us) except -1
+    cdef bint on_offer(self, const Offer *offer, uint64_t commit, uint64_t now_us) except -1
     # Return None, or a description of the protocol error. An empty piece means that the file is
     # gone, and the next offer will be accepted.
-    cdef object arrived(self, uint64_t index, uint32_t header_crc, uint64_t offset,
-                        const char *bytes, size_t n)
-    cdef bint was_written(self, const Job *job, uint64_t now_us) except -1   # True: request more
+    cdef object on_piece(self, uint64_t index, uint32_t header_crc, uint64_t offset,
+                         const char *bytes, size_t n)
+    cdef bint on_written(self, const Job *job, uint64_t now_us) except -1    # True: request more
     cdef bint complete(self) noexcept                           # ready to be loaded
     cdef Loader load(self)
-    cdef int ended(self, bint complete, uint64_t now_us) except -1      # the loader has finished
-    cdef int forget(self) except -1                             # end the transfer
-    cdef int needless(self) except -1                           # also remove the .part file
+    cdef int on_loaded(self, bint complete, uint64_t now_us) except -1  # the loader has finished
+    cdef int reset(self) except -1                              # end the transfer
+    cdef int cancel(self) except -1                             # also remove the .part file
 
     # private
-    cdef int suspect(self, const PieceFields *asked) noexcept
+    cdef int mark_unusable(self, const PieceFields *request) noexcept
     cdef bint read(self, int slot) except -1
-    cdef int shut(self, int fd) except -1
+    cdef int close_file(self, int fd) except -1
     cdef bint find(self, int slot) except -1
     cdef int begin(self, const Offer *offer) except -1
     cdef bint failed(self, int error, uint64_t now_us) except -1
-    cdef uint64_t resumed(self) noexcept
+    cdef uint64_t resume_offset(self) noexcept
     cdef bytes part(self, uint64_t index)
     cdef int remove(self) except -1

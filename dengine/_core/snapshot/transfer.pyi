@@ -3,4 +3,4 @@ from collections.abc import Callable
 class Transfer:
     """Sends and receives snapshots between nodes."""
 
-    has_room: Callable[[int], bool] | None
+    has_space: Callable[[int], bool] | None

@@ -17,18 +17,18 @@ from dengine.errors import CorruptionError, FormatError, StorageError
 
 cdef enum:
     PIECE_EVERY_US = 2500       # pacing while the log is being written: 100 MB/s
-    PIECE_AGAIN_US = 1000000    # minimum request timeout; allows for a slow disk
+    PIECE_RETRY_US = 1000000    # minimum request timeout; allows for a slow disk
 
 
 PART = ".part"                  # suffix of a partially received snapshot
-part_of_ours = re.compile(r"[0-9a-f]{16}\.snap\.part")
+PART_NAME = re.compile(r"[0-9a-f]{16}\.snap\.part")
 
 cdef extern from "<fcntl.h>" nogil:
     int O_RDONLY, O_RDWR, O_CREAT, O_TRUNC, O_CLOEXEC, O_NOFOLLOW
 
 cdef enum:
     MODE = 0o600
-    PATIENCE = 4                # timeout as a multiple of the last piece's time, for slow links
+    TIMEOUT_FACTOR = 4          # timeout as a multiple of the last piece's time, for slow links
     WAIT_US = 30000000          # maximum request timeout
 
 
@@ -115,17 +115,17 @@ cdef class Transfer:
     def __cinit__(self):
         cdef int i
         self.fd = -1
-        self.wait_us = PIECE_AGAIN_US
+        self.wait_us = PIECE_RETRY_US
         for i in range(MAX_MEMBERS):
             self.sources[i].fd = -1
 
     cdef int open(self, const Io *io, bytes directory, list names, uint64_t cluster,
-                  Worker preparer) except -1:
+                  Worker background) except -1:
         self.io = io
         self.directory = directory
         self.cluster = cluster
-        self.preparer = preparer
-        self.parts = [n for n in names if part_of_ours.fullmatch(n)]
+        self.background = background
+        self.parts = [n for n in names if PART_NAME.fullmatch(n)]
         return 0
 
     cdef int close(self) except -1:
@@ -134,32 +134,32 @@ cdef class Transfer:
                 self.io.close(self.io.ctx, fd)
         return 0
 
-    cdef int shut(self, int fd) except -1:
+    cdef int close_file(self, int fd) except -1:
         """Close in the background if possible: closing an unlinked file frees it, which is slow."""
-        if fd >= 0 and self.preparer.has_slots(1):
-            self.preparer.close(fd)
+        if fd >= 0 and self.background.has_slots(1):
+            self.background.close(fd)
         elif fd >= 0:
             self.io.close(self.io.ctx, fd)
         return 0
 
     # -------------------------------------------------------------------------------- the leader
-    cdef int ask(self, int slot, uint64_t number, const PieceFields *asked,
-                 uint64_t now_us) noexcept:
+    cdef int on_request(self, int slot, uint64_t number, const PieceFields *request,
+                        uint64_t now_us) noexcept:
         cdef Source *s = &self.sources[slot]
         if s.number != number:
             s.sent = 0
-        elif s.sent >= 2 and asked.offset == 0:         # one retry may be due to the network
-            self.suspect(asked)
+        elif s.sent >= 2 and request.offset == 0:       # one retry may be due to the network
+            self.mark_unusable(request)
         s.number = number
-        s.asked_us = now_us
-        s.asked = asked[0]
-        s.asked.bytes = NULL                            # a request has no data
-        self.asking |= <uint32_t>1 << slot
+        s.requested_us = now_us
+        s.request = request[0]
+        s.request.bytes = NULL                          # a request has no data
+        self.requesting |= <uint32_t>1 << slot
         return 0
 
-    cdef int suspect(self, const PieceFields *asked) noexcept:
-        self.useless.index = asked.index
-        self.useless.header_crc = asked.header_crc
+    cdef int mark_unusable(self, const PieceFields *request) noexcept:
+        self.unusable.index = request.index
+        self.unusable.header_crc = request.header_crc
         return 0
 
     cdef int serve(self, uint64_t now_us, uint64_t last) except -2:
@@ -168,8 +168,8 @@ cdef class Transfer:
         if now_us < self.next_us and last != self.last:
             return -1
         for slot in range(MAX_MEMBERS):
-            if self.asking >> slot & 1:
-                self.asking &= ~(<uint32_t>1 << slot)
+            if self.requesting >> slot & 1:
+                self.requesting &= ~(<uint32_t>1 << slot)
                 self.next_us = now_us + PIECE_EVERY_US
                 self.last = last
                 return -1 if self.read(slot) else slot
@@ -181,11 +181,11 @@ cdef class Transfer:
         cdef Piece *p
         cdef Job *job
         cdef uint64_t size
-        if s.reading or not self.preparer.has_slots(1):
+        if s.reading or not self.background.has_slots(1):
             return True                         # the follower will retry
-        if not self.find(slot) or s.asked.offset >= s.size:
+        if not self.find(slot) or s.request.offset >= s.size:
             return False
-        size = min(<uint64_t>PIECE, s.size - s.asked.offset)
+        size = min(<uint64_t>PIECE, s.size - s.request.offset)
         p = <Piece *>malloc(sizeof(Piece) + size)
         if p == NULL:
             raise MemoryError
@@ -193,9 +193,9 @@ cdef class Transfer:
         p.number = s.number
         p.index = s.index
         p.header_crc = s.header_crc
-        p.offset = s.asked.offset
+        p.offset = s.request.offset
         p.size = size
-        job = self.preparer.slot()
+        job = self.background.slot()
         job.kind = JOB_READ
         job.tag = TRANSFER
         job.fd = s.fd
@@ -204,7 +204,7 @@ cdef class Transfer:
         job.iov[0].iov_len = size
         job.owned = p
         s.reading = True
-        self.preparer.submit()
+        self.background.submit()
         return True
 
     cdef bint find(self, int slot) except -1:
@@ -213,38 +213,38 @@ cdef class Transfer:
         cdef SnapshotHeader h
         cdef int64_t size
         cdef bytes path
-        if s.index != s.asked.index or s.header_crc != s.asked.header_crc:
-            self.let_go(slot)
+        if s.index != s.request.index or s.header_crc != s.request.header_crc:
+            self.close_source(slot)
         if s.fd >= 0:
             return True
-        path = self.directory + b"/" + snapshot_name(s.asked.index).encode()
+        path = self.directory + b"/" + snapshot_name(s.request.index).encode()
         s.fd = self.io.open(self.io.ctx, path, O_RDONLY | O_CLOEXEC | O_NOFOLLOW, 0)
         size = self.io.size(self.io.ctx, s.fd) if s.fd >= 0 else -1
         if (size < <int64_t>PAGE
                 or self.io.pread(self.io.ctx, s.fd, &h, sizeof(h), 0) != sizeof(h)
-                or h.crc != s.asked.header_crc):        # another node's file with the same index
-            self.suspect(&s.asked)
-            self.let_go(slot)
+                or h.crc != s.request.header_crc):      # another node's file with the same index
+            self.mark_unusable(&s.request)
+            self.close_source(slot)
             return False
-        s.index = s.asked.index
+        s.index = s.request.index
         s.header_crc = h.crc
         s.size = <uint64_t>size
         return True
 
-    cdef Piece *was_read(self, const Job *job) except? NULL:
+    cdef Piece *on_read(self, const Job *job) except? NULL:
         cdef Piece *p = <Piece *>job.owned
         self.sources[p.slot].reading = False
         self.sources[p.slot].sent += p.offset + p.size == self.sources[p.slot].size
         if job.error:
-            self.suspect(&self.sources[p.slot].asked)
-            self.let_go(p.slot)
+            self.mark_unusable(&self.sources[p.slot].request)
+            self.close_source(p.slot)
         return NULL if job.error else p
 
-    cdef int let_go(self, int slot) except -1:
+    cdef int close_source(self, int slot) except -1:
         cdef Source *s = &self.sources[slot]
         if s.reading:
             return 0
-        self.shut(s.fd)
+        self.close_file(s.fd)
         s.fd = -1
         s.index = 0
         s.sent = 0
@@ -256,19 +256,19 @@ cdef class Transfer:
 
     cdef int reconnected(self) noexcept:
         self.due_us = 0
-        self.wait_us = PIECE_AGAIN_US
+        self.wait_us = PIECE_RETRY_US
         return 0
 
-    cdef bint offered(self, const Offer *offer, uint64_t commit, uint64_t now_us) except -1:
-        if now_us < self.again_us or self.loader is not None or self.writing:
+    cdef bint on_offer(self, const Offer *offer, uint64_t commit, uint64_t now_us) except -1:
+        if now_us < self.retry_us or self.loader is not None or self.writing:
             return False
         if self.offer.index <= commit:
-            self.forget()
+            self.reset()
             self.failed(self.begin(offer), now_us)
         if self.offer.index == 0 or self.complete() or now_us < self.due_us:
             return False
         if self.due_us == 0:
-            self.asked_us = now_us
+            self.requested_us = now_us
         self.due_us = now_us + self.wait_us
         self.wait_us = min(2 * self.wait_us, <uint64_t>WAIT_US)
         return True
@@ -278,24 +278,24 @@ cdef class Transfer:
         cdef str own = snapshot_name(offer.index) + PART
         assert self.loader is None and not self.writing, "only one transfer may run at a time"
         for name in self.parts:
-            if name != own and self.preparer.has_slots(1):
-                self.preparer.remove(self.directory + b"/" + name.encode(), -1)
+            if name != own and self.background.has_slots(1):
+                self.background.remove(self.directory + b"/" + name.encode(), -1)
         self.parts = [own]
         self.offer = offer[0]
         self.fd = self.io.open(self.io.ctx, self.part(offer.index),
                                O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW, MODE)
         if self.fd < 0:
             return -self.fd
-        self.have = self.resumed()
-        if self.have == 0:                      # discard data sent by another node
+        self.written = self.resume_offset()
+        if self.written == 0:                   # discard data sent by another node
             self.io.close(self.io.ctx, self.fd)
             self.fd = self.io.open(self.io.ctx, self.part(offer.index),
                                    O_RDWR | O_TRUNC | O_CLOEXEC | O_NOFOLLOW, MODE)
             if self.fd < 0:
                 return -self.fd
-        return 0 if self.has_room is None or self.has_room(offer.size - self.have) else ENOSPC
+        return 0 if self.has_space is None or self.has_space(offer.size - self.written) else ENOSPC
 
-    cdef uint64_t resumed(self) noexcept:
+    cdef uint64_t resume_offset(self) noexcept:
         """Return how many bytes of the offered file the .part file already holds."""
         cdef SnapshotHeader h
         cdef int64_t size = self.io.size(self.io.ctx, self.fd)
@@ -305,25 +305,25 @@ cdef class Transfer:
             return 0
         return min(<uint64_t>size, self.offer.size)
 
-    cdef object arrived(self, uint64_t index, uint32_t header_crc, uint64_t offset,
-                        const char *bytes, size_t n):
+    cdef object on_piece(self, uint64_t index, uint32_t header_crc, uint64_t offset,
+                         const char *bytes, size_t n):
         cdef Job *job
         cdef char *copy
         if (index != self.offer.index or header_crc != self.offer.header_crc or self.writing
-                or offset != self.have or self.fd < 0 or self.complete()):
+                or offset != self.written or self.fd < 0 or self.complete()):
             return None                         # a duplicate, or from an earlier transfer
         if n == 0:
-            self.forget()
+            self.reset()
             return None
-        if n > PIECE or n > self.offer.size - self.have:
+        if n > PIECE or n > self.offer.size - self.written:
             return "a snapshot piece with an unexpected length"
-        if not self.preparer.has_slots(1):
+        if not self.background.has_slots(1):
             return None
         copy = <char *>malloc(n)
         if copy == NULL:
             raise MemoryError
         memcpy(copy, bytes, n)
-        job = self.preparer.slot()
+        job = self.background.slot()
         job.kind = JOB_WRITE
         self.unsynced += n
         if self.unsynced >= SNAPSHOT_SYNC:      # the rest is synced before it is loaded
@@ -338,19 +338,20 @@ cdef class Transfer:
         job.owned = copy
         self.writing = True
         FAILPOINT(b"transfer.write")
-        self.preparer.submit()
+        self.background.submit()
         return None
 
-    cdef bint was_written(self, const Job *job, uint64_t now_us) except -1:
+    cdef bint on_written(self, const Job *job, uint64_t now_us) except -1:
         self.writing = False
         if self.failed(job.error, now_us):
             return False
-        self.have += job.iov[0].iov_len
-        assert self.have <= self.offer.size, "received more than was offered"
+        self.written += job.iov[0].iov_len
+        assert self.written <= self.offer.size, "received more than was offered"
         self.received += job.iov[0].iov_len
-        self.wait_us = min(max(<uint64_t>PIECE_AGAIN_US, PATIENCE * (now_us - self.asked_us)),
-                           <uint64_t>WAIT_US)
-        self.asked_us = now_us
+        self.wait_us = min(
+            max(<uint64_t>PIECE_RETRY_US, TIMEOUT_FACTOR * (now_us - self.requested_us)),
+            <uint64_t>WAIT_US)
+        self.requested_us = now_us
         self.due_us = now_us + self.wait_us
         return not self.complete()
 
@@ -363,24 +364,24 @@ cdef class Transfer:
                 f"{fsdecode(self.part(self.offer.index))}, the snapshot from the leader, could not "
                 f"be written: {strerror(error).decode()}; this node will lag until a retry "
                 "succeeds; free up space or repair the disk")
-            self.ended(False, now_us)
+            self.on_loaded(False, now_us)
             if error not in (ENOSPC, EDQUOT):   # may be transient, so keep the .part
                 self.pause_us = min(2 * self.pause_us or SNAPSHOT_RETRY_US // 16,
                                     <uint64_t>SNAPSHOT_RETRY_US)
-                self.again_us = now_us + self.pause_us
+                self.retry_us = now_us + self.pause_us
         return error != 0
 
-    cdef int needless(self) except -1:
+    cdef int cancel(self) except -1:
         self.remove()
-        return self.forget()
+        return self.reset()
 
     cdef int remove(self) except -1:
-        if self.preparer.has_slots(1):           # otherwise the next transfer removes it
-            self.preparer.remove(self.part(self.offer.index), -1)
+        if self.background.has_slots(1):         # otherwise the next transfer removes it
+            self.background.remove(self.part(self.offer.index), -1)
         return 0
 
     cdef bint complete(self) noexcept:
-        return self.offer.index != 0 and self.have == self.offer.size
+        return self.offer.index != 0 and self.written == self.offer.size
 
     cdef Loader load(self):
         cdef Loader loader = Loader()
@@ -394,17 +395,17 @@ cdef class Transfer:
         self.loader = loader
         return loader
 
-    cdef int ended(self, bint complete, uint64_t now_us) except -1:
+    cdef int on_loaded(self, bint complete, uint64_t now_us) except -1:
         if not complete:
-            self.again_us = now_us + SNAPSHOT_RETRY_US
+            self.retry_us = now_us + SNAPSHOT_RETRY_US
         else:
             self.pause_us = 0
-        return self.forget()
+        return self.reset()
 
-    cdef int forget(self) except -1:
-        self.shut(self.fd)
+    cdef int reset(self) except -1:
+        self.close_file(self.fd)
         self.fd = -1
         self.loader = None
         memset(&self.offer, 0, sizeof(self.offer))
-        self.have = self.unsynced = 0
+        self.written = self.unsynced = 0
         return self.reconnected()
