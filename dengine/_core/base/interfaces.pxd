@@ -238,15 +238,15 @@ ctypedef struct Io:
     int (*discard)(void *ctx, const char *path, int fd) noexcept nogil
     int (*sync_dir)(void *ctx, const char *path) noexcept nogil
     int64_t (*size)(void *ctx, int fd) noexcept nogil
-    bint (*is_removed)(void *ctx, int fd) noexcept nogil        # the open file has no name left
+    bint (*is_removed)(void *ctx, int fd) noexcept nogil        # the open file was unlinked
     int (*drop)(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogil    # cached pages
-    # Turns readahead off for this descriptor, so that what it reads is cached in small folios.
+    # Disable readahead for this descriptor, so that its reads are cached in small folios.
     int (*no_readahead)(void *ctx, int fd) noexcept nogil
-    # Maps a file, unless `mode` (a MapMode) excludes its file system.
+    # Map a file, unless `mode` (a MapMode) excludes its file system.
     int (*map)(void *ctx, int fd, uint64_t size, int mode, Mapping *out) noexcept nogil
     int (*unmap)(void *ctx, Mapping *m) noexcept nogil
     # Copy into and out of a mapping, with the GIL held. After a failure any of the bytes may have
-    # been copied, and the errno does not tell the cause.
+    # been copied, and the errno does not identify the cause.
     int (*store)(void *ctx, Mapping *m, uint64_t offset, const void *bytes, size_t n,
                  uint64_t now_us) noexcept nogil
     int (*load)(void *ctx, Mapping *m, uint64_t offset, void *to, size_t n) noexcept nogil

@@ -404,7 +404,7 @@ cdef class SnapshotReader:
         self.read(page, PAGE, 0)
         memcpy(h, page, sizeof(SnapshotHeader))
         if h.magic != SNAPSHOT_MAGIC:
-            self.corrupt("the file has no snapshot header")
+            self.corrupt("the header is not that of a snapshot")    # matched by cli/backup.py
         self.crc = header_crc(page, h.format)
         if h.format == 0 or h.crc != self.crc:
             self.corrupt("the header does not match its checksum")
