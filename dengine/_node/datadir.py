@@ -199,7 +199,7 @@ class Directory:
             raise out_of_memory() from error
         log.info("%s: %s", self._name, status.found(turn))
         turn.snapshots.on_snapshot = lambda work: self._begin(turn, work)
-        turn.core.transfer.has_room = lambda size: self._free() >= size + status.spare(turn)
+        turn.core.transfer.has_space = lambda size: self._free() >= size + status.spare(turn)
         return turn
 
     def left(self, setup: Setup) -> int:

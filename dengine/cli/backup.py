@@ -24,7 +24,7 @@ from dengine._core.calls.store import LocalStore
 from dengine._core.inspect.reader import Reader
 from dengine._core.node import control
 from dengine._core.node.restore import restore as make_from
-from dengine._fsck.scan import holder
+from dengine._fsck.scan import lock_holder
 from dengine._node.datadir import Directory, Saving, Setup, setup_of
 from dengine._system import stdio
 from dengine._system.dirlock import FILE_MODE, sync_directory
@@ -188,7 +188,7 @@ def stored(directory: str) -> Iterator[tuple[Directory, LocalStore]]:
     The commands of its state machines are not run, which only their program can do. They stay in
     the store, and a snapshot holds them behind the state that the program saved last.
     """
-    if running := holder(directory):
+    if running := lock_holder(directory):
         raise errors.LockedError(f"{directory} is open in process {running}: nothing was changed; "
                                  "name the node's health port instead, or close its Store (for a "
                                  "backup, call its snapshot())")

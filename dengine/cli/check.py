@@ -7,8 +7,8 @@ from dataclasses import asdict
 import click
 
 from dengine._fsck.findings import Finding, Severity
-from dengine._fsck.scan import bytes_in, examine, holder
-from dengine._fsck.verify import Examination
+from dengine._fsck.scan import total_bytes, scan_directory, lock_holder
+from dengine._fsck.verify import Verification
 from dengine.cli.folder import require_node
 from dengine.cli.progress import Bar
 
@@ -31,9 +31,9 @@ def check(directory: str, as_json: bool) -> None:
     """
     if not as_json:
         require_node(directory)
-    running = holder(directory)
-    with Bar("check", bytes_in(directory)) as bar:
-        found = examine(directory, bar)
+    running = lock_holder(directory)
+    with Bar("check", total_bytes(directory)) as bar:
+        found = scan_directory(directory, bar)
     if as_json:
         for finding in found.ordered():
             said = {"type": "finding", **asdict(finding), "severity": word(finding)}
@@ -66,7 +66,7 @@ def line(f: Finding) -> str:
     return f"{click.style(f'{word(f):10}', COLORS[f.severity])} {file}{place}: {f.means}{todo}"
 
 
-def last_line(found: Examination) -> str:
+def last_line(found: Verification) -> str:
     s = found.summary()
     mark = found.mark
     proves = (f"mark {mark['sequence']} proves entries up to {mark['index']}" if mark["epoch"]

@@ -7,7 +7,7 @@ from contextlib import suppress
 import click
 
 from dengine._core.inspect.reader import PAGE, slot
-from dengine._fsck.scan import holder
+from dengine._fsck.scan import lock_holder
 from dengine._node import ports
 from dengine._system.dirlock import ancestors
 from dengine.cli.serve import node_id_option
@@ -66,7 +66,7 @@ def obstacles(c: Config) -> list[str]:
     try:
         ports.check(c)
     except ConfigError as error:
-        if isinstance(error, ports.NoAddressError) or not holder(directory):  # else it is running
+        if isinstance(error, ports.NoAddressError) or not lock_holder(directory):  # else it is running
             found.append(str(error))
     return found
 

@@ -11,8 +11,8 @@ import click
 
 from dengine import errors
 from dengine._fsck.findings import DAMAGED, Segment, Severity
-from dengine._fsck.scan import bytes_in, examine, holder
-from dengine._fsck.verify import MAX_INDEX, Examination
+from dengine._fsck.scan import total_bytes, scan_directory, lock_holder
+from dengine._fsck.verify import MAX_INDEX, Verification
 from dengine.cli.check import state
 from dengine.cli.folder import require_node
 from dengine.cli.progress import Bar
@@ -44,10 +44,10 @@ def dump(directory: str, first: int, last: int, as_json: bool) -> None:
         raise click.UsageError(f"--from {first} is behind --to {last}: that is no entry.")
     if not as_json:
         require_node(directory)
-    running = holder(directory)
+    running = lock_holder(directory)
     terminal = sys.stdout is not None and sys.stdout.isatty()
-    with Bar("read", 2 * bytes_in(directory), hidden=terminal) as bar:
-        found = examine(directory, bar)
+    with Bar("read", 2 * total_bytes(directory), hidden=terminal) as bar:
+        found = scan_directory(directory, bar)
         click.echo(json.dumps({"type": "directory", "path": directory, "running_pid": running})
                    if as_json else f"{os.path.abspath(directory)}: {state(running)}")
         try:
@@ -63,7 +63,7 @@ def dump(directory: str, first: int, last: int, as_json: bool) -> None:
     click.get_current_context().exit(3 if found.verdict == Severity.UNREADABLE else 0)
 
 
-def lines(found: Examination, first: int, last: int) -> Iterator[dict[str, Any]]:
+def lines(found: Verification, first: int, last: int) -> Iterator[dict[str, Any]]:
     """All that is printed, in the order in which it lies."""
     for number, (fault, said) in enumerate(found.slots):
         yield {"type": "slot", "slot": number, "state": SLOTS[fault], **({} if fault else said)}

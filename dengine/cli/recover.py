@@ -7,7 +7,7 @@ import click
 
 from dengine import config as configuration
 from dengine import errors
-from dengine._fsck.scan import bytes_in, examine, holder
+from dengine._fsck.scan import total_bytes, scan_directory, lock_holder
 from dengine._node.datadir import Setup, setup_of
 from dengine._system.paths import typed
 from dengine.cli.backup import promise, require_empty
@@ -29,7 +29,7 @@ def recover(directory: str, new: str | None, yes: bool, promise_ms: int | None) 
     that would mean, and changes nothing. DIR is never changed. The new cluster has another id; its
     revision goes on 1,000,000,000 further; other nodes join it with empty directories.
     """
-    if running := holder(directory):
+    if running := lock_holder(directory):
         raise errors.LockedError(f"{directory} is open in process {running}: nothing was changed; "
                                  "stop it first")
     if new is not None:
@@ -61,8 +61,8 @@ def setup_to_read(directory: str) -> Setup:
     """Whoever's the directory is: it is read as far as it is good."""
     if why := mistaken(directory):
         raise errors.StorageError(f"{directory} {why}; nothing was changed")
-    with Bar("check", bytes_in(directory)) as bar:
-        found = examine(directory, bar)
+    with Bar("check", total_bytes(directory)) as bar:
+        found = scan_directory(directory, bar)
     if found.meta is None:
         raise errors.CorruptionError(
             f"{directory} holds no `meta` that can be read, so it cannot be said whose it is: "

@@ -13,8 +13,8 @@ from dengine import config as configuration
 from dengine import errors
 from dengine._core.node.restore import rejoin as make_meta
 from dengine._fsck.findings import Severity
-from dengine._fsck.scan import bytes_in, examine, holder
-from dengine._fsck.verify import Examination
+from dengine._fsck.scan import total_bytes, scan_directory, lock_holder
+from dengine._fsck.verify import Verification
 from dengine._node.datadir import Setup, setup_of
 from dengine.cli.admin import opened, url_of
 from dengine.cli.directory import writable
@@ -37,12 +37,12 @@ def rejoin(directory: str, config_path: str, health: str) -> None:
     """
     if why := mistaken(directory):
         raise errors.StorageError(f"{directory} {why}; nothing was changed")
-    if running := holder(directory):
+    if running := lock_holder(directory):
         raise errors.LockedError(f"{directory} is open in process {running}: nothing was changed; "
                                  "stop it first")
     setup = setup_of(configuration.load(config_path, {"cluster.db_root_dir": directory}))
-    with Bar("check", bytes_in(directory)) as bar:
-        found = examine(directory, bar)
+    with Bar("check", total_bytes(directory)) as bar:
+        found = scan_directory(directory, bar)
     if found.meta is not None and found.term <= found.meta["term"]:
         click.echo(f"{directory} has its hard state: a start needs nothing else")
         return
@@ -64,7 +64,7 @@ def rejoin(directory: str, config_path: str, health: str) -> None:
                "forgotten from the leader")
 
 
-def identify(directory: str, found: Examination, setup: Setup) -> None:
+def identify(directory: str, found: Verification, setup: Setup) -> None:
     """The log says whose it is; the setup takes over the ids of the directory."""
     if not found.incarnation:
         raise errors.CorruptionError(

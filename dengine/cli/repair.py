@@ -16,8 +16,8 @@ from dengine import config as configuration
 from dengine import errors
 from dengine._core.node import control, restore
 from dengine._fsck.findings import END, Severity
-from dengine._fsck.scan import bytes_in, examine, holder
-from dengine._fsck.verify import Examination
+from dengine._fsck.scan import total_bytes, scan_directory, lock_holder
+from dengine._fsck.verify import Verification
 from dengine._node.datadir import Setup, setup_of
 from dengine._system.paths import typed
 from dengine.cli.backup import synced
@@ -38,11 +38,11 @@ def repair(directory: str, yes: bool) -> None:
     lost.
     """
     directory = typed(directory, "data directory")
-    if running := holder(directory):
+    if running := lock_holder(directory):
         raise errors.LockedError(f"{directory} is open in process {running}: nothing was changed; "
                                  "stop it first")
-    with Bar("check", bytes_in(directory)) as bar:
-        found = examine(directory, bar)
+    with Bar("check", total_bytes(directory)) as bar:
+        found = scan_directory(directory, bar)
     for finding in found.ordered():
         if finding.severity:
             click.echo(line(finding))
@@ -66,11 +66,11 @@ def repair(directory: str, yes: bool) -> None:
                "is there")
 
 
-def newest_term(found: Examination) -> int:
+def newest_term(found: Verification) -> int:
     return max(found.term, found.base[1])
 
 
-def identify(directory: str, found: Examination, setup: Setup) -> int:
+def identify(directory: str, found: Verification, setup: Setup) -> int:
     """Without a `meta` that can be read: a node alone asks nobody for votes, so log and snapshots
     say all that it needs. The last entry; the setup takes over the ids. Nothing is changed."""
     setup.incarnation, setup.cluster = found.incarnation, found.cluster
@@ -87,7 +87,7 @@ def identify(directory: str, found: Examination, setup: Setup) -> int:
     return int(said["last"])
 
 
-def read_without_meta(directory: str, found: Examination, setup: Setup) -> dict[str, Any]:
+def read_without_meta(directory: str, found: Verification, setup: Setup) -> dict[str, Any]:
     """What log and snapshots hold, read beside a `meta` that is made for that."""
     with tempfile.TemporaryDirectory() as scratch:
         for name in ("log", "snapshot"):
@@ -99,7 +99,7 @@ def read_without_meta(directory: str, found: Examination, setup: Setup) -> dict[
                              dataclasses.replace(setup, from_directory=False))
 
 
-def keep_beside(found: Examination, left: int) -> None:
+def keep_beside(found: Verification, left: int) -> None:
     """Copies of the segments that hold more than entry `left`: a start removes or ends them."""
     copies: list[str] = []
     try:
@@ -125,7 +125,7 @@ def make_way(copy: str) -> None:
         os.rename(copy, next(name for name in names if not os.path.lexists(name)))
 
 
-def cost(found: Examination, left: int) -> str:
+def cost(found: Verification, left: int) -> str:
     """In plain words: how much was here once, and how much is left."""
     known = found.meta["known"] if found.meta else 0
     was = max(found.mark["index"], known, found.newest, left)

@@ -19,7 +19,7 @@ import dengine
 from dengine._core.base.crc import checksum
 from dengine._core.inspect.reader import SLOT_BYTES
 from dengine._fsck.findings import Severity
-from dengine._fsck.scan import examine
+from dengine._fsck.scan import scan_directory
 from dengine._node import datadir
 from dengine.cli import root
 from dengine.errors import CorruptionError, FormatError, StorageError
@@ -100,7 +100,7 @@ def test_a_directory_that_is_whole(directory: Path) -> None:
     assert first == f"{directory}: no process has it open"
     assert all(line.startswith("fine ") for line in lines)
     assert f"entries 1 to {KEYS + 4}, term 1, mark " in last
-    assert last.endswith(f"proves entries up to {KEYS + 4}: whole")
+    assert last.endswith(f"proves entries up to {KEYS + 4}: intact")
 
 
 def test_json_has_one_object_per_line(directory: Path) -> None:
@@ -145,7 +145,7 @@ def test_nodes_of_a_cluster(tmp_path: Path) -> None:
 
 # --------------------------------------------------------------------------- what a start does
 def end_of(directory: Path) -> tuple[Path, int]:
-    live = examine(str(directory)).live[-1]
+    live = scan_directory(str(directory)).live[-1]
     return directory / live.name, live.end
 
 
@@ -176,7 +176,7 @@ def test_a_jump_of_the_revision_is_no_damage(
         assert store.revision == JUMP + 3, "once"
     result = looked(again)
     assert result.exit_code == 0, result.stdout
-    assert "no file of dengine" not in result.stdout
+    assert "not a dengine file" not in result.stdout
     assert "not zero" not in result.stdout, "the mount is in `meta`, beside its slot"
     assert f"revision jumps by {JUMP}" in run("log", "dump", again).stdout
 
@@ -213,14 +213,14 @@ def header_blank(directory: Path) -> None:
 
 
 @pytest.mark.parametrize(("damage", "place"), [
-    (torn, "offset {end} entry 25: a torn tail: it does not match its checksum, and no mark"),
-    (meta_slot, "meta offset 0: slot 0 is damaged; a start writes it again"),
+    (torn, "offset {end} entry 25: a torn tail: it does not match its checksum and is not known"),
+    (meta_slot, "meta offset 0: slot 0 is damaged; will be restored"),
     (old_slot, "meta offset 4096: slot 1 is one save behind"),
-    (rubbish_behind, "bytes behind the end: no record leads there"),
-    (mark_damaged, "offset 4096: a mark is damaged"),
-    (header_blank, "0009.seg offset 0: its header is blank, what follows is not"),
+    (rubbish_behind, "stray bytes after the last record"),
+    (mark_damaged, "offset 4096: a sync watermark is damaged"),
+    (header_blank, "0009.seg offset 0: its header is blank but its contents are not"),
     (header_damaged, "0001.seg offset 0: its header is damaged, but its records continue the log"),
-    (cut_short, "0001.seg: was cut short, to 20480 bytes of 65536: a start gives it its length"),
+    (cut_short, "0001.seg: was truncated to 20480 of 65536 bytes; its length will be restored"),
 ])
 def test_what_a_start_repairs(directory: Path, damage: Damage, place: str) -> None:
     end = end_of(directory)[1]
@@ -229,7 +229,7 @@ def test_what_a_start_repairs(directory: Path, damage: Damage, place: str) -> No
     assert result.exit_code == 1
     assert result.stdout.count("\nrepairable ") == 1
     assert place.format(end=end) in result.stdout
-    assert result.stdout.endswith(": a start repairs it\n")
+    assert result.stdout.endswith(": will be repaired at startup\n")
     assert starts(directory)
     with dengine.open(directory) as store:
         assert len(store) == KEYS - 1
@@ -247,10 +247,10 @@ def test_damage_that_a_snapshot_covers(tmp_path: Path) -> None:
             store[f"{n}"] = bytes(1 << 18)
     file = segment(tmp_path / "d")
     change(file, file.read_bytes().index(b"damaged"), b"D")
-    found = examine(str(tmp_path / "d"))
+    found = scan_directory(str(tmp_path / "d"))
     assert len(found.live) > 3
     assert [(f.index, f.means) for f in found.ordered() if f.severity] == [
-        (4, "is damaged behind entry 3: a snapshot holds all up to entry 4, and a start goes on "
+        (4, "is damaged after entry 3, but a snapshot covers entries up to 4; the node will continue "
             "from there")]
     assert "cluster" in run("log", "dump", tmp_path / "d").stdout
     assert starts(tmp_path / "d")
@@ -297,26 +297,26 @@ def cut_off(directory: Path) -> None:
 
 
 @pytest.mark.parametrize(("damage", "place"), [
-    (record_damaged, "entry 11: does not match its checksum, but a completed sync proves entries"),
-    (meta_lost, "meta: is missing beside a log"),
+    (record_damaged, "entry 11: does not match its checksum, but entries up to "),
+    (meta_lost, "meta: is missing although a log"),
     (both_slots, "meta: both copies of the hard state are damaged"),
-    (old_meta, "meta: the log holds term 1, `meta` only 0"),
-    (foreign, "0002.seg offset 0: belongs to another node, cluster or place"),
-    (beginning_damaged, "0001.seg offset 0: its header and its first record are damaged, but a"),
-    (cut_off, "entry 5: is missing: the file was cut short, it has "),
+    (old_meta, "meta: the log has term 1, but `meta` only term 0"),
+    (foreign, "0002.seg offset 0: belongs to another node, cluster or log position"),
+    (beginning_damaged, "0001.seg offset 0: its header and first record are damaged, but entries"),
+    (cut_off, "entry 5: is missing: the file was truncated to "),
 ])
 def test_what_a_start_refuses(directory: Path, damage: Damage, place: str) -> None:
     damage(directory)
     result = looked(directory)
     assert result.exit_code == 2
     assert place in result.stdout
-    assert result.stdout.endswith(": corrupt: a start refuses it\n")
+    assert result.stdout.endswith(": corrupt: the node will refuse to start\n")
     assert not starts(directory)
 
 
 def test_a_corrupt_record_is_named_as_the_start_names_it(directory: Path) -> None:
     record_damaged(directory)
-    finding, = (f for f in examine(str(directory)).findings if f.severity == Severity.CORRUPT)
+    finding, = (f for f in scan_directory(str(directory)).findings if f.severity == Severity.CORRUPT)
     with pytest.raises(CorruptionError, match=rf"offset {finding.offset}: entry {finding.index} "):
         dengine.open(directory)
 
@@ -346,11 +346,11 @@ def pipe(directory: Path) -> None:
 
 
 @pytest.mark.parametrize(("damage", "place"), [
-    (newer_meta, "meta: is of a newer format"),
-    (newer_segment, "0001.seg offset 0: is of a newer format"),
-    (linked, "0001.seg: is a symbolic link and is not opened"),
-    (linked_meta, "meta: is a symbolic link and is not opened"),
-    (pipe, "0009.seg: is of another kind and is not opened"),
+    (newer_meta, "meta: has a newer format"),
+    (newer_segment, "0001.seg offset 0: has a newer format"),
+    (linked, "0001.seg: is a symbolic link and was not opened"),
+    (linked_meta, "meta: is a symbolic link and was not opened"),
+    (pipe, "0009.seg: is the wrong type of file and was not opened"),
 ])
 def test_what_cannot_be_judged(directory: Path, damage: Damage, place: str) -> None:
     damage(directory)
@@ -373,7 +373,7 @@ def test_what_is_no_data_directory(tmp_path: Path) -> None:
     (tmp_path / "empty").mkdir()
     result = run("check", tmp_path / "empty")
     assert result.exit_code == 1
-    assert "a start begins a new node here" in result.stdout
+    assert "a new node will be created here" in result.stdout
     assert not list((tmp_path / "empty").iterdir())
     for usage in (("check",), ("check", tmp_path, "--jsn"), ("log", "dump", tmp_path, "--to", "x")):
         result = run(*usage)
@@ -403,9 +403,9 @@ def test_rubbish_is_named_and_weighs_nothing(directory: Path) -> None:
     assert result.exit_code == 0
     for name in names:
         assert f"fine       {name}: " in result.stdout
-    assert r"fine       'log/\x1b[2J\udcff': no file of dengine" in result.stdout
-    assert "meta: has mode 644: others may open it -> chmod 600" in result.stdout
-    assert "0008.seg: prepared: 16384 bytes of zeros" in result.stdout
+    assert r"fine       'log/\x1b[2J\udcff': not a dengine file" in result.stdout
+    assert "meta: has mode 644: open to other users -> chmod 600" in result.stdout
+    assert "0008.seg: prepared: 16384 preallocated bytes" in result.stdout
     assert starts(directory)
 
 
@@ -520,4 +520,4 @@ def test_a_bar_is_shown_on_a_terminal_only(tmp_path: Path) -> None:
     shown = os.read(reader, 1 << 16)
     os.close(reader)
     assert b"check" in shown
-    assert done.stdout.endswith(b": whole\n")
+    assert done.stdout.endswith(b": intact\n")

@@ -60,7 +60,7 @@ def test_a_restore_that_was_killed(directory: Path, tmp_path: Path) -> None:
     shutil.rmtree(directory / "log")
     (directory / "snapshot" / f"{9:016x}.snap.new").write_text("")
     said = run("check", directory)
-    assert (said.exit_code, "what a restore did not end" in said.output) == (2, True)
+    assert (said.exit_code, "after an interrupted restore" in said.output) == (2, True)
     with pytest.raises(CorruptionError):
         dengine.open(directory)
 

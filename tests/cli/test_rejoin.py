@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from dengine._fsck.scan import examine
+from dengine._fsck.scan import scan_directory
 from dengine.cli import root
 from tests.support.cluster import Cluster, eventually
 
@@ -80,7 +80,7 @@ def test_a_node_without_its_vote_comes_back(
 
     done = rejoin(cluster, victim, *others)
     assert done.exit_code == 0, done.output
-    said = examine(str(cluster.nodes[victim].data)).meta
+    said = scan_directory(str(cluster.nodes[victim].data)).meta
     assert said is not None
     assert (said["vote"], said["doubt"]) == (victim, 1)     # so it votes for nobody else in it
     assert said["term"] >= term

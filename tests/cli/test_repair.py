@@ -77,7 +77,7 @@ def test_what_an_earlier_repair_kept_stays(directory: Path) -> None:
     now = [f.read_bytes() for f in (directory / "log").glob("*.corrupt")]
     assert kept < set(now)
     assert len(now) > len(kept)
-    assert "no file of dengine" not in run("check", directory).output
+    assert "not a dengine file" not in run("check", directory).output
 
 
 @pytest.mark.parametrize("damage", DAMAGE, ids=lambda f: f.__name__)

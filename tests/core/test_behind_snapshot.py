@@ -49,7 +49,7 @@ def test_the_log_goes_on_behind_it(make, strategy, behind, what):
         c.boot(0)
         assert c.run_until(c.settled, 5 * SECOND)
         assert c.items(0) == before[0]
-        assert "a snapshot holds all up to entry" in " ".join(c.nodes[0].turn.core.notes)
+        assert "a snapshot covers entries up to" in " ".join(c.nodes[0].turn.core.notes)
         assert not c.states()[0]["recovering"]
         write(c, 5)                             # it can be written to, and started again
         before = c.items(0), 0
@@ -64,7 +64,7 @@ def test_what_is_damaged_behind_it_too_is_refused(make):
     c.stop(0)
     damaged(c, "entry")
     c.nodes[0].disk.flip(SEGMENT, 8 * (place[1] + 40))
-    with pytest.raises(CorruptionError, match="a completed sync proves"):
+    with pytest.raises(CorruptionError, match=r"entries up to \d+ were synced"):
         c.boot(0)
 
 

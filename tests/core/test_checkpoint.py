@@ -95,11 +95,11 @@ def test_a_snapshot_that_would_fill_the_disk_is_not_fetched(make):
     c = make()
     node = left_behind(c)
     c.boot(node)
-    c.nodes[node].turn.core.transfer.has_room = lambda size: size < 100
+    c.nodes[node].turn.core.transfer.has_space = lambda size: size < 100
     c.run_for(SECOND)
     assert "snapshot installed" not in c.counts
     assert not [n for n in c.nodes[node].disk.names(SNAPSHOTS) if n.endswith(".part")]
-    c.nodes[node].turn.core.transfer.has_room = None
+    c.nodes[node].turn.core.transfer.has_space = None
     agree(c)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 import pytest
 
 from dengine._fsck.findings import Severity
-from dengine._fsck.verify import Examination
+from dengine._fsck.verify import Verification
 from tests.core.histories import History
 from tests.core.small_logs import FIRST_CRC
 from tests.torture.start import reader_of
@@ -20,7 +20,7 @@ class Judged(History):
     repairs = 0
 
     def examined(self):
-        return Examination(reader_of(self.disk), b"").judge(False, self.disk.names("log"), [])
+        return Verification(reader_of(self.disk), b"").verify(False, self.disk.names("log"), [])
 
     def recover(self) -> None:
         writes, cached = self.disk.calls("write"), self.disk.files()

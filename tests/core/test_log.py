@@ -129,7 +129,7 @@ def changed(disk: Disk, path: str) -> None:
 
 @pytest.mark.parametrize(("harm", "error", "words"), [
     (unreadable, StorageError, "the log could not be read: Input/output error"),
-    (cut_short, CorruptionError, "entry 1 is gone: the file was cut short while this node"),
+    (cut_short, CorruptionError, "entry 1 was lost: the file was truncated while this node"),
     (changed, CorruptionError, "entry 1 was changed while this node had it open")])
 def test_what_a_disk_does_not_return_as_it_was_is_an_error(
         harm: Any, error: type[Exception], words: str) -> None:

@@ -78,7 +78,7 @@ def test_a_load_that_faults_gets_its_error_from_pread():
         add(log, 100)
         write_all(log)
     disk.truncate(FIRST, DATA)
-    with pytest.raises(CorruptionError, match="cut short"):
+    with pytest.raises(CorruptionError, match="truncated"):
         log.record(1)
 
 

@@ -63,7 +63,7 @@ def test_recovery_reads_the_files_and_changes_none() -> None:
         state = found(disk)
         assert (state.last, state.commit, state.configs) == (2, 1, [])
         assert not state.corrupt
-        assert "a torn tail after entry 2 is cut" in state.notes[0]
+        assert "discarding a torn tail after entry 2" in state.notes[0]
         assert disk.files() == before
 
 
@@ -233,7 +233,7 @@ def test_without_its_marks_a_log_is_what_the_disk_returns() -> None:
 def test_a_segment_of_another_node_is_refused() -> None:
     files, _ = small()
     for wrong in ({"cluster": 8}, {"incarnation": 8}):
-        with pytest.raises(FormatError, match="another node, cluster or place"):
+        with pytest.raises(FormatError, match="another node, cluster or log position"):
             LogBench(loaded(files), segment_bytes=SEGMENT, **wrong)
     disk = loaded(files)
     disk.put(name(3), files[name(2)])           # a copy under another name
@@ -253,7 +253,7 @@ def test_an_unknown_kind_is_refused_never_skipped() -> None:
     used = LogBench(loaded(files), segment_bytes=SEGMENT).segments[-1][4]
     disk = loaded(files)
     disk.write(name(2), used, record)
-    with pytest.raises(FormatError, match="a kind that this version does not know"):
+    with pytest.raises(FormatError, match="a type unknown to this version"):
         LogBench(disk, segment_bytes=SEGMENT)
 
 

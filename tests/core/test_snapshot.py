@@ -364,10 +364,10 @@ def test_limits_of_our_own() -> None:
     disk, kv, _ = small()
     with pytest.raises(InvariantError, match="the limit is"):
         WriterBench(disk, "snapshot", KV(), bytes(LIMITS["engine"] + 1))
-    with pytest.raises(InvariantError, match="not empty"):
+    with pytest.raises(InvariantError, match="non-empty"):
         ReaderBench(disk, NAME, kv)
     put(kv, bytes(LIMITS["key"] + 1), bytes(LIMITS["value"]), 0)
-    with pytest.raises(InvariantError, match="above its limit"):
+    with pytest.raises(InvariantError, match="above the size limit"):
         WriterBench(disk, "snapshot", kv, index=9).run()
     assert disk.names("snapshot") == ["0000000000000005.snap"]
     assert disk.open_files == 0

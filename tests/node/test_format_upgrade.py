@@ -83,11 +83,11 @@ def test_up_and_not_down(tmp_path: Path) -> None:
     assert {n for name, n in after.items() if name not in before} == {2}
     assert run("-c", PROGRAM, directory, 151, 0, 1)[0] == "0"
     assert 4 in {n for name, n in formats(directory).items() if name.endswith(".snap")}
-    assert "whole" in run("-m", "dengine", "check", directory)
+    assert "intact" in run("-m", "dengine", "check", directory)
     assert run("-c", PROGRAM, directory, 151, 0, 0)[0] == "0"
 
     files = contents(directory)
-    with pytest.raises(FormatError, match="of a newer format: nothing was changed"):
+    with pytest.raises(FormatError, match="has a newer format.*; nothing was changed"):
         dengine.open(directory)
     assert contents(directory) == files
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from dengine._core.inspect.reader import SEGMENT_DATA
-from dengine._fsck.scan import examine
+from dengine._fsck.scan import scan_directory
 from tests.support.cluster import Cluster, eventually
 
 KEYS = 60
@@ -32,7 +32,7 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]
 
 def record_of(directory: Path, index: int) -> tuple[Path, int]:
     """File and offset of an entry."""
-    found = examine(str(directory))
+    found = scan_directory(str(directory))
     for segment in found.live:
         if segment.first <= index <= segment.kept:
             for record in found.records(segment, index, index):
@@ -89,7 +89,7 @@ def test_a_damaged_node_gets_its_log_again(cluster: Cluster, damage: Damage, sha
     write(cluster, leader, 0, KEYS)
     cluster.wait_caught_up(victim)
     assert cluster.terminate(victim) == 0
-    last = examine(str(cluster.nodes[victim].data)).mark["index"]
+    last = scan_directory(str(cluster.nodes[victim].data)).mark["index"]
     damage(cluster.nodes[victim].data, 1 + round(share * (last - 1)))
     write(cluster, leader, KEYS, 5)
     cluster.start(victim)
@@ -104,7 +104,7 @@ def test_a_damaged_node_gets_its_log_again(cluster: Cluster, damage: Damage, sha
     cluster.start(leader)
     cluster.wait_caught_up(leader)
     assert cluster.terminate(victim) == 0       # and starts again like any other
-    assert not examine(str(cluster.nodes[victim].data)).verdict
+    assert not scan_directory(str(cluster.nodes[victim].data)).verdict
     cluster.start(victim)
     cluster.wait_caught_up(victim)
     assert holds_all(cluster, victim, KEYS + 5)
@@ -121,7 +121,7 @@ def test_the_only_other_holder_of_a_write_cannot_lose_it(cluster: Cluster) -> No
     cluster.wait_caught_up(holder)
     assert cluster.terminate(holder) == 0
     cluster.kill(leader)
-    flipped(cluster.nodes[holder].data, examine(str(cluster.nodes[holder].data)).mark["index"] - 3)
+    flipped(cluster.nodes[holder].data, scan_directory(str(cluster.nodes[holder].data)).mark["index"] - 3)
     cluster.start(holder, third)
     with pytest.raises(AssertionError, match="a leader that lacks the write"):
         eventually("a leader that lacks the write", cluster.leader, ELECTION_S)

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from dengine._fsck.findings import Severity
-from dengine._fsck.scan import examine
+from dengine._fsck.scan import scan_directory
 from tests.support.cluster import Cluster, eventually
 
 SETTLE_S = 20.0
@@ -57,6 +57,6 @@ def test_a_node_that_was_away_too_long_gets_the_snapshot(cluster: Cluster) -> No
                SETTLE_S)
     for node in (1, 2, 3):
         assert cluster.terminate(node) == 0
-        found = examine(str(cluster.nodes[node].data))
+        found = scan_directory(str(cluster.nodes[node].data))
         assert found.verdict == Severity.FINE, [f for f in found.findings if f.severity]
         assert found.base[0] > 1000

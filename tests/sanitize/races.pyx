@@ -10,7 +10,7 @@ from libc.stdlib cimport calloc, free, malloc
 from libc.string cimport memcpy, memset
 
 from dengine._core.base.interfaces cimport JOB_SYNC, JOB_WRITE, Io, Item, Job, Position, iovec
-from dengine._core.disk.jobs cimport Marks, load_acquire, publish, store_release
+from dengine._core.disk.jobs cimport SyncState, load_acquire, publish, store_release
 from dengine._core.disk.worker cimport JOBS, Ring, Worker, pthread_t
 from dengine._core.store.kv cimport KV, Pin
 from dengine._core.store.tree cimport (Cursor, Node, item_drop, item_hold, tree_drop, tree_hold,
@@ -147,7 +147,7 @@ cdef class Turning:
     """The state of one run, on the side of the caller."""
     cdef KV kv
     cdef Worker worker
-    cdef Marks marks
+    cdef SyncState marks
     cdef Memory memory
     cdef Io io
     cdef char *lines                # JOBS * LINE: one buffer per slot of the ring
@@ -277,7 +277,7 @@ cdef class Turning:
                 self.broken += (job.position.index
                                 < self.must_cover[(self.worker.ring.taken + 1) % JOBS])
                 self.broken += job.position.crc != <uint32_t>job.position.index
-            self.worker.give_back()
+            self.worker.free_slot()
             job = self.worker.take()
         return 0
 

@@ -13,10 +13,10 @@ from dengine._core.base.interfaces cimport (CLAIM_WRITING, JOB_META, JOB_SYNC, J
 from dengine._core.base.fields cimport padded
 from dengine._core.base.kernel cimport kernel
 from dengine._core.disk.hard_state cimport Meta
-from dengine._core.disk.jobs cimport Marks, lied, load_acquire, refresh
+from dengine._core.disk.jobs cimport SyncState, persist_failure, load_acquire, refresh_mark
 from dengine._core.disk.log cimport Log, has_file_for
 from dengine._core.disk.record cimport Record
-from dengine._core.disk.recovery cimport Base, Found, recover
+from dengine._core.disk.recovery cimport Base, RecoveredLog, recover
 from dengine._core.disk.segments cimport Segments
 from dengine._core.disk.worker cimport Worker
 from dengine._core.raft.terms cimport Terms
@@ -29,18 +29,18 @@ cdef enum:
     WAIT_US = 10000000
 
 
-cdef Found find(Segments segments, list names):
+cdef RecoveredLog find(Segments segments, list names):
     """In the log of a node that has no snapshot."""
     cdef Base base
     memset(&base, 0, sizeof(base))
     return recover(segments, names, &base, 0, NULL, None)
 
 
-def found(Disk disk not None, str directory="log") -> Found:
+def found(Disk disk not None, str directory="log") -> RecoveredLog:
     """What a start finds, and nothing else of a start."""
     cdef Segments segments = Segments()
     segments.open(&disk.io, directory.encode(), 7, 9, 1 << 14, Worker())
-    cdef Found result = find(segments, disk.names(directory))
+    cdef RecoveredLog result = find(segments, disk.names(directory))
     segments.close()
     return result
 
@@ -56,8 +56,8 @@ cdef class LogBench:
     cdef const Io *io
     cdef Log log
     cdef Worker flusher
-    cdef Worker preparer
-    cdef readonly Found found
+    cdef Worker background
+    cdef readonly RecoveredLog found
     cdef str directory
 
     def __init__(self, Disk disk, str directory="log", *, int strategy=0, int segment_bytes=1 << 14,
@@ -68,24 +68,24 @@ cdef class LogBench:
         self.io = kernel() if disk is None else &disk.io
         self.directory = directory
         self.flusher = Worker()
-        self.preparer = Worker()
+        self.background = Worker()
         self.log = Log()
         self.log.strategy = strategy
         self.log.threshold = threshold
         self.log.interval_us = interval_us
         self.log.max_unflushed_us = max_unflushed_us
-        self.flusher.open(self.io, &self.log.marks, IDLE_US)
-        self.preparer.open(self.io, NULL, 0)
+        self.flusher.open(self.io, &self.log.sync_state, IDLE_US)
+        self.background.open(self.io, NULL, 0)
         cdef Segments segments = Segments()
         segments.open(self.io, directory.encode(), cluster, incarnation, segment_bytes,
-                      self.preparer)
-        segments.supply.grow(first // 2)        # the size of a new log's first segment
+                      self.background)
+        segments.prealloc.grow(first // 2)        # the size of a new log's first segment
         self.found = find(segments, sorted(os.listdir(directory)) if disk is None else
                           disk.names(directory))
         self.log.open(self.found)
         if alone and self.found.corrupt:
             raise CorruptionError(self.found.fault)
-        self.log.make_ready(self.found)
+        self.log.activate(self.found)
         segments.begin_mapping(mmap)
 
     # ------------------------------------------------------------------------------- changes
@@ -96,7 +96,7 @@ cdef class LogBench:
         self.log.append_record(record)
 
     def cut(self, uint64_t to):
-        self.log.cut(to)
+        self.log.truncate(to)
 
     def write(self, uint64_t commit=0):
         """Inline, or as jobs; then the next segment is planned."""
@@ -113,23 +113,23 @@ cdef class LogBench:
 
     def run_preparer(self) -> int:
         """One job of the maker, or else of the preparer."""
-        return self.log.supply.maker.run_one() or self.preparer.run_one()
+        return self.log.prealloc.allocator.run_one() or self.background.run_one()
 
     def write_zeros(self, bint inside):
         """The preparer enters a write of zeros, or leaves it."""
-        self.log.supply.zeroing.claim += CLAIM_WRITING if inside else -<int>CLAIM_WRITING
+        self.log.prealloc.zeroing.claim += CLAIM_WRITING if inside else -<int>CLAIM_WRITING
 
     def has_file_for(self, size_t payload) -> bool:
         return has_file_for(self.log, payload)
 
     def takes(self, size_t size, bint cut=False) -> bool:
-        return self.log.takes(size, cut)
+        return self.log.can_append(size, cut)
 
     def retract(self) -> bool:
         return self.log.retract()
 
     def keep_reserve(self):
-        self.log.supply.keep_reserve()
+        self.log.prealloc.open_reserve()
 
     def is_stuck(self) -> bool:
         return self.log.is_stuck(self.flusher, self.io.now_us(self.io.ctx))
@@ -141,19 +141,19 @@ cdef class LogBench:
         cdef int n = 0
         while job != NULL:
             self.log.finished(job, now)
-            self.flusher.give_back()
+            self.flusher.free_slot()
             n += 1
             job = self.flusher.take()
         if load_acquire(&self.flusher.ring.failed):
-            self.log.supply.check(<int>self.flusher.ring.failed, "synced")
-        self.log.supply.reap()
-        job = self.preparer.take()
+            self.log.prealloc.check(<int>self.flusher.ring.failed, "synced")
+        self.log.prealloc.reap()
+        job = self.background.take()
         while job != NULL:
             if job.kind & JOB_ZEROS:
-                self.log.supply.was_zeroed(job)
-            self.preparer.give_back()
+                self.log.prealloc.on_zeroed(job)
+            self.background.free_slot()
             n += 1
-            job = self.preparer.take()
+            job = self.background.take()
         return n
 
     def settle(self, uint64_t commit=0):
@@ -177,20 +177,20 @@ cdef class LogBench:
 
     def refresh(self) -> int:
         """The mark of the last sync, as after a while of idleness."""
-        return refresh(&self.log.marks, self.io)
+        return refresh_mark(&self.log.sync_state, self.io)
 
     def start(self, int event_fd=-1):
         self.flusher.start("flusher", event_fd)
-        self.preparer.start("preparer", -1)
-        self.log.supply.maker.start("maker", -1)
+        self.background.start("background", -1)
+        self.log.prealloc.allocator.start("allocator", -1)
 
     def stop(self):
         self.flusher.stop()
-        self.preparer.stop()
-        self.log.supply.maker.stop()
+        self.background.stop()
+        self.log.prealloc.allocator.stop()
 
     def bury(self):
-        self.log.segments.bury(self.log.marked_epoch)
+        self.log.segments.remove_dead(self.log.marked_epoch)
 
     def hurry(self):
         self.flusher.hurry()
@@ -225,11 +225,11 @@ cdef class LogBench:
 
     @property
     def stalls(self) -> int:
-        return self.log.supply.stalls
+        return self.log.prealloc.stalls
 
     @property
     def full(self) -> bool:
-        return self.log.supply.full
+        return self.log.prealloc.full
 
     @property
     def unsynced_us(self) -> int:
@@ -294,7 +294,7 @@ cdef class LogBench:
         cdef int fd, i
         cdef int64_t offset
         cdef uint64_t count
-        cdef size_t n = self.log.place(first, last, max_bytes, &fd, &offset, &count)
+        cdef size_t n = self.log.locate(first, last, max_bytes, &fd, &offset, &count)
         for i in range(self.log.segments.count):
             if n and self.log.segments.live[i].fd == fd:
                 return self.log.segments.live[i].epoch, offset, n, count
@@ -305,7 +305,7 @@ cdef class MetaBench:
     """The file `meta` and its saves, one job at a time, as turn.save submits them."""
     cdef readonly Disk disk
     cdef Meta meta
-    cdef Marks marks
+    cdef SyncState marks
     cdef Worker flusher
     cdef readonly uint64_t version
     cdef readonly uint64_t saved        # newest version that messages may rely on
@@ -363,7 +363,7 @@ cdef class MetaBench:
             free(job.owner)
         elif error == 0:
             self.saved = job.version
-        self.flusher.give_back()
+        self.flusher.free_slot()
         return error
 
     def save_now(self):
@@ -373,14 +373,14 @@ cdef class MetaBench:
         self.meta.begin(boot_id, mem_first, True)
 
     def doubt(self):
-        self.meta.doubt()
+        self.meta.mark_recovering()
 
     def end(self, uint64_t known=0):
         self.meta.end(known)
 
     def lie(self):
         """A sync of the log failed: the flusher saves what the next start must know."""
-        lied(self.marks.hard, &self.disk.io)
+        persist_failure(self.marks.hard, &self.disk.io)
 
     def close(self):
         self.meta.close()
@@ -390,7 +390,7 @@ cdef class MetaBench:
         return {"cluster": self.meta.state.cluster, "node": self.meta.state.node,
                 "incarnation": self.meta.state.incarnation, "term": self.meta.state.term,
                 "vote": self.meta.state.vote, "sequence": self.meta.state.sequence,
-                "dirty": self.meta.state.dirty, "doubt": self.meta.state.doubt,
+                "dirty": self.meta.state.dirty, "doubt": self.meta.state.recovering,
                 "known": self.meta.state.known}
 
 

@@ -504,8 +504,8 @@ cdef class Cluster(Operated):
                 if other is not node and (link is None or link.broken or not link.up):
                     return False
         for node in members:
-            full |= node.turn.core.supply.full
-            if node.turn.core.supply.full and node.disk.state.space == <uint64_t>-1:
+            full |= node.turn.core.prealloc.full
+            if node.turn.core.prealloc.full and node.disk.state.space == <uint64_t>-1:
                 return False                    # it has room again and has not noticed
         if full != (top.core.raft.full_slots != 0):
             return False
@@ -526,7 +526,7 @@ cdef class Cluster(Operated):
         if top.core.log.last > turn.core.machine.applied + LATE:
             return False
         for index in range(turn.core.machine.applied + 1, top.core.log.last + 1):
-            if top.core.log.segments.holder(index) == NULL or (
+            if top.core.log.segments.containing(index) == NULL or (
                     entry_of(top.core.log, index).kind != ENTRY_TICK):
                 return False
         return True
@@ -546,7 +546,7 @@ cdef class Cluster(Operated):
 
     def place(self, int i, uint64_t index):
         """(epoch of the segment, offset) of an entry of node i."""
-        cdef const Segment *s = (<SimNode>self.nodes[i]).turn.core.log.segments.holder(index)
+        cdef const Segment *s = (<SimNode>self.nodes[i]).turn.core.log.segments.containing(index)
         return s.epoch, offset_of(s, index)
 
     def first(self, int i):

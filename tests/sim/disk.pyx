@@ -398,7 +398,7 @@ cdef class Disk:
             discard=do_discard, sync_dir=do_sync_dir, size=do_size, drop=do_drop,
             is_removed=do_is_removed,
             no_readahead=do_no_readahead, map=do_map, unmap=do_unmap, store=do_store, load=do_load,
-            room=do_room, own=do_own, remember=do_remember, recall=do_recall, mount=do_mount,
+            free_space=do_room, unshare=do_own, set_cache_state=do_remember, get_cache_state=do_recall, mount=do_mount,
             now_us=do_now_us,
             sleeps=NULL, cpu_us=NULL, coarse_us=NULL)
 

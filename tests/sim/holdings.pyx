@@ -22,7 +22,7 @@ class Violation(AssertionError):
 
 
 cdef const Record *entry_of(Log log, uint64_t index) except NULL:
-    cdef Segment *s = log.segments.holder(index)
+    cdef Segment *s = log.segments.containing(index)
     cdef const char *at
     cdef size_t room
     if s == NULL:
@@ -173,7 +173,7 @@ cdef class Holdings:
     cdef bint lies(self, int node, Turn turn, uint64_t index, bint platter) noexcept:
         """Are the bytes of this entry in the page cache, and on the platter?"""
         cdef int h = self.home[node]
-        cdef const Segment *s = turn.core.log.segments.holder(index)
+        cdef const Segment *s = turn.core.log.segments.containing(index)
         cdef File *f = NULL if s == NULL else file_at(self.disks[node], s.fd)
         cdef const Record *r
         cdef uint64_t at
@@ -245,7 +245,7 @@ cdef class Holdings:
         self.vote[h] = best.vote
         if best.vote:
             self.votes.put(best.term << 16 | h, best.vote)
-            if best.doubt == 0:
+            if best.recovering == 0:
                 self.sure.put(best.term << 16 | h, best.vote)
         return 0
 

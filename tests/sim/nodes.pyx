@@ -3,7 +3,7 @@ from libc.errno cimport EIO
 from libc.stdint cimport int64_t, uint64_t
 
 from dengine._core.base.interfaces cimport JOB_META, UNKNOWN, Job, Outcome, Waiter
-from dengine._core.disk.jobs cimport refresh
+from dengine._core.disk.jobs cimport refresh_mark
 from dengine._core.disk.worker cimport JOBS, Ring
 from dengine._core.node.open cimport open_with
 from dengine._core.raft.messages cimport LEADER
@@ -150,14 +150,14 @@ cdef class Nodes(Events):
         elif kind == EV_PREPARE:
             node.preparing = False
             freed = node.disk.state.freed
-            node.turn.core.preparer.run_one()
+            node.turn.core.background.run_one()
             node.disk.state.freed = freed
             self.run_node(node)
         elif kind == EV_MAKE:
-            node.making = node.turn.core.supply.maker.ring.busy = False
+            node.making = node.turn.core.prealloc.allocator.ring.busy = False
             if self.now_us >= node.stalled_us:
                 freed = node.disk.state.freed
-                node.turn.core.supply.maker.run_one()
+                node.turn.core.prealloc.allocator.run_one()
                 node.disk.state.freed = freed
                 self.run_node(node)
         elif kind == EV_LATE:
@@ -202,9 +202,9 @@ cdef class Nodes(Events):
         node.turn.snapshots.on_snapshot = lambda work: self.begin_work(node, work)
         if self.on_open is not None:
             self.on_open(i, node.turn)
-        if node.turn.core.meta.why is not None and not node.forgot:
+        if node.turn.core.meta.recovery_reason is not None and not node.forgot:
             raise Violation(f"node {i + 1} is in doubt, and forgot nothing: "
-                            f"{node.turn.core.meta.why}")
+                            f"{node.turn.core.meta.recovery_reason}")
         node.forgot = False
         if node.old and holds_switch(node.turn, node.old_level):
             self.count("newer directory refused")       # untouched: this version starts on it
@@ -247,10 +247,10 @@ cdef class Nodes(Events):
             self.count("power cut in a sync")
         if node.preparing and self.draw(2):     # it dies at some call of the preparer
             arm(node.disk.state, self.draw(2) * CALL_WRITE or CALL_SYNC, 1 + self.draw(2), EIO, 0)
-            node.turn.core.preparer.run_one()
+            node.turn.core.background.run_one()
         elif node.making and self.draw(2):      # or of the maker
             node.disk.end(("write", "sync", "rename", "sync_dir")[self.draw(4)], 1)
-            node.turn.core.supply.maker.run_one()
+            node.turn.core.prealloc.allocator.run_one()
         self.checks.dies(i, node.turn, power or i in self.lying)
         if power:
             self.lose_cache(node)
@@ -405,14 +405,14 @@ cdef class Nodes(Events):
         self.steps += turn.turns != node.turns
         node.turns = turn.turns
         self.compacted += turn.core.log.first() > node.first
-        self.recycled += turn.core.supply.recycled - node.recycled
-        node.recycled = turn.core.supply.recycled
+        self.recycled += turn.core.prealloc.recycled - node.recycled
+        node.recycled = turn.core.prealloc.recycled
         if turn.core.transfer.installed != node.installed:
             node.installed = turn.core.transfer.installed
             self.count("snapshot installed")
         node.first = turn.core.log.first()
-        if turn.core.supply.full != node.full:
-            node.full = turn.core.supply.full
+        if turn.core.prealloc.full != node.full:
+            node.full = turn.core.prealloc.full
             self.count("full disk noticed" if node.full else "full disk has room again")
         if turn.core.raft.packed != node.packed:
             node.packed = turn.core.raft.packed
@@ -480,15 +480,15 @@ cdef class Nodes(Events):
         """A job's calls are made when it begins or when it ends; its syncs are complete, and the
         turn hears of it, when it ends."""
         cdef Ring *r = node.turn.core.flusher.ring
-        cdef Ring *p = node.turn.core.preparer.ring
+        cdef Ring *p = node.turn.core.background.ring
         cdef Job *job
         cdef uint64_t now = clock_us(&node.disk.state.clock)
         if not node.preparing and p.head > p.done:
             node.preparing = True
             self.push(self.now_us + self.about(5000), EV_PREPARE, node.index, node.life, None)
-        if not node.making and not node.turn.core.supply.maker.idle():
+        if not node.making and not node.turn.core.prealloc.allocator.idle():
             node.making = True
-            node.turn.core.supply.maker.ring.busy = self.vary(2)    # no turn takes its job over
+            node.turn.core.prealloc.allocator.ring.busy = self.vary(2)    # no turn takes its job over
             takes_us = self.about(5000 if self.steady else 1000)
             self.push(self.now_us + (STALL_US if self.now_us < node.stalled_us else takes_us),
                       EV_MAKE, node.index, node.life, None)
@@ -557,5 +557,5 @@ cdef class Nodes(Events):
                              node.life, None)
         self.finish(node)
         if r.head == r.done and (self.steady or self.draw(4) == 0):
-            refresh(r.marks, r.io)
+            refresh_mark(r.sync_state, r.io)
         return self.run_node(node)

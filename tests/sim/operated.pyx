@@ -8,7 +8,7 @@ from tests.sim.nodes cimport SimNode
 
 from dengine._core.node import change, control, status
 from dengine.errors import RequestError, UnavailableError
-from dengine._fsck.verify import Examination
+from dengine._fsck.verify import Verification
 from tests.sim.nodes import PATH
 from tests.torture.start import names_of, reader_of
 
@@ -117,7 +117,7 @@ cdef class Operated(Network):
         cdef SimNode node = <SimNode>self.nodes[i]
         cdef SimNode other
         cdef uint64_t term, start = 0
-        found = Examination(reader_of(node.disk), PATH.encode()).judge(*names_of(node.disk))
+        found = Verification(reader_of(node.disk), PATH.encode()).verify(*names_of(node.disk))
         if found.meta is not None and found.term <= found.meta["term"]:
             return True
         term = found.term

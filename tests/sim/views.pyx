@@ -6,7 +6,7 @@ from libc.string cimport memset
 cimport dengine._core.store.command as commands
 from dengine._core.base.interfaces cimport MAX_MEMBERS, RECORD_HEADER
 from dengine._core.base.fields cimport padded
-from dengine._core.base.histogram cimport Histogram, count, count_at_once, count_shared, told
+from dengine._core.base.histogram cimport Histogram, count, count_instant, count_shared, histogram_to_dict
 from dengine._core.base.kernel cimport kernel
 from dengine._core.disk.record cimport record_check, record_encode
 from dengine._core.disk.worker cimport Worker
@@ -35,8 +35,8 @@ def measured(times not None, int at_once=0) -> dict:
         count(&h, us)
         count_shared(&h, us)
     for _ in range(at_once):
-        count_at_once(&h)
-    return told(&h)
+        count_instant(&h)
+    return histogram_to_dict(&h)
 
 
 # --------------------------------------------------------------------------- commands and records
@@ -199,9 +199,9 @@ def served(list turns not None):
     memset(&asked, 0, sizeof(asked))
     t.open(kernel(), b"/nowhere", [], 1, Worker())
     for now_us, last in turns:
-        t.ask(1, 1, &asked, now_us)
+        t.on_request(1, 1, &asked, now_us)
         t.serve(now_us, last)
-        out.append(t.asking == 0)
+        out.append(t.requesting == 0)
     return out
 
 
@@ -214,7 +214,7 @@ def asked(bytes directory not None, list moments not None):
     offer.index = 7
     offer.size = 1 << 20
     t.open(kernel(), directory, [], 1, Worker())
-    out = [t.offered(&offer, 0, now_us) for now_us in moments]
+    out = [t.on_offer(&offer, 0, now_us) for now_us in moments]
     t.close()
     return out
 

@@ -236,7 +236,7 @@ cdef class Logging:
     cdef Io io
     cdef Log log
     cdef Worker flusher
-    cdef Worker preparer
+    cdef Worker background
 
     def __init__(self):
         cdef Segments segments = Segments()
@@ -251,21 +251,21 @@ cdef class Logging:
         self.io.rename = no_rename
         self.io.unlink = no_path
         self.io.sync_dir = no_path
-        self.io.room = much_room
+        self.io.free_space = much_room
         self.io.size = any_size
-        self.io.own = own_blocks
+        self.io.unshare = own_blocks
         self.io.now_us = no_time
         self.log = Log()
         self.flusher = Worker()
-        self.preparer = Worker()
-        segments.open(&self.io, b"log", 7, 9, 64 << 20, self.preparer)
+        self.background = Worker()
+        segments.open(&self.io, b"log", 7, 9, 64 << 20, self.background)
         self.log.open(recover(segments, [], &base, 0, NULL, None))
         self.log.strategy = MEM_FIRST
         self.log.threshold = 1 << 62
         self.log.interval_us = 1 << 40
         self.log.max_unflushed_us = 1 << 62
-        self.flusher.open(&self.io, &self.log.marks, 0)
-        self.preparer.open(&self.io, NULL, 0)
+        self.flusher.open(&self.io, &self.log.sync_state, 0)
+        self.background.open(&self.io, NULL, 0)
 
     def append(self, bytes payload not None, uint64_t n):
         """n entries, in batches."""

@@ -10,8 +10,8 @@ import pytest
 
 import dengine
 from dengine._fsck.findings import Severity
-from dengine._fsck.scan import examine
-from dengine._fsck.verify import Examination
+from dengine._fsck.scan import scan_directory
+from dengine._fsck.verify import Verification
 from dengine.errors import FormatError, StorageError
 from tests.sim.disk import Disk
 from tests.torture.corrupt import PUTS, Bench, Damage, Table, torture, victims
@@ -31,7 +31,7 @@ def test_check_of_what_is_not_damaged(all_victims: list[Victim]) -> None:
         disk = Disk(1, CAPACITY)
         disk.keep_no_memo()
         loaded(v.files, disk)
-        found = Examination(reader_of(disk), PATH.encode()).judge(*names_of(disk))
+        found = Verification(reader_of(disk), PATH.encode()).verify(*names_of(disk))
         expected = Severity.REPAIRABLE if v.name.endswith("killed") else Severity.FINE
         assert found.verdict == expected, (v.name, list(found.ordered()))
         assert (found.last, found.mark["index"]) == (len(v.records), v.proven)
@@ -54,7 +54,7 @@ def test_a_block_that_cannot_be_read(all_victims: list[Victim]) -> None:
         disk.keep_no_memo()
         loaded(v.files, disk)
         disk.fail("read", nth, errno.EIO)
-        found = Examination(reader_of(disk), PATH.encode()).judge(*names_of(disk))
+        found = Verification(reader_of(disk), PATH.encode()).verify(*names_of(disk))
         assert found.verdict == Severity.UNREADABLE
         assert re.fullmatch(r"could not be read: Input/output error, at offset \d+",
                             found.findings[-1].means)
@@ -79,9 +79,9 @@ def test_a_name_with_the_last_epoch(tmp_path: Path) -> None:
     with small_store(tmp_path, "DiskFirst") as store:
         fill(store, 0, 1)
     (tmp_path / "log" / "ffffffffffffffff.seg").touch()
-    with pytest.raises(FormatError, match=r"ffffffffffffffff\.seg is none of"):
+    with pytest.raises(FormatError, match=r"ffffffffffffffff\.seg is not a segment of"):
         dengine.open(tmp_path)
-    assert examine(str(tmp_path)).verdict == Severity.CORRUPT
+    assert scan_directory(str(tmp_path)).verdict == Severity.CORRUPT
     (tmp_path / "log" / "ffffffffffffffff.seg").unlink()
     with small_store(tmp_path, "DiskFirst") as store:
         assert len(store) == 1

@@ -149,12 +149,12 @@ def test_a_newer_format(directory: Path) -> None:
     meta = (directory / "meta").read_bytes()
     for slot in (0, PAGE):
         change(directory / "meta", slot + 8, b"\xff")
-    with pytest.raises(FormatError, match="meta is of a newer format: nothing was changed; use"):
+    with pytest.raises(FormatError, match="meta has a newer format; nothing was changed; use"):
         dengine.open(directory)
     (directory / "meta").write_bytes(meta)
     segment = segments(directory)[0]
     segment.write_bytes(of_format(segment.read_bytes(), 255))
-    with pytest.raises(FormatError, match=r"seg is of a newer format: nothing was changed; use"):
+    with pytest.raises(FormatError, match=r"seg has a newer format; nothing was changed; use"):
         dengine.open(directory)
 
 
@@ -172,7 +172,7 @@ def test_a_lost_meta(directory: Path) -> None:
     with pytest.raises(CorruptionError, match=r"no file `meta`.*vote is lost.*put the file back"):
         dengine.open(directory)
     (directory / "meta").write_bytes(bytes(len(meta)))
-    with pytest.raises(CorruptionError, match=r"meta: both copies.*let `dengine repair`"):
+    with pytest.raises(CorruptionError, match=r"meta: both copies.*run `dengine repair`"):
         dengine.open(directory)
     (directory / "meta").write_bytes(meta[:PAGE] + bytes(PAGE))     # one is enough
     with dengine.open(directory) as store:

@@ -17,7 +17,7 @@ import pytest
 import dengine
 from dengine import Store, config
 from dengine._core.node import control, status
-from dengine._fsck.scan import examine
+from dengine._fsck.scan import scan_directory
 from dengine._node.datadir import Directory, setup_of
 from dengine.errors import ClosedError, Error, ForkedError, LockedError, OutcomeUnknownError
 from tests.store.test_directory import segments
@@ -103,7 +103,7 @@ def test_a_prepared_page_that_left_the_cache_is_not_read(store: Store, directory
         return int(dict(line.split(": ") for line in lines)["read_bytes"])
 
     store["k"] = "v"
-    eventually("it is synced", lambda: examine(str(directory)).mark["index"] >= 4, WAIT_S)
+    eventually("it is synced", lambda: scan_directory(str(directory)).mark["index"] >= 4, WAIT_S)
     for segment in segments(directory):
         with segment.open("rb") as file:
             os.fsync(file.fileno())
@@ -122,7 +122,7 @@ resource.setrlimit(resource.RLIMIT_FSIZE, (100_000, 100_000))
 try:
     dengine.open(sys.argv[1])
 except dengine.errors.StorageError as error:
-    assert "given a new segment: " in str(error), error
+    assert "extended with a new segment: " in str(error), error
     sys.exit(3)
 """, directory))
     assert (code, err) == (3, "")

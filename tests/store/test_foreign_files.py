@@ -86,12 +86,12 @@ def test_what_is_missing_is_said_and_the_rest_is_kept(directory: Path) -> None:
     file = segments(directory)[1]
     os.truncate(file, 3 * PAGE + 1000)
     with pytest.raises(CorruptionError, match=(
-            r"2\.seg, offset \d+: entry \d+ is missing: the file was cut short, it has 13288 bytes "
-            r"of 16384, but 0000000000000003\.seg goes on behind entry \d+")):
+            r"2\.seg, offset \d+: entry \d+ is missing: the file was truncated to 13288 "
+            r"of 16384 bytes, but 0000000000000003\.seg continues after entry \d+")):
         dengine.open(directory)
     said = run("check", directory)
     assert said.exit_code == 2
-    assert "is missing: the file was cut short, it has 13288 bytes of 16384" in said.output
+    assert "is missing: the file was truncated to 13288 of 16384 bytes" in said.output
     assert run("repair", directory, "--yes").exit_code == 0
     kept = items(directory)
     assert kept

@@ -13,7 +13,7 @@ from dengine import Store
 from dengine._core.node import control
 from dengine._fsck import scan
 from dengine._fsck.findings import Severity
-from dengine._fsck.verify import Examination
+from dengine._fsck.verify import Verification
 from dengine._node.datadir import Directory
 from dengine.errors import ForkedError, StorageError
 from tests.store.test_resources import resident
@@ -130,8 +130,8 @@ def test_a_snapshot_that_a_running_node_removes_meanwhile(
     """It is no damage, which `dengine check` would report."""
     looks: list[object] = []
 
-    def look_and_wait(found: Examination) -> tuple[list[str], list[str]]:
-        looks.append(names := look_around(found))
+    def look_and_wait(found: Verification) -> tuple[list[str], list[str]]:
+        looks.append(names := list_files(found))
         if len(looks) == 1:
             take_snapshots()
         return names
@@ -141,8 +141,8 @@ def test_a_snapshot_that_a_running_node_removes_meanwhile(
             store["key"] = str(i)
             store.snapshot()
 
-    look_around = scan.look_around
-    monkeypatch.setattr(scan, "look_around", look_and_wait)
+    list_files = scan.list_files
+    monkeypatch.setattr(scan, "list_files", look_and_wait)
     take_snapshots()
-    assert scan.examine(str(tmp_path / "s")).verdict == Severity.FINE
+    assert scan.scan_directory(str(tmp_path / "s")).verdict == Severity.FINE
     assert len(looks) == 2

@@ -3,7 +3,7 @@ from pathlib import Path
 from typing import Any
 
 import dengine
-from dengine._fsck.scan import examine
+from dengine._fsck.scan import scan_directory
 from tests.support.cluster import eventually
 
 WAIT_S = 10.0
@@ -15,4 +15,4 @@ def test_after_each_pause(tmp_path: Path, strategy: Any) -> None:
             store["key"] = "value"
             last = n + 3            # behind the configuration and the first entry of the term
             eventually(f"a mark proves entry {last}",
-                       lambda last=last: examine(str(tmp_path / "s")).mark["index"] >= last, WAIT_S)
+                       lambda last=last: scan_directory(str(tmp_path / "s")).mark["index"] >= last, WAIT_S)

@@ -21,7 +21,7 @@ from pathlib import Path
 
 from dengine._core.inspect.reader import PAGE
 from dengine._fsck.findings import Severity
-from dengine._fsck.verify import Examination
+from dengine._fsck.verify import Verification
 from dengine.config import Strategy
 from dengine.errors import CorruptionError, FormatError, StorageError
 from tests.sim.disk import Disk
@@ -136,7 +136,7 @@ class Bench:
             before[damage.path] = damage.data
             self.disk.put(damage.path, damage.data)
         writes = self.disk.calls("write")
-        checked = Examination(self.reader, PATH.encode()).judge(*names_of(self.disk)).verdict
+        checked = Verification(self.reader, PATH.encode()).verify(*names_of(self.disk)).verdict
         if self.disk.calls("write") != writes or self.disk.open_files:
             raise AssertionError(f"{damage}: check wrote, or left a file open")
         started: Started | None = None

@@ -17,7 +17,7 @@ import msgspec
 from dengine import config
 from dengine._core.inspect.reader import PAGE, SEGMENT_DATA
 from dengine._core.node import status
-from dengine._fsck.scan import examine
+from dengine._fsck.scan import scan_directory
 from dengine._node.datadir import Directory, Setup, setup_of
 from dengine.store import Store
 from tests.sim.disk import Disk
@@ -91,11 +91,11 @@ def killed(path: Path, strategy: config.Strategy, puts: int) -> dict[str, bytes]
     with small_store(path, strategy) as store:
         fill(store, 0, puts)
         last = puts + 3     # behind the configuration, the switch and the first entry of the term
-        eventually("a mark proves all", lambda: examine(str(path)).mark["index"] >= last, WAIT_S)
+        eventually("a mark proves all", lambda: scan_directory(str(path)).mark["index"] >= last, WAIT_S)
         before = contents(path)
         fill(store, puts, 3)
         after = contents(path)
-        found = examine(str(path))
+        found = scan_directory(str(path))
     newest = found.live[-1]
     *_, torn = [r for r in found.records(newest, 1, last + 3) if r["type"] == "record"]
     name = f"{PATH}/{newest.name}"

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from random import Random
 
-from dengine._fsck.scan import examine
+from dengine._fsck.scan import scan_directory
 from tests.chaos.nodes import Node
 from tests.torture.run import LateError, Run
 
@@ -87,7 +87,7 @@ class Repairs(Run):
         root, rng = Path(self.data(node)), self.rng
         if not above and rng.random() < 0.3 and self.damage_other(root):
             return
-        found = examine(str(root))
+        found = scan_directory(str(root))
         first, last = max(found.base[0], above) + 1, found.mark["index"]
         segments = [s for s in found.live
                     if max(s.first, first) <= min(s.kept, last)]

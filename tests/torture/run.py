@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
 
-from dengine._fsck.scan import examine
+from dengine._fsck.scan import scan_directory
 from tests.chaos.net import Network
 from tests.chaos.nodes import Node, build
 from tests.chaos.plan import Plan
@@ -103,7 +103,7 @@ class Run:
             if status := await asyncio.to_thread(node.stop):
                 self.verdict.violations.append(f"node {node.id}: exit status {status} after "
                                                f"SIGTERM:\n{node.tail()}")
-            found = examine(self.data(node))
+            found = scan_directory(self.data(node))
             self.verdict.violations += [f"node {node.id}: {f.file}: {f.means}"
                                         for f in found.ordered() if f.severity]
 

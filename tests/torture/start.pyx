@@ -86,8 +86,8 @@ cdef int lead(Turn turn, Disk disk) except -1:
         if turn.core.failed is not None:
             raise turn.core.failed
         turn.core.flusher.run_inline()
-        turn.core.supply.maker.run_inline()
-        turn.core.preparer.run_inline()
+        turn.core.prealloc.allocator.run_inline()
+        turn.core.background.run_inline()
         if turn.core.may_read(0) and turn.core.machine.applied == turn.core.raft.commit:
             return 0
         disk.state.clock.offset_us += TURN_US

@@ -9,7 +9,7 @@ from libc.stdint cimport uint8_t, uint32_t
 
 from dengine._core.base.interfaces cimport (CONFLICT, EVENTUAL, LEASE, LINEARIZABLE, MISSING, OK,
                                          STOPPED, Item, Outcome, unlikely)
-from dengine._core.base.histogram cimport count_at_once
+from dengine._core.base.histogram cimport count_instant
 from dengine._core.base.stopwatch cimport coarse_us
 from dengine._core.calls.future cimport answered, expected
 from dengine._core.node.queue cimport Queue, newest
@@ -433,7 +433,7 @@ cdef class Gate:
                 changed = item.mod_revision
             revision = self.core.kv.revision
             if self.core.may_read(policy):      # no other thread ran since the value was copied
-                count_at_once(&self.core.results.reads)
+                count_instant(&self.core.results.reads)
                 if whole and item != NULL:
                     value = Entry(value, changed, revision)
                 return answered(self.mailbox().loop, value)
@@ -461,7 +461,7 @@ cdef class Gate:
         if self.core.may_read(policy):
             pin = self.core.kv.pin()
             if self.core.may_read(policy):      # it may have stood still meanwhile
-                count_at_once(&self.core.results.reads)
+                count_instant(&self.core.results.reads)
                 return answered(self.mailbox().loop, pin)
         sight = Sight.__new__(Sight)
         sight.op = GET
@@ -472,7 +472,7 @@ cdef class Gate:
         """The value of `key` in this node's own state, at once; it may be old."""
         cdef bytes k = text(key)
         self.check()
-        count_at_once(&self.core.results.reads)
+        count_instant(&self.core.results.reads)
         cdef const Item *item = self.core.kv.get(PyBytes_AS_STRING(k),
                                                  <uint32_t>PyBytes_GET_SIZE(k))
         return default if item == NULL else value_of(item)

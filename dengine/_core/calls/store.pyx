@@ -93,10 +93,10 @@ cdef class LocalStore:
             turn.run()
             if turn.core.failed is not None:
                 self.refuse()
-            worker = turn.core.supply.awaited() or turn.core.flusher
+            worker = turn.core.prealloc.blocking_worker() or turn.core.flusher
             if not worker.idle():
                 self.sleep_for(worker, WAIT_US)
-            elif turn.core.supply.full and turn.core.machine.applied == turn.core.raft.commit:
+            elif turn.core.prealloc.full and turn.core.machine.applied == turn.core.raft.commit:
                 if turn.last_us > begun_us + FULL_US:
                     raise NoSpaceError("the disk is too full to open the store: nothing was "
                                        "changed; free some space and open it again")
@@ -223,7 +223,7 @@ cdef class LocalStore:
         call.op = op
         call.command = command
         see_that_it_answers(self)
-        if unlikely(self.core.supply.full) and not only_deletes(command, len(command), True):
+        if unlikely(self.core.prealloc.full) and not only_deletes(command, len(command), True):
             self.look_for_room()
         self.turn.submit(call)
         self.core.flusher.quiet = self.syncs and self.driver is None
@@ -254,7 +254,7 @@ cdef class LocalStore:
 
     cdef bint needs_ticks(self) noexcept:
         """Returns whether turns are due without a call: keys expire, or the disk is full."""
-        return ((self.core.machine.leases.count != 0 or self.core.supply.full)
+        return ((self.core.machine.leases.count != 0 or self.core.prealloc.full)
                 and self.usable and self.core.failed is None)
 
     def tick(self) -> bool:
@@ -282,12 +282,12 @@ cdef class LocalStore:
         cdef Core core = self.core
         cdef uint64_t end_us = core.io.now_us(core.io.ctx) + FULL_US
         cdef int idle = 0
-        while core.supply.full and idle < IDLE_TURNS and self.turn.last_us < end_us:
-            core.supply.budget.due_us = 0
+        while core.prealloc.full and idle < IDLE_TURNS and self.turn.last_us < end_us:
+            core.prealloc.budget.due_us = 0
             self.turn.run()
             idle += 1
-            if (core.checkpoint.writer is not None or not core.preparer.settled()
-                    or not core.supply.maker.settled()):
+            if (core.checkpoint.writer is not None or not core.background.is_drained()
+                    or not core.prealloc.allocator.is_drained()):
                 idle = 0
                 self.pause()
             see_that_it_answers(self)
@@ -349,14 +349,14 @@ cdef class LocalStore:
         while not call.finished:
             if unlikely(self.forked):           # by a signal handler: nobody flushes here
                 self.refuse()
-            worker = self.core.supply.awaited()
-            both = worker is not None and not self.core.flusher.settled()
+            worker = self.core.prealloc.blocking_worker()
+            both = worker is not None and not self.core.flusher.is_drained()
             idle += 1
-            if not self.core.flusher.settled() or applied != self.core.machine.applied:
+            if not self.core.flusher.is_drained() or applied != self.core.machine.applied:
                 applied, idle = self.core.machine.applied, 0
-            if unlikely(self.core.supply.full):
+            if unlikely(self.core.prealloc.full):
                 self.shorten_waits(call)
-            if worker is None and not self.core.flusher.settled() and not self.flush_alone():
+            if worker is None and not self.core.flusher.is_drained() and not self.flush_alone():
                 worker = self.core.flusher
             if worker is not None:
                 self.core.flusher.kick()
@@ -415,7 +415,7 @@ cdef inline Call next_call(LocalStore store):
     store.last = None
     if call is None or Py_REFCNT(call) > 1:
         return Call.__new__(Call)
-    call.finished = call.sent = call.doubtful = False
+    call.finished = call.sent = call.sent_earlier = False
     call.begun_us = call.sequence = 0
     return call
 

@@ -22,7 +22,7 @@ from libc.stdlib cimport free
 from dengine._core.base.interfaces cimport (CONFLICT, LEASE_GONE, LINEARIZABLE, MAX_KEY, MAX_VALUE,
                                          MISSING, NOT_PROPOSED, NOT_UPGRADED, OK, STOPPED, Outcome,
                                          likely, unlikely)
-from dengine._core.base.histogram cimport count_at_once
+from dengine._core.base.histogram cimport count_instant
 from dengine._core.http.access cimport READ, WRITE, Asker, Guard, Holder
 from dengine._core.http.response cimport (CLOSE, CONFLICTED, FORBIDDEN, HAS_STOPPED,
                                         HEADERS_TOO_LARGE, LARGE, NONE, NOT_CHANGED, NO_TOKEN,
@@ -482,7 +482,7 @@ cdef class Connection(Listener):
             out.size = before
             return False
         server.counts[<int>GET_KEY][problem] += 1
-        count_at_once(&server.core.results.reads)
+        count_instant(&server.core.results.reads)
         if unlikely(head is not None):
             self.ended(head, title(problem), 0)
         return True

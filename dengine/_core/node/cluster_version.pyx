@@ -48,7 +48,7 @@ cdef class Levels:
         if missing:
             core.lacking = told(missing)
             return NOT_UPGRADED
-        if not core.log.takes(SMALL, False):
+        if not core.log.can_append(SMALL, False):
             return NO_SPACE
         self.append_switch(level)
         core.raft.propose(1)

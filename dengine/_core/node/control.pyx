@@ -21,8 +21,8 @@ cdef enum:
 def start(Turn turn not None, int event_fd):
     """Starts the workers; all tell `event_fd` (or -1: nobody)."""
     turn.core.flusher.start("flusher", event_fd)
-    turn.core.preparer.start("preparer", event_fd)
-    turn.core.supply.maker.start("maker", event_fd)
+    turn.core.background.start("background", event_fd)
+    turn.core.prealloc.allocator.start("allocator", event_fd)
 
 
 def attach(Turn turn not None, loop):
@@ -35,8 +35,8 @@ def ask_snapshot(Turn turn not None) -> int:
     """A snapshot is begun in the next turn, unless one is under way or nothing is new. Returns the
     entry that it will hold at least."""
     cdef Core core = turn.core
-    core.checkpoint.asked = core.checkpoint.base.index != core.machine.applied
-    core.checkpoint.again_us = 0
+    core.checkpoint.requested = core.checkpoint.base.index != core.machine.applied
+    core.checkpoint.retry_us = 0
     turn.schedule()
     return core.machine.applied
 
@@ -79,18 +79,18 @@ def close(Turn turn not None):
         if not broken:
             write_rest(turn)
             core.flusher.stop()
-            if core.log.synced == core.log.last and not core.log.marks.failed:
+            if core.log.synced == core.log.last and not core.log.sync_state.failed:
                 core.meta.end(turn.known())
     finally:
         core.flusher.stop()
-        core.preparer.stop()
-        core.supply.maker.stop()
+        core.background.stop()
+        core.prealloc.allocator.stop()
         core.log.close()
         core.transfer.close()
         core.meta.close()
         turn.loop = None
         turn.run()                              # tells who still waits
-        turn.snapshots.on_snapshot = core.transfer.has_room = None    # they hold the turn
+        turn.snapshots.on_snapshot = core.transfer.has_space = None    # they hold the turn
 
 
 cdef int write_rest(Turn turn) except -1:
@@ -99,10 +99,10 @@ cdef int write_rest(Turn turn) except -1:
     cdef Worker worker
     cdef uint64_t number, now = core.io.now_us(core.io.ctx)
     while (core.raft.version == core.raft.saved and core.log.synced < core.log.last
-           and load_acquire(&core.log.marks.stuck) == 0):        # no room: nobody was told of it
+           and load_acquire(&core.log.sync_state.stuck) == 0):        # no room: nobody was told of it
         core.log.write(core.flusher, core.raft.commit, now)
         core.flusher.hurry()
-        worker = core.supply.awaited() or core.flusher
+        worker = core.prealloc.blocking_worker() or core.flusher
         if not worker.started:
             worker.run_inline()
         number = worker.ring.head

@@ -8,7 +8,7 @@ from libc.stdint cimport uint8_t, uint64_t
 from dengine._core.base.interfaces cimport MAX_MEMBERS, Io
 from dengine._core.disk.hard_state cimport Meta
 from dengine._core.disk.log cimport Log
-from dengine._core.disk.preallocation cimport Supply
+from dengine._core.disk.preallocation cimport Preallocator
 from dengine._core.disk.worker cimport Worker
 from dengine._core.node.reads cimport Reads
 from dengine._core.raft.members cimport Members
@@ -38,9 +38,9 @@ cdef class Core:
     cdef const Io *io
     cdef readonly Meta meta
     cdef Log log
-    cdef Supply supply                      # of the log: the room on its disk
+    cdef Preallocator prealloc                      # of the log: the room on its disk
     cdef Worker flusher
-    cdef Worker preparer
+    cdef Worker background
     cdef readonly Checkpoint checkpoint
     cdef readonly Transfer transfer
     cdef readonly KV kv

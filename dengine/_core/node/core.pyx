@@ -32,7 +32,7 @@ cdef class Core:
         return self.raft.leads(self.io.now_us(self.io.ctx))
 
     cdef str words(self, int status):
-        if status == UNKNOWN and self.supply is not None and self.supply.full:
+        if status == UNKNOWN and self.prealloc is not None and self.prealloc.full:
             return "the disk filled up before the write was confirmed"
         return self.lacking if status == NOT_UPGRADED else ""
 

@@ -8,17 +8,17 @@ from libc.string cimport strerror
 from os import fsdecode
 
 from dengine._core.base.interfaces cimport (JOB_META, JOB_READ, JOB_WRITE, JOB_ZEROS, PAGE,
-                                         NO_SPACE, ROOM_AMPLE, ROOM_NONE, ROOM_RESERVE, STOPPED,
-                                         DiskRoom, Link, likely, unlikely)
+                                         NO_SPACE, SPACE_AMPLE, SPACE_NONE, SPACE_RESERVE, STOPPED,
+                                         DiskSpace, Link, likely, unlikely)
 from dengine._core.base.fault cimport FAILPOINT
-from dengine._core.base.histogram cimport count as count_time, count_at_once
+from dengine._core.base.histogram cimport count as count_time, count_instant
 from dengine._core.base.stopwatch cimport start_stopwatch, stop_stopwatch
 from dengine._core.disk.budget cimport is_due
 from dengine._core.disk.jobs cimport fail, load_acquire
 from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_NOOP, Record,
                                         records_check)
-from dengine._core.disk.preallocation cimport FULL_AGAIN_US, is_shortage
-from dengine._core.disk.worker cimport has_news
+from dengine._core.disk.preallocation cimport FULL_RETRY_US, is_shortage
+from dengine._core.disk.worker cimport has_finished_job
 from dengine._core.node.queue cimport push
 from dengine._core.raft.members cimport encode_members
 from dengine._core.raft.messages cimport LEADER
@@ -96,7 +96,7 @@ cdef class Turn:
         self.in_turn = True
         collects = PyGC_Disable()               # a finalizer might write, and wait for this turn
         self.turns += 1
-        start_stopwatch(&self.stopwatch, core.io, now, core.supply.blocked_us)
+        start_stopwatch(&self.stopwatch, core.io, now, core.prealloc.blocked_us)
         try:
             if likely(core.failed is None):
                 # a quarter of the retention: half is a request's own time
@@ -105,15 +105,15 @@ cdef class Turn:
                 self.began_us = now
                 self.notice_pause(now)
                 self.reap(now)
-                if self.skip_ticks == 0 and (now >= self.tick_due_us or core.supply.full
-                                             or core.raft.room != ROOM_AMPLE):
+                if self.skip_ticks == 0 and (now >= self.tick_due_us or core.prealloc.full
+                                             or core.raft.room != SPACE_AMPLE):
                     self.tick(now)
                 requests.take_inbox(now)
                 if core.kv.coming_size:
                     core.machine.look_ahead()
-                if unlikely(core.transfer.asking):
+                if unlikely(core.transfer.requesting):
                     self.snapshots.serve_pieces(now)
-                if unlikely(core.transfer.useless.index):
+                if unlikely(core.transfer.unusable.index):
                     self.snapshots.renew(now)
                 if unlikely(self.membership.under_way):
                     self.membership.steer(now)
@@ -126,7 +126,7 @@ cdef class Turn:
                     self.membership.leave_behind()
                 if unlikely(core.checkpoint.due(core.machine.applied, core.log.last,
                                                 core.log.bytes_written, now)
-                            or (is_due(core.supply.budget, core.log.bytes_written, now)
+                            or (is_due(core.prealloc.budget, core.log.bytes_written, now)
                                 and self.snapshots.needs_room(now))):
                     self.snapshots.begin_snapshot()
                 if unlikely(self.requests.renewals.waiting):
@@ -147,7 +147,7 @@ cdef class Turn:
             if collects:
                 PyGC_Enable()
         self.last_us = core.io.now_us(core.io.ctx)
-        stop_stopwatch(&self.stopwatch, core.io, self.last_us - now, core.supply.blocked_us)
+        stop_stopwatch(&self.stopwatch, core.io, self.last_us - now, core.prealloc.blocked_us)
         self.notice_role()
         self.tell()
         if more or requests.inbox.count:
@@ -196,13 +196,13 @@ cdef class Turn:
     @cython.final
     cdef int reap(self, uint64_t now_us) except -1:
         """Takes back what the workers finished."""
-        if has_news(self.core.flusher.ring):
+        if has_finished_job(self.core.flusher.ring):
             self.take_flushed(now_us)
         if unlikely(load_acquire(&self.core.flusher.ring.failed)):
-            self.core.supply.check(<int>self.core.flusher.ring.failed, "synced")
-        if unlikely(has_news(self.core.supply.maker.ring)):
-            self.core.supply.reap()
-        if unlikely(has_news(self.core.preparer.ring)):
+            self.core.prealloc.check(<int>self.core.flusher.ring.failed, "synced")
+        if unlikely(has_finished_job(self.core.prealloc.allocator.ring)):
+            self.core.prealloc.reap()
+        if unlikely(has_finished_job(self.core.background.ring)):
             self.take_prepared(now_us)
         if unlikely(self.core.checkpoint.writer is not None and self.core.checkpoint.writer.ended):
             self.end_snapshot(now_us)
@@ -215,48 +215,48 @@ cdef class Turn:
         cdef Job *job = core.flusher.take()
         while job != NULL:
             if job.kind & JOB_META:
-                if unlikely(job.error and load_acquire(&core.log.marks.stuck)):
-                    core.supply.ran_out(job.error, "kept beside its hard state", True)
+                if unlikely(job.error and load_acquire(&core.log.sync_state.stuck)):
+                    core.prealloc.on_shortage(job.error, "kept beside its hard state", True)
                     core.raft.save_again()
-                    core.flusher.give_back()
+                    core.flusher.free_slot()
                     job = core.flusher.take()
                     continue
-                core.supply.check(job.error, "kept beside its hard state")
+                core.prealloc.check(job.error, "kept beside its hard state")
                 if job.owned == NULL:           # slot 0
                     core.raft.persisted(job.version, 0, 0, now_us)
             else:
                 core.log.finished(job, now_us)
-            core.flusher.give_back()
+            core.flusher.free_slot()
             job = core.flusher.take()
         return 0
 
     cdef int take_prepared(self, uint64_t now_us) except -1:
         cdef Core core = self.core
-        cdef Job *job = core.preparer.take()
+        cdef Job *job = core.background.take()
         while job != NULL:
             if job.kind & JOB_ZEROS:
-                core.supply.was_zeroed(job)
+                core.prealloc.on_zeroed(job)
             elif job.kind & JOB_READ and job.tag == TRANSFER:
                 self.snapshots.send_piece(job)
             elif job.kind & JOB_READ:
                 self.was_read_back(job)
             elif job.kind & JOB_WRITE:
-                if core.transfer.was_written(job, now_us):
+                if core.transfer.on_written(job, now_us):
                     self.snapshots.fetch_piece()
                 elif core.transfer.complete():
                     self.snapshots.begin_load()
-            core.preparer.give_back()
-            job = core.preparer.take()
+            core.background.free_slot()
+            job = core.background.take()
         return 0
 
     cdef int end_snapshot(self, uint64_t now_us) except -1:
         cdef Core core = self.core
         core.checkpoint.end(now_us)
-        core.supply.budget.ask()
-        if core.supply.full or not core.supply.budget.has_two(self.snapshots.next_snapshot(),
+        core.prealloc.budget.refresh()
+        if core.prealloc.full or not core.prealloc.budget.fits_two_snapshots(self.snapshots.next_snapshot(),
                                                               self.snapshots.segment_size()):
-            core.checkpoint.thin()
-            core.checkpoint.again_us = min(core.checkpoint.again_us, now_us + FULL_AGAIN_US // 4)
+            core.checkpoint.keep_newest_only()
+            core.checkpoint.retry_us = min(core.checkpoint.retry_us, now_us + FULL_RETRY_US // 4)
         self.snapshots.needs_room(now_us)       # what the next one needs is kept from now on
         return self.snapshots.pass_over(0)
 
@@ -275,10 +275,10 @@ cdef class Turn:
             self.saved_us = now_us
         if not core.alone:
             core.raft.stalled = now_us > core.raft.opt.timeout_us + min(
-                core.log.unsynced_us or now_us, core.supply.stalled_us or now_us, self.saved_us)
+                core.log.unsynced_us or now_us, core.prealloc.stalled_us or now_us, self.saved_us)
         elif core.raft.role == LEADER:
             self.tick_due_us = now_us + TICK_US
-        if unlikely(core.supply.full or core.raft.room != ROOM_AMPLE):
+        if unlikely(core.prealloc.full or core.raft.room != SPACE_AMPLE):
             self.look_at_room(now_us)
         core.raft.tick(now_us)
         if unlikely(core.raft.full_slots) and core.raft.role == LEADER:
@@ -289,26 +289,26 @@ cdef class Turn:
     cdef int look_at_room(self, uint64_t now_us) except -1:
         """The disk is full, or was: consensus acts on it."""
         cdef Core core = self.core
-        cdef DiskRoom room = core.log.look_at_room()
-        if room != ROOM_AMPLE and core.raft.room == ROOM_AMPLE:
-            core.supply.fulls += 1
+        cdef DiskSpace room = core.log.update_disk_space()
+        if room != SPACE_AMPLE and core.raft.room == SPACE_AMPLE:
+            core.prealloc.full_count += 1
             self.full_us = now_us
-            core.checkpoint.thin()
-            core.supply.budget.due_us = 0       # a snapshot may make room
-        if room == ROOM_NONE and core.alone:
+            core.checkpoint.keep_newest_only()
+            core.prealloc.budget.due_us = 0       # a snapshot may make room
+        if room == SPACE_NONE and core.alone:
             self.retract()
         # A snapshot may make room within a moment: that is none of the operator's business.
-        if self.full_told != core.supply.full and len(core.notes) < NOTES and (
-                not core.supply.full or now_us > self.full_us + FULL_AGAIN_US):
-            self.full_told = core.supply.full
+        if self.full_told != core.prealloc.full and len(core.notes) < NOTES and (
+                not core.prealloc.full or now_us > self.full_us + FULL_RETRY_US):
+            self.full_told = core.prealloc.full
             core.notes.append(
-                f"{fsdecode(core.supply.directory)}: no room "
-                f"({strerror(core.supply.why).decode()}): the log goes on in its reserve, writes "
+                f"{fsdecode(core.prealloc.directory)}: no room "
+                f"({strerror(core.prealloc.full_errno).decode()}): the log goes on in its reserve, writes "
                 "are refused where a majority has none; make room, no restart is needed"
-                if core.supply.full else
-                f"{fsdecode(core.supply.directory)}: there is room again")
-        if core.alone and room > ROOM_RESERVE:  # it leads without room too: nobody else can
-            room = ROOM_RESERVE
+                if core.prealloc.full else
+                f"{fsdecode(core.prealloc.directory)}: there is room again")
+        if core.alone and room > SPACE_RESERVE:  # it leads without room too: nobody else can
+            room = SPACE_RESERVE
         return core.raft.room_changed(room)
 
     cdef int retract(self) except -1:
@@ -316,7 +316,7 @@ cdef class Turn:
         other node has seen them, so their entries can be withdrawn."""
         cdef Core core = self.core
         if (core.raft.role != LEADER or core.writes.id or self.requests.renewals.waiting
-                or core.machine.applied != core.log.written or not core.flusher.settled()
+                or core.machine.applied != core.log.written or not core.flusher.is_drained()
                 or not core.log.retract()):
             return 0
         core.raft.retract(core.log.last)
@@ -353,9 +353,9 @@ cdef class Turn:
         """Whatever call a disk fails, it may have lost what was acknowledged from the page cache:
         the next start has to know. A disk without room loses nothing."""
         cdef Core core = self.core
-        if is_shortage(core.supply.error):
+        if is_shortage(core.prealloc.error):
             return 0
-        fail(&core.log.marks, core.io, core.supply.error or EIO)
+        fail(&core.log.sync_state, core.io, core.prealloc.error or EIO)
         if core.flusher.has_slots(1):           # else a job that waits there saves it
             core.flusher.slot()
             core.flusher.submit()
@@ -388,7 +388,7 @@ cdef class Turn:
         cdef Message *m
         cdef size_t i
         cdef int slot
-        cdef bint stuck = (unlikely(load_acquire(&core.log.marks.stuck) != 0)
+        cdef bint stuck = (unlikely(load_acquire(&core.log.sync_state.stuck) != 0)
                            and core.log.is_stuck(core.flusher, now_us))
         if raft.begin:
             self.begin_term()
@@ -423,7 +423,7 @@ cdef class Turn:
         if unlikely(core.log.first() <= core.checkpoint.keep):
             self.snapshots.compact(now_us)
         if unlikely(core.log.segments.dead_count):
-            core.log.segments.bury(core.log.marked_epoch)
+            core.log.segments.remove_dead(core.log.marked_epoch)
         self.count_durable(now_us)
         return (raft.out_count or raft.grant_count or raft.begin or raft.round_due
                 or (raft.save and core.flusher.has_slots(2) and not stuck))
@@ -449,7 +449,7 @@ cdef class Turn:
         cdef char *page
         cdef Job *job
         cdef int slot
-        core.meta.state.doubt = core.raft.doubt
+        core.meta.state.recovering = core.raft.doubt
         core.meta.state.known = max(self.known(), core.meta.state.known)
         page = core.meta.page(core.raft.term, core.raft.vote)
         for slot in range(2):
@@ -496,7 +496,7 @@ cdef class Turn:
                 total += got
                 n += count
             if m.count and n == 0:
-                if not box.has_room(PIECES) or not core.preparer.has_slots(1):
+                if not box.has_room(PIECES) or not core.background.has_slots(1):
                     return 0
                 self.read_back(slot, &m)
                 continue                        # what is due besides goes without entries
@@ -526,7 +526,7 @@ cdef class Turn:
         cdef size_t size
         cdef int fd
         core.raft.peers[slot].reading_back = True
-        size = core.log.place(m.index + 1, m.index + m.count, FRAME_ENTRIES, &fd, &offset, &count)
+        size = core.log.locate(m.index + 1, m.index + m.count, FRAME_ENTRIES, &fd, &offset, &count)
         if size == 0:
             raise InvariantError(f"entry {m.index + 1} is not in the log")
         f = <ReadBack *>malloc(sizeof(ReadBack) + size)
@@ -537,14 +537,14 @@ cdef class Turn:
         f.term = core.raft.term
         f.prev = m.index
         f.count = count
-        job = core.preparer.slot()
+        job = core.background.slot()
         job.kind = JOB_READ
         job.fd = fd
         job.offset = offset
         job.iov[0].iov_base = f.bytes
         job.iov[0].iov_len = size
         job.owned = f
-        core.preparer.submit()
+        core.background.submit()
         return 0
 
     cdef int lacks(self, int slot, uint64_t first, uint64_t last, str why) except -1:
@@ -552,7 +552,7 @@ cdef class Turn:
         cdef Core core = self.core
         if len(core.notes) < NOTES:
             core.notes.append(
-                f"{fsdecode(core.supply.directory)}: entries {first} to {last} {why}: a node that "
+                f"{fsdecode(core.prealloc.directory)}: entries {first} to {last} {why}: a node that "
                 "needs them gets a snapshot; look at this disk")
         core.raft.peers[slot].reading_back = True           # not again, before it has a snapshot
         return self.snapshots.pass_over(last)
@@ -628,7 +628,7 @@ cdef class Turn:
             records = core.log.record(end)
             if is_slight(<const Record *>records):
                 machine.apply(records, core.results)
-                count_at_once(&self.applies)
+                count_instant(&self.applies)
                 return False
         began = now = core.io.now_us(core.io.ctx)
         while machine.applied < end and n < APPLY_ENTRIES:

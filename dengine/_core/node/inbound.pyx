@@ -12,7 +12,7 @@ from libc.string cimport memcpy
 from dengine._core.base.interfaces cimport (LEVEL2_COMMAND, NOT_UPGRADED, NO_SPACE, OK, PAGE,
                                          RECORD_HEADER, unlikely)
 from dengine._core.base.fields cimport Reader, padded, read_from, take_bytes, take_u32, take_u64
-from dengine._core.disk.log cimport SMALL, room_for
+from dengine._core.disk.log cimport SMALL, space_for
 from dengine._core.disk.record cimport ENTRY_CONFIG, Record, record_check
 from dengine._core.node.core cimport Core
 from dengine._core.node.cluster_version cimport WAITING, level_in
@@ -318,13 +318,13 @@ cdef object on_append(Turn turn, int slot, const Frame *f, uint64_t now):
 cdef int leave_out(Turn turn, Message *m, size_t size, uint64_t now) except -1:
     """Turns an append into a heartbeat if the full disk does not take its entries."""
     cdef Core core = turn.core
-    cdef bint needed = unlikely(core.supply.full) and is_needed(core, m, now)
+    cdef bint needed = unlikely(core.prealloc.full) and is_needed(core, m, now)
     cdef bint cut = core.raft.conflicts(m)
-    if needed and core.raft.packed and core.supply.budget.free > 2 * SMALL + core.left_out:
+    if needed and core.raft.packed and core.prealloc.budget.free > 2 * SMALL + core.left_out:
         core.raft.packed = False                # the leader sends them again
     if m.count == 0 or not (cut or m.index + m.count > core.raft.last):
         return 0
-    if not core.log.takes(size, cut) and not (needed and core.log.takes_urgent(size, cut)):
+    if not core.log.can_append(size, cut) and not (needed and core.log.can_append_urgent(size, cut)):
         core.raft.packed = True
         core.left_out = size
         core.stalled_us = now if needed else core.stalled_us
@@ -351,7 +351,7 @@ cdef int keep(Turn turn, const char *records, const Message *m) except -1:
     cdef uint64_t _
     if core.raft.cut_to != NO_CUT:
         assert core.machine.applied <= core.raft.cut_to, "no applied entry is cut"
-        core.log.cut(core.raft.cut_to)
+        core.log.truncate(core.raft.cut_to)
         turn.membership.cut_configs(core.raft.cut_to)
         assert core.raft.config_index <= core.log.last or len(turn.membership.configs) == 1, (
             "a configuration that was cut acts no more")
@@ -382,7 +382,7 @@ cdef object on_forward(Turn turn, int slot, const Frame *f, uint64_t now):
     cdef list refused = []
     cdef size_t total = 0
     cdef uint32_t taken = 0
-    cdef bint deletes = core.supply.full
+    cdef bint deletes = core.prealloc.full
     cdef int room = WAITING
     read_from(&r, f.body, f.size)
     n = take_u32(&r)
@@ -401,8 +401,8 @@ cdef object on_forward(Turn turn, int slot, const Frame *f, uint64_t now):
     if r.bad or r.at != r.end:
         return "a batch of forwarded writes with bytes that do not fit"
     cdef bint registers = n == 1 and c.op == REGISTER
-    if leads and turn.requests.affords(total) and core.log.takes(
-            SMALL if registers else room_for(total), False):
+    if leads and turn.requests.affords(total) and core.log.can_append(
+            SMALL if registers else space_for(total), False):
         room = OK
     elif leads:
         room = turn.requests.room_for_deletes(total) if deletes else NO_SPACE
@@ -550,7 +550,7 @@ cdef object on_offer(Turn turn, int slot, const Frame *f, uint64_t now):
             or not turn.membership.hears(slot)
             or offer.index <= core.raft.commit):
         return None
-    if core.transfer.offered(&offer, core.raft.commit, now):
+    if core.transfer.on_offer(&offer, core.raft.commit, now):
         turn.snapshots.fetch_piece()
     elif core.transfer.complete() and core.transfer.loader is None and not core.transfer.writing:
         turn.snapshots.begin_load()                       # it was here at the start already
@@ -566,7 +566,7 @@ cdef object on_fetch(Turn turn, int slot, const Frame *f, uint64_t now):
         turn.snapshots.give_piece(slot, core.contacts[slot].bulk_number, p.index, p.header_crc,
                                   p.offset, b"", 0)
         return None
-    core.transfer.ask(slot, core.contacts[slot].bulk_number, &p, now)
+    core.transfer.on_request(slot, core.contacts[slot].bulk_number, &p, now)
     return None
 
 
@@ -574,4 +574,4 @@ cdef object on_piece(Turn turn, int slot, const Frame *f):
     cdef PieceFields p
     if piece_decode(f, &p):
         return "a piece of a snapshot with fields that do not fit"
-    return turn.core.transfer.arrived(p.index, p.header_crc, p.offset, p.bytes, p.size)
+    return turn.core.transfer.on_piece(p.index, p.header_crc, p.offset, p.bytes, p.size)

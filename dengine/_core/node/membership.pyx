@@ -257,7 +257,7 @@ cdef class Membership:
         cdef Core core = self.core
         cdef Members m
         cdef int i
-        if not self.may_change() or not core.log.takes(CONFIG_ROOM, False):
+        if not self.may_change() or not core.log.can_append(CONFIG_ROOM, False):
             return 0
         m = core.members
         if is_joint(&m):

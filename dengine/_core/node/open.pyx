@@ -11,7 +11,7 @@ from dengine._core.base.kernel cimport kernel
 from dengine._core.disk.hard_state cimport Meta
 from dengine._core.disk.log cimport Log
 from dengine._core.disk.record cimport Record
-from dengine._core.disk.recovery cimport Found, recover
+from dengine._core.disk.recovery cimport RecoveredLog, recover
 from dengine._core.disk.segments cimport Segments
 from dengine._core.disk.worker cimport Worker
 from dengine._core.node.core cimport Core
@@ -74,33 +74,33 @@ cdef int open_log(Turn turn, bytes directory, list names, list snapshots,
     """Snapshot and log, and all that is made from them: configuration, consensus, session."""
     cdef Core core = turn.core
     cdef list notes = []
-    cdef Found found = read_log(turn, directory, names, snapshots, setup, notes)
+    cdef RecoveredLog found = read_log(turn, directory, names, snapshots, setup, notes)
     identify(turn, found, directory, setup)         # may refuse: nothing is changed yet
-    core.checkpoint.settle()
+    core.checkpoint.sync_directory()
     if found.corrupt:
         if setup.repair:                        # what is gone is not missed again
             core.meta.state.known = min(core.meta.state.known, core.log.last)
-        core.meta.doubt()
-    core.log.make_ready(found)
-    core.log.own()
+        core.meta.mark_recovering()
+    core.log.activate(found)
+    core.log.unshare()
     core.log.segments.begin_mapping(setup.mmap)
-    core.supply.keep_reserve()
-    core.checkpoint.tidy(core.log.first())
+    core.prealloc.open_reserve()
+    core.checkpoint.clean_up(core.log.first())
     # all it found is synced now
     core.meta.begin(setup.boot_id, setup.strategy == MEM_FIRST, core.alone)
     core.notes = notes + found.notes
-    if core.meta.state.doubt:
+    if core.meta.state.recovering:
         core.notes.append(
             "this node may have forgotten what it acknowledged"
-            + (f" ({core.meta.why}): " if core.meta.why else ": ")
+            + (f" ({core.meta.recovery_reason}): " if core.meta.recovery_reason else ": ")
             + ("the revision jumps" if core.alone else
                "its vote does not count for a majority until it has caught up"))
     core.transfer = Transfer()
     core.transfer.open(core.io, directory + b"/snapshot", snapshots, core.meta.state.cluster,
-                       core.preparer)
+                       core.background)
     core.transfer.notes = core.notes
-    core.flusher.open(core.io, &core.log.marks, IDLE_US)
-    core.preparer.open(core.io, NULL, 0)
+    core.flusher.open(core.io, &core.log.sync_state, IDLE_US)
+    core.background.open(core.io, NULL, 0)
     turn.requests.waiting_writes = setup.waiting_writes
     turn.requests.waiting_bytes = setup.waiting_bytes
     turn.requests.waiting_reads = setup.waiting_reads
@@ -109,37 +109,37 @@ cdef int open_log(Turn turn, bytes directory, list names, list snapshots,
     return open_state(turn, found, setup)
 
 
-cdef Found read_log(Turn turn, bytes directory, list names, list snapshots, object setup,
+cdef RecoveredLog read_log(Turn turn, bytes directory, list names, list snapshots, object setup,
                     list notes):
     cdef Core core = turn.core
     cdef Segments segments = Segments()
-    cdef Found found
+    cdef RecoveredLog found
     core.flusher = Worker()
-    core.preparer = Worker()
+    core.background = Worker()
     turn.membership.promise_ms = setup.promise_ms
     core.alone = len(setup.members) == 1        # the log, if there is one, knows better
     core.checkpoint = Checkpoint()
-    core.checkpoint.place = 159 * (setup.node - 1) % 256    # 0, 0.62, 0.24, 0.86, 0.48, ...
+    core.checkpoint.stagger = 159 * (setup.node - 1) % 256    # 0, 0.62, 0.24, 0.86, 0.48, ...
     core.kv = core.checkpoint.open(core.io, directory + b"/snapshot", snapshots,
-                                   core.meta.state.cluster, core.preparer, notes, setup.progress)
+                                   core.meta.state.cluster, core.background, notes, setup.progress)
     core.checkpoint.entries = setup.snapshot_entries
     core.checkpoint.bytes = setup.snapshot_bytes
     turn.snapshots.keep_bytes = setup.snapshot_keep_bytes
     segments.open(core.io, directory + b"/log", core.meta.state.cluster,
-                  core.meta.state.incarnation, setup.segment_bytes, core.preparer)
+                  core.meta.state.incarnation, setup.segment_bytes, core.background)
     found = recover(segments, names, &core.checkpoint.base, core.meta.state.known,
                     &core.meta.hard, setup.progress)
     core.log.open(found)
-    core.supply = core.log.supply
+    core.prealloc = core.log.prealloc
     core.log.strategy = setup.strategy
     core.log.threshold = setup.threshold
     core.log.interval_us = setup.interval_us
     core.log.max_unflushed_us = setup.max_unflushed_us
-    core.log.marks.hard = &core.meta.hard
+    core.log.sync_state.hard = &core.meta.hard
     return found
 
 
-cdef int identify(Turn turn, Found found, bytes directory, object setup) except -1:
+cdef int identify(Turn turn, RecoveredLog found, bytes directory, object setup) except -1:
     """Who this node is: its configurations, its session. Refuses a directory of somebody else."""
     cdef Core core = turn.core
     cdef const Record *r
@@ -184,7 +184,7 @@ cdef int identify(Turn turn, Found found, bytes directory, object setup) except 
     return 0
 
 
-cdef int go_on_without(Turn turn, Found found, object setup) except -1:
+cdef int go_on_without(Turn turn, RecoveredLog found, object setup) except -1:
     """Proven entries are lost here. Other voters have them, if there are any."""
     cdef Core core = turn.core
     cdef bint sole = not core.log.shared if turn.membership.configs else core.alone
@@ -202,13 +202,13 @@ cdef int go_on_without(Turn turn, Found found, object setup) except -1:
     return 0
 
 
-cdef int open_state(Turn turn, Found found, object setup) except -1:
+cdef int open_state(Turn turn, RecoveredLog found, object setup) except -1:
     cdef Core core = turn.core
     cdef Config config
     cdef uint64_t now = core.io.now_us(core.io.ctx)
     core.machine.applied = core.checkpoint.base.index
     core.checkpoint.written = (core.log.bytes_written
-                               - core.log.segments.bytes_behind(core.machine.applied))
+                               - core.log.segments.bytes_after(core.machine.applied))
     core.checkpoint.replayed = core.log.last
     core.raft = Raft()
     open_raft(turn, found, setup, now)
@@ -260,7 +260,7 @@ cdef bint is_alone(Turn turn, bytes directory, bint from_directory) except -1:
     return True
 
 
-cdef int open_raft(Turn turn, Found found, object setup, uint64_t now) except -1:
+cdef int open_raft(Turn turn, RecoveredLog found, object setup, uint64_t now) except -1:
     cdef Core core = turn.core
     cdef Options options
     memset(&options, 0, sizeof(options))
@@ -270,7 +270,7 @@ cdef int open_raft(Turn turn, Found found, object setup, uint64_t now) except -1
     options.promise_us = setup.promise_ms * 1000
     options.timeout_us = setup.timeout_ms * 1000
     options.lease_us = setup.lease_ms * 1000
-    options.doubt = core.meta.state.doubt
+    options.doubt = core.meta.state.recovering
     return core.raft.open(&options, found.terms, core.meta.state.term, core.meta.state.vote,
                           max(found.commit, core.checkpoint.base.index), now)
 
@@ -308,7 +308,7 @@ def what_is_left(bytes directory not None, list names not None, list snapshots n
     core.io = kernel()
     core.meta = Meta()
     core.log = Log()
-    core.meta.only_read = True
+    core.meta.read_only = True
     try:
         open_meta(core.meta, core.io, directory, True, [], setup)
         identify(turn, read_log(turn, directory, names, snapshots, setup, []), directory, setup)

@@ -8,8 +8,8 @@ from libc.string cimport memcpy
 from dengine._core.base.interfaces cimport (LEASE, LEVEL2_COMMAND, MALFORMED, MAX_COMMAND, MAX_VALUE,
                                          NOT_PROPOSED, NO_MEMORY, NO_SPACE, OK, OVERLOADED, RENEWAL,
                                          TOO_LARGE, UNAVAILABLE, UNKNOWN, likely, unlikely)
-from dengine._core.base.memory cimport BESIDE, has_more, has_reserve
-from dengine._core.disk.log cimport SMALL, goes_on, has_file_for, room_for
+from dengine._core.base.memory cimport HEADROOM, can_allocate, has_reserve
+from dengine._core.disk.log cimport SMALL, fits_in_active, has_file_for, space_for
 from dengine._core.disk.record cimport ENTRY_COMMAND, ENTRY_TICK
 from dengine._core.node.cluster_version cimport WAITING
 from dengine._core.node.queue cimport front, oldest, pop, push, queue_free
@@ -110,7 +110,7 @@ cdef class Requests:
             return TOO_LARGE if n > MAX_COMMAND else MALFORMED
         if unlikely(c.value_size > self.value_bytes) and c.op != ORDER and c.op != TOKEN:
             return TOO_LARGE
-        if unlikely(n > LEVEL2_COMMAND) and not has_more(COPIES * n):
+        if unlikely(n > LEVEL2_COMMAND) and not can_allocate(COPIES * n):
             return NO_MEMORY
         waiter.level = LEVEL if unlikely(c.op == RISE) else level_of(&c, n)
         return OK
@@ -144,8 +144,8 @@ cdef class Requests:
 
     cdef bint has_work(self, uint64_t now_us) noexcept:
         cdef Core core = self.core
-        return (self.has_next() and self.may_propose(now_us) and core.supply.stalled_us == 0
-                and not core.supply.full
+        return (self.has_next() and self.may_propose(now_us) and core.prealloc.stalled_us == 0
+                and not core.prealloc.full
                 and not (core.raft.role == LEADER and core.writes.has_unsent()))
 
     cdef int expire(self, uint64_t now_us) except -1:
@@ -205,7 +205,7 @@ cdef class Requests:
     cdef bint may_skip_tick(self, uint64_t now_us) noexcept:
         """A full disk keeps its remaining room for deletes, and for ticks that expire something."""
         cdef Core core = self.core
-        return (unlikely(core.supply.full) and self.renewals.count == 0
+        return (unlikely(core.prealloc.full) and self.renewals.count == 0
                 and now_us < core.machine.clock.ticked_us + FULL_TICK_US
                 and core.machine.leases.due(core.machine.clock.tell(now_us)) == NULL)
 
@@ -218,7 +218,7 @@ cdef class Requests:
         cdef int entries = 1
         if self.renewals.term != core.raft.term:
             self.renewals.clear()
-        if not core.log.takes(SMALL + self.renewals.count * sizeof(uint64_t), False):
+        if not core.log.can_append(SMALL + self.renewals.count * sizeof(uint64_t), False):
             return 0
         core.machine.clock.ticked_us = now_us
         if self.renewals.count:
@@ -295,9 +295,9 @@ cdef class Requests:
     cdef bint is_plain(self) noexcept:
         """Returns whether no disk is full and the next write fits into the active segment."""
         cdef PyObject *next = front(&self.backlog)
-        return (not self.core.supply.full and self.core.raft.full_slots == 0
+        return (not self.core.prealloc.full and self.core.raft.full_slots == 0
                 and self.core.writes.unsent == self.core.writes.next
-                and goes_on(self.core.log, room_for(PyBytes_GET_SIZE((<Waiter>next).command))))
+                and fits_in_active(self.core.log, space_for(PyBytes_GET_SIZE((<Waiter>next).command))))
 
     cdef int verdict(self) except -1:
         """Returns OK, WAITING or NO_SPACE for the next write."""
@@ -309,34 +309,34 @@ cdef class Requests:
             return WAITING
         if core.writes.unsent == core.writes.next and self.fits(command):
             return OK
-        if (core.supply.full and core.writes.unsent == core.writes.next
+        if (core.prealloc.full and core.writes.unsent == core.writes.next
                 and only_deletes(command, len(command), True)):
             return self.room_for_deletes(len(command))
         # If its disk became full just now, the leader may yet step down for a node that has room.
         return NO_SPACE if core.raft.no_space() else WAITING
 
     cdef bint affords(self, size_t n) noexcept:
-        return n <= LEVEL2_COMMAND or self.core.supply.affords(room_for(n),
+        return n <= LEVEL2_COMMAND or self.core.prealloc.can_afford(space_for(n),
                                                                self.core.log.segments.active())
 
     cdef int room_for_deletes(self, size_t n) except -1:
         cdef Core core = self.core
-        if (core.checkpoint.writer is not None or not core.preparer.idle()
-                or not core.supply.maker.settled()):
+        if (core.checkpoint.writer is not None or not core.background.idle()
+                or not core.prealloc.allocator.is_drained()):
             return WAITING                      # space is about to come back
-        return OK if core.log.takes_urgent(room_for(n), False) else NO_SPACE
+        return OK if core.log.can_append_urgent(space_for(n), False) else NO_SPACE
 
     cdef bint fits(self, bytes command) except -1:
         cdef size_t n = PyBytes_GET_SIZE(command)
         return (self.has_space_for(PyBytes_AS_STRING(command), n)
-                and self.core.log.takes(room_for(n), False))
+                and self.core.log.can_append(space_for(n), False))
 
     cdef bint has_space_for(self, const char *command, size_t n) noexcept:
         """Full disks still take deletes, for only these give space back."""
         cdef Core core = self.core
-        if likely(not core.supply.full and core.raft.full_slots == 0):
+        if likely(not core.prealloc.full and core.raft.full_slots == 0):
             return True
-        return not (core.supply.full or core.raft.no_space()) or only_deletes(command, n, True)
+        return not (core.prealloc.full or core.raft.no_space()) or only_deletes(command, n, True)
 
     cdef int look_at_memory(self) noexcept:
         self.looked_bytes = self.core.log.bytes_written
@@ -414,7 +414,7 @@ cdef class Requests:
             return 0
         self.register_due_us = now_us + REGISTER_US
         command = encode_register(core.writes.node, core.writes.incarnation, core.writes.nonce)
-        if core.raft.role == LEADER and (core.raft.heir or not core.log.takes(SMALL, False)):
+        if core.raft.role == LEADER and (core.raft.heir or not core.log.can_append(SMALL, False)):
             return 0
         if core.raft.role == LEADER:
             core.log.append(core.raft.term, ENTRY_COMMAND, command, len(command))
@@ -518,4 +518,4 @@ cdef class Requests:
 
 
 cdef bint is_short_of_memory() noexcept:
-    return not (has_reserve() and (has_more(BESIDE) or bytes_unused() >= BESIDE))
+    return not (has_reserve() and (can_allocate(HEADROOM) or bytes_unused() >= HEADROOM))

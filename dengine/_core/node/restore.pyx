@@ -10,7 +10,7 @@ from dengine._core.base.interfaces cimport MEM_FIRST, Io
 from dengine._core.base.kernel cimport kernel
 from dengine._core.disk.hard_state cimport Meta
 from dengine._core.disk.log cimport Log
-from dengine._core.disk.recovery cimport Found
+from dengine._core.disk.recovery cimport RecoveredLog
 from dengine._core.node.core cimport Core
 from dengine._core.node.open cimport identify, open_meta, read_log
 from dengine._core.node.driver cimport Turn
@@ -74,7 +74,7 @@ cdef dict make_alone(const Io *io, bytes directory, object setup, Machine old, S
     writer.open(io, directory + b"/snapshot", h, engine_encode((1, encode_members(&m)), machine),
                 None, kv.pin())
     writer.leases = machine.leases.pin()
-    writer.orders = machine.orders.pin()
+    writer.commands = machine.orders.pin()
     writer.tokens = machine.tokens.encode()
     while writer.step():
         pass
@@ -116,7 +116,7 @@ def holds(bytes directory not None, list names not None, list snapshots not None
     """What `recover` would go on from: entries, how far they are known to be committed, whose."""
     cdef Turn turn = Turn()
     cdef Core core = turn.core
-    cdef Found found
+    cdef RecoveredLog found
     try:
         found = read(turn, directory, names, snapshots, setup)
         return {"node": core.meta.state.node, "cluster": core.meta.state.cluster,
@@ -129,15 +129,15 @@ def holds(bytes directory not None, list names not None, list snapshots not None
         core.meta.close()
 
 
-cdef Found read(Turn turn, bytes directory, list names, list snapshots, object setup):
+cdef RecoveredLog read(Turn turn, bytes directory, list names, list snapshots, object setup):
     """Snapshot and log, as far as they are good: nothing is changed."""
     cdef Core core = turn.core
-    cdef Found found
+    cdef RecoveredLog found
     core.notes = []
     core.io = kernel()
     core.meta = Meta()
     core.log = Log()
-    core.meta.only_read = True
+    core.meta.read_only = True
     open_meta(core.meta, core.io, directory, True, [], setup)
     found = read_log(turn, directory, names, snapshots, setup, core.notes)
     identify(turn, found, directory, setup)
@@ -168,7 +168,7 @@ cdef int renew(const Io *io, bytes directory, object setup, uint64_t term,
     meta.state.sequence = start + UNHEARD
     meta.state.term = term
     meta.state.vote = setup.node
-    meta.state.doubt = 1
+    meta.state.recovering = 1
     meta.create(io, directory, setup.cluster, setup.node, setup.incarnation, setup.boot_id,
                 setup.strategy == MEM_FIRST)
     meta.close()

@@ -8,7 +8,7 @@ from libc.string cimport memset
 from dengine._core.base.interfaces cimport MAX_MEMBERS, PAGE
 from dengine._core.base.fault cimport FAILPOINT
 from dengine._core.disk.budget cimport Budget
-from dengine._core.disk.log cimport SMALL, goes_on
+from dengine._core.disk.log cimport SMALL, fits_in_active
 from dengine._core.disk.record cimport ENTRY_NOOP
 from dengine._core.disk.preallocation cimport Segment
 from dengine._core.raft.messages cimport LEADER
@@ -16,7 +16,7 @@ from dengine._core.raft.wire cimport FRAME_FETCH, FRAME_OFFER, FRAME_PIECE, Outb
 from dengine._core.snapshot.metadata cimport engine_decode, engine_encode, format_of
 from dengine._core.snapshot.file cimport SNAPSHOT_ENGINE, SnapshotHeader
 from dengine._core.snapshot.items cimport ITEM_HEADER
-from dengine._core.snapshot.leases cimport TERM_BYTES
+from dengine._core.snapshot.leases cimport LEASE_BYTES
 from dengine._core.snapshot.transfer cimport Loader, Offer, Piece, Source
 from dengine._core.store.idempotency cimport Kept
 from dengine._core.store.kv cimport KV, remains_free
@@ -32,7 +32,7 @@ cdef enum:
     RELIEVE_US = 10000000       # between two snapshots for a follower whose disk is full
     IN_FLIGHT = 32 << 20        # bytes that a leader may append before it hears of a full disk
     NEW_FILE = 1 << 20          # bytes that a file system may want free before it creates a file
-    LEASE_SIZE = 2 * TERM_BYTES  # in a snapshot, about: some have a key
+    LEASE_SIZE = 2 * LEASE_BYTES  # in a snapshot, about: some have a key
     FIXED_SIZE = 16 << 10       # of a snapshot: its header, the configuration, rounding
     USEFUL = 8                  # a snapshot frees at least this part of its own size, for room
     FULL_ASK_US = 50000         # between two looks at a full disk
@@ -61,49 +61,49 @@ cdef class Snapshots:
                    + raw // 8 + FIXED_SIZE)
 
     cdef uint64_t segment_size(self) noexcept:
-        return self.core.supply.budget.segment(self.core.supply.segment_bytes)
+        return self.core.prealloc.budget.segment_size(self.core.prealloc.segment_bytes)
 
     cdef bint needs_room(self, uint64_t now_us) except -1:
         cdef Core core = self.core
-        cdef Budget budget = core.supply.budget
+        cdef Budget budget = core.prealloc.budget
         cdef uint64_t next = self.next_snapshot(), segment = self.segment_size()
         cdef uint64_t there = 0, was_free = budget.free
         if core.checkpoint.writer is not None:
             there = min(next, core.checkpoint.writer.size)
         budget.floor = 0 if core.alone else <uint64_t>IN_FLIGHT
-        budget.keep(next - there, segment + core.log.segments.bytes_behind(core.machine.applied),
-                    core.checkpoint.writer is None and core.preparer.idle(),
+        budget.reserve(next - there, segment + core.log.segments.bytes_after(core.machine.applied),
+                    core.checkpoint.writer is None and core.background.idle(),
                     core.log.bytes_written, now_us)     # what is not applied yet will be data too
-        if core.supply.full:
+        if core.prealloc.full:
             budget.due_us = now_us + FULL_ASK_US
-            if budget.free > was_free and not core.supply.spent:
-                core.supply.again_us = 0        # space has come back: the log need not wait
-        if (core.checkpoint.writer is not None or now_us < core.checkpoint.again_us
+            if budget.free > was_free and not core.prealloc.dropping_reserve:
+                core.prealloc.retry_us = 0        # space has come back: the log need not wait
+        if (core.checkpoint.writer is not None or now_us < core.checkpoint.retry_us
                 or core.machine.applied <= core.checkpoint.base.index
                 or core.machine.applied < min(core.checkpoint.replayed, core.log.last)):
             return False
-        if core.supply.full or budget.lacked:
-            budget.lacked = False
+        if core.prealloc.full or budget.rejected_record:
+            budget.rejected_record = False
             return self.frees_room(next)
         return (core.log.bytes_written - core.checkpoint.written >= max(segment, next // USEFUL)
-                and budget.is_short(next, segment) and budget.free >= next)
+                and budget.is_low(next, segment) and budget.free >= next)
 
     cdef bint frees_room(self, uint64_t next) except -1:
         """Returns whether a snapshot of `next` bytes fits on the full disk and replaces more than
         that. If only the reserve stands in its way, that is given up for it."""
         cdef Core core = self.core
-        cdef const Segment *reserve = core.supply.reserve
-        cdef uint64_t free = core.supply.budget.free, replaced = core.checkpoint.size
+        cdef const Segment *reserve = core.prealloc.reserve
+        cdef uint64_t free = core.prealloc.budget.free, replaced = core.checkpoint.size
         cdef int i
         for i in range(core.log.segments.count - 1):
             if core.log.segments.live[i + 1].first <= core.machine.applied + 1:
                 replaced += core.log.segments.live[i].size
         if replaced < next + min(next // USEFUL, self.segment_size()):
             return False
-        if (core.supply.full and reserve != NULL and free < next + NEW_FILE
+        if (core.prealloc.full and reserve != NULL and free < next + NEW_FILE
                 and free + reserve.size >= next
-                and (core.supply.prepared != NULL or goes_on(core.log, PAGE))):
-            core.supply.spend_reserve()
+                and (core.prealloc.prepared != NULL or fits_in_active(core.log, PAGE))):
+            core.prealloc.drop_reserve()
             return False
         return free >= next
 
@@ -117,7 +117,7 @@ cdef class Snapshots:
             return 0                            # nor two files of one name at once
         if core.raft.version != core.raft.saved:
             return 0                            # no snapshot of a term before the term is saved
-        if not core.preparer.idle() and self.next_snapshot() + NEW_FILE > core.supply.budget.ask():
+        if not core.background.idle() and self.next_snapshot() + NEW_FILE > core.prealloc.budget.refresh():
             return 0                            # what the one before made useless is being removed
         memset(&h, 0, sizeof(h))
         h.format = format_of(core.machine)
@@ -134,7 +134,7 @@ cdef class Snapshots:
         core.checkpoint.begin(&h, core.kv, engine_encode(self.membership.newest(), core.machine),
                               core.machine.idempotency.pin(), core.log.bytes_written)
         core.checkpoint.writer.leases = core.machine.leases.pin()
-        core.checkpoint.writer.orders = core.machine.orders.pin()
+        core.checkpoint.writer.commands = core.machine.orders.pin()
         core.checkpoint.writer.tokens = core.machine.tokens.encode()
         self.begun.append(core.checkpoint.writer)
         return 0
@@ -159,13 +159,13 @@ cdef class Snapshots:
         """
         cdef Core core = self.core
         cdef uint64_t needed = <uint64_t>-1 if core.alone else 0
-        cdef uint64_t spare = min(self.keep_bytes, core.supply.budget.free // 4), match
+        cdef uint64_t spare = min(self.keep_bytes, core.prealloc.budget.free // 4), match
         cdef Source *s
         cdef int i
         for i in range(MAX_MEMBERS):
             s = &core.transfer.sources[i]
             if s.index and not self.fetches(i, now_us):
-                core.transfer.let_go(i)
+                core.transfer.close_source(i)
         if core.raft.role == LEADER and not core.alone:
             needed = core.raft.last
             for i in range(core.raft.config.count):
@@ -177,7 +177,7 @@ cdef class Snapshots:
                     match = max(match, s.index)
                     spare = max(spare, s.size)
                 needed = min(needed, match)
-        if core.log.compact(core.checkpoint.keep, needed, 0 if core.supply.full else spare):
+        if core.log.compact(core.checkpoint.keep, needed, 0 if core.prealloc.full else spare):
             core.raft.compact(core.log.first() - 1)
             assert core.log.first() <= core.checkpoint.keep + 1, (
                 "an entry stays in the log until both snapshots have it")
@@ -205,7 +205,7 @@ cdef class Snapshots:
             match = core.raft.peers[i].match
             if not core.raft.peers[i].packed or match >= core.machine.applied:
                 continue
-            lacks = core.log.segments.bytes_behind(max(match, core.raft.peers[i].next - 1)) + (
+            lacks = core.log.segments.bytes_after(max(match, core.raft.peers[i].next - 1)) + (
                 core.checkpoint.size if core.raft.peers[i].compacted else 0)
             if 2 * self.next_snapshot() < lacks:
                 self.relieve_us = now_us + RELIEVE_US
@@ -216,9 +216,9 @@ cdef class Snapshots:
         """The newest snapshot does not reach a follower whole, as this disk returns it. Or as the
         follower's does: so it is not done again at once."""
         cdef Core core = self.core
-        cdef bint newest = (core.transfer.useless.index == core.checkpoint.base.index
-                            and core.transfer.useless.header_crc == core.checkpoint.header_crc)
-        core.transfer.useless.index = 0
+        cdef bint newest = (core.transfer.unusable.index == core.checkpoint.base.index
+                            and core.transfer.unusable.header_crc == core.checkpoint.header_crc)
+        core.transfer.unusable.index = 0
         if not newest or core.raft.role != LEADER or now_us < self.renew_us:
             return 0
         self.renew_us = now_us + RENEW_US
@@ -231,8 +231,8 @@ cdef class Snapshots:
     cdef int ask_for_newer(self) except -1:
         """Where nothing was written since the newest snapshot, an entry is that says nothing."""
         cdef Core core = self.core
-        core.checkpoint.asked = True
-        if (core.log.last == core.checkpoint.base.index and core.log.takes(SMALL, False)
+        core.checkpoint.requested = True
+        if (core.log.last == core.checkpoint.base.index and core.log.can_append(SMALL, False)
                 and core.raft.takes_writes(core.io.now_us(core.io.ctx))):
             core.log.append(core.raft.term, ENTRY_NOOP, b"", 0)
             core.raft.propose(1)
@@ -242,11 +242,11 @@ cdef class Snapshots:
         """Does it still lag behind the newest snapshot, and has not been away for long? A full disk
         needs the room of files that have no name any more."""
         cdef Core core = self.core
-        return (core.raft.role == LEADER and not core.supply.full and slot < core.raft.config.count
+        return (core.raft.role == LEADER and not core.prealloc.full and slot < core.raft.config.count
                 and core.members.flags[slot] != 0
                 and core.raft.peers[slot].match < core.checkpoint.base.index
                 and (core.raft.peers[slot].up
-                     or now_us < core.transfer.sources[slot].asked_us + AWAY_US))
+                     or now_us < core.transfer.sources[slot].requested_us + AWAY_US))
 
     cdef int offer_snapshot(self, int slot) except -1:
         cdef Core core = self.core
@@ -273,7 +273,7 @@ cdef class Snapshots:
         box.begin(FRAME_FETCH, 0, core.raft.term)
         box.put_u64(core.transfer.offer.index)
         box.put_u32(core.transfer.offer.header_crc)
-        box.put_u64(core.transfer.have)
+        box.put_u64(core.transfer.written)
         return box.end()
 
     cdef int serve_pieces(self, uint64_t now_us) except -1:
@@ -282,12 +282,12 @@ cdef class Snapshots:
         cdef PieceFields *asked
         if slot < 0:
             return 0
-        asked = &core.transfer.sources[slot].asked
+        asked = &core.transfer.sources[slot].request
         return self.give_piece(slot, core.transfer.sources[slot].number, asked.index,
                                asked.header_crc, asked.offset, b"", 0)
 
     cdef int send_piece(self, const Job *job) except -1:
-        cdef Piece *p = self.core.transfer.was_read(job)
+        cdef Piece *p = self.core.transfer.on_read(job)
         if p == NULL:
             return 0
         return self.give_piece(p.slot, p.number, p.index, p.header_crc, p.offset, p.bytes, p.size)
@@ -309,7 +309,7 @@ cdef class Snapshots:
         """All of the snapshot is here: a thread verifies it and makes a store of it."""
         cdef Core core = self.core
         if core.transfer.offer.index <= core.raft.commit:
-            return core.transfer.needless()     # the log brought it all meanwhile
+            return core.transfer.cancel()     # the log brought it all meanwhile
         if self.on_snapshot is not None:
             self.begun.append(core.transfer.load())
         return 0
@@ -325,7 +325,7 @@ cdef class Snapshots:
         if (loader.complete and core.raft.role != LEADER and o.index > core.raft.commit
                 and core.raft.terms.at(o.index) != o.term):
             # What the flusher writes is of the log that goes; to free a store takes long.
-            if not core.flusher.settled() or not core.preparer.has_slots(SLOTS):
+            if not core.flusher.is_drained() or not core.background.has_slots(SLOTS):
                 core.flusher.hurry()
                 return 0
             leases = core.machine.leases
@@ -338,10 +338,10 @@ cdef class Snapshots:
             core.kv = core.machine.kv = loader.kv
             core.machine.applied = o.index
             core.machine.history.begin_anew(core.kv.revision)
-            core.preparer.release(old.give_up(), remains_free)
+            core.background.release(old.give_up(), remains_free)
             core.machine.leases.expired, core.machine.leases.renewed = (
                 leases.expired, leases.renewed)
-            core.preparer.release(leases.give_up(), leases_free)
+            core.background.release(leases.give_up(), leases_free)
             core.writes.recognise(core.machine.sessions, core.results)
             core.raft.restart(o.index, o.term)
             self.membership.configs = []
@@ -351,6 +351,6 @@ cdef class Snapshots:
         else:
             if loader.complete:
                 core.checkpoint.discard(o.index)        # the log brought it all meanwhile
-            if loader.kv is not None and core.preparer.has_slots(1):
-                core.preparer.release(loader.kv.give_up(), remains_free)
-        return core.transfer.ended(loader.complete, now_us)
+            if loader.kv is not None and core.background.has_slots(1):
+                core.background.release(loader.kv.give_up(), remains_free)
+        return core.transfer.on_loaded(loader.complete, now_us)

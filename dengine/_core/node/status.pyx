@@ -2,7 +2,7 @@
 from libc.stdint cimport int64_t, uint64_t
 
 from dengine._core.base.interfaces cimport MEM_FIRST
-from dengine._core.base.histogram cimport Histogram, told
+from dengine._core.base.histogram cimport Histogram, histogram_to_dict
 from dengine._core.disk.jobs cimport copy_acquire, load_acquire
 from dengine._core.node.core cimport Core
 from dengine._core.node.cluster_version cimport lack_of
@@ -37,7 +37,7 @@ def report(Turn turn not None) -> dict:
         "revision": core.kv.revision,
         "keys": core.kv.count,
         "recovering": core.raft.doubt,
-        "disk_full": core.supply.full,
+        "disk_full": core.prealloc.full,
         "log_writes": "mmap" if mapped and core.log.strategy == MEM_FIRST else "pwrite",
         "log_reads": "mmap" if mapped else "pread",
         "formed": core.raft.config_index != 0,
@@ -59,9 +59,9 @@ cdef dict latency(Turn turn):
     """How many requests, syncs and slices of apply took how long, since the start."""
     cdef Core core = turn.core
     cdef Histogram syncs
-    copy_acquire(&syncs, &core.log.marks.took, sizeof(Histogram))
-    return {"put": told(&core.results.writes), "read": told(&core.results.reads),
-            "sync": told(&syncs), "apply": told(&turn.applies)}
+    copy_acquire(&syncs, &core.log.sync_state.took, sizeof(Histogram))
+    return {"put": histogram_to_dict(&core.results.writes), "read": histogram_to_dict(&core.results.reads),
+            "sync": histogram_to_dict(&syncs), "apply": histogram_to_dict(&turn.applies)}
 
 
 cdef dict counters(Turn turn):
@@ -75,13 +75,13 @@ cdef dict counters(Turn turn):
         "steps_down": core.raft.steps_down,
         "forwarded": turn.requests.forwarded,
         "log_bytes_written": core.log.bytes_written,
-        "log_stalls": core.supply.stalls,
-        "log_stall_us": core.supply.stall_us,
-        "log_disk_full": core.supply.fulls,
-        "syncs": load_acquire(&core.log.marks.syncs),
-        "sync_bytes": load_acquire(&core.log.marks.sync_bytes),
-        "sync_us": load_acquire(&core.log.marks.took.sum_us),
-        "longest_sync_us": load_acquire(&core.log.marks.longest_us),
+        "log_stalls": core.prealloc.stalls,
+        "log_stall_us": core.prealloc.stall_us,
+        "log_disk_full": core.prealloc.full_count,
+        "syncs": load_acquire(&core.log.sync_state.syncs),
+        "sync_bytes": load_acquire(&core.log.sync_state.sync_bytes),
+        "sync_us": load_acquire(&core.log.sync_state.took.sum_us),
+        "longest_sync_us": load_acquire(&core.log.sync_state.longest_us),
         "snapshots_taken": core.checkpoint.taken,
         "snapshots_failed": core.checkpoint.failed,
         "snapshots_installed": core.transfer.installed,
@@ -106,7 +106,7 @@ def found(Turn turn not None) -> str:
     cdef uint64_t first = core.log.first(), last = core.log.last
     out = [f"{core.log.segments.count} segments",
            f"entries {first} to {last}" if last >= first else f"no entry after {last}",
-           f"mark {core.log.marks.sequence}", f"term {core.meta.state.term}"]
+           f"mark {core.log.sync_state.sequence}", f"term {core.meta.state.term}"]
     if core.checkpoint.base.index:
         out.insert(0, f"a snapshot of entry {core.checkpoint.base.index}")
     return ", ".join(out)
@@ -143,7 +143,7 @@ def disk_busy_us(Turn turn not None) -> int:
     """How long the disk has owed a sync, of the log or of a vote, beyond the pause between two."""
     cdef Core core = turn.core
     cdef uint64_t now = core.io.now_us(core.io.ctx)
-    cdef uint64_t since = min(turn.saved_us or now, core.supply.stalled_us or now)
+    cdef uint64_t since = min(turn.saved_us or now, core.prealloc.stalled_us or now)
     if core.log.unsynced_us:
         since = min(since, core.log.unsynced_us + core.log.interval_us)
     return now - since if core.failed is None and since < now else 0
@@ -153,7 +153,7 @@ def disk(Turn turn not None) -> dict:
     """What the files of this node take on its disk, and what is free there."""
     cdef Core core = turn.core
     cdef uint64_t log_bytes = 0
-    cdef int64_t free = core.io.room(core.io.ctx, core.supply.budget.directory)
+    cdef int64_t free = core.io.free_space(core.io.ctx, core.prealloc.budget.directory)
     cdef int i
     for i in range(core.log.segments.count):
         log_bytes += core.log.segments.live[i].size
@@ -167,7 +167,7 @@ def disk(Turn turn not None) -> dict:
 
 def spare(Turn turn not None) -> int:
     """Bytes that the log may need on its disk while something else is written there."""
-    return 2 * turn.core.supply.budget.segment(turn.core.supply.segment_bytes)
+    return 2 * turn.core.prealloc.budget.segment_size(turn.core.prealloc.segment_bytes)
 
 
 def next_snapshot(Turn turn not None) -> int:

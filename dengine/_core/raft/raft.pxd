@@ -5,7 +5,7 @@
 # class runs in production and in the simulator.
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
-from dengine._core.base.interfaces cimport MAX_MEMBERS, DiskRoom
+from dengine._core.base.interfaces cimport MAX_MEMBERS, DiskSpace
 from dengine._core.raft.messages cimport Message, Options
 from dengine._core.raft.progress cimport Progress
 from dengine._core.raft.quorum cimport Config
@@ -52,7 +52,7 @@ cdef class Raft:
     cdef readonly bint doubt                # it may have forgotten: its votes are marked
     cdef public bint stalled                # the disk does not keep up: neither lead nor campaign
     cdef bint left_out                      # the newest configuration does not name this directory
-    cdef DiskRoom room                      # of this node's disk
+    cdef DiskSpace room                      # of this node's disk
     # ... does not take the entries of an append, which were left out: the leader is told
     cdef bint packed
     cdef uint32_t full_slots                # members that said so, this node among them
@@ -133,7 +133,7 @@ cdef class Raft:
     # leader's step-down; it extends no lease.
     cdef void in_contact(self, int slot, uint64_t now_us) noexcept
     cdef int compact(self, uint64_t to) except -1           # entries up to `to` left the log
-    cdef int room_changed(self, DiskRoom room) except -1    # of this node's disk
+    cdef int room_changed(self, DiskSpace room) except -1    # of this node's disk
     cdef int save_again(self) except -1
     cdef void forget(self, int slot) noexcept               # another directory may answer there
 

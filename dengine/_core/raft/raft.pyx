@@ -7,7 +7,7 @@ from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memmove, memset
 
-from dengine._core.base.interfaces cimport ROOM_AMPLE, ROOM_SPENT, unlikely
+from dengine._core.base.interfaces cimport SPACE_AMPLE, SPACE_SPENT, unlikely
 from dengine._core.base.memory cimport grown
 from dengine._core.raft.messages cimport (CANDIDATE, DIVERGED, FOLLOWER, FORCED, FULL, GRANTED,
                                           LEADER, MARKED, MSG_APPEND, MSG_DURABLE, MSG_HEARD,
@@ -102,7 +102,7 @@ cdef class Raft:
             elif (now_us > self.confirmed_us + self.opt.timeout_us        # D 6.2
                   and not self.awaits_transfer(now_us)):
                 self.follow(self.term, 0, now_us)
-            elif self.room != ROOM_AMPLE and self.roomy():
+            elif self.room != SPACE_AMPLE and self.roomy():
                 self.follow(self.term, 0, now_us)
             elif self.heir and now_us >= self.heir_until_us:
                 self.take_back(now_us)
@@ -110,7 +110,7 @@ cdef class Raft:
                 self.mark_due()
             return 0
         if (now_us >= self.election_due_us
-                and not (self.stalled or self.diverged or self.room >= ROOM_SPENT)
+                and not (self.stalled or self.diverged or self.room >= SPACE_SPENT)
                 and self.may_lead()):
             self.campaign(0 if sole_voter(&self.config, self.opt.id) else PRE, now_us)
         return 0
@@ -208,7 +208,7 @@ cdef class Raft:
     cdef void reset_election(self, uint64_t now_us) noexcept:
         self.election_due_us = now_us + self.opt.promise_us + (
             self.draw(self.opt.timeout_us - self.opt.promise_us))
-        if self.room != ROOM_AMPLE:             # one that has room goes first
+        if self.room != SPACE_AMPLE:             # one that has room goes first
             self.election_due_us += self.opt.timeout_us
 
     cdef bint may_lead(self) noexcept:
@@ -345,7 +345,7 @@ cdef class Raft:
         cdef bint meant = (m.term == self.term and m.index == self.last
                            and m.index_term == self.terms.last_term())
         if (not meant or self.role == LEADER or not is_voter(&self.config, self.opt.id)
-                or self.stalled or self.diverged or self.room >= ROOM_SPENT):
+                or self.stalled or self.diverged or self.room >= SPACE_SPENT):
             return 0
         return self.campaign(FORCED, now_us)
 
@@ -408,7 +408,7 @@ cdef class Raft:
         self.reset_election(now_us)
         reply.term = self.term
         reply.round = m.round
-        if unlikely(self.room != ROOM_AMPLE):
+        if unlikely(self.room != SPACE_AMPLE):
             reply.flags = FULL | (PACKED if self.packed else 0)
         if m.flags & DIVERGED:
             self.diverged = True
@@ -444,7 +444,7 @@ cdef class Raft:
         for i in range(self.config.count):
             begin_term(&self.peers[i], self.last + 1)
         self.full_slots = 0
-        if self.room != ROOM_AMPLE:
+        if self.room != SPACE_AMPLE:
             self.full_slots = <uint32_t>1 << slot_of(&self.config, self.opt.id)
 
     cdef void reseat(self, const Config *config) noexcept:
@@ -562,9 +562,9 @@ cdef class Raft:
         elif not m.flags & PACKED and p.packed and m.round >= p.backoff:
             p.packed = False
 
-    cdef int room_changed(self, DiskRoom room) except -1:
+    cdef int room_changed(self, DiskSpace room) except -1:
         cdef int slot = slot_of(&self.config, self.opt.id)
-        cdef bint full = room != ROOM_AMPLE
+        cdef bint full = room != SPACE_AMPLE
         self.room = room
         self.packed = self.packed and full
         if slot >= 0:
@@ -574,7 +574,7 @@ cdef class Raft:
 
     cdef bint no_space(self) noexcept:
         return self.full_slots != 0 and (
-            self.room != ROOM_AMPLE or not quorum_has(&self.config, ~self.full_slots))
+            self.room != SPACE_AMPLE or not quorum_has(&self.config, ~self.full_slots))
 
     cdef bint roomy(self) noexcept:
         cdef int i

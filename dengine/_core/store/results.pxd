@@ -19,7 +19,7 @@ cdef class Results:
     cdef size_t capacity
     # From the moment a request was taken to its answer. What was refused at once is in neither.
     cdef Histogram writes
-    cdef Histogram reads        # also those that never came here: see `count_at_once`
+    cdef Histogram reads        # also those that never came here: see `count_instant`
 
     # Takes over the reference to the waiter.
     cdef int add(self, PyObject *waiter, int status, uint64_t revision) except -1

@@ -8,7 +8,7 @@ from libc.stdint cimport INT64_MAX
 from libc.string cimport memcmp, memcpy, memmove, memset
 
 from dengine._core.base.interfaces cimport unlikely
-from dengine._core.base.memory cimport give_up_reserve
+from dengine._core.base.memory cimport release_reserve
 
 cdef extern from "slabs.h" nogil:
     void *slab_take(size_t n)
@@ -492,7 +492,7 @@ cdef void *allocate(size_t n) noexcept nogil:
     if unlikely(allowance < 0):
         return NULL
     p = slab_take(n)
-    if unlikely(p == NULL) and give_up_reserve():
+    if unlikely(p == NULL) and release_reserve():
         p = slab_take(n)
     return p
 

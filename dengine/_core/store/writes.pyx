@@ -94,7 +94,7 @@ cdef class Writes:
         for i in range(self.floor, self.next):
             waiter = self.pending[i % PENDING]
             if waiter != NULL:
-                (<Waiter>waiter).doubtful |= (<Waiter>waiter).sent
+                (<Waiter>waiter).sent_earlier |= (<Waiter>waiter).sent
                 (<Waiter>waiter).sent = False
         self.unsent = self.floor
         return 0
@@ -104,7 +104,7 @@ cdef class Writes:
         if waiter == NULL:
             return NULL
         (<Waiter>waiter).sent = False
-        if no_room and not (<Waiter>waiter).doubtful:
+        if no_room and not (<Waiter>waiter).sent_earlier:
             return self.withdraw(sequence)
         if sequence < self.unsent:
             self.unsent = sequence
@@ -162,7 +162,7 @@ cdef class Writes:
         while sequence < end:
             waiter = self.pending[sequence % PENDING]
             if waiter != NULL and (<Waiter>waiter).deadline_us <= now_us:
-                sure = not (<Waiter>waiter).sent and not (<Waiter>waiter).doubtful
+                sure = not (<Waiter>waiter).sent and not (<Waiter>waiter).sent_earlier
                 to.add(waiter, NOT_PROPOSED if sure else status, 0)
                 self.withdraw(sequence)
             sequence += 1
