@@ -21,7 +21,7 @@ from dengine._core.calls.store import LocalStore
 from dengine._core.inspect.reader import Reader
 from dengine._core.node import control
 from dengine._core.node.restore import restore as restore_snapshot
-from dengine._fsck.scan import holder
+from dengine._fsck.scan import lock_holder
 from dengine._node.datadir import Directory, Saving, Setup, setup_of
 from dengine._system import stdio
 from dengine._system.dirlock import FILE_MODE, sync_directory
@@ -190,7 +190,7 @@ def open_store(directory: str) -> Iterator[tuple[Directory, LocalStore]]:
     State machine commands are not run, because that needs the application's code. They stay in the
     store, and a snapshot includes them after the state that the application saved last.
     """
-    if running := holder(directory):
+    if running := lock_holder(directory):
         raise errors.LockedError(f"{directory} is open in process {running}; use the node's health "
                                  "port instead, or close the Store (for a backup, call its "
                                  "snapshot())")

@@ -6,7 +6,7 @@ from contextlib import suppress
 import click
 
 from dengine._core.inspect.reader import PAGE, slot
-from dengine._fsck.scan import holder
+from dengine._fsck.scan import lock_holder
 from dengine._node import ports
 from dengine._system.dirlock import ancestors
 from dengine.cli.serve import node_id_option
@@ -73,7 +73,7 @@ def startup_warnings(c: Config) -> list[str]:
         ports.check(c)
     except ConfigError as error:
         # A running node holds its own ports.
-        if isinstance(error, ports.NoAddressError) or not holder(directory):
+        if isinstance(error, ports.NoAddressError) or not lock_holder(directory):
             found.append(str(error))
     return found
 

@@ -7,7 +7,7 @@ import click
 
 from dengine import config as configuration
 from dengine import errors
-from dengine._fsck.scan import bytes_in, examine, holder
+from dengine._fsck.scan import total_bytes, scan_directory, lock_holder
 from dengine._node.datadir import Setup, setup_of
 from dengine._system.paths import typed
 from dengine.cli.backup import election_timeout_option, require_empty
@@ -32,7 +32,7 @@ def recover(directory: str, new: str | None, yes: bool, promise_ms: int | None) 
     The new cluster gets a new ID and its revision jumps by 1,000,000,000. Other nodes join it with
     empty data directories.
     """
-    if running := holder(directory):
+    if running := lock_holder(directory):
         raise errors.LockedError(f"{directory} is open in process {running}; stop it first")
     if new is not None:
         new = typed(new, "new data directory")
@@ -63,8 +63,8 @@ def setup_to_read(directory: str) -> Setup:
     """Return a Setup that reads any node's directory up to the first damaged record."""
     if why := diagnose_path(directory):
         raise errors.StorageError(f"{directory} {why}")
-    with Bar("check", bytes_in(directory)) as bar:
-        found = examine(directory, bar)
+    with Bar("check", total_bytes(directory)) as bar:
+        found = scan_directory(directory, bar)
     if found.meta is None:
         raise errors.CorruptionError(
             f"{directory} has no readable `meta` file, so its node cannot be identified; use "

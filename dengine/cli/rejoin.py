@@ -13,8 +13,8 @@ from dengine import config as configuration
 from dengine import errors
 from dengine._core.node.restore import rejoin as write_meta
 from dengine._fsck.findings import Severity
-from dengine._fsck.scan import bytes_in, examine, holder
-from dengine._fsck.verify import Examination
+from dengine._fsck.scan import total_bytes, scan_directory, lock_holder
+from dengine._fsck.verify import Verification
 from dengine._node.datadir import Setup, setup_of
 from dengine.cli.admin import open_response, url_of
 from dengine.cli.directory import writable
@@ -39,11 +39,11 @@ def rejoin(directory: str, config_path: str, health: str) -> None:
     """
     if why := diagnose_path(directory):
         raise errors.StorageError(f"{directory} {why}")
-    if running := holder(directory):
+    if running := lock_holder(directory):
         raise errors.LockedError(f"{directory} is open in process {running}; stop it first")
     setup = setup_of(configuration.load(config_path, {"cluster.db_root_dir": directory}))
-    with Bar("check", bytes_in(directory)) as bar:
-        found = examine(directory, bar)
+    with Bar("check", total_bytes(directory)) as bar:
+        found = scan_directory(directory, bar)
     if found.meta is not None and found.term <= found.meta["term"]:
         click.echo(f"{directory} has a valid hard state; just start the node")
         return
@@ -65,7 +65,7 @@ def rejoin(directory: str, config_path: str, health: str) -> None:
                "missing entries from the leader")
 
 
-def identify(directory: str, found: Examination, setup: Setup) -> None:
+def identify(directory: str, found: Verification, setup: Setup) -> None:
     """Copy the cluster ID and incarnation from the log into `setup`."""
     if not found.incarnation:
         raise errors.CorruptionError(

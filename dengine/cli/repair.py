@@ -16,8 +16,8 @@ from dengine import config as configuration
 from dengine import errors
 from dengine._core.node import control, restore
 from dengine._fsck.findings import END, Severity
-from dengine._fsck.scan import bytes_in, examine, holder
-from dengine._fsck.verify import Examination
+from dengine._fsck.scan import total_bytes, scan_directory, lock_holder
+from dengine._fsck.verify import Verification
 from dengine._node.datadir import Setup, setup_of
 from dengine._system.paths import typed
 from dengine.cli.backup import fsync_file
@@ -40,10 +40,10 @@ def repair(directory: str, yes: bool) -> None:
     peers.
     """
     directory = typed(directory, "data directory")
-    if running := holder(directory):
+    if running := lock_holder(directory):
         raise errors.LockedError(f"{directory} is open in process {running}; stop it first")
-    with Bar("check", bytes_in(directory)) as bar:
-        found = examine(directory, bar)
+    with Bar("check", total_bytes(directory)) as bar:
+        found = scan_directory(directory, bar)
     for finding in found.ordered():
         if finding.severity:
             click.echo(line(finding))
@@ -67,11 +67,11 @@ def repair(directory: str, yes: bool) -> None:
                "its contents")
 
 
-def newest_term(found: Examination) -> int:
+def newest_term(found: Verification) -> int:
     return max(found.term, found.base[1])
 
 
-def identify(directory: str, found: Examination, setup: Setup) -> int:
+def identify(directory: str, found: Verification, setup: Setup) -> int:
     """Fill in the IDs of `setup` without `meta`, and return the last index. Modifies no file.
 
     A single-node cluster exchanges no votes, so the log and snapshots contain all it needs.
@@ -90,7 +90,7 @@ def identify(directory: str, found: Examination, setup: Setup) -> int:
     return int(info["last"])
 
 
-def read_without_meta(directory: str, found: Examination, setup: Setup) -> dict[str, Any]:
+def read_without_meta(directory: str, found: Verification, setup: Setup) -> dict[str, Any]:
     """Summarize the log and snapshots, using a temporary `meta` in a scratch directory."""
     with tempfile.TemporaryDirectory() as scratch:
         for name in ("log", "snapshot"):
@@ -102,7 +102,7 @@ def read_without_meta(directory: str, found: Examination, setup: Setup) -> dict[
                              dataclasses.replace(setup, from_directory=False))
 
 
-def back_up_segments(found: Examination, left: int) -> None:
+def back_up_segments(found: Verification, left: int) -> None:
     """Back up the segments that extend past entry `left`, before startup truncates them."""
     copies: list[str] = []
     try:
@@ -127,7 +127,7 @@ def rotate_copy(copy: str) -> None:
         os.rename(copy, next(name for name in names if not os.path.lexists(name)))
 
 
-def describe_loss(found: Examination, left: int) -> str:
+def describe_loss(found: Verification, left: int) -> str:
     """Describe which entries remain and which are lost."""
     known = found.meta["known"] if found.meta else 0
     previous = max(found.mark["index"], known, found.newest, left)

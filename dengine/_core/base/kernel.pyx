@@ -1,7 +1,7 @@
-"""System calls as the border Io wants them: -errno instead of errno, EINTR tried again.
+"""System call wrappers for the Io interface. They return -errno and retry on EINTR.
 
-No file gets a descriptor below 3. A daemon that has closed its standard streams and prints a line
-later would write it into that file.
+No file is opened with a descriptor below 3. Otherwise a daemon that closed its standard streams
+could later print into that file.
 """
 from faulthandler import is_enabled
 from os import fsdecode, strerror
@@ -14,13 +14,13 @@ from posix.unistd cimport lseek
 from dengine._core.base.interfaces cimport MAP_AUTO, MAP_NEVER, PAGE, Mapping, iovec, unlikely
 
 cdef extern from "files.h" nogil:
-    int open_aside(const char *path, int flags, int mode)
+    int open_above_limit(const char *path, int flags, int mode)
     long bytes_to_free(int fd)
 
 cdef extern from "mapped.h" nogil:
     uint64_t map_generation
     void map_begin(object is_enabled)
-    bint map_suits(int fd, uint64_t size)
+    bint map_is_suitable(int fd, uint64_t size)
     char *map_file(int fd, size_t size)
     bint map_is_guarded(uint64_t now_us)
     int map_copy(void *to, const void *from_, size_t n, const char *mapped)
@@ -34,8 +34,8 @@ cdef extern from "native.h" nogil:
 
 cdef extern from "free_space.h" nogil:
     bint file_is_removed(int fd)
-    int64_t room_left(const char *directory)
-    void room_give_back(int fd, int64_t size)
+    int64_t free_space_left(const char *directory)
+    void btrfs_reclaim(int fd, int64_t size)
 
 cdef extern from "<fcntl.h>" nogil:
     int c_open "open"(const char *path, int flags, ...)
@@ -75,7 +75,7 @@ cdef extern from * nogil:
     #include <sys/vfs.h>
     #include <linux/fs.h>
     #include <unistd.h>
-    /* Older headers have neither of these. */
+    /* Missing from older headers. */
     #define GET_HINT 1035           /* F_GET_RW_HINT */
     #define SET_HINT 1036           /* F_SET_RW_HINT */
     #define MOUNT_ID_UNIQUE 0x4000  /* STATX_MNT_ID_UNIQUE, Linux 6.8 */
@@ -91,7 +91,7 @@ cdef extern from * nogil:
             return 0;
         return st.mask & MOUNT_ID_UNIQUE ? st.mount : 0;
     }
-    static long system_of(int fd)
+    static long fs_type_of(int fd)
     { struct statfs st; return fstatfs(fd, &st) == 0 ? (long)st.f_type : 0; }
     static int write_in_place(int fd)   /* works for an empty file only */
     {
@@ -104,7 +104,7 @@ cdef extern from * nogil:
     """
     int GET_HINT, SET_HINT, UNSHARE
     long OVERLAY, BTRFS, XFS
-    long system_of(int fd)
+    long fs_type_of(int fd)
     int write_in_place(int fd)
     uint64_t unique_mount(int fd)
 
@@ -123,17 +123,17 @@ cdef extern from "<time.h>" nogil:
 
 
 cdef enum:
-    STREAMS = 3                 # descriptors that programs print to and read from
-    FREE_BYTES = 4 << 20        # of a file in one step: half a millisecond of a processor
-    FREE_PAUSE_US = 500         # between two steps, for the turns and the syncs of the log
-    FREE_BUSY_US = 50000        # a step took so long: the disk is busy, and each would wait again
-    AHEAD = 256 << 10           # bytes in front of a store that are looked at in one go
-    CACHED_US = 10000           # for which pages that were seen in memory are taken to stay there
-    LARGE_LOAD = 64 << 10       # bytes; without a prefetch each missing page would be read alone
+    STREAMS = 3                 # stdin, stdout and stderr
+    FREE_BYTES = 4 << 20        # bytes truncated at a time: about 0.5 ms of CPU
+    FREE_PAUSE_US = 500         # pause between truncations, to let the node and its syncs run
+    FREE_BUSY_US = 50000        # a truncation this slow means a busy disk: free the rest at once
+    AHEAD = 256 << 10           # bytes ahead of a store whose residency is checked at once
+    CACHED_US = 10000           # how long resident pages are assumed to stay resident
+    LARGE_LOAD = 64 << 10       # bytes; larger loads prefetch instead of faulting page by page
 
 
 cdef int fill_streams() noexcept nogil:
-    """Standard streams that are closed are /dev/null from now on. 0 or -errno."""
+    """Open /dev/null on any closed standard stream. Return 0 or -errno."""
     cdef int stream, fd
     for stream in range(STREAMS):
         if c_fcntl(stream, F_GETFD) < 0:
@@ -148,10 +148,10 @@ cdef int fill_streams() noexcept nogil:
 cdef int do_open(void *ctx, const char *path, int flags, int mode) noexcept nogil:
     cdef int fd = fill_streams(), low
     while fd == 0:
-        fd = open_aside(path, flags, mode)
+        fd = open_above_limit(path, flags, mode)
         if fd < 0:
             fd = 0 if errno == EINTR else -errno
-        elif fd < STREAMS:                          # it was closed just now
+        elif fd < STREAMS:                          # a stream was closed concurrently
             low = fd
             fd = c_fcntl(low, F_DUPFD_CLOEXEC, STREAMS)
             fd = fd if fd >= 0 else -errno
@@ -168,7 +168,7 @@ cdef int64_t do_pwritev(void *ctx, int fd, const iovec *parts, int n,
                         int64_t offset) noexcept nogil:
     cdef int64_t wrote
     while True:
-        if n == 1:                                  # the kernel has no list to copy
+        if n == 1:                                  # saves the kernel copying the iovec
             wrote = c_pwrite(fd, parts.iov_base, parts.iov_len, offset)
         else:
             wrote = c_pwritev(fd, parts, n, offset)
@@ -186,7 +186,7 @@ cdef int64_t do_pread(void *ctx, int fd, void *to, size_t n, int64_t offset) noe
 
 cdef int do_allocate(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogil:
     cdef int _
-    for _ in range(9):                              # not for ever: a signal may undo all of it
+    for _ in range(9):                              # bounded: a signal may undo all progress
         if c_fallocate(fd, 0, offset, n) == 0:
             return 0
         if errno != EINTR:
@@ -195,7 +195,7 @@ cdef int do_allocate(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogi
 
 
 cdef int do_fdatasync(void *ctx, int fd) noexcept nogil:
-    """An error of the disk is told once, so it is never tried again. A signal is none."""
+    """Retry only on EINTR. The kernel reports a disk error once, so a retry would hide it."""
     while c_fdatasync(fd):
         if errno != EINTR:
             return -errno
@@ -203,24 +203,24 @@ cdef int do_fdatasync(void *ctx, int fd) noexcept nogil:
 
 
 cdef int do_rename(void *ctx, const char *old, const char *new) noexcept nogil:
-    cdef bint again = False
+    cdef bint interrupted = False
     while c_rename(old, new):
-        if errno == ENOENT and again:               # a slow file system did it all the same
+        if errno == ENOENT and interrupted:         # the interrupted attempt succeeded
             return 0
         if errno != EINTR:
             return -errno
-        again = True
+        interrupted = True
     return 0
 
 
 cdef int do_unlink(void *ctx, const char *path) noexcept nogil:
-    cdef bint again = False
+    cdef bint interrupted = False
     while c_unlink(path):
-        if errno == ENOENT and again:
+        if errno == ENOENT and interrupted:
             return 0
         if errno != EINTR:
             return -errno
-        again = True
+        interrupted = True
     return 0
 
 
@@ -241,12 +241,12 @@ cdef int do_discard(void *ctx, const char *path, int fd) noexcept nogil:
         if ftruncate(fd, size) or do_now_us(ctx) - start > FREE_BUSY_US:
             break
         usleep(FREE_PAUSE_US)
-    room_give_back(fd, whole)
+    btrfs_reclaim(fd, whole)
     return do_close(ctx, fd) or result
 
 
 cdef int do_sync_dir(void *ctx, const char *path) noexcept nogil:
-    """Also where the process has no file left: one is kept for this."""
+    """Sync a directory. A spare descriptor lets this work even at the open file limit."""
     cdef int fd = do_open(ctx, path, O_RDONLY | O_DIRECTORY | O_CLOEXEC, 0), result
     if fd == -EMFILE or fd == -ENFILE:
         c_close(exchange(&SPARE, -1))
@@ -259,13 +259,13 @@ cdef int do_sync_dir(void *ctx, const char *path) noexcept nogil:
             result = -errno
             break
     c_close(fd)
-    if SPARE < 0:                                   # of two threads one is too many
+    if SPARE < 0:                                   # if two threads race, one spare is closed
         c_close(exchange(&SPARE, do_open(ctx, b"/dev/null", O_RDONLY | O_CLOEXEC, 0)))
     return result
 
 
 cdef int64_t do_size(void *ctx, int fd) noexcept nogil:
-    """Not by fstat: once a timestamp was queried, the next write has to update the inode."""
+    """Use lseek, not fstat: after a timestamp is queried, the next write must update the inode."""
     cdef int64_t size = lseek(fd, 0, SEEK_END)
     return size if size >= 0 else -errno
 
@@ -283,7 +283,7 @@ cdef int do_no_readahead(void *ctx, int fd) noexcept nogil:
 
 
 cdef int do_map(void *ctx, int fd, uint64_t size, int mode, Mapping *out) noexcept nogil:
-    if mode == MAP_NEVER or (mode == MAP_AUTO and not map_suits(fd, size)):
+    if mode == MAP_NEVER or (mode == MAP_AUTO and not map_is_suitable(fd, size)):
         return -EOPNOTSUPP
     out[0] = Mapping(map_file(fd, size), size, map_generation, size, 0, 0, 0)
     return 0 if out.at != NULL else -errno
@@ -312,14 +312,16 @@ cdef int do_store(void *ctx, Mapping *m, uint64_t offset, const void *bytes, siz
 
 
 cdef bint is_cached(Mapping *m, uint64_t offset, uint64_t end, uint64_t now_us) noexcept nogil:
-    """Returns whether the new pages of a store can be had without reading the disk. If the kernel
-    has evicted their zeros, a pwrite of whole pages is the way that reads nothing."""
+    """Return whether a store can touch its new pages without reading the disk.
+
+    If the kernel has evicted their zeros, only a pwrite of whole pages avoids the read.
+    """
     cdef uint64_t first = (offset + PAGE - 1) // PAGE * PAGE
     cdef uint64_t ahead = min(end + AHEAD, m.size), written = min(ahead, m.unwritten)
     m.cached_us = now_us
     m.cached = map_resident(m.at, first, written) if first < written else first
     if m.cached >= written:
-        if ahead > m.unwritten:                 # the kernel makes these zeros without the disk
+        if ahead > m.unwritten:                 # unwritten blocks need no disk read
             map_prefetch(m.at, max(first, m.unwritten), ahead)
         m.cached = ahead
     return end <= m.cached
@@ -333,35 +335,35 @@ cdef int do_load(void *ctx, Mapping *m, uint64_t offset, void *to, size_t n) noe
     return map_copy(to, m.at + offset, n, m.at + offset)
 
 
-cdef int64_t do_room(void *ctx, const char *path) noexcept nogil:
-    cdef int64_t free = room_left(path)
+cdef int64_t do_free_space(void *ctx, const char *path) noexcept nogil:
+    cdef int64_t free = free_space_left(path)
     return free if free >= 0 else -errno
 
 
-cdef int do_own(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogil:
-    """btrfs writes in place where the empty file was told so; XFS copies what a copy shares."""
-    cdef long system = system_of(fd)
+cdef int do_unshare(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogil:
+    """On btrfs, set NOCOW on an empty file. On XFS, unshare reflinked blocks."""
+    cdef long fs_type = fs_type_of(fd)
     cdef int result = 0
-    if system == BTRFS and n == 0:
+    if fs_type == BTRFS and n == 0:
         result = write_in_place(fd)
-    elif system == XFS and n != 0:
+    elif fs_type == XFS and n != 0:
         result = c_fallocate(fd, UNSHARE, offset, n)
     return 0 if result == 0 else -errno
 
 
-cdef int do_remember(void *ctx, int fd, int memo) noexcept nogil:
-    """As the hint how long written data will live, which says nothing else here: Linux keeps it in
-    the inode, in memory only."""
-    cdef uint64_t hint = memo
+cdef int do_set_cache_state(void *ctx, int fd, int cache_state) noexcept nogil:
+    """Store the state as the write lifetime hint, which Linux keeps only in the in-memory inode
+    and which is otherwise unused here."""
+    cdef uint64_t hint = cache_state
     return 0 if c_fcntl(fd, SET_HINT, &hint) == 0 else -errno
 
 
-cdef int do_recall(void *ctx, int fd) noexcept nogil:
+cdef int do_get_cache_state(void *ctx, int fd) noexcept nogil:
     cdef uint64_t hint = 0
     if c_fcntl(fd, GET_HINT, &hint):
         return -errno
-    # The layers of a container are put together anew at each of its starts; what is below stays.
-    return -EOPNOTSUPP if hint == 0 and system_of(fd) == OVERLAY else <int>hint
+    # A container's overlay is remounted at every start, while the underlying page cache survives.
+    return -EOPNOTSUPP if hint == 0 and fs_type_of(fd) == OVERLAY else <int>hint
 
 
 cdef uint64_t do_mount(void *ctx, int fd) noexcept nogil:
@@ -391,7 +393,7 @@ cdef uint64_t do_coarse_us(void *ctx) noexcept nogil:
     return read_us(CLOCK_MONOTONIC_COARSE)
 
 
-cdef int SPARE = -1             # a file to close where another is needed
+cdef int SPARE = -1             # descriptor to close when do_sync_dir finds none free
 cdef Io KERNEL
 KERNEL.ctx = NULL
 KERNEL.open = do_open
@@ -412,10 +414,10 @@ KERNEL.map = do_map
 KERNEL.unmap = do_unmap
 KERNEL.store = do_store
 KERNEL.load = do_load
-KERNEL.room = do_room
-KERNEL.own = do_own
-KERNEL.remember = do_remember
-KERNEL.recall = do_recall
+KERNEL.free_space = do_free_space
+KERNEL.unshare = do_unshare
+KERNEL.set_cache_state = do_set_cache_state
+KERNEL.get_cache_state = do_get_cache_state
 KERNEL.mount = do_mount
 KERNEL.now_us = do_now_us
 KERNEL.sleeps = do_sleeps
@@ -429,11 +431,11 @@ cdef const Io *kernel() noexcept nogil:
 
 
 def free_bytes(bytes directory not None) -> int:
-    """What its file system has left, as the log sees it. Raises OSError."""
+    """Return the free space that the log sees in `directory`. Raise OSError on failure."""
     cdef const char *path = directory
     cdef int64_t free
     with nogil:
-        free = do_room(NULL, path)
+        free = do_free_space(NULL, path)
     if free < 0:
         raise OSError(-free, strerror(-free), fsdecode(directory))
     return free

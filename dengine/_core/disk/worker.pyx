@@ -1,7 +1,4 @@
-"""Workers: when a job runs, and how the turn hears of it. See worker.pxd.
-
-It decides when a thread waits and for what; it knows no files but those it is told to remove.
-"""
+"""Worker threads that run disk jobs and notify the driver. See worker.pxd."""
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdint cimport int64_t, uint64_t
 from libc.stdlib cimport calloc, free, malloc
@@ -10,7 +7,7 @@ from libc.string cimport memcpy, memset
 from dengine._core.base.interfaces cimport JOB_FREE, JOB_REMOVE, unlikely
 from dengine._core.disk.jobs cimport (fence_full, load_acquire, pthread_mutex_destroy,
                                       pthread_mutex_init, pthread_mutex_lock, pthread_mutex_unlock,
-                                      refresh, run, store_release)
+                                      refresh_mark, run, store_release)
 
 from dengine.errors import InvariantError, StorageError
 
@@ -46,8 +43,8 @@ cdef extern from "<pthread.h>" nogil:
     int pthread_cond_broadcast(pthread_cond_t *)
 
 
-cdef void until(timespec *to, uint64_t us) noexcept nogil:
-    """`us` from now on the clock of the condition variables."""
+cdef void deadline_after(timespec *to, uint64_t us) noexcept nogil:
+    """Set `to` to `us` microseconds from now on the condition variables' clock."""
     clock_gettime(CLOCK_MONOTONIC, to)
     to.tv_sec += us // 1000000
     to.tv_nsec += (us % 1000000) * 1000
@@ -56,11 +53,11 @@ cdef void until(timespec *to, uint64_t us) noexcept nogil:
         to.tv_nsec -= 1000000000
 
 
-cdef void brush_up(Ring *r) noexcept nogil:
-    """Refreshes the mark; a failed sync is final here too: the kernel reports it only once."""
-    cdef int error = refresh(r.marks, r.io)
+cdef void refresh_idle_mark(Ring *r) noexcept nogil:
+    """Refresh the watermark. A failed sync is fatal, because the kernel reports it only once."""
+    cdef int error = refresh_mark(r.sync_state, r.io)
     cdef uint64_t one = 1
-    r.marks.fresh = False
+    r.sync_state.fresh = False
     if error:
         store_release(&r.failed, error)
         if r.event_fd >= 0:
@@ -68,15 +65,17 @@ cdef void brush_up(Ring *r) noexcept nogil:
 
 
 cdef bint await_work(Ring *r) noexcept nogil:
-    """Until the next job may run, which this thread is busy with then; refreshes the mark after a
-    while of idleness. False: stop."""
+    """Wait until the next job may run and set `busy`. Return False if the worker should stop.
+
+    Refreshes the watermark after a period of idleness.
+    """
     cdef uint64_t done
     cdef timespec deadline
     cdef Job *job
     cdef uint64_t now
-    cdef bint ready = False, going = True
+    cdef bint ready = False, running = True
     pthread_mutex_lock(&r.lock)
-    while going and not ready:
+    while running and not ready:
         done = r.done
         if r.busy:
             pthread_cond_wait(&r.finished, &r.lock)
@@ -87,17 +86,17 @@ cdef bint await_work(Ring *r) noexcept nogil:
                     or load_acquire(&r.head) > done + 1 or load_acquire(&r.stop)):
                 ready = True
             else:
-                until(&deadline, job.not_before_us - now)
+                deadline_after(&deadline, job.not_before_us - now)
                 pthread_cond_timedwait(&r.work, &r.lock, &deadline)
         elif load_acquire(&r.stop):
-            going = False
-        elif r.idle_us and r.marks.fresh and r.marks.fd >= 0:
-            until(&deadline, r.idle_us)
+            running = False
+        elif r.idle_us and r.sync_state.fresh and r.sync_state.fd >= 0:
+            deadline_after(&deadline, r.idle_us)
             if (pthread_cond_timedwait(&r.work, &r.lock, &deadline)
                     and load_acquire(&r.head) == done == r.done and not r.busy):
                 r.busy = True
                 pthread_mutex_unlock(&r.lock)
-                brush_up(r)
+                refresh_idle_mark(r)
                 pthread_mutex_lock(&r.lock)
                 r.busy = False
         else:
@@ -106,22 +105,22 @@ cdef bint await_work(Ring *r) noexcept nogil:
             r.sleeps = False
     r.busy = ready
     pthread_mutex_unlock(&r.lock)
-    return going
+    return running
 
 
 cdef void do_next(Ring *r) noexcept nogil:
-    """By who is busy."""
+    """Run the next job. The calling thread must have set `busy`."""
     cdef uint64_t done = r.done, one = 1
     cdef Job *job = &r.jobs[done % JOBS]
     if job.late:
         store_release(&r.hurry, 0)
     store_release(&r.started, done + 1)
-    fence_full()                                    # has_started: what it published, run sees
+    fence_full()                                    # pairs with the fence in has_started
     run(job, r.io)
     pthread_mutex_lock(&r.lock)
     store_release(&r.done, done + 1)
     r.busy = False
-    if r.sleeps and r.idle_us:                      # another thread ran it: the mark is this one's
+    if r.sleeps and r.idle_us:                      # let the worker refresh the watermark
         pthread_cond_signal(&r.work)
     pthread_cond_broadcast(&r.finished)
     pthread_mutex_unlock(&r.lock)
@@ -134,7 +133,7 @@ cdef void *loop(void *argument) noexcept nogil:
     while await_work(r):
         do_next(r)
     if r.idle_us:
-        brush_up(r)
+        refresh_idle_mark(r)
     return NULL
 
 
@@ -153,17 +152,17 @@ cdef class Worker:
 
     def __dealloc__(self):
         if self.started:
-            return                                  # never freed under a running thread
-        while self.ring.taken != self.ring.head:    # what nobody took back
-            self.give_back()
+            return                                  # never free it under a running thread
+        while self.ring.taken != self.ring.head:    # uncollected jobs
+            self.free_slot()
         pthread_cond_destroy(&self.ring.work)
         pthread_cond_destroy(&self.ring.finished)
         pthread_mutex_destroy(&self.ring.lock)
         free(self.ring)
 
-    cdef int open(self, const Io *io, Marks *marks, uint64_t idle_us) except -1:
+    cdef int open(self, const Io *io, SyncState *sync_state, uint64_t idle_us) except -1:
         self.ring.io = io
-        self.ring.marks = marks
+        self.ring.sync_state = sync_state
         self.ring.idle_us = idle_us
         return 0
 
@@ -181,9 +180,9 @@ cdef class Worker:
 
     cdef int stop(self) except -1:
         if not self.started:
-            if self.ring.idle_us:                   # what its thread would do
+            if self.ring.idle_us:                   # do what the thread would do on exit
                 self.run_inline()
-                brush_up(self.ring)
+                refresh_idle_mark(self.ring)
             return 0
         with nogil:
             pthread_mutex_lock(&self.ring.lock)
@@ -200,15 +199,15 @@ cdef class Worker:
     cdef bint idle(self) noexcept:
         return self.ring.head == load_acquire(&self.ring.done)
 
-    cdef bint settled(self) noexcept:
+    cdef bint is_drained(self) noexcept:
         return self.ring.head == self.ring.taken
 
     cdef Job *slot(self) except NULL:
         if unlikely(not self.has_slots(1)):
-            raise InvariantError("the ring of jobs is full")
+            raise InvariantError("the job ring is full")
         cdef Job *job = &self.ring.jobs[self.ring.head % JOBS]
         memset(job, 0, sizeof(Job))
-        job.state = self.ring.marks
+        job.state = self.ring.sync_state
         return job
 
     cdef uint64_t submit(self) noexcept:
@@ -264,11 +263,11 @@ cdef class Worker:
         pthread_mutex_unlock(&self.ring.lock)
 
     cdef Job *take(self) noexcept:
-        if not has_news(self.ring):
+        if not has_finished_job(self.ring):
             return NULL
         return &self.ring.jobs[self.ring.taken % JOBS]
 
-    cdef void give_back(self) noexcept:
+    cdef void free_slot(self) noexcept:
         cdef Job *job = &self.ring.jobs[self.ring.taken % JOBS]
         free(job.owned)
         if job.release != NULL:                     # it was never run
@@ -278,7 +277,7 @@ cdef class Worker:
     cdef int wait(self, uint64_t number, uint64_t for_us) noexcept nogil:
         cdef timespec deadline
         cdef int late = 0
-        until(&deadline, for_us)
+        deadline_after(&deadline, for_us)
         pthread_mutex_lock(&self.ring.lock)
         while load_acquire(&self.ring.done) < number and late == 0:
             late = pthread_cond_timedwait(&self.ring.finished, &self.ring.lock, &deadline)
@@ -305,9 +304,9 @@ cdef class Worker:
         return mine
 
     cdef int run_one(self) except -1:
-        """The oldest job that was not run, in this thread: 1, or 0 when there is none."""
+        """Run the oldest pending job in the calling thread. Return 1, or 0 if there is none."""
         if self.started:
-            raise InvariantError("run_one beside a running thread")
+            raise InvariantError("run_one called while the worker thread is running")
         if self.ring.done == self.ring.head:
             return 0
         self.ring.started = self.ring.done + 1

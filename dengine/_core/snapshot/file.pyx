@@ -1,7 +1,4 @@
-"""Snapshots: what a file must hold to be one, and in which order it becomes one. See file.pxd.
-
-Knows no log, no sessions and no thread; the bytes of the engine are opaque here.
-"""
+"""Writes, verifies and loads snapshot files. See file.pxd for the format."""
 import re
 from os import fsdecode
 
@@ -24,7 +21,7 @@ from dengine._core.base.memory cimport grown
 from dengine._core.disk.jobs cimport write_all
 from dengine._core.snapshot.items cimport (SNAPSHOT_FRAME, SNAPSHOT_FRAME_MAX, ItemFields,
                                            encoded_size, item_take, items_check, items_encode)
-from dengine._core.snapshot.leases cimport terms_encode, terms_load
+from dengine._core.snapshot.leases cimport leases_encode, leases_load
 from dengine._core.store.idempotency cimport IDEMPOTENCY_MAX, Kept
 from dengine._core.store.tree cimport tree_drop, tree_hold, tree_seek
 
@@ -37,8 +34,8 @@ cdef enum:
     HEADER_CRC_FROM = 16
     FRAME_CRC_FROM = 4
     MODE = 0o600
-    BUFFER = 2 * SNAPSHOT_FRAME     # bytes that a frame's buffer starts with
-    UNNUMBERED = 48             # bytes of a Kept in format 1: all before its number
+    BUFFER = 2 * SNAPSHOT_FRAME     # initial size of a frame buffer, in bytes
+    UNNUMBERED = 48             # size of a stored response in format 1, which lacks `number`
 
 cdef enum Stage:                # of a writer, in this order
     CREATING
@@ -53,12 +50,12 @@ cdef uint64_t SNAPSHOT_MAGIC = 0x70616E73656E6764    # "dgnesnap"
 
 # ---------------------------------------------------------------------------------------- names
 def snapshot_name(uint64_t index) -> str:
-    """The file name of the snapshot that covers the log up to `index`."""
+    """Return the file name of the snapshot that covers the log up to `index`."""
     return f"{index:016x}.snap"
 
 
 def sort_names(list names not None) -> tuple[list[str], list[str]]:
-    """(snapshots, newest first; what may go: all but the newest two, and what a writer left)."""
+    """Return (snapshots, newest first; removable files: all but the newest two, and leftovers)."""
     found = sorted((n for n in names if re.fullmatch(r"[0-9a-f]{16}\.snap", n)), reverse=True)
     return found, found[SNAPSHOTS_KEPT:] + [n for n in names
                                             if re.fullmatch(r"[0-9a-f]{16}\.snap\.new", n)]
@@ -92,18 +89,18 @@ cdef class SnapshotWriter(Work):
         free(self.raw)
 
     cdef int open(self, const Io *io, bytes directory, const SnapshotHeader *header, bytes engine,
-                  Answers answers, Pin pin) except -1:
+                  Answers responses, Pin pin) except -1:
         cdef SnapshotHeader *h = <SnapshotHeader *>self.raw
         if unlikely(PyBytes_GET_SIZE(engine) > SNAPSHOT_ENGINE):
             raise InvariantError(
-                f"{len(engine)} bytes of the engine for a snapshot, the limit is {SNAPSHOT_ENGINE}")
+                f"snapshot metadata has {len(engine)} bytes; the limit is {SNAPSHOT_ENGINE}")
         self.io = io
         self.directory = directory
         self.path = directory + b"/" + snapshot_name(header.index).encode()
         self.temporary = self.path + b".new"
         self.engine = engine
-        self.answers = answers
-        self.kept_bytes = kept_bytes(header.format)
+        self.responses = responses
+        self.response_bytes = response_bytes(header.format)
         self.index = header.index
         self.term = header.term
         self.last_crc = header.last_crc
@@ -123,7 +120,7 @@ cdef class SnapshotWriter(Work):
 
     cpdef bint step(self) except -1:
         if unlikely(self.stage >= COMPLETE):
-            raise InvariantError("a step of a snapshot that is complete, failed or closed")
+            raise InvariantError("step() called on a complete, failed or closed snapshot")
         try:
             if self.stage == CREATING:
                 self.create()
@@ -151,7 +148,7 @@ cdef class SnapshotWriter(Work):
         self.fd = -1
         if self.reader is not None:
             self.reader.close()
-        # To unlink a large file takes long, and so does the last reference to a whole generation.
+        # Unlinking a large file is slow, and so is dropping the last reference to a generation.
         with nogil:
             if fd >= 0:
                 self.io.close(self.io.ctx, fd)
@@ -191,23 +188,23 @@ cdef class SnapshotWriter(Work):
             self.write_frame(ENGINE, PyBytes_AS_STRING(self.engine) + self.engine_at, n)
             self.engine_at += n
             return 0
-        results = 0 if self.answers is None else (
-            self.answers.take(SNAPSHOT_FRAME // self.kept_bytes, &kept))
+        results = 0 if self.responses is None else (
+            self.responses.take(SNAPSHOT_FRAME // self.response_bytes, &kept))
         if results:
             for i in range(results):
-                memcpy(self.raw + i * self.kept_bytes, &kept[i], self.kept_bytes)
-            return self.write_frame(ANSWERS, self.raw, results * self.kept_bytes)
+                memcpy(self.raw + i * self.response_bytes, &kept[i], self.response_bytes)
+            return self.write_frame(RESPONSES, self.raw, results * self.response_bytes)
         if self.leases is not None and self.leases.next != NULL:
             with nogil:
-                n = terms_encode(self.raw, self.leases)
+                n = leases_encode(self.raw, self.leases)
             return self.write_frame(LEASES, self.raw, n)
-        if self.orders is not None:
-            piece = self.orders.take_state(SNAPSHOT_FRAME)
+        if self.commands is not None:
+            piece = self.commands.take_state(SNAPSHOT_FRAME)
             if piece:
                 return self.write_frame(STATES, PyBytes_AS_STRING(piece), PyBytes_GET_SIZE(piece))
-            piece = self.orders.take_orders(SNAPSHOT_FRAME)
+            piece = self.commands.take_orders(SNAPSHOT_FRAME)
             if piece:
-                return self.write_frame(ORDERS, PyBytes_AS_STRING(piece), PyBytes_GET_SIZE(piece))
+                return self.write_frame(COMMANDS, PyBytes_AS_STRING(piece), PyBytes_GET_SIZE(piece))
         if self.tokens is not None and self.tokens_at < <size_t>PyBytes_GET_SIZE(self.tokens):
             piece = self.tokens[self.tokens_at:self.tokens_at + SNAPSHOT_FRAME]
             self.tokens_at += PyBytes_GET_SIZE(piece)
@@ -218,7 +215,7 @@ cdef class SnapshotWriter(Work):
             n = items_encode(self.raw, self.capacity, &self.at, &self.item, &keys)
         self.counted.keys += keys
         if unlikely(n < 0):
-            raise InvariantError("the store has a key or value above its limit")
+            raise InvariantError("the store contains a key or value above the size limit")
         return self.write_frame(MACHINE, self.raw, n) if n else self.finish()
 
     cdef int write_frame(self, uint8_t kind, const char *raw, size_t n) except -1:
@@ -250,7 +247,7 @@ cdef class SnapshotWriter(Work):
         return 0
 
     cdef int finish(self) except -1:
-        """The footer; from here on it is read back, from the disk and not from the cache."""
+        """Write the footer and start verifying the file from disk, bypassing the page cache."""
         cdef SnapshotFooter footer = self.counted
         cdef int error
         self.write_frame(FOOTER, <const char *>&footer, sizeof(footer))
@@ -276,14 +273,14 @@ cdef class SnapshotWriter(Work):
         cdef const char *path = self.path
         cdef const char *directory = self.directory
         cdef int error
-        assert self.synced == self.size, "a snapshot gets its name after its sync"
-        assert self.reader.crc == self.crc, "a snapshot gets its name after it was read back"
+        assert self.synced == self.size, "a snapshot must be synced before it is renamed"
+        assert self.reader.crc == self.crc, "a snapshot must be verified before it is renamed"
         with nogil:
             error = FAILPOINT(b"snapshot.rename") or -self.io.rename(self.io.ctx, temporary, path)
             if error == 0:
                 error = FAILPOINT(b"snapshot.renamed") or -self.io.sync_dir(self.io.ctx, directory)
             FAILPOINT(b"snapshot.named")
-        self.check(error, "given its name")
+        self.check(error, "renamed")
         self.stage = COMPLETE
         self.complete = True
         remove(self.io, self.directory, self.old)
@@ -293,11 +290,11 @@ cdef class SnapshotWriter(Work):
         if unlikely(error):
             raise StorageError(
                 f"{fsdecode(self.temporary)} could not be {what}: {strerror(error).decode()}; the "
-                "log and the snapshots before it are as they were; make room or mend the disk")
+                "log and earlier snapshots are intact; free up space or repair the disk")
         return 0
 
 
-cdef inline size_t kept_bytes(uint32_t format) noexcept nogil:
+cdef inline size_t response_bytes(uint32_t format) noexcept nogil:
     return UNNUMBERED if format == 1 else sizeof(Kept)
 
 
@@ -320,7 +317,7 @@ cdef class SnapshotReader:
         self.fd = -1
         self.parts = []
         self.states = []
-        self.orders = []
+        self.commands = []
         self.tokens = []
         self.stored = <char *>grown(NULL, BUFFER, &self.capacity, 1, BUFFER)
         self.last_key = <char *>malloc(MAX_KEY)
@@ -335,7 +332,7 @@ cdef class SnapshotReader:
         cdef const char *name = path
         cdef int64_t size
         if unlikely(into is not None and (into.count or into.revision)):
-            raise InvariantError("a snapshot is loaded into a store that is not empty")
+            raise InvariantError("cannot load a snapshot into a non-empty store")
         self.io = io
         self.path = path
         self.into = into
@@ -364,7 +361,7 @@ cdef class SnapshotReader:
             unpacked = self.unpack(&f)
             raw = PyBytes_AS_STRING(unpacked)
         elif f.stored != f.raw:
-            self.corrupt("a frame has two lengths")
+            self.corrupt("an uncompressed frame has inconsistent lengths")
         if f.kind == FOOTER:
             self.finish(&f, raw)
             return False
@@ -373,14 +370,14 @@ cdef class SnapshotReader:
         if f.kind == MACHINE:
             self.items(raw, f.raw)
         elif self.counted.keys:
-            self.corrupt("a frame of the engine stands behind those of the store")
-        elif f.kind == ANSWERS:
-            self.results(raw, f.raw)
+            self.corrupt("a metadata frame follows the store's items")
+        elif f.kind == RESPONSES:
+            self.load_responses(raw, f.raw)
         elif f.kind == LEASES:
-            self.terms(raw, f.raw)
+            self.load_leases(raw, f.raw)
         elif f.kind >= STATES:
             if self.into is not None:
-                (self.states if f.kind == STATES else self.orders if f.kind == ORDERS
+                (self.states if f.kind == STATES else self.commands if f.kind == COMMANDS
                  else self.tokens).append(PyBytes_FromStringAndSize(raw, f.raw))
         else:
             self.engine_bytes += f.raw
@@ -407,31 +404,31 @@ cdef class SnapshotReader:
         self.read(page, PAGE, 0)
         memcpy(h, page, sizeof(SnapshotHeader))
         if h.magic != SNAPSHOT_MAGIC:
-            self.corrupt("the header is not that of a snapshot")
+            self.corrupt("the header is not that of a snapshot")    # matched by cli/backup.py
         self.crc = header_crc(page, h.format)
         if h.format == 0 or h.crc != self.crc:
             self.corrupt("the header does not match its checksum")
         if h.format > FORMAT(SNAPSHOT_FORMAT):
-            self.newer(f"it has format {h.format}")
+            self.raise_newer(f"format {h.format}")
         for i in range(sizeof(SnapshotHeader), <size_t>PAGE):
             if page[i] != 0:
                 h.zero = 1
         if h.zero != 0:
-            self.newer("its header has more fields")
+            self.raise_newer("unknown header fields")
         if h.engine_bytes > SNAPSHOT_ENGINE:
-            self.corrupt("the header has an impossible length")
+            self.corrupt("the header has an invalid length")
         self.at = PAGE
         return 0
 
     cdef int read_frame(self, SnapshotFrame *f) except -1:
-        """The next frame, its bytes in `stored`: nothing in it is believed before it is checked."""
+        """Read the next frame's data into `stored`, validating every field before it is used."""
         cdef uint64_t left = self.size - self.at
         cdef uint32_t crc
         if left < sizeof(SnapshotFrame):
             self.corrupt("the file ends without a footer")
         self.read(f, sizeof(SnapshotFrame), self.at)
         if f.stored == 0 or f.stored > f.raw or f.raw > SNAPSHOT_FRAME_MAX:
-            self.corrupt("a frame has an impossible length")
+            self.corrupt("a frame has an invalid length")
         if f.stored > left - sizeof(SnapshotFrame):
             self.corrupt("the file ends within a frame")
         self.stored = <char *>grown(self.stored, f.stored, &self.capacity, 1, BUFFER)
@@ -441,7 +438,7 @@ cdef class SnapshotReader:
         if crc != f.crc:
             self.corrupt("a frame does not match its checksum")
         if f.kind < ENGINE or f.kind > TOKENS or f.flags & ~LZ4 or f.zero:
-            self.newer(f"a frame at offset {self.at} is of kind {f.kind}, flags {f.flags}")
+            self.raise_newer(f"frame type {f.kind} with flags {f.flags} at offset {self.at}")
         self.crc = crc
         return 0
 
@@ -453,7 +450,7 @@ cdef class SnapshotReader:
         except LZ4BlockError:
             raw = b""
         if <size_t>PyBytes_GET_SIZE(raw) != f.raw:
-            self.corrupt("a frame cannot be unpacked")
+            self.corrupt("a frame cannot be decompressed")
         return raw
 
     cdef int items(self, const char *raw, size_t n) except -1:
@@ -462,12 +459,12 @@ cdef class SnapshotReader:
             keys = items_check(raw, n, self.header.revision, self.last_key, &self.last_size,
                                self.counted.keys == 0)
         if keys < 0:
-            self.corrupt("a frame has items that no store has")
+            self.corrupt("a frame contains invalid items")
         self.counted.keys += keys
         return self.load(raw, n) if self.into is not None else 0
 
     cdef int load(self, const char *raw, size_t n) except -1:
-        """Items that were checked, into the store."""
+        """Append already validated items to the store."""
         cdef Reader r
         cdef ItemFields x
         cdef Item *item
@@ -480,51 +477,51 @@ cdef class SnapshotReader:
             item.version = x.version
             item.lease = x.lease
             if unlikely(x.lease != 0):
-                self.hang(&x)
+                self.attach_lease(&x)
         return 0
 
-    cdef int hang(self, const ItemFields *x) except -1:
-        """The key is on a lease."""
+    cdef int attach_lease(self, const ItemFields *x) except -1:
+        """Attach an item's key to its lease."""
         cdef const Item *lease = self.leases.find(x.lease)
-        self.unfound -= lease != NULL and lease.value_size != 0
+        self.pending_lease_keys -= lease != NULL and lease.value_size != 0
         try:
             return self.leases.attach(x.lease, x.key, x.key_size)
         except InvariantError as error:
             self.corrupt(str(error))
 
-    cdef int results(self, const char *raw, size_t n) except -1:
+    cdef int load_responses(self, const char *raw, size_t n) except -1:
         cdef Kept k
-        cdef size_t i, size = kept_bytes(self.header.format)
+        cdef size_t i, size = response_bytes(self.header.format)
         if n % size:
-            self.corrupt("a frame of results has another length")
+            self.corrupt("a frame of idempotency results has an invalid length")
         k.number = 0
         for i in range(n // size if self.into is not None else 0):
             if self.idempotency.count() == IDEMPOTENCY_MAX:
-                self.corrupt("there are more results than a node keeps")
+                self.corrupt("too many idempotency results")
             memcpy(&k, raw + i * size, size)
             self.idempotency.add(&k)
         return 0
 
-    cdef int terms(self, const char *raw, size_t n) except -1:
-        cdef int64_t single = terms_load(raw, n, &self.last_lease, self.leases)
+    cdef int load_leases(self, const char *raw, size_t n) except -1:
+        cdef int64_t single = leases_load(raw, n, &self.last_lease, self.leases)
         if single < 0:
-            self.corrupt("a frame has leases that no node has")
-        self.unfound += single
+            self.corrupt("a frame contains invalid leases")
+        self.pending_lease_keys += single
         return 0
 
     cdef int finish(self, const SnapshotFrame *f, const char *raw) except -1:
         cdef SnapshotFooter footer
         if f.raw != sizeof(footer):
-            self.corrupt("the footer has another length")
+            self.corrupt("the footer has an invalid length")
         memcpy(&footer, raw, sizeof(footer))
         if memcmp(&footer, &self.counted, sizeof(footer)) != 0:
-            self.corrupt("the footer counts other frames, bytes or keys than there are")
+            self.corrupt("the footer's frame, byte or key count does not match the contents")
         if self.counted.keys != self.header.keys or self.engine_bytes != self.header.engine_bytes:
-            self.corrupt("the header counts other keys or bytes than there are")
-        self.size = self.at + sizeof(SnapshotFrame) + f.stored      # what others added is no part
+            self.corrupt("the header's key or byte count does not match the contents")
+        self.size = self.at + sizeof(SnapshotFrame) + f.stored      # ignore any trailing bytes
         if self.into is not None:
-            if self.unfound:
-                self.corrupt("a lease has a key that the store has not")
+            if self.pending_lease_keys:
+                self.corrupt("a lease refers to a key that is not in the store")
             self.into.revision = self.header.revision
             self.engine = b"".join(self.parts)
         return 0
@@ -537,24 +534,25 @@ cdef class SnapshotReader:
             with nogil:
                 got = self.io.pread(self.io.ctx, self.fd, <char *>to + have, n - have,
                                     offset + have)
-            # 0: the file is shorter than it said
+            # 0 means that the file has shrunk since it was opened.
             self.check(EIO if got == 0 else <int>-got if got < 0 else 0, "read")
             have += got
         return 0
 
     cdef int corrupt(self, str what) except -1:
+        # dengine._fsck extracts `what` from between the first ": " and the next ";".
         raise CorruptionError(
             f"{fsdecode(self.path)}, offset {self.at}: {what}; nothing was changed; check the "
-            "disk, then use the snapshot before this one or a backup")
+            "disk, then use the previous snapshot or a backup")
 
-    cdef int newer(self, str what) except -1:
+    cdef int raise_newer(self, str what) except -1:
         raise FormatError(
-            f"{fsdecode(self.path)} is of a newer format, {what}: nothing was changed; use the "
+            f"{fsdecode(self.path)} has a newer format ({what}); nothing was changed; use the "
             "dengine version that wrote it, or a later one")
 
     cdef int check(self, int error, str what) except -1:
         if unlikely(error):
             raise StorageError(
                 f"{fsdecode(self.path)} could not be {what}: {strerror(error).decode()}; nothing "
-                "was changed; check the disk, then use the snapshot before this one or a backup")
+                "was changed; check the disk, then use the previous snapshot or a backup")
         return 0
