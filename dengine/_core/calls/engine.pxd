@@ -1,31 +1,31 @@
-# Requests of asyncio tasks: a future of the caller's loop, resolved together with the others of
-# the turn.
+# The asyncio interface. Each call returns a future of the caller's event loop, and the futures that
+# complete in one step of the node are resolved together.
 from libc.stdint cimport uint8_t, uint64_t
 
 from dengine._core.base.interfaces cimport Outcome, Waiter
-from dengine._core.calls.future cimport Common, Expected
+from dengine._core.calls.future cimport LoopState, PendingFuture
 from dengine._core.node.core cimport Core
 from dengine._core.node.driver cimport Turn
 from dengine._core.store.batch cimport Changes
 from dengine._core.store.kv cimport KV
 
 
-cdef int policy_of(object name) except -1                   # ValueError
+cdef int parse_policy(object name) except -1                    # raises ValueError
 
 
 cdef class Mailbox:
-    # Results on their way to one loop.
+    # Results waiting to be delivered to one event loop.
     cdef readonly object loop
-    cdef object note            # of `running` when the loop was last seen to run
-    cdef Common common          # of its futures
+    cdef object marker          # `running_loop_marker()` when the loop was last seen running
+    cdef LoopState loop_state   # shared by the loop's futures
     cdef Turn turn
-    cdef bint direct            # the turn runs in this loop, which needs no wake-up
-    cdef bint called            # the loop is going to call `deliver`
+    cdef bint direct            # the node runs in this loop, so no wake-up is needed
+    cdef bint scheduled         # a call of `deliver` is scheduled
     cdef list futures
-    cdef list values            # a result, or a Failure; Readers, where the future is None
+    cdef list values            # a result or a Failure; a ReadGroup where the future is None
 
-    cdef int add(self, Expected future, object value) except -1
-    cdef int call(self, bint inside) except -1      # `inside`: this is the thread of its loop
+    cdef int add(self, PendingFuture future, object value) except -1
+    cdef int schedule(self, bint in_loop) except -1     # `in_loop`: called from the loop's thread
     cdef list finish(self, Py_ssize_t n)
 
 
@@ -33,68 +33,68 @@ cdef class Failure:
     cdef object error           # the exception that the future raises
 
 
-cdef class Post:
-    # All mailboxes of an engine. The turn knows the post, not the engine: one that its owner has
-    # forgotten can be collected, and closes its node.
-    cdef dict boxes             # loop -> Mailbox; never changed, only replaced, under the lock
+cdef class Mailboxes:
+    # All mailboxes of an engine. The driver references this object rather than the engine, so an
+    # unreferenced engine can be garbage-collected, which closes its node.
+    cdef dict boxes             # loop -> Mailbox; copy-on-write, replaced under the lock
     cdef object lock
 
-    cdef Mailbox box_of(self, Turn turn, object loop)
+    cdef Mailbox mailbox_for(self, Turn turn, object loop)
 
 
-cdef class Task(Waiter):
+cdef class AsyncCall(Waiter):
     cdef Mailbox mailbox
-    cdef Expected future
-    # Of a read: what is given for a missing key. Of a conditional write: the revision asked for. Of
-    # a transaction: what its outcome is to the caller.
-    cdef object want
-    cdef bint whole             # of a read: an Entry instead of the value
+    cdef PendingFuture future
+    # Read: the default for a missing key. Conditional write: the expected revision. Transaction:
+    # the function that converts a TxnResult to the caller's result.
+    cdef object argument
+    cdef bint as_entry              # read: return an Entry instead of the value
 
     cdef object read(self, KV kv)
-    cdef object told(self, const Outcome *outcome)
+    cdef object convert_txn(self, const Outcome *outcome)
 
 
-cdef class Readers(Waiter):
-    # Calls of `get` that came one after the other from one loop, and wait as one. Their own loop
-    # reads the values: the thread of the node touches nothing of a single call.
+cdef class ReadGroup(Waiter):
+    # Consecutive `get` calls from one loop that wait as a single request. Their own loop reads the
+    # values, so the node's thread does no work per call.
     cdef Mailbox mailbox
-    cdef list futures           # each with its key
-    cdef uint64_t coarse_us     # when the first came: a later one has a later deadline
+    cdef list futures           # each future holds its key
+    cdef uint64_t coarse_us     # time of the first call; a later call has a later deadline
 
     cdef int read(self, list finished) except -1
 
 
-cdef class Sight(Task):
-    # A read of more than one key: it waits as a `get` of its policy does, and is given a Pin of the
-    # whole store, from which its caller reads what it wants.
+cdef class PinCall(AsyncCall):
+    # A multi-key read. It waits like a `get` with the same consistency and resolves to a Pin of the
+    # whole store, from which the caller reads.
     pass
 
 
-cdef class Gate:
-    # The calls of an Engine: a future per call, one wake-up per loop and turn.
+cdef class EngineBase:
+    # Base class of Engine: one future per call, one wake-up per event loop and step.
     cdef object __weakref__
     cdef readonly Turn turn     # None before `attach`
-    cdef Core core             # of the turn
-    cdef Post post
-    cdef Mailbox last           # the one used last
+    cdef Core core              # the driver's core
+    cdef Mailboxes post
+    cdef Mailbox last           # the most recently used mailbox
     cdef uint64_t timeout_us
-    cdef uint8_t policy         # default of reads
-    cdef bint usable            # False: not started, closed or forked; `refusal` says which
+    cdef uint8_t policy         # default read consistency
+    cdef bint usable            # False if not started, closed or forked; see `closed_error`
 
     cdef Mailbox mailbox(self)
     cdef int check(self) except -1
     cdef int submit(self, Waiter waiter, uint64_t timeout_us) except -1
-    cdef object join(self, bytes k, object default, uint8_t policy)
-    cdef object begin(self, Task task, object timeout)
+    cdef object join_read_group(self, bytes k, object default, uint8_t policy)
+    cdef object begin(self, AsyncCall task, object timeout)
     cdef object write(self, uint8_t op, bytes command, object timeout)
     cdef object write_if(self, uint8_t op, bytes command, bytes key, object revision,
                          object timeout)
-    cdef object read(self, bytes k, object default, bint whole, object consistency,
+    cdef object read(self, bytes k, object default, bint as_entry, object consistency,
                      object timeout)
 
 
 cdef class Batch(Changes):
-    cdef Gate gate
+    cdef EngineBase engine
     cdef object timeout
-    cdef object if_revisions    # None: no condition
-    cdef object fence           # likewise
+    cdef object if_revisions    # None: unconditional
+    cdef object fence           # None: no fencing token

@@ -12,25 +12,26 @@ from dengine._core.store.kv import Pin
 T = TypeVar("T")
 Consistency = Literal["linearizable", "lease", "eventual"]
 
-class Gate:
-    """The calls of an Engine, which may come from any event loop and thread.
+class EngineBase:
+    """Base class of `Engine` with its key-value calls, usable from any event loop and thread.
 
-    They are plain methods that return a future of the running loop; a cancelled one is forgotten.
-    Keys and values may be str (UTF-8). Each may raise what `refusal()` returns.
+    The calls are plain methods that return a future of the running loop. Cancelling the future
+    discards the result. Keys and values are bytes, or str encoded as UTF-8. Every call raises
+    `ClosedError` if the engine is not open.
     """
 
     turn: Turn
     def attach(
-        self, turn: Turn, home: asyncio.AbstractEventLoop, timeout: float, policy: str
+        self, turn: Turn, node_loop: asyncio.AbstractEventLoop, timeout: float, policy: str
     ) -> None:
-        """Opens the gate. `home`: the loop that runs the turn, where results need no wake-up."""
-    def shut(self) -> None:
-        """Every later call raises what `refusal()` returns."""
-    def refusal(self) -> Exception:
-        """The exception that a call raises while the gate is shut."""
+        """Start accepting calls. `node_loop` runs the driver, so its results need no wake-up."""
+    def disable(self) -> None:
+        """Make every later call raise the exception from `closed_error()`."""
+    def closed_error(self) -> Exception:
+        """Return the exception that calls raise while the engine is not open."""
     @property
     def is_open(self) -> bool:
-        """Are calls answered?"""
+        """Whether the engine accepts calls."""
     def put(
         self,
         key: _Bytes,
@@ -42,13 +43,18 @@ class Gate:
         fence: Any = None,
         timeout: float | None = None,
     ) -> asyncio.Future[int]:
-        """Sets `key`; the future gives its revision once the write is committed and applied here.
+        """Set `key` to `value`.
 
-        if_revision: only if the key is at that revision, 0: only if it does not exist
-        (ConflictError). ttl: the key ends after so many seconds; lease: with that one. fence: only
-        while that lock is held (LeaseLostError). timeout in seconds, default
-        http.request_timeout_ms. Raises NotProposedError, OutcomeUnknownError, TooLargeError,
-        ClosedError.
+        The future resolves to the new revision once the write is committed and applied on this
+        node. With `if_revision`, write only if the key is at that revision; 0 means that it must
+        not exist. `ttl` makes the key expire after that many seconds, and `lease` attaches it to
+        a lease. With `fence`, write only while that lock is held. `timeout` is in seconds and
+        defaults to `http.request_timeout_ms`.
+
+        Raises `ConflictError` if `if_revision` does not match, `LeaseLostError` if the lease or
+        lock is gone, `TooLargeError` if the key or value exceeds its limit, `NotProposedError` if
+        the write was not applied and can be retried, and `OutcomeUnknownError` if it may have
+        been applied.
         """
     def delete(
         self,
@@ -58,9 +64,12 @@ class Gate:
         fence: Any = None,
         timeout: float | None = None,
     ) -> asyncio.Future[bool]:
-        """Deletes `key`; the future gives True if it existed. Raises like `put`."""
+        """Delete `key`. The future resolves to whether the key existed.
+
+        The options and errors are those of `put`.
+        """
     def commit(self, write: Write[T], *, timeout: float | None = None) -> asyncio.Future[T]:
-        """Writes what calls/writes has made; a future of what that is to the caller."""
+        """Submit a `Write` built by `calls.writes`. The future resolves to its result."""
     def batch(
         self,
         *,
@@ -68,10 +77,11 @@ class Gate:
         fence: Any = None,
         timeout: float | None = None,
     ) -> Batch:
-        """Many changes as one write: `async with engine.batch() as b: b[key] = value`.
+        """Return a batch for `async with engine.batch() as b: b[key] = value`.
 
-        It is committed and applied here when the `async with` ends, all of it at `b.revision`, or
-        nothing is. Which changes it takes: see Store.batch. timeout and errors: like `put`.
+        When the block ends, the changes are committed and applied on this node atomically, at
+        revision `b.revision`. See `Store.batch` for limits, `if_revisions` and `fence`, and `put`
+        for `timeout` and errors.
         """
     @overload
     def get(
@@ -82,9 +92,11 @@ class Gate:
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> asyncio.Future[bytes | None]:
-        """A future of the value of `key` as bytes, or of `default`; finished if that is known now.
+        """Read `key`. The future resolves to its value as bytes, or to `default` if it is missing.
 
-        consistency: by default the configured policy. Raises UnavailableError, ClosedError.
+        `consistency` is "linearizable", "lease" or "eventual", and defaults to the configured
+        read policy. The future is already done if the node can serve the read immediately.
+        Raises `UnavailableError` if the read cannot be served within `timeout` seconds.
         """
     @overload
     def get(
@@ -102,28 +114,28 @@ class Gate:
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> asyncio.Future[Entry | None]:
-        """Like `get`: a future of the value with its revisions, or of None."""
+        """Read `key` like `get`. The future resolves to an `Entry`, or to None if it is missing."""
     def pin(
         self, *, consistency: Consistency | None = None, timeout: float | None = None
     ) -> asyncio.Future[Pin]:
-        """A future of the whole store as one state, for whoever reads more than one key.
-
-        It waits as `get` does.
-        """
+        """Wait like `get`, then resolve to an immutable view of the store for multi-key reads."""
     @overload
     def get_eventual(self, key: _Bytes, default: None = None) -> bytes | None:
-        """The value of `key` in this node's own state, at once; it may be old. From any thread."""
+        """Return the value of `key` from this node's local state, or `default` if it is missing.
+
+        Never waits and works from any thread, but the value may be stale.
+        """
     @overload
     def get_eventual(self, key: _Bytes, default: T) -> bytes | T: ...
 
-def rise(gate: Gate, timeout: float | None = None) -> asyncio.Future[int]:
-    """A future, done when the cluster has the highest level that this version knows.
+def upgrade_cluster(engine: EngineBase, timeout: float | None = None) -> asyncio.Future[int]:
+    """Raise the cluster version to the highest that this release supports. Return a future.
 
-    Raises RequestError, which names the nodes that keep it down, and what `Gate.put` raises.
+    Raises `RequestError` naming the nodes that block the upgrade, and the errors of `put`.
     """
 
 class Batch(Changes):
-    """Changes that an engine writes together, at the end of the `async with`."""
+    """Changes that an `Engine` writes atomically when the `async with` block ends."""
 
     async def __aenter__(self) -> Self: ...
     async def __aexit__(

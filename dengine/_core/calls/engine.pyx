@@ -1,6 +1,6 @@
-"""Futures for asyncio tasks. It decides which loop is told what; the core decides what is true.
+"""The asyncio interface: submits calls to the core and delivers each result to its event loop.
 
-What a status means to a task stands in the table of dengine/_model/outcomes.py.
+dengine/_model/outcomes.py maps statuses to exceptions.
 """
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from cpython.list cimport PyList_GetSlice
@@ -8,21 +8,21 @@ from cpython.object cimport PyObject
 from libc.stdint cimport uint8_t, uint32_t
 
 from dengine._core.base.interfaces cimport (CONFLICT, EVENTUAL, LEASE, LINEARIZABLE, MISSING, OK,
-                                         STOPPED, Item, Outcome, unlikely)
+                                            STOPPED, Item, Outcome, unlikely)
 from dengine._core.base.histogram cimport count_at_once
 from dengine._core.base.stopwatch cimport coarse_us
-from dengine._core.calls.future cimport answered, expected
+from dengine._core.calls.future cimport done_future, pending_future
 from dengine._core.node.queue cimport Queue, newest
-from dengine._core.store.batch cimport MADE
+from dengine._core.store.batch cimport CREATED
 from dengine._core.store.command cimport (BATCH, DELETE, DELETE_IF, GET, IS_REVISION, PUT, PUT_IF,
-                                          RISE, TXN, encode_delete, encode_delete_if, encode_put,
-                                          encode_put_if, encode_rise, revision_of, text)
-from dengine._core.store.kv cimport KV, Pin, Place, value_of
+                                          TXN, UPGRADE, encode_delete, encode_delete_if, encode_put,
+                                          encode_put_if, encode_upgrade, revision_of, text)
+from dengine._core.store.kv cimport KV, Lookup, Pin, value_of
 
 from dengine._core.base.interfaces import Entry, Status
 from dengine._core.calls import writes
-from dengine._core.calls.future import call_back
-from dengine._core.calls.writes import told_of
+from dengine._core.calls.future import run_callbacks
+from dengine._core.calls.writes import txn_result
 from dengine.errors import ArgumentError, ClosedError, Error
 from dengine._model.outcomes import conflict, failure, told_by
 
@@ -32,31 +32,32 @@ from threading import Lock
 
 
 cdef extern from "Python.h":
-    PyObject *PyThreadState_GetDict() noexcept          # borrowed, like what is in it
+    PyObject *PyThreadState_GetDict() noexcept          # borrowed, as are its items
     PyObject *PyDict_GetItemWithError(PyObject *, object) except? NULL
 
-cdef str ROUND = intern("linearizable")
-cdef dict NAMES = told_by(Status.__members__)           # of the outcomes, by Status
+cdef str LINEARIZABLE_NAME = intern("linearizable")
+cdef dict OUTCOME_NAMES = told_by(Status.__members__)           # Status -> outcome name
 cdef enum:
-    LONGEST_S = 1000000         # longest timeout of a call, seconds
-    AT_ONCE = 256               # tasks that go on in one iteration of a loop, which has other work
-    AHEAD = 8                   # reads between asking the memory for an item and copying it
+    MAX_TIMEOUT_S = 1000000         # longest timeout of a call
+    MAX_GROUP = 256               # tasks resumed per loop iteration, so that other work gets to run
+    PREFETCH_DISTANCE = 8                   # reads between prefetching an item and copying it
 
 
-cdef object running():
-    """What asyncio notes in a thread that runs a loop: while the note is the same, so is the loop.
+cdef object running_loop_marker():
+    """Return asyncio's per-thread marker of the running loop, or None.
 
-    get_running_loop() says which, but makes a system call each time in CPython 3.11. None: no note.
+    The same marker implies the same loop. This avoids get_running_loop(), which makes a system
+    call every time in CPython 3.11.
     """
-    cdef PyObject *notes = PyThreadState_GetDict()
-    cdef PyObject *note = NULL
-    if notes != NULL:
-        note = PyDict_GetItemWithError(notes, "__asyncio_running_event_loop__")
-    return None if note == NULL else <object>note
+    cdef PyObject *thread_dict = PyThreadState_GetDict()
+    cdef PyObject *marker = NULL
+    if thread_dict != NULL:
+        marker = PyDict_GetItemWithError(thread_dict, "__asyncio_running_event_loop__")
+    return None if marker == NULL else <object>marker
 
 
-cdef int policy_of(object name) except -1:
-    if name is ROUND:                           # as a program writes it
+cdef int parse_policy(object name) except -1:
+    if name is LINEARIZABLE_NAME:                           # fast path for the interned literal
         return LINEARIZABLE
     if name == "lease":
         return LEASE
@@ -64,55 +65,55 @@ cdef int policy_of(object name) except -1:
         return LINEARIZABLE
     if name == "eventual":
         return EVENTUAL
-    raise ArgumentError(f"consistency is one of linearizable, lease, eventual, not {name!r}")
+    raise ArgumentError(f"consistency must be one of linearizable, lease, eventual, not {name!r}")
 
 
 cdef class Mailbox:
     def __init__(self, Turn turn, loop, bint direct):
         self.turn = turn
         self.loop = loop
-        self.common = Common(loop)
+        self.loop_state = LoopState(loop)
         self.direct = direct
         self.futures = []
         self.values = []
 
-    cdef int add(self, Expected future, object value) except -1:
+    cdef int add(self, PendingFuture future, object value) except -1:
         self.values.append(value)
         self.futures.append(future)
         return 0
 
-    cdef int call(self, bint inside) except -1:
-        self.called = True
+    cdef int schedule(self, bint in_loop) except -1:
+        self.scheduled = True
         try:
-            (self.loop.call_soon if inside else self.loop.call_soon_threadsafe)(self.deliver)
-        except BaseException:                   # the next results try again
-            self.called = False
+            (self.loop.call_soon if in_loop else self.loop.call_soon_threadsafe)(self.deliver)
+        except BaseException:                   # retry with the next results
+            self.scheduled = False
             raise
         return 0
 
     def deliver(self):
-        """Runs in its loop. The calls of a node that has stopped end together."""
+        """Resolve a batch of futures, or all if the node has stopped. Runs in their loop."""
         cdef Py_ssize_t n = 0, calls = 0
-        while n < len(self.futures) and (calls < AT_ONCE or self.turn.core.failed is not None):
-            calls += 1 + ((<Readers>self.values[n]).others if self.futures[n] is None else 0)
+        while n < len(self.futures) and (calls < MAX_GROUP or self.turn.core.failed is not None):
+            calls += 1 + ((<ReadGroup>self.values[n]).others if self.futures[n] is None else 0)
             n += 1
-        self.called = False
+        self.scheduled = False
         if len(self.futures) > n:
-            self.call(True)
-        call_back(self.finish(n))
+            self.schedule(True)
+        run_callbacks(self.finish(n))
 
     cdef list finish(self, Py_ssize_t n):
-        """The oldest futures get their results; which of them have somebody to call."""
-        # Cython's own slices keep a pointer while they allocate, and another thread may add then.
+        """Resolve the oldest `n` futures, and return those with a callback to run."""
+        # Cython's slicing holds a pointer while it allocates, and another thread may append then.
         cdef list futures = PyList_GetSlice(self.futures, 0, n)
         cdef list values = PyList_GetSlice(self.values, 0, len(futures)), finished = []
-        cdef Expected future
+        cdef PendingFuture future
         cdef Py_ssize_t i
         del self.futures[:len(futures)], self.values[:len(futures)]
         for i in range(len(futures)):
-            future, value = <Expected>futures[i], values[i]
+            future, value = <PendingFuture>futures[i], values[i]
             if future is None:
-                (<Readers>value).read(finished)
+                (<ReadGroup>value).read(finished)
             elif type(value) is not Failure:
                 if future.finish(value):
                     finished.append(future)
@@ -126,13 +127,13 @@ cdef class Failure:
         self.error = error
 
 
-cdef class Task(Waiter):
+cdef class AsyncCall(Waiter):
     cdef int done(self, const Outcome *outcome) except -1:
         cdef object value
         if self.op == TXN and outcome.status <= CONFLICT:
-            value = self.told(outcome)
+            value = self.convert_txn(outcome)
         elif outcome.status == CONFLICT:
-            value = Failure(conflict(self.key, self.want, outcome.revision))
+            value = Failure(conflict(self.key, self.argument, outcome.revision))
         elif outcome.status > MISSING:
             value = Failure(error_of(self.mailbox.turn.core, outcome.status))
         elif self.op == GET:
@@ -143,29 +144,29 @@ cdef class Task(Waiter):
             value = outcome.revision
         return self.mailbox.add(self.future, value)
 
-    cdef object told(self, const Outcome *outcome):
-        """What a transaction is to its caller."""
+    cdef object convert_txn(self, const Outcome *outcome):
+        """Return the caller's result of a transaction, or a Failure."""
         try:
-            return self.want(told_of(outcome.status == OK, outcome.revision, outcome.number,
-                                     self.results))
+            return self.argument(txn_result(outcome.status == OK, outcome.revision, outcome.number,
+                                            self.results))
         except Error as error:
             return Failure(error)
 
     cdef object read(self, KV kv):
-        """What a read gives, once it may be answered."""
+        """Return the result of a read whose consistency requirement has been met."""
         cdef const Item *item = kv.get(PyBytes_AS_STRING(self.key),
                                        <uint32_t>PyBytes_GET_SIZE(self.key))
         if item == NULL:
-            return self.want
-        return Entry(value_of(item), item.mod_revision, kv.revision) if self.whole else value_of(
+            return self.argument
+        return Entry(value_of(item), item.mod_revision, kv.revision) if self.as_entry else value_of(
             item)
 
 
 cdef object error_of(Core core, int status):
-    return failure(NAMES[status], core.failed, core.words(status))
+    return failure(OUTCOME_NAMES[status], core.failed, core.words(status))
 
 
-cdef class Readers(Waiter):
+cdef class ReadGroup(Waiter):
     cdef int done(self, const Outcome *outcome) except -1:
         if outcome.status == OK:
             return self.mailbox.add(None, self)
@@ -174,33 +175,33 @@ cdef class Readers(Waiter):
         return 0
 
     cdef int read(self, list finished) except -1:
-        """What the store holds by now is no older than what their policy asked for."""
+        """Read all keys of the group. The store is now at least as fresh as they require."""
         cdef Core core = self.mailbox.turn.core
-        cdef Place places[AT_ONCE]
+        cdef Lookup lookups[MAX_GROUP]
         cdef Py_ssize_t i, n = len(self.futures), size = 0
         cdef const Item *item
-        cdef Expected future
+        cdef PendingFuture future
         cdef list values = []
         cdef object error = None
         cdef KV kv = core.kv
         try:
             if unlikely(kv.torn):
                 raise error_of(core, STOPPED)
-            for i in range(n):                  # no other thread runs until all are copied
-                future = <Expected>self.futures[i]
-                kv.seek(PyBytes_AS_STRING(future.key), PyBytes_GET_SIZE(future.key), &places[i])
+            for i in range(n):                  # the GIL is held until all values are copied
+                future = <PendingFuture>self.futures[i]
+                kv.seek(PyBytes_AS_STRING(future.key), PyBytes_GET_SIZE(future.key), &lookups[i])
             for i in range(n):
-                if i + AHEAD < n:
-                    kv.approach(&places[i + AHEAD], size)
-                future = <Expected>self.futures[i]
-                item = kv.find(&places[i], PyBytes_AS_STRING(future.key),
+                if i + PREFETCH_DISTANCE < n:
+                    kv.prefetch_item(&lookups[i + PREFETCH_DISTANCE], size)
+                future = <PendingFuture>self.futures[i]
+                item = kv.find(&lookups[i], PyBytes_AS_STRING(future.key),
                                PyBytes_GET_SIZE(future.key))
                 values.append(future.value if item == NULL else value_of(item))
                 size = item.key_size + item.value_size if item != NULL else size
         except (Error, MemoryError) as raised:
             error = raised
         for i in range(n):
-            future = <Expected>self.futures[i]
+            future = <PendingFuture>self.futures[i]
             if unlikely(error is not None):
                 if not future.done():
                     future.set_exception(error)
@@ -209,157 +210,160 @@ cdef class Readers(Waiter):
         return 0
 
 
-cdef class Sight(Task):
+cdef class PinCall(AsyncCall):
     cdef object read(self, KV kv):
         return kv.pin()
 
 
-cdef class Post:
-    def __init__(self, Turn turn, home):
+cdef class Mailboxes:
+    def __init__(self, Turn turn, node_loop):
         self.lock = Lock()
-        self.boxes = {home: Mailbox(turn, home, True)}
+        self.boxes = {node_loop: Mailbox(turn, node_loop, True)}
 
     def flush(self):
-        """After each batch of results: one call into each loop that has any."""
+        """Schedule one callback in each loop that has results. Called after each batch."""
         cdef Mailbox box
         for box in self.boxes.values():
             if not box.futures:
                 continue
             try:
                 if box.direct and unlikely(box.turn.core.failed is not None):
-                    box.loop.call_soon(call_back, box.finish(len(box.futures)))     # it may end
-                elif not box.called:
-                    box.call(box.direct)
-            except RuntimeError:                # that loop was closed: nobody waits any more
+                    # The loop may be about to stop, so resolve everything now.
+                    box.loop.call_soon(run_callbacks, box.finish(len(box.futures)))
+                elif not box.scheduled:
+                    box.schedule(box.direct)
+            except RuntimeError:                # the loop is closed, so nothing is waiting
                 box.futures, box.values = [], []
 
-    cdef Mailbox box_of(self, Turn turn, object loop):
+    cdef Mailbox mailbox_for(self, Turn turn, object loop):
         cdef Mailbox box = self.boxes.get(loop)
         if box is None:
             box = Mailbox(turn, loop, False)
-            with self.lock:                     # a new dict: flush may be iterating over the old
+            with self.lock:                     # copy: `flush` may be iterating over the old dict
                 boxes = {k: v for k, v in self.boxes.items() if not k.is_closed()}
                 boxes[loop] = box
                 self.boxes = boxes
         return box
 
 
-cdef class Gate:
-    """The calls of an Engine, which may come from any event loop and thread."""
+cdef class EngineBase:
+    """Base class of Engine with its key-value calls, usable from any event loop and thread."""
 
-    def attach(self, Turn turn not None, home, double timeout, str policy):
-        """Opens the gate. `home`: the loop that runs the turn, where results need no wake-up."""
+    def attach(self, Turn turn not None, node_loop, double timeout, str policy):
+        """Start accepting calls. `node_loop` runs the driver, so its results need no wake-up."""
         self.turn = turn
         self.core = turn.core
         if turn.post is None:
-            turn.post = Post(turn, home)
+            turn.post = Mailboxes(turn, node_loop)
         self.post = turn.post
         self.timeout_us = <uint64_t>(timeout * 1e6)
-        self.policy = policy_of(policy)
+        self.policy = parse_policy(policy)
         self.usable = True
 
-    def shut(self):
-        """Every later call raises what `refusal()` returns."""
+    def disable(self):
+        """Make every later call raise the exception from `closed_error()`."""
         self.usable = False
 
-    def refusal(self):
-        """The exception that a call raises while the gate is shut."""
-        return ClosedError("the node is not open: nothing was changed; open it first")
+    def closed_error(self):
+        """Return the exception that calls raise while the engine is not open."""
+        return ClosedError("the node is not open")
 
     @property
     def is_open(self):
-        """Are calls answered?"""
+        """Whether the engine accepts calls."""
         return self.usable and self.core.failed is None
 
     cdef int check(self) except -1:
         if unlikely(not self.usable or self.core.failed is not None or self.core.kv.torn):
-            raise self.refusal()
+            raise self.closed_error()
         return 0
 
     cdef Mailbox mailbox(self):
         cdef Mailbox box = self.last
-        cdef object note = running()
-        if note is not None and box is not None and box.note is note:
+        cdef object marker = running_loop_marker()
+        if marker is not None and box is not None and box.marker is marker:
             return box
         try:
             loop = get_running_loop()
         except RuntimeError:
-            raise RuntimeError("no running event loop: nothing was changed; call an Engine in an "
-                               "`async def`, or use a Store or a Client, which block") from None
-        box = self.post.box_of(self.turn, loop)
-        box.note = note
+            raise RuntimeError("no running event loop; call an Engine from an `async def`, or use "
+                               "a blocking Store or Client") from None
+        box = self.post.mailbox_for(self.turn, loop)
+        box.marker = marker
         self.last = box
         return box
 
-    cdef object begin(self, Task task, object timeout):
+    cdef object begin(self, AsyncCall task, object timeout):
         cdef uint64_t timeout_us = self.timeout_us
         if timeout is not None:
-            if not 0 <= timeout < LONGEST_S:
-                raise ArgumentError(f"timeout is a number of seconds from 0 to {LONGEST_S}, or "
-                                    f"None, not {timeout!r}")
+            if not 0 <= timeout < MAX_TIMEOUT_S:
+                raise ArgumentError(f"timeout must be None or a number of seconds from 0 to "
+                                    f"{MAX_TIMEOUT_S}, not {timeout!r}")
             timeout_us = <uint64_t>(timeout * 1e6)
         self.check()
         task.mailbox = self.mailbox()
-        task.future = expected(task.mailbox.common)
+        task.future = pending_future(task.mailbox.loop_state)
         self.submit(task, timeout_us)
         return task.future
 
     cdef int submit(self, Waiter waiter, uint64_t timeout_us) except -1:
-        if unlikely(self.turn.on_results is None):      # a node that only serves HTTP has none
+        if unlikely(self.turn.on_results is None):      # unset on a node that only serves HTTP
             self.turn.on_results = self.post.flush
-        self.check()                            # again: making a future may have run other threads
+        self.check()                                   # again: other threads may have run meanwhile
         waiter.begun_us = self.core.io.now_us(self.core.io.ctx)
         waiter.deadline_us = waiter.begun_us + timeout_us
         return self.turn.submit(waiter)
 
-    cdef object join(self, bytes k, object default, uint8_t policy):
-        """A read waits with those before it, while no turn has taken them: so their round begins
-        after it, too. Near the limit of waiting reads each is taken or refused by itself."""
+    cdef object join_read_group(self, bytes k, object default, uint8_t policy):
+        """Add a read to the newest ReadGroup, or start a new group, and return its future.
+
+        Only a group that is still in the inbox is joined, so its heartbeat round starts after
+        this read. Near the limit on waiting reads, each is admitted or rejected individually.
+        """
         cdef Mailbox box = self.mailbox()
-        cdef Expected future = expected(box.common)
+        cdef PendingFuture future = pending_future(box.loop_state)
         cdef const Queue *inbox = &self.turn.requests.inbox
         cdef uint64_t now = coarse_us(self.core.io)
         cdef Waiter last = newest(inbox) if inbox.count else None
-        cdef Readers readers = <Readers>last if type(last) is Readers else None
+        cdef ReadGroup group = <ReadGroup>last if type(last) is ReadGroup else None
         future.key = k
         future.value = default
-        if (readers is not None and readers.mailbox is box and readers.policy == policy
-                and readers.coarse_us == now and readers.others + 1 < AT_ONCE
-                and self.core.reads.waiting + inbox.count * AT_ONCE
+        if (group is not None and group.mailbox is box and group.policy == policy
+                and group.coarse_us == now and group.others + 1 < MAX_GROUP
+                and self.core.reads.waiting + inbox.count * MAX_GROUP
                 <= self.turn.requests.waiting_reads):
-            readers.futures.append(future)
-            readers.others += 1
+            group.futures.append(future)
+            group.others += 1
             return future
-        readers = Readers.__new__(Readers)
-        readers.op = GET
-        readers.policy = policy
-        readers.mailbox = box
-        readers.futures = [future]
-        readers.coarse_us = now
-        self.submit(readers, self.timeout_us)
+        group = ReadGroup.__new__(ReadGroup)
+        group.op = GET
+        group.policy = policy
+        group.mailbox = box
+        group.futures = [future]
+        group.coarse_us = now
+        self.submit(group, self.timeout_us)
         return future
 
     cdef object write(self, uint8_t op, bytes command, object timeout):
-        cdef Task task = Task.__new__(Task)
+        cdef AsyncCall task = AsyncCall.__new__(AsyncCall)
         task.op = op
         task.command = command
         return self.begin(task, timeout)
 
     cdef object write_if(self, uint8_t op, bytes command, bytes key, object revision,
                          object timeout):
-        cdef Task task = Task.__new__(Task)
+        cdef AsyncCall task = AsyncCall.__new__(AsyncCall)
         task.op = op
         task.command = command
         task.key = key
-        task.want = revision
+        task.argument = revision
         return self.begin(task, timeout)
 
     def put(self, key, value, *, if_revision=None, ttl=None, lease=None, fence=None, timeout=None):
-        """Sets `key`; the future gives its revision once the write is committed and applied here.
+        """Set `key` to `value`. The future resolves to the new revision.
 
-        if_revision: only if the key is at that revision, 0: only if it does not exist
-        (ConflictError). timeout in seconds, default http.request_timeout_ms. Raises
-        NotProposedError, OutcomeUnknownError, TooLargeError, ClosedError.
+        It resolves once the write is committed and applied on this node. With `if_revision`,
+        raise ConflictError unless the key is at that revision (0: does not exist).
         """
         cdef bytes k = text(key)
         if ttl is not None or lease is not None or fence is not None:
@@ -371,7 +375,7 @@ cdef class Gate:
         return self.write_if(PUT_IF, command, k, if_revision, timeout)
 
     def delete(self, key, *, if_revision=None, fence=None, timeout=None):
-        """Deletes `key`; the future gives True if it existed. Raises like `put`."""
+        """Delete `key`. The future resolves to whether the key existed."""
         cdef bytes k = text(key)
         if fence is not None:
             return self.commit(writes.delete(key, if_revision, fence), timeout=timeout)
@@ -381,95 +385,87 @@ cdef class Gate:
         return self.write_if(DELETE_IF, command, k, if_revision, timeout)
 
     def commit(self, write, *, timeout=None):
-        """Writes what calls/writes has made; a future of what that is to the caller."""
-        cdef Task task = Task.__new__(Task)
+        """Submit a Write built by calls.writes. The future resolves to its result."""
+        cdef AsyncCall task = AsyncCall.__new__(AsyncCall)
         task.op = TXN
         task.command = write.command
-        task.want = write.result
+        task.argument = write.result
         return self.begin(task, timeout)
 
     def batch(self, *, if_revisions=None, fence=None, timeout=None):
-        """Many changes as one write: `async with engine.batch() as b: b[key] = value`.
-
-        It is committed and applied here when the `async with` ends, all of it at `b.revision`, or
-        nothing is. Which changes it takes: see Store.batch. timeout and errors: like `put`.
-        """
+        """Return an atomic batch for `async with engine.batch() as b: b[key] = value`."""
         cdef Batch b = Batch.__new__(Batch)
         self.check()
-        b.gate = self
+        b.engine = self
         b.large = self.core.machine.level >= 3
         b.timeout = timeout
         b.if_revisions = if_revisions
         b.fence = fence
-        b.stage = MADE
+        b.stage = CREATED
         return b
 
     def entry(self, key, *, consistency=None, timeout=None):
-        """Like `get`; a future of an Entry(value, mod_revision, revision), or of None."""
+        """Read `key` like `get`. The future resolves to an Entry, or to None if it is missing."""
         return self.read(text(key), None, True, consistency, timeout)
 
     def get(self, key, default=None, *, consistency=None, timeout=None):
-        """A future of the value of `key` as bytes, or of `default`.
+        """Read `key`. The future resolves to its value as bytes, or to `default` if it is missing.
 
-        consistency: "linearizable", "lease" or "eventual"; by default the configured policy. Raises
-        UnavailableError, ClosedError.
+        `consistency` is "linearizable", "lease" or "eventual"; the default is configured.
         """
         return self.read(text(key), default, False, consistency, timeout)
 
-    cdef object read(self, bytes k, object default, bint whole, object consistency,
+    cdef object read(self, bytes k, object default, bint as_entry, object consistency,
                      object timeout):
         cdef uint8_t policy = self.policy
         cdef const Item *item
         cdef object value = default
-        cdef uint64_t changed = 0, revision
-        cdef Task task
+        cdef uint64_t mod_revision = 0, revision
+        cdef AsyncCall task
         if consistency is not None:
-            policy = policy_of(consistency)
+            policy = parse_policy(consistency)
         self.check()
         if policy != LINEARIZABLE or self.core.alone:
             item = self.core.kv.get(PyBytes_AS_STRING(k), <uint32_t>PyBytes_GET_SIZE(k))
             if item != NULL:
                 value = value_of(item)
-                changed = item.mod_revision
+                mod_revision = item.mod_revision
             revision = self.core.kv.revision
-            if self.core.may_read(policy):      # no other thread ran since the value was copied
+            if self.core.may_read(policy):      # no other thread has run since the copy
                 count_at_once(&self.core.results.reads)
-                if whole and item != NULL:
-                    value = Entry(value, changed, revision)
-                return answered(self.mailbox().loop, value)
-        if timeout is None and not whole:
-            return self.join(k, default, policy)
-        task = Task.__new__(Task)
+                if as_entry and item != NULL:
+                    value = Entry(value, mod_revision, revision)
+                return done_future(self.mailbox().loop, value)
+        if timeout is None and not as_entry:
+            return self.join_read_group(k, default, policy)
+        task = AsyncCall.__new__(AsyncCall)
         task.op = GET
         task.policy = policy
         task.key = k
-        task.want = default
-        task.whole = whole
+        task.argument = default
+        task.as_entry = as_entry
         return self.begin(task, timeout)
 
     def pin(self, *, consistency=None, timeout=None):
-        """A future of the whole store as one state, for whoever reads more than one key.
-
-        It waits as `get` does.
-        """
+        """Wait like `get`, then resolve to an immutable view of the store for multi-key reads."""
         cdef uint8_t policy = self.policy
-        cdef Sight sight
+        cdef PinCall pin_call
         cdef Pin pin
         if consistency is not None:
-            policy = policy_of(consistency)
+            policy = parse_policy(consistency)
         self.check()
         if self.core.may_read(policy):
             pin = self.core.kv.pin()
-            if self.core.may_read(policy):      # it may have stood still meanwhile
+            if self.core.may_read(policy):      # the process may have been paused meanwhile
                 count_at_once(&self.core.results.reads)
-                return answered(self.mailbox().loop, pin)
-        sight = Sight.__new__(Sight)
-        sight.op = GET
-        sight.policy = policy
-        return self.begin(sight, timeout)
+                return done_future(self.mailbox().loop, pin)
+        pin_call = PinCall.__new__(PinCall)
+        pin_call.op = GET
+        pin_call.policy = policy
+        return self.begin(pin_call, timeout)
 
     def get_eventual(self, key, default=None):
-        """The value of `key` in this node's own state, at once; it may be old."""
+        """Return the local, possibly stale value of `key`, or `default`. Never waits."""
         cdef bytes k = text(key)
         self.check()
         count_at_once(&self.core.results.reads)
@@ -478,13 +474,13 @@ cdef class Gate:
         return default if item == NULL else value_of(item)
 
 
-def rise(Gate gate not None, timeout=None):
-    """A future, done when the cluster has the highest level that this version knows."""
-    return gate.write(RISE, encode_rise(), timeout)
+def upgrade_cluster(EngineBase engine not None, timeout=None):
+    """Raise the cluster version to the highest that this release supports. Return a future."""
+    return engine.write(UPGRADE, encode_upgrade(), timeout)
 
 
 cdef class Batch(Changes):
-    """Changes that an engine writes together, at the end of the `async with`."""
+    """Changes that an Engine writes atomically when the `async with` block ends."""
 
     async def __aenter__(self):
         self.begin()
@@ -495,7 +491,7 @@ cdef class Batch(Changes):
         if kind is not None or command is None:
             return
         if self.if_revisions is None and self.fence is None:
-            self.revision = await self.gate.write(BATCH, command, self.timeout)
+            self.revision = await self.engine.write(BATCH, command, self.timeout)
         else:
-            self.revision = await self.gate.commit(
+            self.revision = await self.engine.commit(
                 writes.batch(command, self.if_revisions or {}, self.fence), timeout=self.timeout)

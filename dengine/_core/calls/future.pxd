@@ -1,56 +1,57 @@
-# The futures that calls give: one that is finished when it is made, and one that waits.
+# Lightweight replacements for asyncio.Future: one that is created done, and one that is pending.
 #
-# asyncio's own costs more than all the rest of a read: it asks its loop for the debug mode, is made
-# and resolved by Python calls, and wakes each task by a handle of its own. Whoever is given one of
-# these need not know: the tests ask both kinds the same.
+# An asyncio.Future costs more than the rest of a read: it queries the loop's debug mode, is created
+# and resolved through Python calls, and wakes each task with a separate handle. Callers cannot tell
+# the difference; the same tests run against these classes and asyncio's.
 cimport cython
 
 
 @cython.final
-cdef class Answered:
+cdef class DoneFuture:
     cdef object value
-    cdef object loop                            # the caller's; None only if Python called __new__
+    cdef object loop                            # the caller's; None if Python called __new__
     cdef object __weakref__
-    cdef public bint _asyncio_future_blocking   # asyncio's protocol: what has it is a future
+    cdef public bint _asyncio_future_blocking   # asyncio recognises futures by this attribute
 
 
-cdef inline Answered answered(object loop, object value):
-    cdef Answered future = Answered.__new__(Answered)
+cdef inline DoneFuture done_future(object loop, object value):
+    cdef DoneFuture future = DoneFuture.__new__(DoneFuture)
     future.loop = loop
     future.value = value
     return future
 
 
 @cython.final
-cdef class Common:
-    # What all futures of one loop share.
+cdef class LoopState:
+    # State shared by all futures of one event loop.
     cdef object loop
-    cdef object finished                        # one of asyncio's, which a task takes at a glance
-    cdef object get_loop                        # its method
+    cdef object finished                        # a done asyncio.Future, for a task's fast path
+    cdef object get_loop                        # its bound method
 
 
 @cython.final
-cdef class Expected:
-    # It knows the usual case itself: one callback, and a result. For all else (an exception, to be
-    # cancelled, more callbacks, attributes) it makes a future of asyncio, and stands for that.
-    cdef Common common
-    cdef bytes key                              # of a read that waits with others; else None
-    cdef object value                           # until then what that read gives for a missing key
-    cdef object callback                        # None: there is none, or it was called
-    cdef object context                         # of the callback
-    cdef object whole                           # asyncio's; None
+cdef class PendingFuture:
+    # Handles the common case itself: one callback and a result. For anything else (exceptions,
+    # cancellation, more callbacks, attributes) it creates an asyncio.Future and delegates to it.
+    cdef LoopState loop_state
+    cdef bytes key                              # key of a read in a ReadGroup, else None
+    cdef object value                           # the result; while pending, that read's default
+    cdef object callback                        # None if there is none or it has run
+    cdef object context                         # the callback's context
+    cdef object delegate                        # the asyncio.Future, or None
     cdef object __weakref__
-    cdef bint waits                             # it has no result yet, or `whole` knows
+    cdef bint pending                           # no result yet, or `delegate` has the state
     cdef public bint _asyncio_future_blocking
 
-    # Gives it its result. True: the caller owes it `call_back`, in its loop and outside of tasks.
+    # Set the result. If True is returned, the caller must call `run_callback` in the future's loop,
+    # outside any task.
     cdef bint finish(self, object value) except -1
-    cdef int call_back(self) except -1
-    cdef object become_whole(self)
+    cdef int run_callback(self) except -1
+    cdef object get_delegate(self)
 
 
-cdef inline Expected expected(Common common):
-    cdef Expected future = Expected.__new__(Expected)
-    future.common = common
-    future.waits = True
+cdef inline PendingFuture pending_future(LoopState loop_state):
+    cdef PendingFuture future = PendingFuture.__new__(PendingFuture)
+    future.loop_state = loop_state
+    future.pending = True
     return future

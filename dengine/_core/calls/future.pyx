@@ -1,4 +1,4 @@
-"""The futures of calls: see future.pxd. It decides what one says of itself, and whom it calls."""
+"""Lightweight replacements for asyncio.Future. See future.pxd."""
 cimport cython
 from cpython.contextvars cimport PyContext_CopyCurrent, PyContext_Enter, PyContext_Exit
 from cpython.object cimport PyObject, PyObject_GenericGetAttr
@@ -22,18 +22,18 @@ cdef extern from "Python.h":
 
 @cython.final
 @cython.freelist(16)
-cdef class Answered:
-    """What a finished asyncio.Future is, and an instance of it to isinstance()."""
+cdef class DoneFuture:
+    """Behaves like a done asyncio.Future, including for isinstance()."""
 
     def __init__(self):
-        raise TypeError("a read makes these; for a future of your own use loop.create_future()")
+        raise TypeError("cannot create this future directly; use loop.create_future()")
 
     @property
     def __class__(self):
         return Future
 
     def __await__(self):
-        return self                             # an iterator that ends at once: see below
+        return self                             # an exhausted iterator; see `done_send`
 
     def __iter__(self):
         return self
@@ -51,18 +51,18 @@ cdef class Answered:
         return False
 
     def cancel(self, msg=None):
-        """False: it is too late."""
+        """Return False, since the future is already done."""
         return False
 
     def get_loop(self):
         return self.loop
 
     def add_done_callback(self, fn, /, *, context=None):
-        """Called soon, by the loop."""
+        """Schedule `fn` on the loop."""
         self.loop.call_soon(fn, self, context=context)
 
     def remove_done_callback(self, fn, /):
-        """0: each was handed to the loop when it was added."""
+        """Return 0, since callbacks are scheduled as soon as they are added."""
         return 0
 
     def set_result(self, result, /):
@@ -76,7 +76,7 @@ cdef class Answered:
 
 
 @cython.final
-cdef class Common:
+cdef class LoopState:
     def __cinit__(self, loop):
         self.loop = loop
         self.finished = loop.create_future()
@@ -86,163 +86,165 @@ cdef class Common:
 
 @cython.final
 @cython.freelist(256)
-cdef class Expected:
-    """What an asyncio.Future is, and an instance of it to isinstance()."""
+cdef class PendingFuture:
+    """Behaves like an asyncio.Future, including for isinstance()."""
 
     def __init__(self):
-        raise TypeError("a call makes these; for a future of your own use loop.create_future()")
+        raise TypeError("cannot create this future directly; use loop.create_future()")
 
     def __getattribute__(self, name):
-        """A task asks for the first three each time that it waits. What this class does not have,
-        such as the private names that asyncio and libraries use, asyncio's future may have."""
+        """Look up an attribute, with fast paths for the three that a task reads on every wait.
+
+        Unknown names, such as private ones used by asyncio and libraries, go to the delegate.
+        """
         if name is BLOCKING:
             return self._asyncio_future_blocking
-        if self.common is None:
-            raise AttributeError("no call has made this future")
+        if self.loop_state is None:
+            raise AttributeError("the future is not initialized")
         if name is GET_LOOP:
-            return self.common.get_loop
+            return self.loop_state.get_loop
         if name is ADD:
             return PyMethod_New(ADD_CALLBACK, self)
         try:
             return PyObject_GenericGetAttr(self, name)
         except AttributeError:
-            return getattr(self.become_whole(), name)
+            return getattr(self.get_delegate(), name)
 
     def __setattr__(self, name, value):
         if name is BLOCKING or name == BLOCKING:
             self._asyncio_future_blocking = value
         else:
-            setattr(self.become_whole(), name, value)
+            setattr(self.get_delegate(), name, value)
 
     def __delattr__(self, name):
-        delattr(self.become_whole(), name)
+        delattr(self.get_delegate(), name)
 
     @property
     def __class__(self):
         return Future
 
     def __await__(self):
-        return iter(self.become_whole())        # where it is called by name: for `await` see below
+        return iter(self.get_delegate())        # explicit calls only; `await` uses `pending_send`
 
     def __iter__(self):
-        return iter(self.become_whole())
+        return iter(self.get_delegate())
 
     cdef bint finish(self, object value) except -1:
-        if self.whole is not None:
-            if not self.whole.done():           # else it was cancelled
-                self.whole.set_result(value)
+        if self.delegate is not None:
+            if not self.delegate.done():            # done means cancelled
+                self.delegate.set_result(value)
             return False
-        if not self.waits:
+        if not self.pending:
             return False
-        self.waits = False
+        self.pending = False
         self.value = value
         return self.callback is not None
 
-    cdef int call_back(self) except -1:
-        """As a handle of its loop would."""
+    cdef int run_callback(self) except -1:
+        """Run the callback the way an asyncio.Handle would."""
         callback, context = self.callback, self.context
         self.callback = self.context = None
         try:
             PyContext_Enter(context)
             try:
-                callback(self.common.finished if wakes_task(callback) else self)
+                callback(self.loop_state.finished if is_task_wakeup(callback) else self)
             finally:
                 PyContext_Exit(context)
         except (SystemExit, KeyboardInterrupt):
             raise
         except BaseException as error:
-            self.common.loop.call_exception_handler(
+            self.loop_state.loop.call_exception_handler(
                 {"message": f"Exception in callback {callback!r}", "exception": error})
         return 0
 
-    cdef object become_whole(self):
-        if self.whole is None:
-            self.whole = self.get_loop().create_future()
-            if not self.waits:
-                self.whole.set_result(self.value)
+    cdef object get_delegate(self):
+        if self.delegate is None:
+            self.delegate = self.get_loop().create_future()
+            if not self.pending:
+                self.delegate.set_result(self.value)
             elif self.callback is not None:
-                self.whole.add_done_callback(Relay(self.callback, self), context=self.context)
+                self.delegate.add_done_callback(Relay(self.callback, self), context=self.context)
                 self.callback = self.context = None
-        return self.whole
+        return self.delegate
 
     def result(self):
-        return self.become_whole().result() if self.waits else self.value
+        return self.get_delegate().result() if self.pending else self.value
 
     def exception(self):
-        return self.become_whole().exception() if self.waits else None
+        return self.get_delegate().exception() if self.pending else None
 
     def done(self):
-        return not self.waits or (self.whole is not None and self.whole.done())
+        return not self.pending or (self.delegate is not None and self.delegate.done())
 
     def cancelled(self):
-        return self.whole is not None and self.whole.cancelled()
+        return self.delegate is not None and self.delegate.cancelled()
 
     def cancel(self, msg=None):
-        return self.waits and self.become_whole().cancel(msg)
+        return self.pending and self.get_delegate().cancel(msg)
 
     def get_loop(self):
-        return self.common.loop
+        return self.loop_state.loop
 
     def add_done_callback(self, fn, /, *, context=None):
         if context is None:
             context = PyContext_CopyCurrent()
-        if self.waits and self.whole is None and self.callback is None:
+        if self.pending and self.delegate is None and self.callback is None:
             self.callback, self.context = fn, context
         else:
-            self.become_whole().add_done_callback(Relay(fn, self), context=context)
+            self.get_delegate().add_done_callback(Relay(fn, self), context=context)
 
     def remove_done_callback(self, fn, /):
-        return self.become_whole().remove_done_callback(Relay(fn, self)) if self.waits else 0
+        return self.get_delegate().remove_done_callback(Relay(fn, self)) if self.pending else 0
 
     def set_result(self, result, /):
-        if self.whole is not None or not self.waits:
-            self.become_whole().set_result(result)
+        if self.delegate is not None or not self.pending:
+            self.get_delegate().set_result(result)
         elif self.finish(result):
-            self.common.loop.call_soon(self.callback, self, context=self.context)
+            self.loop_state.loop.call_soon(self.callback, self, context=self.context)
             self.callback = self.context = None
 
     def set_exception(self, exception, /):
-        self.become_whole().set_exception(exception)
+        self.get_delegate().set_exception(exception)
 
     def __repr__(self):
-        if self.whole is not None:
-            return repr(self.whole)
-        return "<Future pending>" if self.waits else repr(answered(None, self.value))
+        if self.delegate is not None:
+            return repr(self.delegate)
+        return "<Future pending>" if self.pending else repr(done_future(None, self.value))
 
 
-cdef object ADD_CALLBACK = Expected.add_done_callback
+cdef object ADD_CALLBACK = PendingFuture.add_done_callback
 cdef str BLOCKING = intern("_asyncio_future_blocking"), GET_LOOP = intern("get_loop")
 cdef str ADD = intern("add_done_callback")
 
 
-def call_back(list futures):
-    """Runs in the futures' own loop: whoever waits for them goes on, one after the other."""
+def run_callbacks(list futures):
+    """Run the callbacks of `futures` in order. Must be called in their event loop."""
     cdef Py_ssize_t i = 0
     try:
         for i in range(len(futures)):
-            (<Expected?>futures[i]).call_back()
-    except BaseException:                       # it ends the loop, which may be run again
-        futures[i].get_loop().call_soon(call_back, futures[i + 1:])
+            (<PendingFuture?>futures[i]).run_callback()
+    except BaseException:                       # this stops the loop, which may be restarted
+        futures[i].get_loop().call_soon(run_callbacks, futures[i + 1:])
         raise
 
 
-cdef inline bint wakes_task(object callback) noexcept:
-    """That of asyncio's Task only asks its future whether it failed."""
+cdef inline bint is_task_wakeup(object callback) noexcept:
+    """Return whether this is a Task's wake-up callback, which only checks for an exception."""
     return PyCFunction_Check(callback) and strcmp(
         (<PyCFunctionObject *>callback).m_ml.ml_name, b"task_wakeup") == 0
 
 
 @cython.final
 cdef class Relay:
-    """A callback of asyncio's future, which is given the one that stands for it."""
+    """A callback on the delegate that passes the PendingFuture to the real callback."""
     cdef object callback
-    cdef Expected future
+    cdef PendingFuture future
 
-    def __cinit__(self, callback, Expected future):
+    def __cinit__(self, callback, PendingFuture future):
         self.callback = callback
         self.future = future
 
-    def __call__(self, whole):
+    def __call__(self, delegate):
         self.callback(self.future)
 
     def __eq__(self, other):
@@ -252,9 +254,9 @@ cdef class Relay:
         return repr(self.callback)
 
 
-# What `await` does, in two slots of the type that Cython has no names for. CPython 3.11 takes the
-# value from the first; later ones use the second, where it comes in an exception. That needs no
-# traceback, which costs more than the read.
+# `await` is implemented by two type slots that Cython does not expose. CPython 3.11 gets the value
+# from am_send. Later versions use tp_iternext, which returns it in a StopIteration. Setting the
+# exception directly avoids a traceback, which would cost more than the read.
 cdef extern from "Python.h":
     ctypedef enum PySendResult:
         PYGEN_RETURN
@@ -273,33 +275,34 @@ cdef extern from "Python.h":
     void PyErr_SetObject(object, object) noexcept
 
 
-cdef PySendResult end(PyObject *future, PyObject *sent, PyObject **result) except PYGEN_ERROR:
-    value = (<Answered>future).value
+cdef PySendResult done_send(PyObject *future, PyObject *sent, PyObject **result) except PYGEN_ERROR:
+    value = (<DoneFuture>future).value
     Py_INCREF(value)
     result[0] = <PyObject *>value
     return PYGEN_RETURN
 
 
-cdef PyObject *end_by_exception(PyObject *future) except NULL:
-    PyErr_SetObject(StopIteration, StopIteration((<Answered>future).value))
+cdef PyObject *done_next(PyObject *future) except NULL:
+    PyErr_SetObject(StopIteration, StopIteration((<DoneFuture>future).value))
     return NULL
 
 
-cdef PySendResult go_on(PyObject *future, PyObject *sent, PyObject **result) except PYGEN_ERROR:
-    cdef Expected self = <Expected>future
-    cdef bint waits = self.waits and (self.whole is None or not self.whole.done())
+cdef PySendResult pending_send(PyObject *future, PyObject *sent,
+                               PyObject **result) except PYGEN_ERROR:
+    cdef PendingFuture self = <PendingFuture>future
+    cdef bint pending = self.pending and (self.delegate is None or not self.delegate.done())
     result[0] = NULL
-    if waits:
+    if pending:
         self._asyncio_future_blocking = True
-    value = self if waits else self.whole.result() if self.waits else self.value
+    value = self if pending else self.delegate.result() if self.pending else self.value
     Py_INCREF(value)
     result[0] = <PyObject *>value
-    return PYGEN_NEXT if waits else PYGEN_RETURN
+    return PYGEN_NEXT if pending else PYGEN_RETURN
 
 
-cdef PyObject *go_on_by_exception(PyObject *future) except NULL:
+cdef PyObject *pending_next(PyObject *future) except NULL:
     cdef PyObject *result
-    if go_on(future, NULL, &result) == PYGEN_NEXT:
+    if pending_send(future, NULL, &result) == PYGEN_NEXT:
         return result
     value = <object>result
     Py_DECREF(value)
@@ -307,10 +310,10 @@ cdef PyObject *go_on_by_exception(PyObject *future) except NULL:
     return NULL
 
 
-cdef PyTypeObject *kind = <PyTypeObject *><PyObject *>Answered
-kind.tp_as_async.am_send = end
-kind.tp_iternext = end_by_exception
-kind = <PyTypeObject *><PyObject *>Expected
+cdef PyTypeObject *kind = <PyTypeObject *><PyObject *>DoneFuture
+kind.tp_as_async.am_send = done_send
+kind.tp_iternext = done_next
+kind = <PyTypeObject *><PyObject *>PendingFuture
 kind.tp_as_async.am_await = PyObject_SelfIter
-kind.tp_as_async.am_send = go_on
-kind.tp_iternext = go_on_by_exception
+kind.tp_as_async.am_send = pending_send
+kind.tp_iternext = pending_next

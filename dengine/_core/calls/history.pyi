@@ -1,17 +1,26 @@
 import asyncio
 
-from dengine._core.calls.engine import Gate
+from dengine._core.calls.engine import EngineBase
 
 # key, value, mod_revision, create_revision, version, lease
 Row = tuple[bytes, bytes, int, int, int, int]
 
-def compact(gate: Gate, revision: int, *, timeout: float | None = None) -> asyncio.Future[int]:
-    """From now on nobody on any node is told what was before this revision. A future of 0; of 1
-    where that was said before, of this revision or a later one; of 2 where it is still to come."""
+def compact(
+    engine: EngineBase, revision: int, *, timeout: float | None = None
+) -> asyncio.Future[int]:
+    """Make revisions before `revision` unreadable on all nodes.
 
-def position(gate: Gate) -> tuple[int, int, int, int]:
-    """(revision, term, 1 + what was compacted last or 0, the oldest revision that can be read)."""
+    The future resolves to 0 on success, 1 if this or a later revision is already compacted, or 2
+    if `revision` is in the future.
+    """
 
-def undo(gate: Gate, revision: int, low: bytes, high: bytes | None) -> dict[bytes, Row | None]:
-    """What each key of the range was at this revision, as far as it was changed later. Raises
-    CompactedError."""
+def position(engine: EngineBase) -> tuple[int, int, int, int]:
+    """Return (revision, term, last compacted revision + 1 or 0, oldest readable revision)."""
+
+def rows_at(
+    engine: EngineBase, revision: int, low: bytes, high: bytes | None
+) -> dict[bytes, Row | None]:
+    """Return the row at `revision` of each key in [low, high) that has changed since.
+
+    The row is None if the key did not exist then. Raises CompactedError.
+    """

@@ -1,46 +1,44 @@
-"""What a store was at an earlier revision, and how far one may look back.
+"""Compaction, and reads at past revisions.
 
-Present items and the history of this node make up the past; store/history says what it keeps.
+A past state is reconstructed from the current items and this node's history (store/history).
 """
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport uint64_t
 
-from dengine._core.calls.engine cimport Gate
-from dengine._core.calls.machines cimport Numbered
+from dengine._core.calls.engine cimport EngineBase
+from dengine._core.calls.machines cimport NumberCall
 from dengine._core.store.command cimport COMPACT, encode_compact
-from dengine._core.store.history cimport Edit, History, Spot, row_before
+from dengine._core.store.history cimport Edit, History, Position, row_before
 
 from dengine.errors import CompactedError
 
 
-def compact(Gate gate not None, uint64_t revision, *, timeout=None):
-    """From now on nobody on any node is told what was before this revision. A future of 0; of 1
-    where that was said before, of this revision or a later one; of 2 where it is still to come."""
-    cdef Numbered task = Numbered.__new__(Numbered)
+def compact(EngineBase engine not None, uint64_t revision, *, timeout=None):
+    """Make revisions before `revision` unreadable. The future resolves to 0 or a CompactRefusal."""
+    cdef NumberCall task = NumberCall.__new__(NumberCall)
     task.op = COMPACT
     task.command = encode_compact(revision + 1)
-    return gate.begin(task, timeout)
+    return engine.begin(task, timeout)
 
 
-def position(Gate gate not None) -> tuple[int, int, int, int]:
-    """(revision, term, `Machine.compacted`, the oldest revision that the history leads back to)."""
-    gate.check()
-    return (gate.core.kv.revision, gate.core.raft.saved_term, gate.core.machine.compacted,
-            gate.core.machine.history.base)
+def position(EngineBase engine not None) -> tuple[int, int, int, int]:
+    """Return (revision, term, `Machine.compacted`, oldest revision that the history reaches)."""
+    engine.check()
+    return (engine.core.kv.revision, engine.core.raft.saved_term, engine.core.machine.compacted,
+            engine.core.machine.history.base)
 
 
-def undo(Gate gate not None, uint64_t revision, bytes low not None, bytes high) -> dict:
-    """What each key from `low` on and below `high` was at this revision, as far as it was changed
-    later: a row, or None where there was none. Raises CompactedError."""
+def rows_at(EngineBase engine not None, uint64_t revision, bytes low not None, bytes high) -> dict:
+    """Return the row at `revision` (or None) of each key in [low, high) that has changed since."""
     cdef History history
     cdef const Edit *e
-    cdef Spot at
+    cdef Position at
     cdef dict found = {}
-    gate.check()
-    history = gate.core.machine.history
+    engine.check()
+    history = engine.core.machine.history
     if revision < history.base:
-        raise CompactedError(f"revision {revision} is not to be had any more, only {history.base} "
-                             "and later ones: nothing was read; read the newest", history.base)
+        raise CompactedError(f"revision {revision} has been compacted; the oldest available "
+                             f"revision is {history.base}", history.base)
     history.seek(revision, &at)
     e = history.read(&at)
     while e != NULL:

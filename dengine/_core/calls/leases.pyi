@@ -1,70 +1,76 @@
 import asyncio
 from collections.abc import Iterable
 
-from dengine._core.calls.engine import Consistency, Gate
+from dengine._core.calls.engine import Consistency, EngineBase
 from dengine._core.calls.store import LocalStore
 from dengine._core.node.driver import Turn
 from dengine._core.store.batch import _Bytes
 from dengine._core.store.kv import Pin
 
-# value, create_revision, mod_revision, version, lease, ms that are left of it
+# value, create_revision, mod_revision, version, lease, remaining TTL in ms
 _Item = tuple[bytes, int, int, int, int | None, int | None]
 
 def grant(
-    gate: Gate,
+    engine: EngineBase,
     ttl_ms: int,
     *,
     lease: int = 0,
     once: bytes | None = None,
     timeout: float | None = None,
 ) -> asyncio.Future[int]:
-    """The id of a new lease. `once`: the Idempotency-Key of the request."""
+    """Grant a lease and resolve to its ID. `once` is the request's Idempotency-Key."""
 
 def revoke(
-    gate: Gate, lease: int, *, once: bytes | None = None, timeout: float | None = None
+    engine: EngineBase, lease: int, *, once: bytes | None = None, timeout: float | None = None
 ) -> asyncio.Future[bool]:
-    """Ends a lease, and deletes its keys. Was there one?"""
+    """Revoke a lease and delete its keys. Resolves to whether the lease existed."""
 
 def renew(
-    gate: Gate, ids: Iterable[int], *, timeout: float | None = None
+    engine: EngineBase, ids: Iterable[int], *, timeout: float | None = None
 ) -> asyncio.Future[list[int]]:
-    """Those of these leases that have ended; the time of the others begins anew."""
+    """Renew leases, and resolve to the IDs of those that no longer exist."""
 
 def lease(
-    gate: Gate, id: int, *, consistency: Consistency | None = None, timeout: float | None = None
+    engine: EngineBase,
+    id: int,
+    *,
+    consistency: Consistency | None = None,
+    timeout: float | None = None,
 ) -> asyncio.Future[tuple[int, int, int, list[bytes]] | None]:
-    """(id, TTL in ms, ms that are left, keys), or None."""
+    """Resolve to (id, TTL in ms, remaining ms, keys), or to None if there is no such lease."""
 
-def keys(gate: Gate, id: int, *, timeout: float | None = None) -> asyncio.Future[list[bytes]]:
-    """Those of a lease; none where there is no such lease."""
+def keys(
+    engine: EngineBase, id: int, *, timeout: float | None = None
+) -> asyncio.Future[list[bytes]]:
+    """Resolve to the keys attached to a lease; empty if there is no such lease."""
 
 def leases(
-    gate: Gate,
+    engine: EngineBase,
     above: int,
-    most: int,
+    limit: int,
     *,
     consistency: Consistency | None = None,
     timeout: float | None = None,
 ) -> asyncio.Future[list[tuple[int, int, int, int]]]:
-    """(id, TTL in ms, ms that are left, number of keys) of up to `most` leases."""
+    """Resolve to (id, TTL in ms, remaining ms, key count) of up to `limit` leases after `above`."""
 
 def item(
-    gate: Gate,
+    engine: EngineBase,
     key: _Bytes,
     *,
     consistency: Consistency | None = None,
     timeout: float | None = None,
 ) -> asyncio.Future[_Item | None]:
-    """All that is known of a key."""
+    """Resolve to the value and metadata of `key`, or to None if it is missing."""
 
-def grant_here(store: LocalStore, ttl_ms: int, lease: int = 0) -> int: ...
-def revoke_here(store: LocalStore, lease: int) -> bool: ...
-def renew_here(store: LocalStore, ids: Iterable[int]) -> list[int]: ...
-def lease_here(store: LocalStore, id: int) -> tuple[int, int, int, list[bytes]] | None: ...
-def item_here(store: LocalStore, key: _Bytes) -> _Item | None: ...
+def grant_sync(store: LocalStore, ttl_ms: int, lease: int = 0) -> int: ...
+def revoke_sync(store: LocalStore, lease: int) -> bool: ...
+def renew_sync(store: LocalStore, ids: Iterable[int]) -> list[int]: ...
+def lease_sync(store: LocalStore, id: int) -> tuple[int, int, int, list[bytes]] | None: ...
+def item_sync(store: LocalStore, key: _Bytes) -> _Item | None: ...
 def has_deadline(store: LocalStore) -> bool: ...
 def is_expiring(store: LocalStore) -> bool: ...
 def predecessor(
     turn: Turn, pin: Pin, prefix: bytes, key: bytes, token: int
 ) -> tuple[bytes | None, int, bool]:
-    """Returns the fields of a Place (dengine/_recipes/locks.py) for `key` in the queue of a lock."""
+    """Return the fields of a Place (_recipes/locks.py) for `key` in a lock's queue."""

@@ -1,20 +1,19 @@
-"""Calls of an Engine and of a Store for leases, and for all that is known of a key.
+"""Lease calls and key metadata lookups, for Engine and Store.
 
-It decides what each is to the core, and what its outcome is in Python. When a lease is renewed is
-its holder's (dengine/_recipes/leases.py).
+The holder of a lease chooses when to renew it; see dengine/_recipes/leases.py.
 """
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memcpy
 
 from dengine._core.base.interfaces cimport CONFLICT, OK, RENEWAL, Item, Outcome
-from dengine._core.calls.engine cimport Failure, Gate, Task, policy_of
-from dengine._core.calls.future cimport answered
+from dengine._core.calls.engine cimport AsyncCall, EngineBase, Failure, parse_policy
+from dengine._core.calls.future cimport done_future
 from dengine._core.calls.store cimport Call, LocalStore
 from dengine._core.http.request cimport under
 from dengine._core.node.core cimport Core
 from dengine._core.node.driver cimport Turn
-from dengine._core.store.command cimport (DELETE, GET, GRANT, encode_grant, encode_revoke, text)
+from dengine._core.store.command cimport DELETE, GET, GRANT, encode_grant, encode_revoke, text
 from dengine._core.store.kv cimport KV, Pin, value_of
 from dengine._core.store.leases cimport deadline_of, id_of, keys_of, ttl_of
 from dengine._core.store.machine cimport Machine
@@ -24,30 +23,30 @@ from dengine._core.store.tree cimport Cursor, tree_next, tree_seek
 from dengine.errors import ConflictError, RequestError
 
 cdef enum:
-    MOST_RENEWED = 100000       # by one request; the limit on its bytes comes first over HTTP
-    RENEWED_IN_US = 5000000     # or a Store gives up: its disk is full, say
+    MAX_RENEWED_PER_CALL = 100000       # over HTTP, the body size limit is reached first
+    RENEW_TIMEOUT_US = 5000000          # a Store gives up after this, e.g. on a full disk
 
 
-# ------------------------------------------------------------------------------- what is known
+# --------------------------------------------------------------------------------------- lookups
 cdef tuple item_of(Machine machine, bytes key):
-    """(value, create_revision, mod_revision, version, lease, ms that are left of it) of a key."""
+    """Return (value, create_revision, mod_revision, version, lease, remaining ms), or None."""
     cdef const Item *item = machine.kv.get(PyBytes_AS_STRING(key), <uint32_t>PyBytes_GET_SIZE(key))
     if item == NULL:
         return None
     return (value_of(item), item.create_revision, item.mod_revision, item.version,
-            item.lease or None, left(machine, machine.leases.find(item.lease)))
+            item.lease or None, remaining_ms(machine, machine.leases.find(item.lease)))
 
 
 cdef tuple lease_of(Machine machine, uint64_t id):
-    """(id, TTL in ms, ms that are left, keys) of a lease."""
+    """Return (id, TTL in ms, remaining ms, keys), or None."""
     cdef const Item *lease = machine.leases.find(id)
     if lease == NULL:
         return None
-    return id, ttl_of(lease), left(machine, lease), machine.leases.some_keys(id, b"", -1)
+    return id, ttl_of(lease), remaining_ms(machine, lease), machine.leases.list_keys(id, b"", -1)
 
 
-cdef list leases_of(Machine machine, uint64_t above, uint64_t most):
-    """(id, TTL in ms, ms that are left, number of keys) of up to so many leases, by id."""
+cdef list leases_of(Machine machine, uint64_t above, uint64_t limit):
+    """Return (id, TTL in ms, remaining ms, key count) of up to `limit` leases, ordered by ID."""
     cdef Cursor at
     cdef unsigned char name[8]
     cdef const Item *lease
@@ -56,21 +55,21 @@ cdef list leases_of(Machine machine, uint64_t above, uint64_t most):
     for i in range(8):
         name[i] = (above + 1) >> (56 - 8 * i) & 0xFF
     lease = tree_seek(machine.leases.root, &at, <const char *>name, 8)
-    while lease != NULL and <uint64_t>len(out) < most:
-        out.append((id_of(lease), ttl_of(lease), left(machine, lease), keys_of(lease)))
+    while lease != NULL and <uint64_t>len(out) < limit:
+        out.append((id_of(lease), ttl_of(lease), remaining_ms(machine, lease), keys_of(lease)))
         lease = tree_next(&at)
     return out
 
 
-cdef object left(Machine machine, const Item *lease):
-    """0: it ends with the next tick; None: there is no lease."""
+cdef object remaining_ms(Machine machine, const Item *lease):
+    """Return the remaining TTL (0: expires at the next tick), or None if `lease` is NULL."""
     if lease == NULL:
         return None
     return max(deadline_of(lease), machine.clock.now_ms) - machine.clock.now_ms
 
 
-cdef list gone_of(Machine machine, bytes ids):
-    """Those of these leases that have ended."""
+cdef list ended_leases(Machine machine, bytes ids):
+    """Return the packed IDs whose leases no longer exist."""
     cdef const char *p = PyBytes_AS_STRING(ids)
     cdef uint64_t id
     cdef Py_ssize_t i
@@ -84,7 +83,7 @@ cdef list gone_of(Machine machine, bytes ids):
 
 def predecessor(Turn turn not None, Pin pin not None, bytes prefix not None, bytes key not None,
                 uint64_t token):
-    """Returns the fields of a Place (dengine/_recipes/locks.py) for `key` in the queue of a lock."""
+    """Return the fields of a Place (_recipes/locks.py) for `key` in a lock's queue."""
     cdef Scan scan = scan_of(pin.root, prefix, b"", None, None, False, KEYS)
     cdef const Item *item = scan.step()
     cdef const Item *found = NULL
@@ -98,193 +97,194 @@ def predecessor(Turn turn not None, Pin pin not None, bytes prefix not None, byt
         item = scan.step()
     if not queued or found == NULL:
         return b"" if queued else None, pin.revision, False
-    # Below level 3 a write can take the key of a live holder off its lease.
+    # Below cluster version 3, a write can detach a live holder's key from its lease.
     return (found.data[:found.key_size], pin.revision, turn.core.machine.level >= 3
             and found.lease == 0 and found.key_size == len(key))
 
 
-cdef bytes packed(object ids):
+cdef bytes pack_ids(object ids):
     cdef list all = list(ids)
     cdef bytes out = PyBytes_FromStringAndSize(NULL, len(all) * sizeof(uint64_t))
     cdef uint64_t *to = <uint64_t *>PyBytes_AS_STRING(out)
     cdef Py_ssize_t i
-    if len(all) > MOST_RENEWED:
-        raise RequestError(f"{len(all)} leases are to be renewed at once, the limit is "
-                           f"{MOST_RENEWED}: none was renewed; use several requests")
+    if len(all) > MAX_RENEWED_PER_CALL:
+        raise RequestError(f"cannot renew {len(all)} leases in one request, the limit is "
+                           f"{MAX_RENEWED_PER_CALL}; use several requests")
     for i in range(len(all)):
         to[i] = all[i]
     return out
 
 
-cdef object exists(uint64_t lease):
-    return ConflictError(f"lease {lease} exists: nothing was changed; choose another id, or none")
+cdef object lease_exists_error(uint64_t lease):
+    return ConflictError(f"lease {lease} already exists; choose another ID or omit it")
 
 
 # ------------------------------------------------------------------------------------- Engine
-cdef class Grant(Task):
+cdef class GrantCall(AsyncCall):
     cdef uint64_t lease
 
     cdef int done(self, const Outcome *outcome) except -1:
-        cdef Outcome told = outcome[0]
-        if told.status == CONFLICT:
-            return self.mailbox.add(self.future, Failure(exists(self.lease)))
-        if told.status == OK:
-            told.revision = told.number         # a Task gives the revision of a write
-        return Task.done(self, &told)
+        cdef Outcome result = outcome[0]
+        if result.status == CONFLICT:
+            return self.mailbox.add(self.future, Failure(lease_exists_error(self.lease)))
+        if result.status == OK:
+            result.revision = result.number         # AsyncCall resolves a write to `revision`
+        return AsyncCall.done(self, &result)
 
 
-cdef class Look(Task):
-    """Reads one thing of the machine, once the policy lets it."""
-    cdef object (*what)(Look self, Machine machine)
+cdef class StateRead(AsyncCall):
+    """A read that runs `reader` on the replicated state once its consistency requirement is met."""
+    cdef object (*reader)(StateRead self, Machine machine)
     cdef uint64_t lease
-    cdef uint64_t most
+    cdef uint64_t limit
 
     cdef object read(self, KV kv):
-        return self.what(self, self.mailbox.turn.core.machine)
+        return self.reader(self, self.mailbox.turn.core.machine)
 
 
-cdef object look_at_key(Look look, Machine machine):
-    return item_of(machine, look.key)
+cdef object read_item(StateRead task, Machine machine):
+    return item_of(machine, task.key)
 
 
-cdef object look_at_lease(Look look, Machine machine):
-    return lease_of(machine, look.lease)
+cdef object read_lease(StateRead task, Machine machine):
+    return lease_of(machine, task.lease)
 
 
-cdef object look_at_keys(Look look, Machine machine):
-    return machine.leases.some_keys(look.lease, b"", -1)
+cdef object read_keys(StateRead task, Machine machine):
+    return machine.leases.list_keys(task.lease, b"", -1)
 
 
-cdef object look_at_leases(Look look, Machine machine):
-    return leases_of(machine, look.lease, look.most)
+cdef object read_leases(StateRead task, Machine machine):
+    return leases_of(machine, task.lease, task.limit)
 
 
-cdef object look_at_renewed(Look look, Machine machine):
-    return gone_of(machine, look.key)
+cdef object read_ended(StateRead task, Machine machine):
+    return ended_leases(machine, task.key)
 
 
-cdef object see(Gate gate, Look look, object consistency, object timeout):
-    """As a `get` of that policy reads."""
+cdef object submit_read(EngineBase engine, StateRead task, object consistency, object timeout):
+    """Serve `task` with the same guarantees as a `get` of that consistency."""
     cdef Core core
-    look.op = GET
-    look.policy = gate.policy if consistency is None else policy_of(consistency)
-    gate.check()
-    core = gate.core
-    if core.may_read(look.policy):
-        value = look.what(look, core.machine)
-        if core.may_read(look.policy):          # it may have stood still meanwhile
-            return answered(gate.mailbox().loop, value)
-    return gate.begin(look, timeout)
+    task.op = GET
+    task.policy = engine.policy if consistency is None else parse_policy(consistency)
+    engine.check()
+    core = engine.core
+    if core.may_read(task.policy):
+        value = task.reader(task, core.machine)
+        if core.may_read(task.policy):          # the process may have been paused meanwhile
+            return done_future(engine.mailbox().loop, value)
+    return engine.begin(task, timeout)
 
 
-def grant(Gate gate not None, uint64_t ttl_ms, *, uint64_t lease=0, bytes once=None, timeout=None):
-    """A future of the id of a new lease. `once`: the Idempotency-Key of the request."""
-    cdef Grant task = Grant.__new__(Grant)
+def grant(EngineBase engine not None, uint64_t ttl_ms, *, uint64_t lease=0, bytes once=None,
+          timeout=None):
+    """Grant a lease and resolve to its ID. `once` is the request's Idempotency-Key."""
+    cdef GrantCall task = GrantCall.__new__(GrantCall)
     cdef bytes command = encode_grant(lease, ttl_ms)
     task.op = GRANT
     task.lease = lease
     task.command = command if once is None else under(once, command)
-    return gate.begin(task, timeout)
+    return engine.begin(task, timeout)
 
 
-def revoke(Gate gate not None, uint64_t lease, *, bytes once=None, timeout=None):
-    """Ends a lease, and deletes its keys. A future of whether there was one."""
+def revoke(EngineBase engine not None, uint64_t lease, *, bytes once=None, timeout=None):
+    """Revoke a lease and delete its keys. Resolves to whether the lease existed."""
     cdef bytes command = encode_revoke(lease)
-    return gate.write(DELETE, command if once is None else under(once, command), timeout)
+    return engine.write(DELETE, command if once is None else under(once, command), timeout)
 
 
-def renew(Gate gate not None, ids, *, timeout=None):
-    """A future of those of these leases that have ended; the time of the others begins anew."""
-    cdef Look look = Look.__new__(Look)
-    look.what = look_at_renewed
-    look.key = packed(ids)
-    look.op = GET
-    look.policy = RENEWAL
-    if not look.key:
-        gate.check()
-        return answered(gate.mailbox().loop, [])
-    return gate.begin(look, timeout)
+def renew(EngineBase engine not None, ids, *, timeout=None):
+    """Renew leases, and resolve to the IDs of those that no longer exist."""
+    cdef StateRead task = StateRead.__new__(StateRead)
+    task.reader = read_ended
+    task.key = pack_ids(ids)
+    task.op = GET
+    task.policy = RENEWAL
+    if not task.key:
+        engine.check()
+        return done_future(engine.mailbox().loop, [])
+    return engine.begin(task, timeout)
 
 
-def lease(Gate gate not None, uint64_t id, *, consistency=None, timeout=None):
-    """A future of (id, TTL in ms, ms that are left, keys), or of None."""
-    cdef Look look = Look.__new__(Look)
-    look.what = look_at_lease
-    look.lease = id
-    return see(gate, look, consistency, timeout)
+def lease(EngineBase engine not None, uint64_t id, *, consistency=None, timeout=None):
+    """Resolve to (id, TTL in ms, remaining ms, keys), or to None if there is no such lease."""
+    cdef StateRead task = StateRead.__new__(StateRead)
+    task.reader = read_lease
+    task.lease = id
+    return submit_read(engine, task, consistency, timeout)
 
 
-def keys(Gate gate not None, uint64_t id, *, timeout=None):
-    """A future of the keys of a lease, which are none where there is no such lease."""
-    cdef Look look = Look.__new__(Look)
-    look.what = look_at_keys
-    look.lease = id
-    return see(gate, look, None, timeout)
+def keys(EngineBase engine not None, uint64_t id, *, timeout=None):
+    """Resolve to the keys attached to a lease; empty if there is no such lease."""
+    cdef StateRead task = StateRead.__new__(StateRead)
+    task.reader = read_keys
+    task.lease = id
+    return submit_read(engine, task, None, timeout)
 
 
-def leases(Gate gate not None, uint64_t above, uint64_t most, *, consistency=None, timeout=None):
-    """A future of (id, TTL in ms, ms that are left, number of keys) of up to `most` leases."""
-    cdef Look look = Look.__new__(Look)
-    look.what = look_at_leases
-    look.lease = above
-    look.most = most
-    return see(gate, look, consistency, timeout)
+def leases(EngineBase engine not None, uint64_t above, uint64_t limit, *, consistency=None,
+           timeout=None):
+    """Resolve to (id, TTL in ms, remaining ms, key count) of up to `limit` leases after `above`."""
+    cdef StateRead task = StateRead.__new__(StateRead)
+    task.reader = read_leases
+    task.lease = above
+    task.limit = limit
+    return submit_read(engine, task, consistency, timeout)
 
 
-def item(Gate gate not None, key, *, consistency=None, timeout=None):
-    """A future of (value, create_revision, mod_revision, version, lease, ms that are left of it),
-    or of None."""
-    cdef Look look = Look.__new__(Look)
-    look.what = look_at_key
-    look.key = text(key)
-    return see(gate, look, consistency, timeout)
+def item(EngineBase engine not None, key, *, consistency=None, timeout=None):
+    """Resolve to (value, create_revision, mod_revision, version, lease, remaining ms), or None."""
+    cdef StateRead task = StateRead.__new__(StateRead)
+    task.reader = read_item
+    task.key = text(key)
+    return submit_read(engine, task, consistency, timeout)
 
 
 # ------------------------------------------------------------------------------------- Store
-def grant_here(LocalStore store not None, uint64_t ttl_ms, uint64_t lease=0) -> int:
-    """As `grant`."""
+def grant_sync(LocalStore store not None, uint64_t ttl_ms, uint64_t lease=0) -> int:
+    """Blocking version of `grant`."""
     cdef Call call = store.write(GRANT, encode_grant(lease, ttl_ms))
     if call.outcome.status == CONFLICT:
-        raise exists(lease)
+        raise lease_exists_error(lease)
     return call.outcome.number
 
 
-def revoke_here(LocalStore store not None, uint64_t lease) -> bool:
-    """As `revoke`."""
+def revoke_sync(LocalStore store not None, uint64_t lease) -> bool:
+    """Blocking version of `revoke`."""
     return store.write(DELETE, encode_revoke(lease)).outcome.status == OK
 
 
-def renew_here(LocalStore store not None, ids) -> list[int]:
-    """As `renew`."""
+def renew_sync(LocalStore store not None, ids) -> list[int]:
+    """Blocking version of `renew`."""
     cdef Call call = Call.__new__(Call)
     call.op = GET
     call.policy = RENEWAL
-    call.key = packed(ids)
+    call.key = pack_ids(ids)
     store.check()
     if call.key:
-        call.deadline_us = store.core.io.now_us(store.core.io.ctx) + RENEWED_IN_US
-        store.rest(call)
-    return gone_of(store.core.machine, call.key)
+        call.deadline_us = store.core.io.now_us(store.core.io.ctx) + RENEW_TIMEOUT_US
+        store.wait_ticking(call)
+    return ended_leases(store.core.machine, call.key)
 
 
-def lease_here(LocalStore store not None, uint64_t id):
-    """As `lease`."""
+def lease_sync(LocalStore store not None, uint64_t id):
+    """Blocking version of `lease`."""
     store.check()
     return lease_of(store.core.machine, id)
 
 
-def item_here(LocalStore store not None, key):
-    """As `item`."""
+def item_sync(LocalStore store not None, key):
+    """Blocking version of `item`."""
     cdef bytes k = text(key)
     store.check()
     return item_of(store.core.machine, k)
 
 
 def has_deadline(LocalStore store not None) -> bool:
-    """Is there anything that ends by itself?"""
+    """Return whether any lease exists, so that something can expire."""
     return store.core.machine.leases.count != 0
 
 
 def is_expiring(LocalStore store not None) -> bool:
-    """Returns whether leases have expired that are still to be removed."""
+    """Return whether expired leases are waiting to be removed."""
     return store.core.machine.leases.due(store.core.machine.clock.now_ms) != NULL

@@ -3,58 +3,61 @@ from enum import IntEnum
 from random import Random
 from typing import Any
 
-from dengine._core.store.machine_log import Orders
+from dengine._core.store.machine_log import MachineLog
 
 SLOW_S: float
-"""Of a command: it is named in the log."""
+"""A command that takes longer than this is logged."""
 
-class Stop(IntEnum):
-    """Why `go` ends."""
+class StopReason(IntEnum):
+    """Why `CommandContext.run` returned."""
 
-    NOTHING = ...
+    DONE = ...
     SPECIAL = ...
     FAILED = ...
     SLOW = ...
     COMPARE = ...
 
-def settled_in(order: bytes) -> int | None:
-    """Returns the number that an order of cluster level 3 carries; None for an older one."""
+def settled_number(command: bytes) -> int | None:
+    """Return the settled number in a command, or None if it predates cluster version 3."""
 
-def look_ahead(orders: Orders, verdicts: Any) -> None:
-    """Reads the orders that `verdicts` has not seen: see Verdicts in dengine/_machines/verdicts.py."""
+def look_ahead(log: MachineLog, verdicts: Any) -> None:
+    """Feed `verdicts` (_machines/verdicts.py) the commands that it has not read yet."""
 
-class Moment:
-    """Which order is done, and what its command may know of the world: the same on all nodes."""
+class CommandContext:
+    """The current state machine command and its deterministic inputs, the same on all nodes."""
 
     number: int
-    """Of the order."""
+    """The number of the command."""
     at_ms: int
-    """When it was given; it never goes back."""
+    """When the command was proposed. Never decreases."""
     seed: int
-    """A random number that came with it."""
-    since: int
-    """Bytes of orders since states were compared."""
+    """The random seed stored with the command."""
+    unchecked_bytes: int
+    """Bytes of commands since the nodes last compared states."""
     next_ms: int
-    """When they are compared again, or after `every_bytes`."""
+    """When states are next compared, unless `every_bytes` is reached first."""
     every_bytes: int
-    drawn: Random | None
-    """The generator of a command that asked for random numbers."""
+    rng: Random | None
+    """The command's random generator, created on first use."""
     error: BaseException | None
-    over: bool
-    """No order is run any more."""
-    def enter(self, order: bytes) -> tuple[bytes, bool, bytes]:
-        """(key, whether its result is kept, arguments) of an order that is about to be done."""
-    def go(
+    stopped: bool
+    """Whether the runner has stopped running commands."""
+    def enter(self, command: bytes) -> tuple[bytes, bool, bytes]:
+        """Make `command` current. Return (key, whether to keep its result, arguments)."""
+    def run(
         self,
-        taken: list[bytes],
-        at: int,
+        commands: list[bytes],
+        index: int,
         handlers: dict[bytes, tuple[Callable[..., Any], Callable[[bytes], Any]]],
         results: dict[int, Any],
         loop: object,
-        tell: Callable[[Any, Any, bool], object],
-        on_order: Callable[[bytes], object] | None,
+        notify: Callable[[Any, Any, bool], object],
+        on_command: Callable[[bytes], object] | None,
         failed: dict[int, Any],
         until_ns: int,
     ) -> tuple[int, int]:
-        """Does orders from this place on. (the place behind the last one, why it ends there).
-        `results` has who waits, by number, and `tell` is for those of another `loop`."""
+        """Run `commands` from `index` on, and return (next index, StopReason).
+
+        `results` maps command numbers to waiters. `notify` resolves those that cannot be resolved
+        directly in `loop`. Commands whose numbers are in `failed` are left to the runner.
+        """

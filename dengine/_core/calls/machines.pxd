@@ -1,7 +1,7 @@
-# Orders to the state machines of a program. Their bytes: see store/machine_log.pxd.
-from dengine._core.calls.engine cimport Task
+# Proposing state machine commands. store/machine_log.pxd describes their encoding.
+from dengine._core.calls.engine cimport AsyncCall
 
 
-cdef class Numbered(Task):
-    # A write of whose outcome the number is told, not the revision.
+cdef class NumberCall(AsyncCall):
+    # A write that resolves to `Outcome.number` instead of the revision.
     pass

@@ -2,50 +2,57 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-from dengine._core.calls.engine import Gate
+from dengine._core.calls.engine import EngineBase
 from dengine._core.calls.store import LocalStore
 from dengine._core.node.driver import Turn
-from dengine._core.store.machine_log import Orders
+from dengine._core.store.machine_log import MachineLog
 
-def order(
-    gate: Gate, results: dict[int, asyncio.Future[Any]], what: bytes, timeout: float | None = None
+def propose(
+    engine: EngineBase,
+    results: dict[int, asyncio.Future[Any]],
+    payload: bytes,
+    timeout: float | None = None,
 ) -> asyncio.Future[Any]:
-    """Puts an order into the log, and its future into `results` under the order's number. The
-    future raises what a write does."""
+    """Propose a command, and store the returned future in `results` under the command's number.
 
-def order_once(
-    gate: Gate, what: bytes, digest: bytes | None = None, timeout: float | None = None
-) -> asyncio.Future[int]:
-    """Puts an order into the log, once for all copies with these 24 bytes: 16 of the key that they
-    have in common, 8 of the request. A future of its number, which is that of the first copy."""
-
-def order_here(store: LocalStore, what: bytes) -> int:
-    """Puts an order into the log; its number."""
-
-def made(
-    key: bytes, args: bytes, is_kept: bool = False, at_ms: int = 0, number: int = 0,
-    settled: int | None = None,
-) -> bytes:
-    """An order of this moment, with a random number for its command; or of another, with this one.
+    The runner resolves the future. It raises the errors of a write.
     """
 
-def serve(turn: Turn, told: Callable[[], object]) -> None:
-    """This program has the machines: `told` is called when there are orders, from the turn."""
+def propose_once(
+    engine: EngineBase, payload: bytes, digest: bytes | None = None, timeout: float | None = None
+) -> asyncio.Future[int]:
+    """Propose a command, deduplicating retries. The future resolves to the command's number.
 
-def give_up(turn: Turn, error: BaseException) -> None:
-    """The machines cannot go on as those of the other nodes do: the node stops. From any thread."""
+    `digest` is a 16-byte hash of the idempotency key followed by an 8-byte hash of the request.
+    A retry resolves to the number of the first attempt.
+    """
 
-def orders(turn: Turn) -> Orders:
-    """Those of the log. Another object after the node has taken a leader's snapshot."""
+def propose_sync(store: LocalStore, payload: bytes) -> int:
+    """Propose a command, wait until it is applied, and return its number."""
+
+def build_command(
+    key: bytes, args: bytes, keep_result: bool = False, at_ms: int = 0, number: int = 0,
+    settled: int | None = None,
+) -> bytes:
+    """Encode a command. `at_ms` defaults to the current time, and `number` to a random seed."""
+
+def attach_runner(turn: Turn, on_commands: Callable[[], object]) -> None:
+    """Register the runner. The driver calls `on_commands` when new commands are available."""
+
+def stop_node(turn: Turn, error: BaseException) -> None:
+    """Stop the node because its state machines cannot follow the other nodes. Thread-safe."""
+
+def get_machine_log(turn: Turn) -> MachineLog:
+    """Return the command log. The object is replaced when the node installs a leader's snapshot."""
 
 def members(turn: Turn) -> list[int]:
-    """The ids of all members."""
+    """Return the IDs of all members."""
 
 def voters(turn: Turn) -> dict[int, bool]:
-    """Returns the ids of the voting members, and whether this node is connected to each."""
+    """Map each voter's ID to whether this node is connected to it."""
 
 def level(turn: Turn) -> int:
-    """Returns the cluster level."""
+    """Return the cluster version."""
 
 def has_locks(turn: Turn) -> bool:
-    """Returns whether any lock is held."""
+    """Return whether any lock is held."""

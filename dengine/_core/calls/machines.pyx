@@ -1,7 +1,7 @@
-"""Orders to the state machines of a program, from an Engine and from a Store.
+"""Proposing commands for user-defined state machines, from Engine and Store.
 
-It decides who is told that an order stands in the log, and under which number. What comes of it the
-runner knows (dengine/machines).
+This module reports the number that a command gets in the log. The runner (dengine/_machines)
+executes it and reports its result.
 """
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport uint64_t
@@ -9,83 +9,83 @@ from libc.string cimport memcpy
 from posix.time cimport CLOCK_REALTIME, clock_gettime, timespec
 
 from dengine._core.base.interfaces cimport OK, Outcome, unlikely
-from dengine._core.calls.engine cimport Gate, Task
+from dengine._core.calls.engine cimport AsyncCall, EngineBase
 from dengine._core.calls.store cimport Call, LocalStore
 from dengine._core.node.driver cimport Turn
 from dengine._core.raft.members cimport VOTER
-from dengine._core.store.command cimport ORDER, encode_keyed, encode_order
-from dengine._core.store.machine_log cimport HEAD, SETTLED, Orders
+from dengine._core.store.command cimport MACHINE_COMMAND, encode_keyed, encode_machine_command
+from dengine._core.store.machine_log cimport HEADER_SIZE, SETTLED, MachineLog
 
 from random import SystemRandom
 
-cdef uint64_t drawn             # the random number of the newest order
+cdef uint64_t last_seed             # random seed of the most recent command
 
 
-cdef class Awaited(Task):
-    cdef dict results                           # number of an order: the future of its result
+cdef class MachineCall(AsyncCall):
+    cdef dict results                           # command number -> future of its result
 
     cdef int done(self, const Outcome *outcome) except -1:
         cdef Turn turn = self.mailbox.turn
-        if outcome.status == OK:                # the runner goes on from here
+        if outcome.status == OK:                # the runner resolves the future
             self.results[outcome.number] = self.future
-            if unlikely(outcome.number <= turn.core.machine.orders.told):   # it was run already
+            # The command may have run already.
+            if unlikely(outcome.number <= turn.core.machine.machine_log.released):
                 turn.on_orders()
             return 0
-        return Task.done(self, outcome)
+        return AsyncCall.done(self, outcome)
 
 
-cdef class Numbered(Task):
+cdef class NumberCall(AsyncCall):
     cdef int done(self, const Outcome *outcome) except -1:
-        cdef Outcome told = outcome[0]
-        told.revision = told.number
-        return Task.done(self, &told)
+        cdef Outcome result = outcome[0]
+        result.revision = result.number
+        return AsyncCall.done(self, &result)
 
 
-def order(Gate gate not None, dict results not None, bytes what not None, timeout=None):
-    """Puts an order into the log, and its future into `results` under the order's number. The
-    future raises what a write does."""
-    cdef Awaited task = Awaited.__new__(Awaited)
-    task.op = ORDER
+def propose(EngineBase engine not None, dict results not None, bytes payload not None,
+            timeout=None):
+    """Propose a command, and store the returned future in `results` under the command's number."""
+    cdef MachineCall task = MachineCall.__new__(MachineCall)
+    task.op = MACHINE_COMMAND
     task.results = results
-    task.command = encode_order(what)
-    return gate.begin(task, timeout)
+    task.command = encode_machine_command(payload)
+    return engine.begin(task, timeout)
 
 
-def order_once(Gate gate not None, bytes what not None, bytes digest=None, timeout=None):
-    """Puts an order into the log, once for all copies with these 24 bytes: 16 of the key that they
-    have in common, 8 of the request. A future of its number, which is that of the first copy."""
-    cdef Numbered task = Numbered.__new__(Numbered)
-    task.op = ORDER
-    task.command = encode_order(what)
+def propose_once(EngineBase engine not None, bytes payload not None, bytes digest=None,
+                 timeout=None):
+    """Propose a command, deduplicating retries by `digest`. The future resolves to its number."""
+    cdef NumberCall task = NumberCall.__new__(NumberCall)
+    task.op = MACHINE_COMMAND
+    task.command = encode_machine_command(payload)
     if digest is not None:
         task.command = encode_keyed(task.command, digest)
-    return gate.begin(task, timeout)
+    return engine.begin(task, timeout)
 
 
-def order_here(LocalStore store not None, bytes what not None) -> int:
-    """Puts an order into the log; its number."""
-    cdef Call call = store.write(ORDER, encode_order(what))
+def propose_sync(LocalStore store not None, bytes payload not None) -> int:
+    """Propose a command, wait until it is applied, and return its number."""
+    cdef Call call = store.write(MACHINE_COMMAND, encode_machine_command(payload))
     return call.outcome.number
 
 
-def made(bytes key not None, bytes args not None, bint is_kept=False, uint64_t at_ms=0,
-         uint64_t number=0, settled=None) -> bytes:
-    """An order of this moment, with a random number for its command; or of another, with this one.
-    """
-    global drawn
+def build_command(bytes key not None, bytes args not None, bint keep_result=False,
+                  uint64_t at_ms=0, uint64_t number=0, settled=None) -> bytes:
+    """Encode a command. `at_ms` defaults to the current time, and `number` to a random seed."""
+    global last_seed
     cdef size_t k = PyBytes_GET_SIZE(key), a = PyBytes_GET_SIZE(args)
-    cdef size_t head = HEAD + k + (0 if settled is None else 8)
+    cdef size_t head = HEADER_SIZE + k + (0 if settled is None else 8)
     cdef bytes out = PyBytes_FromStringAndSize(NULL, head + a)
     cdef char *p = PyBytes_AS_STRING(out)
     cdef timespec now
     if k > 255:
-        raise ValueError("a name is longer than 255 bytes")
-    if number == 0 and drawn == 0:
-        drawn = SystemRandom().getrandbits(64) | 1
-    drawn ^= drawn << 13                        # xorshift: it seeds another generator
-    drawn ^= drawn >> 7
-    drawn ^= drawn << 17
-    number = number or drawn
+        raise ValueError("machine and command names must not exceed 255 bytes together")
+    if number == 0 and last_seed == 0:
+        last_seed = SystemRandom().getrandbits(64) | 1
+    last_seed ^= last_seed << 13    # xorshift suffices: it only seeds another generator
+    last_seed ^= last_seed >> 7
+    last_seed ^= last_seed << 17
+    number = number or last_seed
     if at_ms == 0:
         clock_gettime(CLOCK_REALTIME, &now)
         at_ms = <uint64_t>now.tv_sec * 1000 + now.tv_nsec // 1000000
@@ -93,23 +93,23 @@ def made(bytes key not None, bytes args not None, bint is_kept=False, uint64_t a
     memcpy(p + 1, PyBytes_AS_STRING(key), k)
     memcpy(p + 1 + k, &at_ms, 8)
     memcpy(p + 9 + k, &number, 8)
-    p[17 + k] = is_kept
+    p[17 + k] = keep_result
     if settled is not None:
         p[17 + k] |= SETTLED
         number = settled
-        memcpy(p + HEAD + k, &number, 8)
+        memcpy(p + HEADER_SIZE + k, &number, 8)
     memcpy(p + head, PyBytes_AS_STRING(args), a)
     return out
 
 
-def serve(Turn turn not None, told) -> None:
-    """This program has the machines: `told` is called when there are orders, from the turn."""
+def attach_runner(Turn turn not None, on_commands) -> None:
+    """Register the runner. The driver calls `on_commands` when new commands are available."""
     turn.core.machine.runs = True
-    turn.on_orders = told
+    turn.on_orders = on_commands
 
 
-def give_up(Turn turn not None, error) -> None:
-    """The machines cannot go on as those of the other nodes do: the node stops. From any thread."""
+def stop_node(Turn turn not None, error) -> None:
+    """Stop the node because its state machines cannot follow the other nodes. Thread-safe."""
     if turn.loop is None:
         turn.stop(error)
     else:
@@ -120,30 +120,30 @@ def stop(Turn turn not None, error):
     turn.stop(error)
 
 
-def orders(Turn turn not None) -> Orders:
-    """Those of the log. Another object after the node has taken a leader's snapshot."""
-    return turn.core.machine.orders
+def get_machine_log(Turn turn not None) -> MachineLog:
+    """Return the command log. The object is replaced when the node installs a leader's snapshot."""
+    return turn.core.machine.machine_log
 
 
 def members(Turn turn not None) -> list[int]:
-    """The ids of all members."""
+    """Return the IDs of all members."""
     cdef int i
     return [turn.core.members.id[i] for i in range(turn.core.members.count)
             if turn.core.members.flags[i]]
 
 
 def voters(Turn turn not None) -> dict[int, bool]:
-    """Returns the ids of the voting members, and whether this node is connected to each."""
+    """Map each voter's ID to whether this node is connected to it."""
     cdef int i
     return {turn.core.members.id[i]: bool(turn.core.contacts[i].up)
             for i in range(turn.core.members.count) if turn.core.members.flags[i] & VOTER}
 
 
 def level(Turn turn not None) -> int:
-    """Returns the cluster level."""
+    """Return the cluster version."""
     return turn.core.machine.level
 
 
 def has_locks(Turn turn not None) -> bool:
-    """Returns whether any lock is held."""
+    """Return whether any lock is held."""
     return turn.core.machine.leases.locks != 0

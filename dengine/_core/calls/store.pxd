@@ -1,6 +1,6 @@
-# The blocking store of one voter: no loop, no hand-over. The calling thread runs the turn; where a
-# write must wait for the disk it waits without the GIL, and one of the waiting threads at a time
-# drives the turn for all.
+# The blocking interface of a single-node cluster, with no event loop or thread hand-off. The
+# calling thread runs the node's steps. A write that has to wait for the disk releases the GIL, and
+# one waiting thread at a time drives the node for all of them.
 from libc.stdint cimport uint8_t, uint64_t
 
 from dengine._core.base.interfaces cimport Item, Outcome, Waiter
@@ -15,42 +15,42 @@ cdef extern from "<semaphore.h>" nogil:
 
 
 cdef class Call(Waiter):
-    # One blocking write. `told` is posted when it is done, and to pass on the driving.
+    # One blocking write. `wakeup` is posted when it finishes, or when its thread should drive.
     cdef bint finished
-    cdef bint sleeps            # its thread may wait for `told`
+    cdef bint sleeping              # its thread may be blocked on `wakeup`
     cdef Outcome outcome
-    cdef sem_t told
+    cdef sem_t wakeup
 
 
 cdef class LocalStore:
     cdef readonly Turn turn
-    cdef Core core             # of the turn
-    cdef bint usable            # False: closed, failed or forked; `refuse` says which
+    cdef Core core              # the driver's core
+    cdef bint usable            # False if closed, failed or forked; see `raise_unusable`
     cdef bint forked
     cdef bint syncs             # DiskFirst: each write waits for the disk
-    cdef public bint ticking           # a thread runs turns, see `needs_ticks`
-    cdef object driver          # the Call whose thread waits for the flusher
-    cdef unsigned long driving  # that thread
-    cdef Call last              # used again, once nobody else refers to it
-    cdef list waiting           # Calls that wait and do not drive
+    cdef public bint ticking    # a background thread runs steps; see `needs_ticks`
+    cdef object active_call     # the Call whose thread drives and waits for the flusher
+    cdef unsigned long active_thread    # that thread's ID
+    cdef Call last              # reused if nothing else references it
+    cdef list waiting           # Calls that wait without driving
 
     cdef int find(self, object key, const Item **item) except -1
     cdef Call write(self, uint8_t op, bytes command)
     cdef Call write_if(self, uint8_t op, bytes command, bytes key, object revision)
     cdef int wait(self, Call call) except -1
     cdef int drive(self, Call call) except -1
-    cdef int rest(self, Call call) except -1        # until time has gone on for this one
-    cdef bint flush_alone(self) except -1
-    cdef int sleep_for(self, Worker worker, uint64_t for_us) except -1
-    cdef int look_for_room(self) except -1
+    cdef int wait_ticking(self, Call call) except -1        # for a call that completes on a tick
+    cdef bint flush_inline(self) except -1
+    cdef int wait_for_worker(self, Worker worker, uint64_t for_us) except -1
+    cdef int wait_for_space(self) except -1
     cdef int pause(self) except -1
     cdef int shorten_waits(self, Call call) except -1
     cdef bint needs_ticks(self) noexcept
-    cdef int failed(self, Call call) except -1
-    cdef int refuse(self) except -1
+    cdef int raise_failure(self, Call call) except -1
+    cdef int raise_unusable(self) except -1
 
 
 cdef class Batch(Changes):
     cdef LocalStore store
-    cdef object if_revisions    # None: no condition
-    cdef object fence           # likewise
+    cdef object if_revisions    # None: unconditional
+    cdef object fence           # None: no fencing token

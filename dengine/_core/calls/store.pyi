@@ -11,21 +11,25 @@ from dengine._core.store.kv import Pin
 T = TypeVar("T")
 
 class LocalStore:
-    """Point reads, writes and scans of one node in this process. Keys: bytes, or str as UTF-8.
+    """Base class of `Store` with its key-value calls on a single in-process node.
 
-    Every call may raise ClosedError, ForkedError or what stopped the node (StorageError).
+    Keys and values are bytes, or str encoded as UTF-8. Every call may raise `ClosedError`,
+    `ForkedError`, or the error that stopped the node, such as `StorageError`.
     """
 
     turn: Turn
     def __init__(self, turn: Turn) -> None:
-        """Takes over a started turn; returns when all that the log holds is applied."""
+        """Take over a started driver, and block until the whole log is applied."""
     @overload
     def get(self, key: _Bytes, default: None = None) -> bytes | None:
-        """The value of `key` as bytes, or `default`."""
+        """Return the value of `key` as bytes, or `default` if the key is missing."""
     @overload
     def get(self, key: _Bytes, default: T) -> bytes | T: ...
     def entry(self, key: _Bytes) -> Entry | None:
-        """An Entry(value, mod_revision, revision), or None: what `if_revision` needs, in one."""
+        """Return the value of `key` with its revisions as an `Entry`, or None if it is missing.
+
+        Pass its `mod_revision` as `if_revision` for a compare-and-swap.
+        """
     def __getitem__(self, key: _Bytes) -> bytes: ...
     def __setitem__(self, key: _Bytes, value: _Bytes) -> None: ...
     def __delitem__(self, key: _Bytes) -> None: ...
@@ -33,9 +37,9 @@ class LocalStore:
     def __len__(self) -> int: ...
     @property
     def revision(self) -> int:
-        """The revision of the newest change; 0 in an empty store."""
+        """The revision of the latest change, or 0 for a new store."""
     def pin(self) -> Pin:
-        """All keys and values as they are now, for whoever reads more than one."""
+        """Return an immutable view of the current keys and values, for multi-key reads."""
     def put(
         self,
         key: _Bytes,
@@ -46,48 +50,58 @@ class LocalStore:
         lease: Any = None,
         fence: Any = None,
     ) -> int:
-        """Sets `key`; returns its revision once the write is durable by the strategy.
+        """Set `key` to `value`, and return the new revision.
 
-        if_revision: only if the key is at that revision, 0: only if it does not exist
-        (ConflictError). ttl: the key ends after so many seconds; lease: with that one. fence: only
-        while that lock is held (LeaseLostError). Raises TooLargeError; OutcomeUnknownError if the
-        store stopped meanwhile.
+        Blocks until the write is as durable as the persistence strategy requires. With
+        `if_revision`, write only if the key is at that revision; 0 means that it must not exist.
+        `ttl` makes the key expire after that many seconds, and `lease` attaches it to a lease.
+        With `fence`, write only while that lock is held.
+
+        Raises `ConflictError` if `if_revision` does not match, `LeaseLostError` if the lease or
+        lock is gone, `TooLargeError` if the key or value exceeds its limit, and
+        `OutcomeUnknownError` if the store stopped during the write.
         """
     def delete(self, key: _Bytes, *, if_revision: int | None = None, fence: Any = None) -> bool:
-        """Deletes `key`; True if it existed. Raises like `put`."""
+        """Delete `key`, and return whether it existed.
+
+        The options and errors are those of `put`.
+        """
     def commit(self, write: Write[T]) -> T:
-        """Writes what calls/writes has made, and gives what that is to the caller."""
+        """Apply a `Write` built by `calls.writes`, and return its result."""
     def batch(
         self, *, if_revisions: Mapping[_Bytes, int] | None = None, fence: Any = None
     ) -> Batch:
-        """Many changes as one write: `with store.batch() as b: b[key] = value; del b[old]`.
+        """Return a batch for `with store.batch() as b: b[key] = value; del b[old]`.
 
-        When the `with` ends all of them are as durable as a put, at one revision, `b.revision`; if
-        its body raises, or the process dies, none is made. Of changes of one key the last counts;
-        to delete what is not there is no error. A batch takes 10,000 changes and 16 MiB, then
-        BatchFullError: what it has taken stays in it.
+        When the block ends, the changes are written atomically at revision `b.revision`, as
+        durably as a `put`. Nothing is written if the block raises or the process dies, and reads
+        do not see the changes before then. The last change to a key wins. Deleting a missing key
+        is not an error.
 
-        It takes them inside its `with` only, from any thread, and is written once: anything else
-        raises RuntimeError. Reads see nothing of it before it is written.
+        A batch holds up to 10,000 changes and 16 MiB. A further change raises `BatchFullError`
+        and leaves the earlier ones in the batch. Any thread may add changes. Adding one outside
+        the block, or reusing the batch, raises `RuntimeError`.
 
-        if_revisions: only if each of these keys is at its revision, 0: does not exist; else
-        ConflictError. fence: as of `put`.
+        `if_revisions` maps keys to the revisions that they must have (0: must not exist);
+        a mismatch raises `ConflictError`. `fence` works as in `put`.
         """
     def check(self) -> None:
-        """Raises what a call would raise: ClosedError, ForkedError, what stopped the node."""
+        """Raise `ClosedError`, `ForkedError` or the node's fatal error if the store is unusable."""
     ticking: bool
     def tick(self) -> bool:
-        """Runs a turn because time goes on. False: nothing has a deadline any more."""
-    def keep_time(self) -> None:
-        """Something has a deadline. Its owner sets `ticking`, and calls `tick` every 100 ms while
-        that says True."""
-    def shut(self) -> None:
-        """No call is answered from now on."""
+        """Run one step to advance time, and return whether more ticks are needed."""
+    def start_ticking(self) -> None:
+        """Hook called when ticks become necessary.
+
+        A subclass sets `ticking`, then calls `tick` every 100 ms until it returns False.
+        """
+    def disable(self) -> None:
+        """Reject all later calls."""
     def after_fork(self) -> None:
-        """In a child of the process that opened the store: every call raises ForkedError."""
+        """Make every call raise `ForkedError`. Called in the child process after a fork."""
 
 class Batch(Changes):
-    """Changes that a store writes together, at the end of the `with`: all of them, or none."""
+    """Changes that a `Store` writes atomically when the `with` block ends."""
 
     def __enter__(self) -> Self: ...
     def __exit__(
@@ -97,8 +111,8 @@ class Batch(Changes):
         trace: TracebackType | None,
     ) -> None: ...
 
-def rise(store: LocalStore) -> None:
-    """Raises the store to the highest level that this version knows."""
+def upgrade_cluster(store: LocalStore) -> None:
+    """Raise the store's cluster version to the highest that this release supports."""
 
 def as_bytes(x: object) -> bytes:
-    """What a key or value is stored as: TypeError for anything but bytes and str."""
+    """Convert a key or value to bytes. Raise TypeError unless it is bytes-like or str."""

@@ -1,15 +1,16 @@
-"""The blocking store of one voter, in the calling thread.
+"""The blocking interface of a single-node cluster, run in the calling thread.
 
-It decides who runs the turn and who waits. What a write means and when it is durable is the core's.
+Coordinates which thread runs the node's steps and which ones wait. The core defines the semantics
+and durability of writes.
 """
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdint cimport SIZE_MAX, uint32_t
 
 from dengine._core.base.interfaces cimport CONFLICT, DISK_FIRST, OK, STOPPED, Outcome, unlikely
-from dengine._core.store.batch cimport MADE
-from dengine._core.store.command cimport (BATCH, DELETE, DELETE_IF, IS_REVISION, PUT, PUT_IF, RISE,
-                                          TXN, encode_delete, encode_delete_if, encode_put,
-                                          encode_put_if, encode_rise, only_deletes, revision_of,
+from dengine._core.store.batch cimport CREATED
+from dengine._core.store.command cimport (BATCH, DELETE, DELETE_IF, IS_REVISION, PUT, PUT_IF, TXN,
+                                          UPGRADE, encode_delete, encode_delete_if, encode_put,
+                                          encode_put_if, encode_upgrade, only_deletes, revision_of,
                                           text)
 from dengine._core.store.kv cimport value_of
 
@@ -17,7 +18,7 @@ import time
 
 from dengine._core.base.interfaces import Entry, Status
 from dengine._core.calls import writes
-from dengine._core.calls.writes import told_of
+from dengine._core.calls.writes import txn_result
 from dengine.errors import ClosedError, NoSpaceError, forked
 from dengine._model.outcomes import conflict, failure, told_by
 
@@ -46,45 +47,45 @@ cdef extern from "Python.h":
     unsigned long PyThread_get_thread_ident()
 
 cdef enum:
-    WAIT_US = 100000            # then signals are looked at, Ctrl-C among them
-    GLANCE_US = 1000            # between two looks at the flusher while another worker is awaited
-    WRITE_US = 60000000         # the longest wait of a write, for a disk that does not respond
-    FULL_US = 5000000           # likewise while the disk is full
-    IDLE_TURNS = 4              # that change nothing, before the thread pauses
+    WAIT_US = 100000            # longest sleep between checks for signals such as Ctrl-C
+    POLL_US = 1000              # flusher polling interval while waiting for another worker
+    WRITE_TIMEOUT_US = 60000000         # longest wait of a write for an unresponsive disk
+    DISK_FULL_TIMEOUT_US = 5000000  # longest wait while the disk is full
+    MAX_IDLE_STEPS = 4          # steps without progress before the thread sleeps
 
-cdef double TICK_S = 0.02       # between two turns for a caller that waits for the next tick
+cdef double TICK_S = 0.02       # interval between steps while a caller waits for a tick
 cdef uint64_t FOREVER = 0xFFFFFFFFFFFFFFFF
-cdef dict NAMES = told_by(Status.__members__)           # of the outcomes, by Status
+cdef dict OUTCOME_NAMES = told_by(Status.__members__)           # Status -> outcome name
 
 
 cdef class Call(Waiter):
     def __cinit__(self):
         self.finished = False
         self.deadline_us = FOREVER
-        sem_init(&self.told, 0, 0)
+        sem_init(&self.wakeup, 0, 0)
 
     def __dealloc__(self):
-        sem_destroy(&self.told)
+        sem_destroy(&self.wakeup)
 
     cdef int done(self, const Outcome *outcome) except -1:
         self.outcome = outcome[0]
         self.finished = True
         self.command = None
-        if self.sleeps:
-            sem_post(&self.told)
+        if self.sleeping:
+            sem_post(&self.wakeup)
         return 0
 
 
 cdef class LocalStore:
-    """Point reads, writes and scans of one node in this process. Keys: bytes, or str as UTF-8."""
+    """Base class of Store with its key-value calls on a single in-process node."""
 
     def __init__(self, Turn turn not None):
-        """Takes over a started turn; returns when all that the log holds is applied."""
+        """Take over a started driver, and block until the whole log is applied."""
         cdef Worker worker
         cdef uint64_t begun_us = turn.core.io.now_us(turn.core.io.ctx)
         self.turn = turn
         self.core = turn.core
-        # as many as there are threads
+        # The number of threads already bounds the waiting writes.
         turn.requests.waiting_writes = turn.requests.waiting_bytes = SIZE_MAX
         self.waiting = []
         self.usable = True
@@ -92,24 +93,24 @@ cdef class LocalStore:
         while not (turn.core.may_read(0) and turn.core.machine.applied == turn.core.raft.commit):
             turn.run()
             if turn.core.failed is not None:
-                self.refuse()
+                self.raise_unusable()
             worker = turn.core.supply.awaited() or turn.core.flusher
             if not worker.idle():
-                self.sleep_for(worker, WAIT_US)
+                self.wait_for_worker(worker, WAIT_US)
             elif turn.core.supply.full and turn.core.machine.applied == turn.core.raft.commit:
-                if turn.last_us > begun_us + FULL_US:
-                    raise NoSpaceError("the disk is too full to open the store: nothing was "
-                                       "changed; free some space and open it again")
+                if turn.last_us > begun_us + DISK_FULL_TIMEOUT_US:
+                    raise NoSpaceError("the disk is too full to open the store; free some space "
+                                       "and try again")
                 self.pause()
 
     cdef int pause(self) except -1:
-        """Lets other threads and signal handlers run, where no worker can be waited for."""
+        """Sleep briefly so that other threads and signal handlers can run."""
         with nogil:
-            usleep(GLANCE_US)
+            usleep(POLL_US)
         return PyErr_CheckSignals()
 
-    cdef int sleep_for(self, Worker worker, uint64_t for_us) except -1:
-        """Until it has a finished job, or that time went by."""
+    cdef int wait_for_worker(self, Worker worker, uint64_t for_us) except -1:
+        """Block until `worker` has a finished job, for at most `for_us`."""
         cdef uint64_t number = worker.ring.taken + 1
         with nogil:
             worker.wait(number, for_us)
@@ -117,13 +118,13 @@ cdef class LocalStore:
 
     # ------------------------------------------------------------------------------------ reads
     def get(self, key, default=None):
-        """The value of `key` as bytes, or `default`."""
+        """Return the value of `key` as bytes, or `default` if the key is missing."""
         cdef const Item *item
         self.find(key, &item)
         return default if item == NULL else value_of(item)
 
     def entry(self, key):
-        """An Entry(value, mod_revision, revision), or None: what `if_revision` needs, in one."""
+        """Return Entry(value, mod_revision, revision) for `key`, or None if it is missing."""
         cdef const Item *item
         self.find(key, &item)
         if item == NULL:
@@ -143,30 +144,30 @@ cdef class LocalStore:
         return item != NULL
 
     cdef int find(self, object key, const Item **item) except -1:
-        """Borrowed until the next change; NULL: no such key."""
+        """Set `item` to the key's item (borrowed until the next change), or to NULL."""
         cdef bytes k = text(key)
-        see_that_it_answers(self)
+        check_usable(self)
         item[0] = self.core.kv.get(PyBytes_AS_STRING(k), <uint32_t>PyBytes_GET_SIZE(k))
         return 0
 
     def __len__(self):
-        see_that_it_answers(self)
+        check_usable(self)
         return self.core.kv.count
 
     @property
     def revision(self):
-        """The revision of the newest change; 0 in an empty store."""
-        see_that_it_answers(self)
+        """The revision of the latest change, or 0 for a new store."""
+        check_usable(self)
         return self.core.kv.revision
 
     def pin(self):
-        """All keys and values as they are now, for whoever reads more than one."""
-        see_that_it_answers(self)
+        """Return an immutable view of the current keys and values, for multi-key reads."""
+        check_usable(self)
         return self.core.kv.pin()
 
     # ----------------------------------------------------------------------------------- writes
     def put(self, key, value, *, if_revision=None, ttl=None, lease=None, fence=None):
-        """Sets `key`; returns its revision once the write is durable by the strategy."""
+        """Set `key` to `value`, and return the new revision once the write is durable."""
         cdef bytes k = text(key)
         if ttl is not None or lease is not None or fence is not None:
             return self.commit(writes.put(key, value, if_revision, ttl, lease, fence))
@@ -176,7 +177,7 @@ cdef class LocalStore:
         return self.write_if(PUT_IF, command, k, if_revision).outcome.revision
 
     def delete(self, key, *, if_revision=None, fence=None):
-        """Deletes `key`; True if it existed."""
+        """Delete `key`, and return whether it existed."""
         cdef bytes k = text(key)
         if fence is not None:
             return self.commit(writes.delete(key, if_revision, fence))
@@ -193,83 +194,77 @@ cdef class LocalStore:
             raise KeyError(key)
 
     def batch(self, *, if_revisions=None, fence=None):
-        """Many changes as one write: `with store.batch() as b: b[key] = value; del b[old]`.
+        """Return a batch for `with store.batch() as b: b[key] = value; del b[old]`.
 
-        When the `with` ends all of them are as durable as a put, at one revision, `b.revision`; if
-        its body raises, or the process dies, none is made. Of changes of one key the last counts;
-        to delete what is not there is no error. A batch takes 10,000 changes and 16 MiB, then
-        BatchFullError: what it has taken stays in it.
-
-        It takes them inside its `with` only, from any thread, and is written once: anything else
-        raises RuntimeError. Reads see nothing of it before it is written.
+        The changes (up to 10,000 and 16 MiB) are written atomically at revision `b.revision` when
+        the block ends. Nothing is written if the block raises.
         """
         cdef Batch b = Batch.__new__(Batch)
-        see_that_it_answers(self)
+        check_usable(self)
         b.store = self
         b.large = self.core.machine.level >= 3
         b.if_revisions = if_revisions
         b.fence = fence
-        b.stage = MADE
+        b.stage = CREATED
         return b
 
     def commit(self, write):
-        """Writes what calls/writes has made, and gives what that is to the caller."""
+        """Apply a Write built by calls.writes, and return its result."""
         cdef Call call = self.write(TXN, write.command)
-        return write.result(told_of(call.outcome.status == OK, call.outcome.revision,
-                                    call.outcome.number, call.results))
+        return write.result(txn_result(call.outcome.status == OK, call.outcome.revision,
+                                       call.outcome.number, call.results))
 
     cdef Call write(self, uint8_t op, bytes command):
         cdef Call call = next_call(self)
         call.op = op
         call.command = command
-        see_that_it_answers(self)
+        check_usable(self)
         if unlikely(self.core.supply.full) and not only_deletes(command, len(command), True):
-            self.look_for_room()
+            self.wait_for_space()
         self.turn.submit(call)
-        self.core.flusher.quiet = self.syncs and self.driver is None
+        self.core.flusher.quiet = self.syncs and self.active_call is None
         self.turn.run()
         if not call.finished:
             self.wait(call)
         elif self.syncs:
             self.core.flusher.kick()
-        elif op != TXN:                         # whose results may be large
+        elif op != TXN:                         # do not retain a transaction's large results
             self.last = call
         if unlikely(not self.ticking and self.needs_ticks()):
-            self.keep_time()
+            self.start_ticking()
         if unlikely(call.outcome.status > CONFLICT):
-            self.failed(call)
+            self.raise_failure(call)
         return call
 
-    cdef int rest(self, Call call) except -1:
+    cdef int wait_ticking(self, Call call) except -1:
         self.turn.submit(call)
         self.tick()
         while not call.finished:
             time.sleep(TICK_S)                      # gevent switches here
             if unlikely(self.forked):
-                self.refuse()
+                self.raise_unusable()
             self.tick()
         if call.outcome.status != OK:
-            self.failed(call)
+            self.raise_failure(call)
         return 0
 
     cdef bint needs_ticks(self) noexcept:
-        """Returns whether turns are due without a call: keys expire, or the disk is full."""
+        """Return whether steps must run without calls: keys can expire, or the disk is full."""
         return ((self.core.machine.leases.count != 0 or self.core.supply.full)
                 and self.usable and self.core.failed is None)
 
     def tick(self) -> bool:
-        """Runs a turn because time goes on. Returns whether more are needed."""
+        """Run one step to advance time, and return whether more ticks are needed."""
         self.core.flusher.quiet = False
         self.turn.run()
         self.core.flusher.kick()
         if self.ticking and self.needs_ticks():
             return True
-        self.ticking = False                    # with the last look: the next lease begins anew
+        self.ticking = False                    # atomic with the check: a new lease restarts ticks
         return False
 
-    def keep_time(self):
-        """Turns are needed. Its owner sets `ticking`, and calls `tick` every 100 ms while
-        that says True."""
+    def start_ticking(self):
+        """Hook: a subclass sets `ticking`, then calls `tick` every 100 ms until that is False."""
 
     cdef Call write_if(self, uint8_t op, bytes command, bytes key, object revision):
         cdef Call call = self.write(op, command)
@@ -277,12 +272,12 @@ cdef class LocalStore:
             raise conflict(key, revision, call.outcome.revision)
         return call
 
-    cdef int look_for_room(self) except -1:
-        """Waits while space is being freed, so that a put right after a delete succeeds."""
+    cdef int wait_for_space(self) except -1:
+        """Wait while space is being freed, so that a put right after a delete succeeds."""
         cdef Core core = self.core
-        cdef uint64_t end_us = core.io.now_us(core.io.ctx) + FULL_US
+        cdef uint64_t end_us = core.io.now_us(core.io.ctx) + DISK_FULL_TIMEOUT_US
         cdef int idle = 0
-        while core.supply.full and idle < IDLE_TURNS and self.turn.last_us < end_us:
+        while core.supply.full and idle < MAX_IDLE_STEPS and self.turn.last_us < end_us:
             core.supply.budget.due_us = 0
             self.turn.run()
             idle += 1
@@ -290,55 +285,55 @@ cdef class LocalStore:
                     or not core.supply.maker.settled()):
                 idle = 0
                 self.pause()
-            see_that_it_answers(self)
+            check_usable(self)
         return 0
 
     cdef int shorten_waits(self, Call call) except -1:
-        """The disk is full: no write waits long for it."""
-        cdef uint64_t end_us = self.turn.last_us + FULL_US
+        """Shorten the deadlines of all waiting writes because the disk is full."""
+        cdef uint64_t end_us = self.turn.last_us + DISK_FULL_TIMEOUT_US
         cdef Call other
         for other in [call, *self.waiting]:
             other.deadline_us = min(other.deadline_us, end_us)
         return 0
 
-    cdef int failed(self, Call call) except -1:
+    cdef int raise_failure(self, Call call) except -1:
         cdef object stopped = self.core.failed
         if stopped is not None:
             self.usable = False
         if call.outcome.status == STOPPED or self.forked:
-            self.refuse()
-        raise failure(NAMES[call.outcome.status], stopped,
+            self.raise_unusable()
+        raise failure(OUTCOME_NAMES[call.outcome.status], stopped,
                       self.core.words(call.outcome.status)) from stopped
 
     cdef int wait(self, Call call) except -1:
-        """Until `call` is done: this thread drives the turn, or waits for the one that does."""
+        """Block until `call` finishes, driving the node unless another thread already does."""
         cdef timespec until
-        call.sleeps = True
-        call.deadline_us = self.core.io.now_us(self.core.io.ctx) + WRITE_US
+        call.sleeping = True
+        call.deadline_us = self.core.io.now_us(self.core.io.ctx) + WRITE_TIMEOUT_US
         try:
             while not call.finished:
-                if self.driver is None:
-                    self.driver = call
-                    self.driving = PyThread_get_thread_ident()
+                if self.active_call is None:
+                    self.active_call = call
+                    self.active_thread = PyThread_get_thread_ident()
                     try:
                         self.drive(call)
                     finally:
-                        self.driver = None
+                        self.active_call = None
                     break
-                if self.driving == PyThread_get_thread_ident():
-                    self.drive(call)            # in a signal handler, while this thread drives
+                if self.active_thread == PyThread_get_thread_ident():
+                    self.drive(call)            # re-entered from a signal handler while driving
                     break
                 self.waiting.append(call)
                 clock_gettime(CLOCK_REALTIME, &until)
                 until.tv_sec += 1
                 with nogil:
-                    sem_timedwait(&call.told, &until)
+                    sem_timedwait(&call.wakeup, &until)
                 self.waiting.remove(call)
                 PyErr_CheckSignals()
         finally:
             self.core.flusher.kick()
-            if self.driver is None and self.waiting:
-                sem_post(&(<Call>self.waiting[0]).told)
+            if self.active_call is None and self.waiting:
+                sem_post(&(<Call>self.waiting[0]).wakeup)
         return 0
 
     cdef int drive(self, Call call) except -1:
@@ -347,8 +342,8 @@ cdef class LocalStore:
         cdef uint64_t applied = 0
         cdef int idle = 0
         while not call.finished:
-            if unlikely(self.forked):           # by a signal handler: nobody flushes here
-                self.refuse()
+            if unlikely(self.forked):           # forked in a signal handler: no flusher here
+                self.raise_unusable()
             worker = self.core.supply.awaited()
             both = worker is not None and not self.core.flusher.settled()
             idle += 1
@@ -356,61 +351,64 @@ cdef class LocalStore:
                 applied, idle = self.core.machine.applied, 0
             if unlikely(self.core.supply.full):
                 self.shorten_waits(call)
-            if worker is None and not self.core.flusher.settled() and not self.flush_alone():
+            if worker is None and not self.core.flusher.settled() and not self.flush_inline():
                 worker = self.core.flusher
             if worker is not None:
                 self.core.flusher.kick()
-                self.sleep_for(worker, GLANCE_US if both else WAIT_US)
-            elif unlikely(idle > IDLE_TURNS):
+                self.wait_for_worker(worker, POLL_US if both else WAIT_US)
+            elif unlikely(idle > MAX_IDLE_STEPS):
                 self.pause()
             self.core.flusher.quiet = self.syncs and not self.waiting
-            if unlikely(self.turn.in_turn):     # of another thread, which needs the GIL to end it
+            if unlikely(self.turn.in_turn):     # another thread needs the GIL to finish its step
                 with nogil:
                     sched_yield()
             self.turn.run()
         return 0
 
-    cdef bint flush_alone(self) except -1:
-        """Where nobody else waits, the next job is done faster here than by a thread that wakes."""
-        cdef bint mine
+    cdef bint flush_inline(self) except -1:
+        """Run the flusher's next job in this thread if no other waits. Return whether it ran.
+
+        This is faster than waking the flusher thread.
+        """
+        cdef bint flushed
         if self.waiting or not self.core.flusher.started:
             return False
         with nogil:
-            mine = self.core.flusher.run_here()
+            flushed = self.core.flusher.run_here()
         PyErr_CheckSignals()
-        return mine
+        return flushed
 
-    # ------------------------------------------------------------------------------------- life
-    def shut(self):
-        """No call is answered from now on."""
+    # -------------------------------------------------------------------------------- lifecycle
+    def disable(self):
+        """Reject all later calls."""
         self.usable = False
 
     def check(self):
-        """Raises what a call would raise: ClosedError, ForkedError, what stopped the node."""
-        see_that_it_answers(self)
+        """Raise ClosedError, ForkedError or the node's fatal error if the store is unusable."""
+        check_usable(self)
 
-    cdef int refuse(self) except -1:
+    cdef int raise_unusable(self) except -1:
         cdef object failed = self.core.failed
         if self.forked:
             raise forked("store")
         if failed is not None and not isinstance(failed, ClosedError):
             raise failed.again()
-        raise ClosedError("the store is closed: nothing was written; open it again")
+        raise ClosedError("the store is closed")
 
     def after_fork(self):
-        """In a child of the process that opened the store: every call raises ForkedError."""
+        """Make every call raise ForkedError. Called in the child process after a fork."""
         self.usable = False
         self.forked = True
 
 
 cdef inline Call set_key(LocalStore store, bytes key, bytes value):
-    see_that_it_answers(store)
-    store.core.kv.expect(key, PyBytes_GET_SIZE(value))
+    check_usable(store)
+    store.core.kv.hint(key, PyBytes_GET_SIZE(value))
     return store.write(PUT, encode_put(key, value))
 
 
 cdef inline Call next_call(LocalStore store):
-    """To make and free one is a tenth of a put."""
+    """Return a Call, reusing the last one if possible: allocation is a tenth of a put's cost."""
     cdef Call call = store.last
     store.last = None
     if call is None or Py_REFCNT(call) > 1:
@@ -420,14 +418,14 @@ cdef inline Call next_call(LocalStore store):
     return call
 
 
-cdef inline int see_that_it_answers(LocalStore store) except -1:
+cdef inline int check_usable(LocalStore store) except -1:
     if unlikely(not store.usable or store.core.failed is not None or store.core.kv.torn):
-        store.refuse()
+        store.raise_unusable()
     return 0
 
 
 cdef class Batch(Changes):
-    """Changes that a store writes together, at the end of the `with`: all of them, or none."""
+    """Changes that a Store writes atomically when the `with` block ends."""
 
     def __enter__(self):
         self.begin()
@@ -444,11 +442,11 @@ cdef class Batch(Changes):
                                                            self.fence))
 
 
-def rise(LocalStore store not None):
-    """Raises the store to the highest level that this version knows."""
-    store.write(RISE, encode_rise())
+def upgrade_cluster(LocalStore store not None):
+    """Raise the store's cluster version to the highest that this release supports."""
+    store.write(UPGRADE, encode_upgrade())
 
 
 def as_bytes(x):
-    """What a key or value is stored as: TypeError for anything but bytes and str."""
+    """Convert a key or value to bytes. Raise TypeError unless it is bytes-like or str."""
     return text(x)

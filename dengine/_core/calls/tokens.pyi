@@ -1,20 +1,25 @@
 from asyncio import Future
 
-from dengine._core.calls.engine import Gate
+from dengine._core.calls.engine import EngineBase
 from dengine._core.node.driver import Turn
 
-THERE: int
-NOT_THERE: int
+NAME_EXISTS: int
+NOT_FOUND: int
 
-def make(gate: Gate, name: bytes, record: bytes, *, timeout: float | None = None) -> Future[int]:
-    """A future of 0, or of THERE: there is another one of this name."""
+def create(engine: EngineBase, name: bytes, record: bytes, *,
+           timeout: float | None = None) -> Future[int]:
+    """Create a token. Resolves to 0, or to NAME_EXISTS if a different token has this name."""
 
-def replace(gate: Gate, name: bytes, record: bytes, *, timeout: float | None = None) -> Future[int]:
-    """A future of 0, or of NOT_THERE. Without a record the token goes."""
+def replace(engine: EngineBase, name: bytes, record: bytes, *,
+            timeout: float | None = None) -> Future[int]:
+    """Replace a token, or delete it if `record` is empty. Resolves to 0 or NOT_FOUND."""
 
-def swap(gate: Gate, name: bytes, before: bytes, record: bytes, *,
+def swap(engine: EngineBase, name: bytes, before: bytes, record: bytes, *,
          timeout: float | None = None) -> Future[int]:
-    """A future of 0, of NOT_THERE, or of THERE: its record is no longer `before`. Needs level 3."""
+    """Replace a token if its record is still `before`. Needs cluster version 3.
+
+    Resolves to 0, to NOT_FOUND, or to NAME_EXISTS if the record has changed.
+    """
 
 def records(turn: Turn) -> dict[bytes, bytes]:
-    """Of all tokens, by name, as this node knows them: another dict after each change."""
+    """Return this node's token records by name. Each change replaces the dict."""

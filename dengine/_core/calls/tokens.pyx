@@ -1,37 +1,38 @@
-"""Changes of tokens, and those that there are. What a record says is known to dengine/_security/tokens.py."""
+"""Calls that change and list access tokens. dengine/_security/tokens.py interprets the records."""
 from dengine._core.base.interfaces cimport CONFLICT, MISSING
-from dengine._core.calls.engine cimport Gate
-from dengine._core.calls.machines cimport Numbered
+from dengine._core.calls.engine cimport EngineBase
+from dengine._core.calls.machines cimport NumberCall
 from dengine._core.node.driver cimport Turn
 from dengine._core.store.command cimport TOKEN, encode_token
-from dengine._core.store.tokens cimport MAKE, REPLACE, SWAP, digest_of
+from dengine._core.store.tokens cimport CREATE, REPLACE, SWAP, digest_of
 
-THERE, NOT_THERE = <int>CONFLICT, <int>MISSING
-
-
-def make(Gate gate not None, bytes name not None, bytes record not None, *, timeout=None):
-    """A future of 0, or of THERE: there is another one of this name."""
-    return change(gate, MAKE, name, record, timeout)
+NAME_EXISTS, NOT_FOUND = <int>CONFLICT, <int>MISSING
 
 
-def replace(Gate gate not None, bytes name not None, bytes record not None, *, timeout=None):
-    """A future of 0, or of NOT_THERE. Without a record the token goes."""
-    return change(gate, REPLACE, name, record, timeout)
+def create(EngineBase engine not None, bytes name not None, bytes record not None, *, timeout=None):
+    """Create a token. Resolves to 0, or to NAME_EXISTS if a different token has this name."""
+    return change(engine, CREATE, name, record, timeout)
 
 
-def swap(Gate gate not None, bytes name not None, bytes before not None, bytes record not None, *,
-         timeout=None):
-    """A future of 0, of NOT_THERE, or of THERE: its record is no longer `before`. Needs level 3."""
-    return change(gate, SWAP, name, digest_of(before) + record, timeout)
+def replace(EngineBase engine not None, bytes name not None, bytes record not None, *,
+            timeout=None):
+    """Replace a token, or delete it if `record` is empty. Resolves to 0 or NOT_FOUND."""
+    return change(engine, REPLACE, name, record, timeout)
 
 
-cdef object change(Gate gate, int way, bytes name, bytes record, object timeout):
-    cdef Numbered task = Numbered.__new__(Numbered)
+def swap(EngineBase engine not None, bytes name not None, bytes before not None,
+         bytes record not None, *, timeout=None):
+    """Replace a token if its record is still `before`. Resolves to 0, NOT_FOUND or NAME_EXISTS."""
+    return change(engine, SWAP, name, digest_of(before) + record, timeout)
+
+
+cdef object change(EngineBase engine, int mode, bytes name, bytes record, object timeout):
+    cdef NumberCall task = NumberCall.__new__(NumberCall)
     task.op = TOKEN
-    task.command = encode_token(way, name, record)
-    return gate.begin(task, timeout)
+    task.command = encode_token(mode, name, record)
+    return engine.begin(task, timeout)
 
 
 def records(Turn turn not None) -> dict:
-    """Of all tokens, by name, as this node knows them: another dict after each change."""
+    """Return this node's token records by name. Each change replaces the dict."""
     return turn.core.machine.tokens.records

@@ -2,12 +2,12 @@ import asyncio
 from typing import Self
 
 from dengine._core.base.interfaces import Event
-from dengine._core.calls.engine import Gate
+from dengine._core.calls.engine import EngineBase
 from dengine._core.calls.store import LocalStore
 from dengine._core.store.batch import _Bytes
 
 class ThreadWatcher:
-    """The changes of a store, one revision after the other, for threads that wait for them."""
+    """A blocking iterator over the changes of a store, with one `Event` per revision."""
 
     def __init__(
         self,
@@ -22,44 +22,63 @@ class ThreadWatcher:
     ) -> None: ...
     @property
     def revision(self) -> int:
-        """Everything up to here was given, and the next event asked for: `since=watch.revision`
-        goes on without a gap or a repeat."""
+        """The revision up to which all events have been consumed.
+
+        An event counts as consumed once the next one is requested. A new watch with
+        `since=watch.revision` resumes without gaps or duplicates.
+        """
     def __iter__(self) -> Self: ...
     def __next__(self) -> Event:
-        """Waits for it. Raises CompactedError, TimeoutError, and what a read raises."""
+        """Block until the next event, and return it.
+
+        Raises `CompactedError` if the watch has fallen behind the history, `TimeoutError` if
+        its timeout passes without an event, and the errors of a read.
+        """
     def close(self) -> None:
-        """Ends the watch, also for who waits."""
+        """End the watch, and wake any threads that are waiting on it."""
 
 class TaskWatcher:
-    """The same for tasks of any loop, step by step."""
+    """A watcher for asyncio tasks of any event loop, advanced by calling `step`."""
 
     def __init__(
         self,
-        gate: Gate,
+        engine: EngineBase,
         key: _Bytes | None,
         prefix: _Bytes | None,
         start: _Bytes | None,
         end: _Bytes | None,
         since: int | None,
-        gives: int,
+        detail: int,
     ) -> None:
-        """`gives`: 0, or 1 for values before, too; 2: instead of a Change (key, before, after) for
-        each change, both (key, value, mod_revision, create_revision, version, lease) or None."""
+        """Start watching. `detail` selects what each event contains.
+
+        0: a Change per key. 1: a Change with the previous value. 2: (key, before, after) for
+        every change, where each side is None or a tuple (key, value, mod_revision,
+        create_revision, version, lease).
+        """
     @property
     def revision(self) -> int:
-        """See ThreadWatcher."""
+        """The revision up to which all events have been consumed.
+
+        An event counts as consumed once the next one is requested. A new watch with
+        `since=watch.revision` resumes without gaps or duplicates.
+        """
     @property
-    def closed(self) -> bool: ...
+    def closed(self) -> bool:
+        """Whether the watch has been closed."""
     def close(self) -> None:
-        """Ends the watch, also for who waits."""
-    def to_come(self) -> bool:
-        """Has the node still to reach the revision that the watch begins at?"""
+        """End the watch, and wake any tasks that are waiting on it."""
+    def is_pending(self) -> bool:
+        """Return whether the node has not yet reached the watch's start revision."""
     def skip_to(self, revision: int) -> None:
-        """Leaves out the changes up to this revision, which the node has applied."""
-    def refused(self) -> Exception:
-        """What to raise where it does not reach it."""
+        """Skip the changes up to `revision`, which the node must have applied."""
+    def ahead_error(self) -> Exception:
+        """Return the error to raise if the node does not reach the start revision."""
     def step(self) -> Event | asyncio.Future[bool | None] | None:
-        """The next event; or a future that is done when there may be one; or None where it is to be
-        asked again at once, unless it is closed. Raises CompactedError, and what a read raises."""
-    def forget(self, future: asyncio.Future[bool | None]) -> None:
-        """Nobody waits for this one any more."""
+        """Return the next event, or a future that completes when there may be one.
+
+        None means that the watch is closed, or that `step` should be called again immediately.
+        Raises `CompactedError` and the errors of a read.
+        """
+    def remove_waiter(self, future: asyncio.Future[bool | None]) -> None:
+        """Discard a future from `step` that is no longer awaited."""

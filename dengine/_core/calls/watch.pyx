@@ -1,8 +1,8 @@
-"""How a thread, or a task, waits for changes. What it is given is decided in store/watchers."""
+"""Waiting for watch events in threads and asyncio tasks. store/watchers builds the events."""
 from libc.stdint cimport uint8_t
 
 from dengine._core.calls.engine cimport Mailbox
-from dengine._core.calls.future cimport expected
+from dengine._core.calls.future cimport pending_future
 from dengine._core.store.command cimport text
 
 import threading
@@ -16,8 +16,8 @@ cdef extern from "Python.h":
     int PyErr_CheckSignals() except -1
 
 cdef enum:
-    LOOK_US = 1000000           # then signals are looked at, and whether the store is still there
-    LONGEST_S = 1000000000      # a longer timeout counts as this
+    POLL_US = 1000000           # interval between checks for signals and a closed store
+    MAX_TIMEOUT_S = 1000000000  # longer timeouts are clamped to this
 
 cdef uint64_t FOREVER = 0xFFFFFFFFFFFFFFFF
 
@@ -26,15 +26,14 @@ cdef bytes bound(object x):
     return b"" if x is None else text(x)
 
 
-cdef object refusal(uint64_t since, uint64_t revision):
-    return RequestError(f"revision {since} is still to come, the store is at {revision}: nothing "
-                        "was changed; watch since the revision of a read or of a watch, or from "
-                        "now on")
+cdef object future_revision_error(uint64_t since, uint64_t revision):
+    return RequestError(f"revision {since} is in the future, the store is at {revision}; use the "
+                        "revision of an earlier read or watch, or omit it to watch from now")
 
 
-def cut_off():
+def no_leader_error():
     error = UnavailableError("this node has lost contact with the leader, so the watch may be "
-                             "missing changes; retry later, it resumes where it stopped")
+                             "missing changes; retry later to resume where it stopped")
     error.outcome = "NO_LEADER"
     return error
 
@@ -46,16 +45,17 @@ cdef class ThreadWatcher(Watcher):
     def __init__(self, LocalStore store not None, key, prefix, start, end, since, bint previous,
                  timeout):
         store.check()
-        self.timeout_us = FOREVER if timeout is None else <uint64_t>(min(timeout, LONGEST_S) * 1e6)
+        self.timeout_us = (FOREVER if timeout is None
+                           else <uint64_t>(min(timeout, MAX_TIMEOUT_S) * 1e6))
         self.store = store
         self.begin(store.core.watchers, None if key is None else text(key), bound(prefix),
                    bound(start), bound(end), previous, since)
-        if self.ahead():                            # only its own writes change a store
-            raise refusal(self.done, store.core.kv.revision)
+        if self.is_ahead():                             # a Store has no leader to catch up with
+            raise future_revision_error(self.done, store.core.kv.revision)
 
     @property
     def revision(self):
-        return self.all.seen if self.waits and self.all.seen > self.done else self.done
+        return self.consumed_revision()
 
     def close(self):
         self.end()
@@ -70,13 +70,13 @@ cdef class ThreadWatcher(Watcher):
             return self.next_event(FOREVER if self.timeout_us == FOREVER
                                    else now + self.timeout_us)
         finally:
-            self.wake()                             # there may be more, for another thread
+            self.wake()                             # another thread may have events to read
 
     cdef object next_event(self, uint64_t until_us):
         cdef object event
         while True:
             self.store.check()
-            if self.all is None:
+            if self.registry is None:
                 raise StopIteration
             event = self.take()
             if event is not None:
@@ -86,27 +86,26 @@ cdef class ThreadWatcher(Watcher):
                     sched_yield()
                 PyErr_CheckSignals()
             elif self.wait() and not self.sleep(until_us):
-                raise TimeoutError("nothing that this watch is for was changed in its time; it "
-                                   "goes on with the next call")
+                raise TimeoutError("timed out waiting for a change; the watch is still open")
 
     cdef bint sleep(self, uint64_t until_us) except -1:
-        """Until something may be there, or for a while. False: the time is over."""
+        """Block until woken, for at most POLL_US. Return False if the deadline has passed."""
         cdef uint64_t now = self.store.core.io.now_us(self.store.core.io.ctx)
         if now >= until_us:
             if not self.sleepers:
-                self.give_up()
+                self.stop_waiting()
             return False
-        lock = threading.Lock()                     # looked up now: gevent may have replaced it
+        lock = threading.Lock()                     # looked up late: gevent may have patched it
         lock.acquire()
         self.sleepers.append(lock)
         try:
-            if self.waits:                          # else it was woken meanwhile
-                lock.acquire(True, min(until_us - now, <uint64_t>LOOK_US) / 1e6)
+            if self.is_waiting:                     # unless it was woken meanwhile
+                lock.acquire(True, min(until_us - now, <uint64_t>POLL_US) / 1e6)
         finally:
             if lock in self.sleepers:
                 self.sleepers.remove(lock)
-            if not self.sleepers and self.all is not None:
-                self.give_up()
+            if not self.sleepers and self.registry is not None:
+                self.stop_waiting()
         return True
 
     cdef int wake(self) except -1:
@@ -116,20 +115,20 @@ cdef class ThreadWatcher(Watcher):
 
 
 cdef class TaskWatcher(Watcher):
-    def __init__(self, Gate gate not None, key, prefix, start, end, since, uint8_t gives):
-        gate.check()
-        self.gate = gate
+    def __init__(self, EngineBase engine not None, key, prefix, start, end, since, uint8_t detail):
+        engine.check()
+        self.engine = engine
         self.waiters = []
-        self.begin(gate.core.watchers, None if key is None else text(key), bound(prefix),
-                   bound(start), bound(end), gives, since)
+        self.begin(engine.core.watchers, None if key is None else text(key), bound(prefix),
+                   bound(start), bound(end), detail, since)
 
     @property
     def revision(self):
-        return self.all.seen if self.waits and self.all.seen > self.done else self.done
+        return self.consumed_revision()
 
     @property
     def closed(self):
-        return self.all is None
+        return self.registry is None
 
     def close(self):
         cdef list waiters = self.waiters
@@ -140,42 +139,42 @@ cdef class TaskWatcher(Watcher):
             box.add(future, None)
             box.loop.call_soon_threadsafe(box.deliver)
 
-    def to_come(self):
-        self.gate.check()
-        return self.all is not None and self.ahead()
+    def is_pending(self):
+        self.engine.check()
+        return self.registry is not None and self.is_ahead()
 
     def skip_to(self, uint64_t revision):
         self.done = max(self.done, revision)
 
-    def refused(self):
-        return refusal(self.done, self.gate.core.kv.revision)
+    def ahead_error(self):
+        return future_revision_error(self.done, self.engine.core.kv.revision)
 
     def step(self):
         cdef Mailbox box
         cdef tuple waiter
         cdef object event = None
-        self.gate.check()
-        if self.all is None:
+        self.engine.check()
+        if self.registry is None:
             return None
         event = self.take()
         if event is not None or self.searching:
             return event
-        if self.gate.turn.is_cut_off():
-            raise cut_off()
-        box = self.gate.mailbox()
-        waiter = (box, expected(box.common))
-        if self.gate.turn.on_results is None:
-            self.gate.turn.on_results = self.gate.post.flush
-        self.waiters.append(waiter)                 # first: another thread may run the turn
-        if self.all is not None and self.wait():
+        if self.engine.turn.is_cut_off():
+            raise no_leader_error()
+        box = self.engine.mailbox()
+        waiter = (box, pending_future(box.loop_state))
+        if self.engine.turn.on_results is None:
+            self.engine.turn.on_results = self.engine.post.flush
+        self.waiters.append(waiter)                 # first, as another thread may run a step
+        if self.registry is not None and self.wait():
             return waiter[1]
         self.waiters.remove(waiter)
         return None
 
-    def forget(self, future):
+    def remove_waiter(self, future):
         self.waiters = [waiter for waiter in self.waiters if waiter[1] is not future]
-        if not self.waiters and self.all is not None:
-            self.give_up()
+        if not self.waiters and self.registry is not None:
+            self.stop_waiting()
 
     cdef int wake(self) except -1:
         cdef list waiters = self.waiters

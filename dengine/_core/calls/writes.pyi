@@ -5,47 +5,50 @@ from dengine._core.store.batch import _Bytes
 from dengine._model.outcomes import Outcome, Steps
 
 T = TypeVar("T")
-PART: int
+DELETE_CHUNK: int
 
-class Told(NamedTuple):
-    """What the core says of a transaction that was applied."""
+class TxnResult(NamedTuple):
+    """The core's raw result of an applied transaction."""
 
-    held: bool
+    succeeded: bool
     revision: int
     number: int
     results: list[Any] | None
 
 class Write(NamedTuple, Generic[T]):
-    """A command, which is sent once, and what its outcome is to the caller; it may raise that."""
+    """A single-use command, and a function that converts its result or raises an error."""
 
     command: bytes
-    result: Callable[[Told], T]
+    result: Callable[[TxnResult], T]
 
 def put(key: _Bytes, value: _Bytes, if_revision: int | None = None, ttl: float | None = None,
         lease: Any = None, fence: Any = None) -> Write[int]:
-    """Gives the revision."""
+    """Build a put whose result is the new revision."""
 
 def delete(key: _Bytes, if_revision: int | None = None, fence: Any = None) -> Write[bool]:
-    """Gives whether there was such a key."""
+    """Build a delete whose result is whether the key existed."""
 
 def add(key: _Bytes, n: int = 1, ttl: float | None = None) -> Write[int]:
-    """Gives the new number."""
+    """Build an increment whose result is the new number."""
 
-def told_of(held: bool, revision: int, number: int, results: list[Any] | None) -> Told:
-    """Told(...), faster."""
+def txn_result(succeeded: bool, revision: int, number: int, results: list[Any] | None) -> TxnResult:
+    """Create a TxnResult faster than its constructor does."""
 
 def signed(number: int) -> int:
-    """The core counts without a sign."""
+    """Interpret an unsigned 64-bit number from the core as signed."""
 
 def batch(command: bytes, if_revisions: Mapping[_Bytes, int], fence: Any) -> Write[int]:
-    """The changes of a plain batch, if these keys are at these revisions. Gives the revision."""
+    """Make a BATCH command conditional on revisions and a fence. Its result is the revision."""
 
 def clear(prefix: _Bytes | None, start: _Bytes | None, end: _Bytes | None,
           limit: int) -> Write[int]:
-    """Deletes the first keys of a range, `limit` of them and at most PART. Gives how many."""
+    """Build a delete of the first `limit` keys of a range. Its result is the number deleted.
 
-def parts(limit: int | None) -> Iterator[int]:
-    """How many keys each entry deletes at most. One that deletes fewer is the last."""
+    `limit` is at most DELETE_CHUNK.
+    """
+
+def chunk_limits(limit: int | None) -> Iterator[int]:
+    """Yield the limit for each entry of a range delete. Stop after one that deletes fewer keys."""
 
 def txn(compare: Steps = (), then: Steps = (), otherwise: Steps = ()) -> Write[Outcome]:
-    """See Store.txn."""
+    """Build a transaction. See Store.txn."""

@@ -1,14 +1,14 @@
-"""Writes that are more than a key and a value: what each is as a transaction, and what comes of it.
+"""Writes that are expressed as transactions, and the conversion of their results.
 
-They are alike for a Store and an Engine, which differ in how they wait. Compiled code writes their
-bytes (store/txn_builder), a node applies them (store/txn).
+Store and Engine share these and differ only in how they wait. store/txn_builder encodes the
+commands, and store/txn applies them.
 """
 from collections.abc import Mapping
 from reprlib import repr as shortened
 from typing import NamedTuple
 
 from dengine._core.base.interfaces import Entry
-from dengine._core.store import txn_builder as script
+from dengine._core.store import txn_builder
 from dengine.errors import RequestError
 from dengine._model.outcomes import Outcome, conflict, unfenced
 
@@ -18,60 +18,61 @@ cdef extern from "Python.h":
         object (*tp_new)(PyTypeObject *kind, object args, PyObject *named)
     PyTypeObject PyTuple_Type
 
-PART = 10_000                   # keys that one entry of the log deletes at most
+DELETE_CHUNK = 10_000                   # most keys that one log entry deletes
 
 
-class Told(NamedTuple):
-    """What the core says of a transaction that was applied."""
+class TxnResult(NamedTuple):
+    """The core's raw result of an applied transaction."""
 
-    held: bool                  # all comparisons
-    revision: int               # of the store or, of a single write, what was found instead
-    number: int                 # which comparison failed or, of none, what the last step counted
+    succeeded: bool             # all comparisons held
+    revision: int               # the store's; for a failed single write, the value that was found
+    number: int                 # index of the failed comparison, else the last operation's count
     results: list | None
 
 
 class Write(NamedTuple):
-    """A command, which is sent once, and what its outcome is to the caller; it may raise that."""
+    """A single-use command, and a function that converts its result or raises an error."""
 
     command: bytes
-    result: object              # a function of Told
+    result: object              # called with a TxnResult
 
 
-def told_of(held, revision, number, results):
-    """A Told."""
-    return as_named(Told, (held, revision, number, results))
+def txn_result(succeeded, revision, number, results):
+    """Create a TxnResult faster than its constructor does."""
+    return make_named_tuple(TxnResult, (succeeded, revision, number, results))
 
 
-cdef inline object as_named(object kind, tuple fields):
-    """What kind(*fields) is, in a fifth of the time."""
+cdef inline object make_named_tuple(object kind, tuple fields):
+    """Equivalent to kind(*fields), but five times faster."""
     return PyTuple_Type.tp_new(<PyTypeObject *>kind, (fields,), NULL)
 
 
 # --------------------------------------------------------------------------------------- one key
 def put(key, value, if_revision=None, ttl=None, lease=None, fence=None):
-    def result(told):
-        if not told[0]:
-            refuse(told, fence, [(key, if_revision)])
-        return told[1]
+    def result(raw):
+        if not raw[0]:
+            raise_failed_compare(raw, fence, [(key, if_revision)])
+        return raw[1]
 
-    return Write(script.put_script(key, value, if_revision, ttl, lease, fence_of(fence)), result)
+    command = txn_builder.build_put(key, value, if_revision, ttl, lease, fence_of(fence))
+    return Write(command, result)
 
 
 def delete(key, if_revision=None, fence=None):
-    def result(told):
-        if not told[0]:
-            refuse(told, fence, [(key, if_revision)])
-        return told[2] == 1
+    def result(raw):
+        if not raw[0]:
+            raise_failed_compare(raw, fence, [(key, if_revision)])
+        return raw[2] == 1
 
-    return Write(script.delete_script(key, if_revision, fence_of(fence)), result)
+    return Write(txn_builder.build_delete(key, if_revision, fence_of(fence)), result)
 
 
 def add(key, n=1, ttl=None):
-    return Write(script.add_script(key, n, ttl), sum_in)
+    return Write(txn_builder.build_add(key, n, ttl), sum_result)
 
 
-def sum_in(told):
-    return signed(told[2])
+def sum_result(raw):
+    return signed(raw[2])
 
 
 def signed(number):
@@ -81,47 +82,47 @@ def signed(number):
 # -------------------------------------------------------------------------------------- many keys
 def batch(command, if_revisions, fence):
     if not isinstance(if_revisions, Mapping):
-        raise RequestError(f"if_revisions is {shortened(if_revisions)}: nothing was changed; give "
-                           "a dict of keys and their revisions")
+        raise RequestError("if_revisions must be a dict of keys and revisions, not "
+                           f"{shortened(if_revisions)}")
 
-    def result(told):
-        if not told[0]:
-            refuse(told, fence, list(if_revisions.items()))
-        return told[1]
+    def result(raw):
+        if not raw[0]:
+            raise_failed_compare(raw, fence, list(if_revisions.items()))
+        return raw[1]
 
-    return Write(script.batch_script(command, dict(if_revisions), fence_of(fence)), result)
+    return Write(txn_builder.build_batch(command, dict(if_revisions), fence_of(fence)), result)
 
 
 def clear(prefix, start, end, limit):
-    return Write(script.clear_script(prefix, start, end, limit), count_in)
+    return Write(txn_builder.build_delete_range(prefix, start, end, limit), count_result)
 
 
-def count_in(told):
-    return told[2]
+def count_result(raw):
+    return raw[2]
 
 
-def parts(limit):
-    while limit is None or (isinstance(limit, int) and limit > PART):
-        yield PART
-        limit = None if limit is None else limit - PART
+def chunk_limits(limit):
+    while limit is None or (isinstance(limit, int) and limit > DELETE_CHUNK):
+        yield DELETE_CHUNK
+        limit = None if limit is None else limit - DELETE_CHUNK
     yield limit
 
 
 cdef object fence_of(object fence):
-    """Of a lock, or as it was given: it works from another process with name and token."""
+    """Return (name, token) from a lock. A plain pair, e.g. from another process, passes through."""
     return getattr(fence, "fence", fence)
 
 
-cdef int refuse(object told, object fence, list wanted) except -1:
-    """Raises what a comparison that failed means."""
-    cdef Py_ssize_t place = told.number
+cdef int raise_failed_compare(object raw, object fence, list conditions) except -1:
+    """Raise the error that corresponds to the failed comparison."""
+    cdef Py_ssize_t position = raw.number
     if fence is not None:
-        if place == 0:
+        if position == 0:
             name, token = fence_of(fence)
-            raise unfenced(as_bytes(name), token, told.revision)
-        place -= 1
-    key, revision = wanted[place]
-    raise conflict(as_bytes(key), revision or 0, told.revision)
+            raise unfenced(as_bytes(name), token, raw.revision)
+        position -= 1
+    key, revision = conditions[position]
+    raise conflict(as_bytes(key), revision or 0, raw.revision)
 
 
 cdef bytes as_bytes(object key):
@@ -130,29 +131,29 @@ cdef bytes as_bytes(object key):
 
 # -------------------------------------------------------------------------------- transactions
 def txn(compare=(), then=(), otherwise=()):
-    def result(told):
-        cdef tuple t = <tuple>told              # one with names is slow to index
+    def result(raw):
+        cdef tuple t = <tuple>raw               # indexing a NamedTuple is slow
         return outcome(t[0], t[1], t[3], then, otherwise)
 
-    return as_named(Write, (script.txn_script(compare, then, otherwise), result))
+    return make_named_tuple(Write, (txn_builder.build_txn(compare, then, otherwise), result))
 
 
-cdef object outcome(bint held, object revision, list results, object then, object otherwise):
+cdef object outcome(bint succeeded, object revision, list results, object then, object otherwise):
     cdef list found = None
     cdef Py_ssize_t i = 0
     if results is not None:
         found = []
-        for step in (then if held else otherwise):
-            found.append(given(step, results[i], revision))
+        for operation in (then if succeeded else otherwise):
+            found.append(convert_result(operation, results[i], revision))
             i += 1
-    return as_named(Outcome, (held, revision, found))
+    return make_named_tuple(Outcome, (succeeded, revision, found))
 
 
-cdef object given(dict step, object raw, object revision):
-    """What the call of that name gives."""
+cdef object convert_result(dict operation, object raw, object revision):
+    """Convert an operation's raw result to what the method of the same name returns."""
     cdef str name
     cdef object fields
-    for name, fields in step.items():           # of one
+    for name, fields in operation.items():          # exactly one item
         if name == "put":
             return revision
         if name == "get":

@@ -1,26 +1,26 @@
-# Many changes that become one command: one record, one revision, all of it or nothing.
+# A batch of changes that becomes one atomic command: one record, one revision.
 #
-# A change is encoded where it is made, straight into the command; no object is made for it.
+# Each change is encoded directly into the command, without creating an object for it.
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 cdef enum Stage:
-    OVER = 0                    # its `with` has ended; also of one that nobody made properly
-    MADE = 1
-    OPEN = 2                    # inside its `with`: changes are taken
+    CLOSED = 0                  # the `with` block has ended, or batch() did not create it
+    CREATED = 1
+    OPEN = 2                    # inside the `with` block: accepts changes
 
 
 cdef class Changes:
     cdef uint8_t stage
     cdef uint32_t count
-    cdef bytes command          # `used` bytes of it; known to nobody else. None: no change yet
+    cdef bytes command          # private buffer with `used` bytes filled; None while empty
     cdef size_t used
-    cdef bint large             # it may exceed 1 MiB, which takes cluster level 3
-    # The revision of all that it changed, once it is written; 0: nothing was written.
+    cdef bint large             # may exceed 1 MiB, which needs cluster version 3
+    # The revision of the batch once it is written; 0 if nothing was written.
     cdef readonly uint64_t revision
 
-    cdef int begin(self) except -1                      # RuntimeError: not MADE
-    # No more changes are taken. The command; None: there is none.
+    cdef int begin(self) except -1                      # raises RuntimeError unless CREATED
+    # Close the batch and return its command, or None if it is empty.
     cdef bytes end(self)
-    # TooLargeError, TypeError, RuntimeError: this change was not taken, the others stay.
+    # On TooLargeError, TypeError or RuntimeError, the earlier changes stay in the batch.
     cdef int add(self, uint8_t op, object key, object value) except -1
     cdef int reserve(self, size_t n, bint large) except -1

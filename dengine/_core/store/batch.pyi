@@ -1,17 +1,19 @@
 _Bytes = bytes | bytearray | memoryview | str
 
 class Changes:
-    """What a batch has taken: they are made together, in this order, at one revision.
+    """The changes of a batch, which are applied atomically and in order at one revision.
 
-    A change raises TooLargeError (the batch is full, or the key or value too large), TypeError, or
-    RuntimeError outside of the `with`; then it is not taken, and those before it stay.
+    Adding a change raises `TooLargeError` if the batch is full or the key or value is too large,
+    `TypeError` for an unsupported type, and `RuntimeError` outside the `with` block. The earlier
+    changes stay in the batch.
     """
 
     @property
     def revision(self) -> int:
-        """That of the batch, once it is written; 0 if nothing was."""
-    def __setitem__(self, key: _Bytes, value: _Bytes) -> None: ...
+        """The revision at which the batch was written, or 0 if nothing was written."""
+    def __setitem__(self, key: _Bytes, value: _Bytes) -> None:
+        """Add a put of `key` to the batch."""
     def __delitem__(self, key: _Bytes) -> None:
-        """No error if there is no such key."""
+        """Add a delete of `key` to the batch. The key need not exist."""
     def __len__(self) -> int:
-        """How many changes."""
+        """Return the number of changes in the batch."""

@@ -1,6 +1,6 @@
-"""Many changes that become one command. See batch.pxd.
+"""Collects the changes of a batch into one command. See batch.pxd.
 
-It decides what is taken, and when. Who writes the command and waits for it is its owner's.
+The subclasses in calls/ submit the command and wait for it.
 """
 from cpython.bytes cimport (PyBytes_AS_STRING, PyBytes_CheckExact, PyBytes_FromStringAndSize,
                             PyBytes_GET_SIZE)
@@ -18,8 +18,8 @@ cdef extern from "Python.h":
     const char *PyUnicode_AsUTF8AndSize(object text, Py_ssize_t *size) except NULL
 
 cdef enum:
-    FIRST = 32 << 10            # bytes of the buffer; doubled as it fills
-    COUNT = COMMAND_HEADER      # where the number of changes stands
+    INITIAL_SIZE = 32 << 10             # bytes; the buffer doubles as it fills
+    COUNT_OFFSET = COMMAND_HEADER       # offset of the number of changes
 
 
 cdef class Changes:
@@ -33,19 +33,18 @@ cdef class Changes:
         return self.count
 
     cdef int begin(self) except -1:
-        if self.stage != MADE:
-            raise RuntimeError("a batch is written once, at the end of its `with`: nothing was "
-                               "written now; make another one with batch()")
+        if self.stage != CREATED:
+            raise RuntimeError("a batch can be used only once; create another with batch()")
         self.stage = OPEN
         return 0
 
     cdef bytes end(self):
         cdef bytes command = self.command
-        self.stage = OVER
+        self.stage = CLOSED
         self.command = None
         if command is None:
             return None
-        memcpy(PyBytes_AS_STRING(command) + COUNT, &self.count, sizeof(self.count))
+        memcpy(PyBytes_AS_STRING(command) + COUNT_OFFSET, &self.count, sizeof(self.count))
         return command[:self.used]
 
     cdef int add(self, uint8_t op, object key, object value) except -1:
@@ -54,16 +53,15 @@ cdef class Changes:
         cdef const char *v
         cdef size_t n
         cdef Writer w
-        key = plain(key)
-        value = plain(value)
-        k = span(key, &key_size)
-        v = span(value, &value_size)
+        key = normalize(key)
+        value = normalize(value)
+        k = borrow_bytes(key, &key_size)
+        v = borrow_bytes(value, &value_size)
         check_size(key_size, value_size)
-        if unlikely(self.stage != OPEN):        # looked at last: what made bytes may have ended it
-            raise RuntimeError("a batch takes changes inside its `with` only: this one was not "
-                               "written; make another batch for it")
+        if unlikely(self.stage != OPEN):        # checked last: converting may have closed the batch
+            raise RuntimeError("a batch accepts changes only inside its `with` block")
         n = sizeof(Change) + key_size + value_size
-        # Below level 3 a batch ends at 1 MiB, unless one of its values needs that level anyway.
+        # Below cluster version 3 the limit is 1 MiB, unless a value needs that version anyway.
         self.reserve(n, self.large or value_size > LEVEL2_VALUE)
         w.at = <uint8_t *>PyBytes_AS_STRING(self.command) + self.used
         w.end = w.at + n
@@ -73,38 +71,38 @@ cdef class Changes:
         return 0
 
     cdef int reserve(self, size_t n, bint large) except -1:
-        """Room for n more bytes."""
-        cdef size_t needed = n + (self.used if self.count else COUNT + sizeof(self.count))
+        """Ensure capacity for `n` more bytes. Raise BatchFullError at the limits."""
+        cdef size_t needed = n + (self.used if self.count else COUNT_OFFSET + sizeof(self.count))
         cdef size_t size, limit = MAX_BATCH if large else LEVEL2_COMMAND
-        cdef bytes wider
+        cdef bytes grown
         if likely(self.count and needed <= <size_t>PyBytes_GET_SIZE(self.command)
                   and self.count < MAX_CHANGES and large == self.large):
             return 0
         if needed > limit or self.count == MAX_CHANGES:
             raise BatchFullError(
-                f"the batch is full, {self.count} changes in {self.used} bytes (limits: "
-                f"{MAX_CHANGES}, {limit}): this one was not added; write the batch as it is "
-                "and begin another" + ("" if large else "; `dengine upgrade` raises the limit"))
-        size = min(max(2 * needed, <size_t>FIRST), limit)
-        wider = PyBytes_FromStringAndSize(NULL, size)
+                f"the batch is full with {self.count} changes in {self.used} bytes (limits: "
+                f"{MAX_CHANGES}, {limit}), so this change was not added; write the batch and "
+                "start another" + ("" if large else "; `dengine upgrade` raises the limit"))
+        size = min(max(2 * needed, <size_t>INITIAL_SIZE), limit)
+        grown = PyBytes_FromStringAndSize(NULL, size)
         self.large = large
         if self.count:
-            memcpy(PyBytes_AS_STRING(wider), PyBytes_AS_STRING(self.command), self.used)
+            memcpy(PyBytes_AS_STRING(grown), PyBytes_AS_STRING(self.command), self.used)
         else:
             self.used = needed - n
-            memset(PyBytes_AS_STRING(wider), 0, self.used)
-            PyBytes_AS_STRING(wider)[0] = BATCH
-        self.command = wider
+            memset(PyBytes_AS_STRING(grown), 0, self.used)
+            PyBytes_AS_STRING(grown)[0] = BATCH
+        self.command = grown
         return 0
 
 
-cdef inline object plain(object x):
-    """What `span` takes."""
+cdef inline object normalize(object x):
+    """Return `x` as an exact bytes or str, which `borrow_bytes` accepts."""
     return x if likely(PyBytes_CheckExact(x) or PyUnicode_CheckExact(x)) else bytes_of(x)
 
 
-cdef inline const char *span(object x, Py_ssize_t *size) except NULL:
-    """Borrowed from bytes, or from a str, which keeps its UTF-8."""
+cdef inline const char *borrow_bytes(object x, Py_ssize_t *size) except NULL:
+    """Return a pointer borrowed from a bytes object, or from the cached UTF-8 of a str."""
     if likely(PyBytes_CheckExact(x)):
         size[0] = PyBytes_GET_SIZE(x)
         return PyBytes_AS_STRING(x)

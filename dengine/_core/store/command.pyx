@@ -1,14 +1,11 @@
-"""What a write asks for, to bytes and back: see command.pxd.
-
-This module decides what the bytes of a command mean, and how large a key or a value may be.
-"""
+"""Encodes and decodes commands, and enforces key and value size limits. See command.pxd."""
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.string cimport memcpy, memset
 
 from dengine._core.base.interfaces cimport LEVEL2_VALUE, MAX_COMMAND, MAX_KEY, MAX_VALUE, unlikely
-from dengine._core.base.fields cimport (Reader, Writer, give_bytes, give_u8, give_u32, give_u64,
-                                        read_from, take_u8, take_u32, take_u64)
-from dengine._core.store.leases cimport LEASE_TTL_MAX, may_choose
+from dengine._core.base.fields cimport (Reader, Writer, give_bytes, give_u32, give_u64, give_u8,
+                                        read_from, take_u32, take_u64, take_u8)
+from dengine._core.store.leases cimport LEASE_TTL_MAX, is_valid_custom_id
 from dengine._core.store.txn_codec cimport TIME_BYTES, check_parts, parts_only_delete
 from dengine._core.store.tokens cimport MAX_NAME, MAX_TOKEN, TOKEN_DIGEST
 
@@ -23,34 +20,34 @@ cdef packed struct CommandHeader:
     uint64_t sequence
     uint64_t floor
 
-cdef packed struct PutHead:     # of a plain put, which most commands are; its key follows
+cdef packed struct PutHead:     # a plain put, the most common command; the key follows
     CommandHeader header
     uint64_t lease
     uint32_t key_size
 
 
 cdef uint8_t take_hashes(Reader *r, uint8_t op, Command *out) noexcept nogil:
-    """Of a command under an Idempotency-Key. Returns its op."""
+    """Decode the idempotency hashes of a KEYED command, and return its op without the flag."""
     out.keyed = True
     out.idempotency[0] = take_u64(r)
     out.idempotency[1] = take_u64(r)
-    out.print = take_u64(r)
+    out.fingerprint = take_u64(r)
     return op & ~KEYED
 
 
 cdef int take_changes(Reader *r, Command *out) noexcept nogil:
-    """Looks at all of a batch: none may turn out bad once the first one is made."""
+    """Validate a whole batch up front, so that applying it cannot stop at a malformed change."""
     cdef Command each
     cdef uint32_t _
-    cdef int fault
+    cdef int error
     out.count = take_u32(r)
     out.changes = r[0]
     if out.count == 0 or out.count > MAX_CHANGES:
         return -1
     for _ in range(out.count):
-        fault = take_change(r, &each)
-        if unlikely(fault):
-            return fault
+        error = take_change(r, &each)
+        if unlikely(error):
+            return error
         out.value_size = max(out.value_size, each.value_size)
     return -1 if r.at != r.end else 0
 
@@ -92,7 +89,7 @@ cdef inline int take_put(const char *p, size_t n, Command *out) noexcept nogil:
 
 
 cdef int take_fields(const char *p, size_t n, Command *out) noexcept nogil:
-    """Decodes what follows the header of any command."""
+    """Decode the fields after the header of any command."""
     cdef Reader r
     cdef uint8_t op = out.op
     read_from(&r, p + COMMAND_HEADER, n - COMMAND_HEADER)
@@ -124,10 +121,10 @@ cdef int take_fields(const char *p, size_t n, Command *out) noexcept nogil:
             out.ttl = take_u64(&r)
             out.time_ms = take_u64(&r)
             r.bad |= (out.ttl == 0 or out.ttl > LEASE_TTL_MAX
-                      or (out.lease != 0 and not may_choose(out.lease)))
+                      or (out.lease != 0 and not is_valid_custom_id(out.lease)))
     elif op == COMPACT:
         out.revision = take_u64(&r)
-    elif op == ORDER:
+    elif op == MACHINE_COMMAND:
         out.value_size = take_u32(&r)
         out.value = take_bytes(&r, out.value_size)
     elif op == TOKEN:
@@ -146,7 +143,7 @@ cdef int take_fields(const char *p, size_t n, Command *out) noexcept nogil:
         return take_changes(&r, out)
     elif op == TXN:
         return take_txn(&r, out)
-    elif op == RISE:
+    elif op == UPGRADE:
         pass
     else:
         return -2
@@ -161,7 +158,7 @@ cdef bint only_deletes(const char *p, size_t n, bint reads) noexcept nogil:
     if c.op == TXN:
         return parts_only_delete(c.changes, reads)
     if c.op != BATCH:
-        return c.op == DELETE or c.op == DELETE_IF or c.op == REVOKE or c.op == RISE
+        return c.op == DELETE or c.op == DELETE_IF or c.op == REVOKE or c.op == UPGRADE
     for _ in range(c.count):
         take_change(&c.changes, &change)
         if change.op != DELETE:
@@ -169,8 +166,8 @@ cdef bint only_deletes(const char *p, size_t n, bint reads) noexcept nogil:
     return True
 
 
-cdef inline bytes blank(size_t n, Writer *w):
-    """An uninitialised command of n bytes and a writer behind its zeroed session fields."""
+cdef inline bytes new_command(size_t n, Writer *w):
+    """Allocate a command of `n` bytes with a zeroed header, and point `w` at its start."""
     cdef bytes out = PyBytes_FromStringAndSize(NULL, n)
     w.at = <uint8_t *>PyBytes_AS_STRING(out)
     w.end = w.at + n
@@ -184,33 +181,30 @@ cdef bytes bytes_of(object x):
         return (<str>x).encode("utf-8")
     if isinstance(x, (bytes, bytearray, memoryview)):
         return bytes(x)
-    raise TypeError(f"keys and values are bytes or str, not {type(x).__name__}: nothing was "
-                    "changed; make text of it with str() or json.dumps()")
+    raise TypeError(f"keys and values must be bytes or str, not {type(x).__name__}; convert it "
+                    "with str() or json.dumps()")
 
 
-cdef int refuse_size(size_t key_size, size_t value_size) except -1:
+cdef int raise_size_error(size_t key_size, size_t value_size) except -1:
     if key_size == 0:
-        raise TooLargeError("the key is empty: nothing was written; a key has 1 to 4096 bytes")
+        raise TooLargeError("key must not be empty")
     if key_size > MAX_KEY:
-        raise TooLargeError(
-            f"the key has {key_size} bytes, the limit is {MAX_KEY}: nothing was written; "
-            "use a shorter key")
-    raise TooLargeError(
-        f"the value has {value_size} bytes, the limit is {MAX_VALUE}: nothing was written; "
-        "split it over several keys")
+        raise TooLargeError(f"key is too long: {key_size} bytes, the limit is {MAX_KEY}")
+    raise TooLargeError(f"value is too large: {value_size} bytes, the limit is {MAX_VALUE}; "
+                        "split it across several keys")
 
 
 cdef inline bytes encode(uint8_t op, uint8_t compare, uint64_t revision, bytes key, bytes value):
     cdef bint puts = op == PUT_IF
     if unlikely(key is None or (puts and value is None)):
-        raise TypeError("keys and values are bytes")
+        raise TypeError("keys and values must be bytes")
     cdef size_t k = PyBytes_GET_SIZE(key)
     cdef size_t v = 0 if value is None else PyBytes_GET_SIZE(value)
     check_size(k, v)
     cdef bint conditional = op >= PUT_IF
     cdef Writer w
-    cdef bytes out = blank(COMMAND_HEADER + (9 if conditional else 0) + 4 + k
-                           + (12 + v if puts else 0), &w)
+    cdef bytes out = new_command(COMMAND_HEADER + (9 if conditional else 0) + 4 + k
+                                 + (12 + v if puts else 0), &w)
     w.at[0] = op
     w.at += COMMAND_HEADER
     if conditional:
@@ -228,7 +222,7 @@ cdef inline bytes encode(uint8_t op, uint8_t compare, uint64_t revision, bytes k
 
 cdef bytes encode_put(bytes key, bytes value):
     if unlikely(key is None or value is None):
-        raise TypeError("keys and values are bytes")
+        raise TypeError("keys and values must be bytes")
     cdef size_t k = PyBytes_GET_SIZE(key), v = PyBytes_GET_SIZE(value)
     check_size(k, v)
     cdef uint32_t value_size = <uint32_t>v
@@ -250,8 +244,8 @@ cdef uint64_t revision_of(object given) except? 0:
     try:
         return given
     except OverflowError:
-        raise RevisionError(f"if_revision={given} is no revision: nothing was changed; give that "
-                            "of the key, or 0 for a key that must not exist") from None
+        raise RevisionError(f"if_revision={given} is out of range; pass the key's revision, or 0 "
+                            "if the key must not exist") from None
 
 
 cdef bytes encode_put_if(bytes key, bytes value, int compare, uint64_t revision):
@@ -264,10 +258,10 @@ cdef bytes encode_delete_if(bytes key, int compare, uint64_t revision):
 
 cdef bytes encode_grant(uint64_t lease, uint64_t ttl_ms):
     cdef Writer w
-    if lease != 0 and not may_choose(lease):
-        raise RequestError(f"the id {lease} of a lease is one that dengine may give itself, or "
-                           "above 2**63: nothing was changed; choose another, or none")
-    cdef bytes out = blank(COMMAND_HEADER + 24, &w)
+    if lease != 0 and not is_valid_custom_id(lease):
+        raise RequestError(f"lease ID {lease} is reserved for generated IDs or is not below 2**63; "
+                           "choose another ID or omit it")
+    cdef bytes out = new_command(COMMAND_HEADER + 24, &w)
     w.at[0] = GRANT
     w.at += COMMAND_HEADER
     give_u64(&w, lease)
@@ -284,33 +278,33 @@ cdef bytes encode_compact(uint64_t revision):
     return encode_number(COMPACT, revision)
 
 
-cdef bytes encode_order(bytes order):
-    cdef size_t n = PyBytes_GET_SIZE(order)
+cdef bytes encode_machine_command(bytes payload):
+    cdef size_t n = PyBytes_GET_SIZE(payload)
     cdef Writer w
     cdef bytes out
-    if n > LEVEL2_VALUE + 8:                    # an order of level 3 has a longer header
-        raise TooLargeError(f"the arguments have {n} bytes, the limit is {LEVEL2_VALUE}: nothing "
-                            "was changed; divide them over several commands")
-    out = blank(COMMAND_HEADER + 4 + n, &w)
-    w.at[0] = ORDER
+    if n > LEVEL2_VALUE + 8:    # the header is 8 bytes longer from cluster version 3
+        raise TooLargeError(f"the command's arguments are too large: {n} bytes, the limit is "
+                            f"{LEVEL2_VALUE}; split them across several commands")
+    out = new_command(COMMAND_HEADER + 4 + n, &w)
+    w.at[0] = MACHINE_COMMAND
     w.at += COMMAND_HEADER
     give_u32(&w, <uint32_t>n)
-    give_bytes(&w, PyBytes_AS_STRING(order), n)
+    give_bytes(&w, PyBytes_AS_STRING(payload), n)
     return out
 
 
-cdef bytes encode_token(uint8_t way, bytes name, bytes record):
+cdef bytes encode_token(uint8_t mode, bytes name, bytes record):
     cdef size_t k = PyBytes_GET_SIZE(name), n = PyBytes_GET_SIZE(record)
     cdef Writer w
     cdef bytes out
-    if k == 0 or k > MAX_NAME or n > MAX_TOKEN + TOKEN_DIGEST * (way == SWAP):
-        raise TooLargeError(f"the token has a name of {k} bytes and {n} bytes of rights, and may "
-                            f"have 1 to {MAX_NAME} and {MAX_TOKEN}: nothing was changed; give it a "
-                            "shorter name, or fewer prefixes")
-    out = blank(COMMAND_HEADER + 9 + k + n, &w)
+    if k == 0 or k > MAX_NAME or n > MAX_TOKEN + TOKEN_DIGEST * (mode == SWAP):
+        raise TooLargeError(f"a token may have a name of 1 to {MAX_NAME} bytes and up to "
+                            f"{MAX_TOKEN} bytes of permissions, not {k} and {n}; use a shorter "
+                            "name or fewer prefixes")
+    out = new_command(COMMAND_HEADER + 9 + k + n, &w)
     w.at[0] = TOKEN
     w.at += COMMAND_HEADER
-    give_u8(&w, way)
+    give_u8(&w, mode)
     give_u32(&w, <uint32_t>k)
     give_bytes(&w, PyBytes_AS_STRING(name), k)
     give_u32(&w, <uint32_t>n)
@@ -320,7 +314,7 @@ cdef bytes encode_token(uint8_t way, bytes name, bytes record):
 
 cdef bytes encode_number(uint8_t op, uint64_t number):
     cdef Writer w
-    cdef bytes out = blank(COMMAND_HEADER + 8, &w)
+    cdef bytes out = new_command(COMMAND_HEADER + 8, &w)
     w.at[0] = op
     w.at += COMMAND_HEADER
     give_u64(&w, number)
@@ -330,7 +324,7 @@ cdef bytes encode_number(uint8_t op, uint64_t number):
 cdef bytes encode_keyed(bytes command, bytes digest):
     cdef size_t n = PyBytes_GET_SIZE(command)
     cdef Writer w
-    cdef bytes out = blank(n + KEYED_BYTES, &w)
+    cdef bytes out = new_command(n + KEYED_BYTES, &w)
     w.at[0] = PyBytes_AS_STRING(command)[0] | KEYED
     w.at += COMMAND_HEADER
     give_bytes(&w, PyBytes_AS_STRING(digest), KEYED_BYTES)
@@ -340,7 +334,7 @@ cdef bytes encode_keyed(bytes command, bytes digest):
 
 cdef bytes encode_register(uint64_t node, uint64_t incarnation, uint64_t nonce):
     cdef Writer w
-    cdef bytes out = blank(COMMAND_HEADER + 24, &w)
+    cdef bytes out = new_command(COMMAND_HEADER + 24, &w)
     w.at[0] = REGISTER
     w.at += COMMAND_HEADER
     give_u64(&w, node)
@@ -349,10 +343,10 @@ cdef bytes encode_register(uint64_t node, uint64_t incarnation, uint64_t nonce):
     return out
 
 
-cdef bytes encode_rise():
+cdef bytes encode_upgrade():
     cdef Writer w
-    cdef bytes out = blank(COMMAND_HEADER, &w)
-    w.at[0] = RISE
+    cdef bytes out = new_command(COMMAND_HEADER, &w)
+    w.at[0] = UPGRADE
     return out
 
 
@@ -368,7 +362,7 @@ cdef bytes stamp_time(const char *command, size_t n, uint64_t time_ms):
     return out
 
 
-# ------------------------------------------------------------------------------- configurations
+# ---------------------------------------------------------------------------- other entry kinds
 cdef bytes encode_jump(uint64_t jump):
     return PyBytes_FromStringAndSize(<const char *>&jump, sizeof(jump))
 
@@ -388,7 +382,7 @@ cdef int switch_decode(const char *p, size_t n, uint32_t *level) noexcept nogil:
     if n != sizeof(uint32_t):
         return -1
     memcpy(level, p, n)
-    return -1 if level[0] < 2 else 0            # every log begins with level 1
+    return -1 if level[0] < 2 else 0            # every log starts at cluster version 1
 
 
 cdef bytes encode_tick(uint64_t clock_ms, uint64_t horizon_ms):

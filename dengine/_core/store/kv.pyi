@@ -1,31 +1,31 @@
-"""The store as Python sees it: one process, in memory, ordered by key."""
+"""The Python interface of the in-memory ordered key-value store."""
 from typing import Any, overload
 
 from dengine._core.store.scan import Scan
 
 class KV:
-    """An ordered store of bytes in memory, for one process."""
+    """An in-memory store of bytes, ordered by key."""
 
     @property
     def revision(self) -> int:
-        """Of the newest change: every change takes the next one."""
+        """The revision of the latest change. Every change increments it."""
     @property
     def count(self) -> int:
-        """Keys."""
+        """The number of keys."""
     def store(self, key: bytes, value: bytes) -> int:
-        """Puts a value and returns the revision of this change."""
+        """Set `key` to `value`, and return the new revision."""
     def lookup(self, key: bytes) -> tuple[bytes, int, int, int] | None:
-        """(value, create_revision, mod_revision, version) of a key."""
+        """Return (value, create_revision, mod_revision, version), or None for a missing key."""
     def remove(self, key: bytes) -> bool:
-        """Deletes a key. Was it there?"""
+        """Delete `key`, and return whether it existed."""
     def __len__(self) -> int: ...
     def pin(self) -> Pin:
-        """This generation of the store, which stays as it is while the store is changed."""
+        """Return an immutable view of the current state."""
     def digest(self) -> int:
-        """Equal for stores that made the same changes in the same order."""
+        """Return a hash that is equal for stores that applied the same changes in order."""
 
 class Pin:
-    """One generation of a store, immutable. Dropping it frees what no other generation holds."""
+    """An immutable generation of a store. Dropping it frees the memory that only it references."""
 
     @property
     def revision(self) -> int: ...
@@ -33,7 +33,7 @@ class Pin:
     def count(self) -> int: ...
     def __len__(self) -> int: ...
     def entry(self, key: bytes) -> tuple[bytes, bytes, int] | None:
-        """(key, value, mod_revision); None: there is no such key."""
+        """Return (key, value, mod_revision), or None for a missing key."""
     @overload
     def scan(
         self,
@@ -44,8 +44,9 @@ class Pin:
         limit: int | None = None,
         reverse: bool = False,
     ) -> Scan[tuple[bytes, bytes]]:
-        """What `part` says of the items in key order, or from the last one on in `reverse`: those
-        whose keys begin with `prefix`, are not below `start` and are below `end`, at most `limit`.
+        """Iterate over up to `limit` items in [start, end) whose keys begin with `prefix`.
+
+        Items come in key order, or descending with `reverse`. `part` selects their fields.
         """
     @overload
     def scan(
@@ -59,4 +60,4 @@ class Pin:
         part: int,
     ) -> Scan[Any]: ...
     def digest(self) -> int:
-        """The digest of the store when it was pinned. Other threads run meanwhile."""
+        """Return the store's digest at the time it was pinned. Releases the GIL."""

@@ -1,11 +1,10 @@
-"""The store: where a key is found, which revision a change takes, what may be overwritten.
+"""The key-value store: hash lookups, revisions and in-place overwrites. See kv.pxd.
 
-Order, copies and pins are the tree's; what a command means and when it is applied is its caller's.
+Key order, copy-on-write and pins are implemented in tree.pyx.
 """
 cimport cython
 import os
 
-from cython cimport final
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcmp, memcpy, memmove, memset
@@ -23,10 +22,9 @@ cdef extern from "native.h" nogil:
     void prefetch_all(const void *at, size_t n)
 
 
-@final
 @cython.final
 cdef class KV:
-    """An ordered store of bytes in memory, for one process."""
+    """An in-memory store of bytes, ordered by key."""
 
     def __cinit__(self):
         cdef bytes seed = os.urandom(sizeof(self.seed))
@@ -43,15 +41,15 @@ cdef class KV:
     def __dealloc__(self):
         free_all(self.root, self.directory, self.depth)
 
-    cdef Remains *give_up(self) except NULL:
-        cdef Remains *r = <Remains *>malloc(sizeof(Remains))
+    cdef DetachedKV *detach_storage(self) except NULL:
+        cdef DetachedKV *r = <DetachedKV *>malloc(sizeof(DetachedKV))
         if r == NULL:
             raise out_of_memory()
         r.root, r.directory, r.depth = self.root, self.directory, self.depth
         self.root = NULL
         self.directory = NULL
-        self.coming_key = None
-        self.coming_size = 0
+        self.hint_key = None
+        self.hint_size = 0
         return r
 
     # ---------------------------------------------------------------- for the core
@@ -62,11 +60,11 @@ cdef class KV:
 
     cdef int put(self, const char *key, uint32_t key_size, const char *value, uint32_t value_size,
                  uint64_t lease) except -1:
-        cdef Place at
+        cdef Lookup at
         at.hash = hash_of(self.seed, key, key_size)
         return self.put_at(&at, key, key_size, value, value_size, lease)
 
-    cdef int put_at(self, const Place *at, const char *key, uint32_t key_size, const char *value,
+    cdef int put_at(self, const Lookup *at, const char *key, uint32_t key_size, const char *value,
                     uint32_t value_size, uint64_t lease) except -1:
         cdef uint32_t hash = at.hash
         cdef Bucket *bucket = bucket_of(self.directory, self.depth, hash)
@@ -74,8 +72,8 @@ cdef class KV:
         cdef Item *old = bucket.slot[slot].item
         cdef uint64_t old_size = old.value_size if old != NULL else 0
         cdef Item *item
-        self.left = old.lease if old != NULL else 0
-        if old != NULL and is_free(old, self.pinned, value_size):
+        self.previous_lease = old.lease if old != NULL else 0
+        if old != NULL and can_overwrite(old, self.pinned, value_size):
             item_set(self, old, value, value_size, lease)
             return 0
         if old == NULL and bucket.count == BUCKET_KEYS:
@@ -102,16 +100,16 @@ cdef class KV:
         self.revision += 1
         return 0
 
-    cdef void seek(self, const char *key, uint32_t key_size, Place *at) noexcept:
+    cdef void seek(self, const char *key, uint32_t key_size, Lookup *at) noexcept:
         cdef const char *slot
         at.hash = hash_of(self.seed, key, key_size)
         at.slot = at.hash % BUCKET_SLOTS
         at.bucket = bucket_of(self.directory, self.depth, at.hash)
         slot = <const char *>&at.bucket.slot[at.slot]
         prefetch(slot)
-        prefetch(slot + 2 * sizeof(Slot) - 1)           # the key may stand in the next one
+        prefetch(slot + 2 * sizeof(Slot) - 1)           # the key may be in the next slot
 
-    cdef void approach(self, Place *at, size_t size) noexcept:
+    cdef void prefetch_item(self, Lookup *at, size_t size) noexcept:
         cdef const Slot *slot = &at.bucket.slot[at.slot]
         cdef const char *item
         while slot.hash != 0 and slot.hash != at.hash:
@@ -120,29 +118,29 @@ cdef class KV:
         item = <const char *>slot.item
         if item != NULL:
             size += sizeof(Item)
-            prefetch(item)                              # all lines of a small one
+            prefetch(item)                              # covers all cache lines of a small item
             prefetch(item + size // 2)
             prefetch(item + size - 1)
 
-    cdef void expect(self, bytes key, size_t value_size) noexcept:
-        self.seek(PyBytes_AS_STRING(key), <uint32_t>PyBytes_GET_SIZE(key), &self.coming)
-        self.coming_key = key
-        self.coming_size = PyBytes_GET_SIZE(key) + value_size
+    cdef void hint(self, bytes key, size_t value_size) noexcept:
+        self.seek(PyBytes_AS_STRING(key), <uint32_t>PyBytes_GET_SIZE(key), &self.hint_lookup)
+        self.hint_key = key
+        self.hint_size = PyBytes_GET_SIZE(key) + value_size
 
-    cdef void locate(self, const char *key, uint32_t key_size, Place *at) noexcept:
-        if (self.coming_key is not None and PyBytes_GET_SIZE(self.coming_key) == key_size
-                and memcmp(PyBytes_AS_STRING(self.coming_key), key, key_size) == 0):
-            at[0] = self.coming
+    cdef void locate(self, const char *key, uint32_t key_size, Lookup *at) noexcept:
+        if (self.hint_key is not None and PyBytes_GET_SIZE(self.hint_key) == key_size
+                and memcmp(PyBytes_AS_STRING(self.hint_key), key, key_size) == 0):
+            at[0] = self.hint_lookup
         else:
             self.seek(key, key_size, at)
 
-    cdef void draw_near(self) noexcept:
-        self.approach(&self.coming, 0)
-        prefetch_all(self.coming.bucket.slot[self.coming.slot].item,
-                     sizeof(Item) + self.coming_size)
-        self.coming_size = 0
+    cdef void prefetch_hinted(self) noexcept:
+        self.prefetch_item(&self.hint_lookup, 0)
+        prefetch_all(self.hint_lookup.bucket.slot[self.hint_lookup.slot].item,
+                     sizeof(Item) + self.hint_size)
+        self.hint_size = 0
 
-    cdef const Item *find(self, const Place *at, const char *key, uint32_t key_size) noexcept:
+    cdef const Item *find(self, const Lookup *at, const char *key, uint32_t key_size) noexcept:
         cdef const Item *item = at.bucket.slot[at.slot].item
         cdef Bucket *bucket
         if item != NULL and item.key_size == key_size and memcmp(item.data, key, key_size) == 0:
@@ -150,11 +148,11 @@ cdef class KV:
         bucket = bucket_of(self.directory, self.depth, at.hash)
         return bucket.slot[probe(bucket, at.hash, key, key_size)].item
 
-    cdef bint overwrite(self, const Place *at, const char *key, uint32_t key_size,
+    cdef bint overwrite(self, const Lookup *at, const char *key, uint32_t key_size,
                         const char *value, uint32_t value_size, uint64_t lease) noexcept:
-        # A bucket lives as long as its store, and holds no key that belongs elsewhere.
+        # A stale lookup is safe: buckets live as long as the store and hold only their own keys.
         cdef Item *item = at.bucket.slot[at.slot].item
-        if item == NULL or not is_free(item, self.pinned, value_size):
+        if item == NULL or not can_overwrite(item, self.pinned, value_size):
             return False
         if item.key_size != key_size or memcmp(item.data, key, key_size) != 0:
             return False
@@ -163,7 +161,7 @@ cdef class KV:
 
     cdef bint rewrite(self, Item *item, const char *value, uint32_t value_size,
                       uint64_t lease) noexcept:
-        if not is_free(item, self.pinned, value_size):
+        if not can_overwrite(item, self.pinned, value_size):
             return False
         item_set(self, item, value, value_size, lease)
         return True
@@ -176,11 +174,11 @@ cdef class KV:
         if bucket.slot[slot].item == NULL:
             return 0
         size = <uint64_t>key_size + bucket.slot[slot].item.value_size
-        self.left = bucket.slot[slot].item.lease
+        self.previous_lease = bucket.slot[slot].item.lease
         if unlikely(tree_remove(&self.root, key, key_size) < 0):
             raise out_of_memory()
         self.bytes -= size
-        bucket_take(bucket, slot)
+        bucket_remove(bucket, slot)
         self.count -= 1
         self.revision += 1
         return 1
@@ -203,7 +201,7 @@ cdef class KV:
         return item
 
     cpdef Pin pin(self):
-        """This generation of the store, which stays as it is while the store is changed."""
+        """Return an immutable view of the current state."""
         cdef Pin pin = Pin.__new__(Pin)
         tree_hold(self.root)
         pin.root = self.root
@@ -212,30 +210,30 @@ cdef class KV:
         return pin
 
     cpdef uint64_t digest(self) except? 0:
-        """Equal for stores that made the same changes in the same order."""
+        """Return a hash that is equal for stores that applied the same changes in order."""
         return digest_of(self.root, self.revision)
 
     # ---------------------------------------------------------------- for Python
     def store(self, bytes key not None, bytes value not None) -> int:
-        """Puts a value and returns the revision of this change."""
+        """Set `key` to `value`, and return the new revision."""
         if len(key) > MAX_KEY or len(value) > MAX_VALUE:
             raise TooLargeError(
-                f"key of {len(key)} bytes (limit {MAX_KEY}), value of {len(value)} bytes "
-                f"(limit {MAX_VALUE}); nothing was changed"
+                f"key or value is too large: key of {len(key)} bytes (limit {MAX_KEY}), value of "
+                f"{len(value)} bytes (limit {MAX_VALUE})"
             )
         self.put(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key),
                  PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value), 0)
         return self.revision
 
     def lookup(self, bytes key not None) -> tuple[bytes, int, int, int] | None:
-        """(value, create_revision, mod_revision, version) of a key."""
+        """Return (value, create_revision, mod_revision, version), or None for a missing key."""
         cdef const Item *item = self.get(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
         if item == NULL:
             return None
         return value_of(item), item.create_revision, item.mod_revision, item.version
 
     def remove(self, bytes key not None) -> bool:
-        """Deletes a key. Was it there?"""
+        """Delete `key`, and return whether it existed."""
         return self.delete(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key)) == 1
 
     def __len__(self) -> int:
@@ -243,53 +241,53 @@ cdef class KV:
 
     # ---------------------------------------------------------------- growth
     cdef int split(self, uint32_t hash) except -1:
-        """Gives the full bucket of this hash a twin, so that the hash has room."""
+        """Split the full bucket of `hash` until it has a free slot."""
         cdef Bucket *bucket = bucket_of(self.directory, self.depth, hash)
-        cdef Bucket *twin
+        cdef Bucket *sibling
         cdef Bucket full
-        cdef size_t places, place
+        cdef size_t entries, index
         cdef int slot
         if bucket.depth == self.depth:
             self.double_directory()
-        twin = bucket_new(bucket.depth + 1)
-        if unlikely(twin == NULL):
+        sibling = bucket_new(bucket.depth + 1)
+        if unlikely(sibling == NULL):
             raise out_of_memory()
         full = bucket[0]
         memset(bucket, 0, sizeof(Bucket))
-        bucket.depth = twin.depth
+        bucket.depth = sibling.depth
         for slot in range(BUCKET_SLOTS):
             if full.slot[slot].hash != 0:
-                # The next bit of the hash decides.
-                bucket_add(twin if full.slot[slot].hash >> (31 - full.depth) & 1 else bucket,
+                # The next bit of the hash selects the bucket.
+                bucket_add(sibling if full.slot[slot].hash >> (31 - full.depth) & 1 else bucket,
                            full.slot[slot].hash, full.slot[slot].item)
-        places = <size_t>1 << (self.depth - full.depth)
-        place = place_of(self.depth, hash) | (places - 1)      # the last of this bucket
-        for place in range(place + 1 - places // 2, place + 1):
-            self.directory[place] = twin
-        # Improbable but possible: all went to one side.
+        entries = <size_t>1 << (self.depth - full.depth)
+        index = directory_index(self.depth, hash) | (entries - 1)       # the bucket's last entry
+        for index in range(index + 1 - entries // 2, index + 1):
+            self.directory[index] = sibling
+        # Unlikely but possible: all keys ended up in the same bucket.
         if bucket_of(self.directory, self.depth, hash).count == BUCKET_KEYS:
             self.split(hash)
         return 0
 
     cdef int double_directory(self) except -1:
-        cdef size_t places = <size_t>1 << self.depth
-        cdef Bucket **wider
+        cdef size_t entries = <size_t>1 << self.depth
+        cdef Bucket **doubled
         if unlikely(self.depth == DIRECTORY_BITS):
             raise out_of_memory()
-        wider = <Bucket **>allocate(2 * places * sizeof(Bucket *))
-        if unlikely(wider == NULL):
+        doubled = <Bucket **>allocate(2 * entries * sizeof(Bucket *))
+        if unlikely(doubled == NULL):
             raise out_of_memory()
-        for i in range(2 * places):
-            wider[i] = self.directory[i // 2]
-        release(self.directory, places * sizeof(Bucket *))
-        self.directory = wider
+        for i in range(2 * entries):
+            doubled[i] = self.directory[i // 2]
+        release(self.directory, entries * sizeof(Bucket *))
+        self.directory = doubled
         self.depth += 1
         return 0
 
 
-@final
+@cython.final
 cdef class Pin:
-    """One generation of a store, immutable. Dropping it frees what no other generation holds."""
+    """An immutable generation of a store. Dropping it frees the memory that only it references."""
 
     def __dealloc__(self):
         tree_drop(self.root)
@@ -298,7 +296,7 @@ cdef class Pin:
         return self.count
 
     def entry(self, bytes key not None) -> tuple[bytes, bytes, int] | None:
-        """(key, value, mod_revision); None: there is no such key."""
+        """Return (key, value, mod_revision), or None for a missing key."""
         cdef Cursor at
         cdef const Item *item = tree_seek(self.root, &at, PyBytes_AS_STRING(key),
                                           PyBytes_GET_SIZE(key))
@@ -309,22 +307,20 @@ cdef class Pin:
 
     def scan(self, bytes prefix not None=b"", bytes start not None=b"", bytes end=None, *,
              limit=None, bint reverse=False, int part=PAIRS) -> Scan:
-        """What `part` says of the items in key order, or from the last one on in `reverse`: those
-        whose keys begin with `prefix`, are not below `start` and are below `end`, at most `limit`.
-        """
+        """Iterate over up to `limit` items in [start, end) whose keys begin with `prefix`."""
         return scan_of(self.root, prefix, start, end, limit, reverse, part)
 
     cpdef uint64_t digest(self) except? 0:
-        """The digest of the store when it was pinned. Other threads run meanwhile."""
+        """Return the store's digest at the time it was pinned. Releases the GIL."""
         cdef uint64_t digest
         with nogil:
             digest = digest_of(self.root, self.revision)
         return digest
 
 
-# ---------------------------------------------------------------- items that nobody else sees
-cdef inline bint is_free(const Item *item, uint64_t pinned, uint32_t value_size) noexcept:
-    """May it be overwritten: nobody else sees it, and it has room for the value?"""
+# ---------------------------------------------------------------- in-place overwrites
+cdef inline bint can_overwrite(const Item *item, uint64_t pinned, uint32_t value_size) noexcept:
+    """Return whether the item is unshared and its allocation fits the new value."""
     return item.mod_revision > pinned and (
         refs_of(&item.refs) == 1
         and item_bytes(item.key_size, value_size) == item_bytes(item.key_size, item.value_size)
@@ -333,31 +329,31 @@ cdef inline bint is_free(const Item *item, uint64_t pinned, uint32_t value_size)
 
 cdef inline void item_set(KV kv, Item *item, const char *value, uint32_t value_size,
                           uint64_t lease) noexcept:
-    """One write instead of a new item and a way down the tree."""
-    kv.left = item.lease
+    """Overwrite the item in place, which avoids an allocation and a tree descent."""
+    kv.previous_lease = item.lease
     kv.revision += 1
     kv.bytes += <uint64_t>value_size - item.value_size
-    memmove(item.data + item.key_size, value, value_size)       # value may be the item's own
+    memmove(item.data + item.key_size, value, value_size)       # `value` may point into the item
     item.value_size = value_size
     item.lease = lease
     item.version += 1
     item.mod_revision = kv.revision
 
 
-# ---------------------------------------------------------------- the end of a store
-cdef void remains_free(void *remains) noexcept nogil:
-    cdef Remains *r = <Remains *>remains
+# ---------------------------------------------------------------- freeing
+cdef void free_detached_kv(void *remains) noexcept nogil:
+    cdef DetachedKV *r = <DetachedKV *>remains
     free_all(r.root, r.directory, r.depth)
     free(r)
 
 
 cdef void free_all(Node *root, Bucket **directory, uint32_t depth) noexcept nogil:
-    cdef size_t place = 0
+    cdef size_t index = 0
     cdef Bucket *bucket
     tree_drop(root)
-    while directory != NULL and place < <size_t>1 << depth:
-        bucket = directory[place]
-        place += <size_t>1 << (depth - bucket.depth)
+    while directory != NULL and index < <size_t>1 << depth:
+        bucket = directory[index]
+        index += <size_t>1 << (depth - bucket.depth)
         release(bucket, sizeof(Bucket))
     release(directory, sizeof(Bucket *) << depth)
 
@@ -371,17 +367,17 @@ cdef Bucket *bucket_new(uint32_t depth) noexcept nogil:
     return bucket
 
 
-cdef inline size_t place_of(uint32_t depth, uint32_t hash) noexcept nogil:
+cdef inline size_t directory_index(uint32_t depth, uint32_t hash) noexcept nogil:
     return <uint64_t>hash >> (32 - depth)
 
 
 cdef inline Bucket *bucket_of(Bucket **directory, uint32_t depth, uint32_t hash) noexcept nogil:
-    return directory[place_of(depth, hash)]
+    return directory[directory_index(depth, hash)]
 
 
 cdef inline int probe(const Bucket *bucket, uint32_t hash,
                       const char *key, uint32_t key_size) noexcept nogil:
-    """The slot of the key, or the empty one where it would stand."""
+    """Return the key's slot, or the empty slot where it would be inserted."""
     cdef const Item *item
     cdef int slot = hash % BUCKET_SLOTS
     while bucket.slot[slot].hash != 0:
@@ -394,7 +390,7 @@ cdef inline int probe(const Bucket *bucket, uint32_t hash,
 
 
 cdef void bucket_add(Bucket *bucket, uint32_t hash, Item *item) noexcept nogil:
-    """Adds a key that is not there to a bucket that has room."""
+    """Insert a new key into a bucket that is not full."""
     cdef int slot = hash % BUCKET_SLOTS
     while bucket.slot[slot].hash != 0:
         slot = (slot + 1) % BUCKET_SLOTS
@@ -403,8 +399,8 @@ cdef void bucket_add(Bucket *bucket, uint32_t hash, Item *item) noexcept nogil:
     bucket.count += 1
 
 
-cdef void bucket_take(Bucket *bucket, int hole) noexcept nogil:
-    """Empties a slot, and closes the hole with what could not stand nearer to its home."""
+cdef void bucket_remove(Bucket *bucket, int hole) noexcept nogil:
+    """Empty a slot, shifting displaced entries back to close the gap."""
     cdef uint32_t slot = hole
     while True:
         slot = (slot + 1) % BUCKET_SLOTS
@@ -422,7 +418,7 @@ cdef void bucket_take(Bucket *bucket, int hole) noexcept nogil:
 # ---------------------------------------------------------------- hashing
 cdef inline uint32_t hash_of(const uint64_t *seed,
                              const char *key, uint32_t key_size) noexcept nogil:
-    """The upper bits choose the bucket, the lower ones the slot; never 0."""
+    """Return a nonzero hash. The high bits select the bucket, and the low bits the slot."""
     cdef uint32_t hash = <uint32_t>siphash(seed, key, key_size)
     return hash if hash != 0 else 1
 
@@ -433,7 +429,7 @@ cdef uint64_t digest_of(const Node *root, uint64_t revision) noexcept nogil:
     cdef uint64_t state[2]
     state[0] = revision
     while item != NULL:
-        # One hash of revisions, version, lease, key and value, which lie in one piece.
+        # The revisions, version, lease, key and value are contiguous, so one hash covers them.
         state[1] = <uint64_t>item.key_size << 32 | item.value_size
         state[0] = siphash(state, <const char *>&item.create_revision,
                            item.data - <const char *>&item.create_revision

@@ -1,6 +1,6 @@
-"""Leases: which keys go together, and when. See leases.pxd.
+"""The lease table: deadlines and attached keys. See leases.pxd.
 
-It knows no log and no revisions. Its owner deletes the keys, tells it so, and has the time.
+The caller supplies the time, deletes the keys from the store, and reports that with `detach`.
 """
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdlib cimport free, malloc
@@ -22,13 +22,13 @@ cdef extern from *:
     uint64_t htobe64(uint64_t x) noexcept nogil
 
 cdef enum:
-    FIRST = 64                  # places of a new queue
+    INITIAL_CAPACITY = 64       # entries in a new queue
     ID = 8                      # bytes
 
-cdef struct Remains:
+cdef struct DetachedLeases:
     Node *root
     Node *keys
-    Due *queue
+    HeapEntry *queue
 
 
 cdef class Leases:
@@ -37,8 +37,8 @@ cdef class Leases:
         tree_drop(self.keys)
         free(self.queue)
 
-    cdef void *give_up(self) except NULL:
-        cdef Remains *r = <Remains *>malloc(sizeof(Remains))
+    cdef void *detach_storage(self) except NULL:
+        cdef DetachedLeases *r = <DetachedLeases *>malloc(sizeof(DetachedLeases))
         if r == NULL:
             raise out_of_memory()
         r.root, r.keys, r.queue = self.root, self.keys, self.queue
@@ -54,11 +54,11 @@ cdef class Leases:
         cdef const Item *lease = tree_seek(self.root, &at, <const char *>&name, ID)
         return lease if lease != NULL and memcmp(lease.data, &name, ID) == 0 else NULL
 
-    cdef uint64_t make(self, uint64_t id, uint64_t ttl_ms, uint64_t now_ms,
-                       const char *key, uint32_t key_size) except 0:
+    cdef uint64_t create(self, uint64_t id, uint64_t ttl_ms, uint64_t now_ms,
+                         const char *key, uint32_t key_size) except 0:
         if id == 0:
-            id = OWN_LEASES + self.made
-            self.made += 1
+            id = AUTO_LEASE_IDS + self.next_id
+            self.next_id += 1
         self.add(id, ttl_ms, now_ms + ttl_ms, key, key_size)
         return id
 
@@ -70,10 +70,10 @@ cdef class Leases:
                  const char *key, uint32_t key_size) except -1:
         cdef uint64_t name = htobe64(id)
         cdef Item *lease
-        cdef Due due
+        cdef HeapEntry due
         if unlikely(self.count == self.capacity):
-            self.queue = <Due *>grown(self.queue, self.count + 1, &self.capacity, sizeof(Due),
-                                      FIRST)
+            self.queue = <HeapEntry *>grown(self.queue, self.count + 1, &self.capacity,
+                                            sizeof(HeapEntry), INITIAL_CAPACITY)
         lease = item_new(<const char *>&name, ID, key, key_size)
         if unlikely(lease == NULL):
             raise out_of_memory()
@@ -87,13 +87,13 @@ cdef class Leases:
         due.id = id
         due.lease = lease
         self.count += 1
-        return self.rise(self.count - 1, &due)
+        return self.sift_up(self.count - 1, &due)
 
     cdef bint renew(self, uint64_t id, uint64_t now_ms) except -1:
-        """A pin may have the old one, so a new one takes its place."""
+        """Replace the lease's item instead of updating it, since a pin may reference it."""
         cdef const Item *old = self.find(id)
         cdef Item *lease
-        cdef Due due
+        cdef HeapEntry due
         if old == NULL:
             return False
         lease = item_new(old.data, ID, old.data + ID, old.value_size)
@@ -109,34 +109,34 @@ cdef class Leases:
         due.deadline_ms = deadline_of(lease)
         due.id = id
         due.lease = lease
-        self.sink(lease.lease, &due)
+        self.sift_down(lease.lease, &due)
         self.renewed += 1
         return True
 
     cdef int end(self, uint64_t id) except -1:
         cdef const Item *lease = self.find(id)
         cdef uint64_t name = htobe64(id)
-        cdef size_t place
-        cdef Due last
+        cdef size_t index
+        cdef HeapEntry last
         if lease == NULL:
             return 0
-        place = lease.lease
+        index = lease.lease
         if unlikely(tree_remove(&self.root, <const char *>&name, ID) < 0):
             raise out_of_memory()
         self.count -= 1
         last = self.queue[self.count]
-        if place < self.count:
-            if place and sooner(&last, &self.queue[(place - 1) // 2]):
-                self.rise(place, &last)
+        if index < self.count:
+            if index and expires_before(&last, &self.queue[(index - 1) // 2]):
+                self.sift_up(index, &last)
             else:
-                self.sink(place, &last)
+                self.sift_down(index, &last)
         return 0
 
     cdef const Item *due(self, uint64_t now_ms) noexcept:
         return self.queue[0].lease if self.count and self.queue[0].deadline_ms <= now_ms else NULL
 
     # ---------------------------------------------------------------------------------- keys
-    cdef bint takes(self, uint64_t id, uint64_t keys) noexcept:
+    cdef bint can_attach(self, uint64_t id, uint64_t keys) noexcept:
         cdef const Item *lease = self.find(id)
         return lease != NULL and lease.value_size == 0 and keys_of(lease) + keys <= LEASE_KEYS
 
@@ -145,12 +145,12 @@ cdef class Leases:
         cdef char name[ID + MAX_KEY]
         cdef Item *item
         if unlikely(lease == NULL):
-            raise InvariantError(f"a key is put on lease {id}, which there is not")
+            raise InvariantError(f"cannot attach a key to lease {id}, which does not exist")
         if lease.value_size:
             if unlikely(not is_key_of(lease, key, key_size)):
-                raise InvariantError(f"another key is put on lease {id}, which has one of its own")
+                raise InvariantError(f"cannot attach another key to single-key lease {id}")
             return 0
-        item = item_new(name, name_key(name, id, key, key_size), b"", 0)
+        item = item_new(name, index_key(name, id, key, key_size), b"", 0)
         if unlikely(item == NULL):
             raise out_of_memory()
         if unlikely(tree_insert(&self.keys, item) < 0):
@@ -165,10 +165,10 @@ cdef class Leases:
         cdef char name[ID + MAX_KEY]
         cdef int removed
         if unlikely(lease == NULL):
-            raise InvariantError(f"a key was on lease {id}, which there is not")
+            raise InvariantError(f"cannot detach a key from lease {id}, which does not exist")
         if lease.value_size:
             return self.end(id)
-        removed = tree_remove(&self.keys, name, name_key(name, id, key, key_size))
+        removed = tree_remove(&self.keys, name, index_key(name, id, key, key_size))
         if unlikely(removed < 0):
             raise out_of_memory()
         lease.version -= removed
@@ -192,7 +192,7 @@ cdef class Leases:
         memcpy(to, item.data + ID, size)
         return size
 
-    cdef list some_keys(self, uint64_t id, bytes above, size_t most):
+    cdef list list_keys(self, uint64_t id, bytes above, size_t limit):
         cdef const Item *item = self.find(id)
         cdef uint64_t name = htobe64(id)
         cdef bytes first = (<const char *>&name)[:ID] + above + (b"\0" if above else b"")
@@ -202,15 +202,15 @@ cdef class Leases:
             return out
         if item.value_size:
             key = PyBytes_FromStringAndSize(item.data + ID, item.value_size)
-            return [key] if key > above and most else out
+            return [key] if key > above and limit else out
         item = tree_seek(self.keys, &at, PyBytes_AS_STRING(first),
                          <uint32_t>PyBytes_GET_SIZE(first))
-        while item != NULL and memcmp(item.data, &name, ID) == 0 and <size_t>len(out) < most:
+        while item != NULL and memcmp(item.data, &name, ID) == 0 and <size_t>len(out) < limit:
             out.append(PyBytes_FromStringAndSize(item.data + ID, item.key_size - ID))
             item = tree_next(&at)
         return out
 
-    # ---------------------------------------------------------------------------------- all
+    # ---------------------------------------------------------------------------------- snapshots
     cdef PinnedLeases pin(self):
         cdef PinnedLeases out = PinnedLeases()
         tree_hold(self.root)
@@ -219,10 +219,10 @@ cdef class Leases:
         return out
 
     cpdef uint64_t digest(self) except? 0:
-        """Equal for stores that made the same changes in the same order."""
+        """Return a hash that is equal for stores that applied the same changes in order."""
         cdef Cursor at
         cdef const Item *lease = tree_seek(self.root, &at, b"", 0)
-        cdef uint32_t crc = <uint32_t>self.made
+        cdef uint32_t crc = <uint32_t>self.next_id
         cdef uint64_t keys = 0
         while lease != NULL:
             crc = crc32c(<const char *>&lease.create_revision, 2 * sizeof(uint64_t), crc)
@@ -232,31 +232,32 @@ cdef class Leases:
         return keys << 32 | crc
 
     # ---------------------------------------------------------------------------------- the queue
-    cdef int put(self, size_t place, const Due *due) noexcept:
-        self.queue[place] = due[0]
-        due.lease.lease = place
+    cdef int put(self, size_t index, const HeapEntry *due) noexcept:
+        self.queue[index] = due[0]
+        due.lease.lease = index
         return 0
 
-    cdef int rise(self, size_t place, const Due *due) noexcept:
-        """From an empty place to where no earlier one stands behind it."""
-        cdef size_t above = (place - 1) // 2
-        while place and sooner(due, &self.queue[above]):
-            self.put(place, &self.queue[above])
-            place = above
-            above = (place - 1) // 2
-        return self.put(place, due)
+    cdef int sift_up(self, size_t index, const HeapEntry *due) noexcept:
+        """Insert `due` at the vacant `index`, moving it up until the heap order holds."""
+        cdef size_t above = (index - 1) // 2
+        while index and expires_before(due, &self.queue[above]):
+            self.put(index, &self.queue[above])
+            index = above
+            above = (index - 1) // 2
+        return self.put(index, due)
 
-    cdef int sink(self, size_t place, const Due *due) noexcept:
-        cdef size_t below = 2 * place + 1
+    cdef int sift_down(self, size_t index, const HeapEntry *due) noexcept:
+        cdef size_t below = 2 * index + 1
         while below < self.count:
-            if below + 1 < self.count and sooner(&self.queue[below + 1], &self.queue[below]):
+            if below + 1 < self.count and expires_before(&self.queue[below + 1],
+                                                         &self.queue[below]):
                 below += 1
-            if not sooner(&self.queue[below], due):
+            if not expires_before(&self.queue[below], due):
                 break
-            self.put(place, &self.queue[below])
-            place = below
-            below = 2 * place + 1
-        return self.put(place, due)
+            self.put(index, &self.queue[below])
+            index = below
+            below = 2 * index + 1
+        return self.put(index, due)
 
 
 cdef class PinnedLeases:
@@ -264,7 +265,7 @@ cdef class PinnedLeases:
         tree_drop(self.root)
 
 
-cdef inline bint sooner(const Due *a, const Due *b) noexcept nogil:
+cdef inline bint expires_before(const HeapEntry *a, const HeapEntry *b) noexcept nogil:
     return a.deadline_ms < b.deadline_ms or (a.deadline_ms == b.deadline_ms and a.id < b.id)
 
 
@@ -272,9 +273,9 @@ cdef inline bint is_key_of(const Item *lease, const char *key, uint32_t key_size
     return lease.value_size == key_size and memcmp(lease.data + ID, key, key_size) == 0
 
 
-cdef inline uint32_t name_key(char *to, uint64_t id, const char *key,
-                              uint32_t key_size) noexcept nogil:
-    """The key as it stands among those of all leases."""
+cdef inline uint32_t index_key(char *to, uint64_t id, const char *key,
+                               uint32_t key_size) noexcept nogil:
+    """Write the lease ID and key to `to`, as stored in `Leases.keys`. Return the total size."""
     cdef uint64_t name = htobe64(id)
     memcpy(to, &name, ID)
     memcpy(to + ID, key, key_size)
@@ -287,8 +288,8 @@ cdef uint64_t id_of(const Item *lease) noexcept nogil:
     return htobe64(name)
 
 
-cdef void leases_free(void *remains) noexcept nogil:
-    cdef Remains *r = <Remains *>remains
+cdef void free_detached_leases(void *remains) noexcept nogil:
+    cdef DetachedLeases *r = <DetachedLeases *>remains
     tree_drop(r.root)
     tree_drop(r.keys)
     free(r.queue)

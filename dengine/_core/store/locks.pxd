@@ -1,6 +1,6 @@
-# How the key of a lock is recognised: NAME/lock@ID, where ID is the id of the lease that the key is
-# on, in 16 hexadecimal digits (see dengine/_recipes/locks.py). From cluster level 3 on, only the end of that
-# lease removes such a key.
+# Recognises lock keys. A lock key has the form NAME/lock@ID, where ID is the key's own lease in 16
+# hexadecimal digits (see dengine/_recipes/locks.py). From cluster version 3 on, such a key is
+# removed only when its lease ends.
 from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memcmp
 

@@ -1,4 +1,4 @@
-# The replicated state, and how the committed range becomes it: decode, execute, find who waits.
+# The replicated state. Applying a committed entry decodes it, executes it and resolves its waiter.
 cimport cython
 from libc.stdint cimport uint32_t, uint64_t
 
@@ -8,9 +8,9 @@ from dengine._core.store.clock cimport Clock
 from dengine._core.store.command cimport Command
 from dengine._core.store.history cimport History
 from dengine._core.store.idempotency cimport Idempotency
-from dengine._core.store.kv cimport KV, Place
+from dengine._core.store.kv cimport KV, Lookup
 from dengine._core.store.leases cimport Leases
-from dengine._core.store.machine_log cimport Orders
+from dengine._core.store.machine_log cimport MachineLog
 from dengine._core.store.results cimport Results
 from dengine._core.store.sessions cimport Sessions
 from dengine._core.store.tokens cimport Tokens
@@ -18,19 +18,19 @@ from dengine._core.store.txn cimport Txn
 from dengine._core.store.writes cimport Writes
 
 cdef enum:
-    JUMP = 1000000000           # revisions left out where acknowledged entries may be lost
+    JUMP = 1000000000           # revisions skipped when acknowledged entries may have been lost
 
 
-cdef enum Uncompacted:
-    ALREADY = 1                             # up to this revision or a later one
-    TO_COME = 2                             # the store has not reached it
+cdef enum CompactRefusal:
+    ALREADY_COMPACTED = 1                           # up to this revision or a later one
+    FUTURE_REVISION = 2                             # the store has not reached this revision
 
 
-cdef struct Entry:                          # decoded, not applied yet
+cdef struct DecodedEntry:                   # not yet applied
     const Record *record
-    int fault                               # of command_decode: applying it raises
+    int error                               # from command_decode; raised when it is applied
     Command command
-    Place place                             # of its key
+    Lookup lookup                           # prefetched lookup of its key
 
 
 @cython.final
@@ -41,55 +41,55 @@ cdef class Machine:
     cdef Idempotency idempotency
     cdef Clock clock
     cdef Leases leases
-    cdef Orders orders
+    cdef MachineLog machine_log
     cdef Tokens tokens
-    cdef uint32_t level                     # of the cluster: see LEVEL in store/command.pxd
-    # 1 + the oldest revision at which anybody will still read; 0: there is none
+    cdef uint32_t level                     # cluster version: see LEVEL in command.pxd
+    # The oldest readable revision + 1, or 0 if nothing has been compacted.
     cdef uint64_t compacted
     cdef uint64_t applied                   # index
 
-    cdef readonly History history           # of this node; off until it is opened
-    cdef Writes writes                      # of this process
+    cdef readonly History history           # local to this node; disabled until opened
+    cdef Writes writes                      # this process's writes in flight
     cdef bint overdue                       # the last tick left expired leases for the next one
-    cdef bint runs                          # orders are taken here, or only read
-    cdef Txn txn                            # the one that is applied, or was last
+    cdef bint has_runner                    # this process consumes state machine commands
+    cdef Txn txn                            # the current or most recent transaction
 
-    # One record, index applied + 1; how many changes it was: of a batch many, else 1. Raises
-    # InvariantError or FormatError: the node stops.
+    # Apply the record at index `applied` + 1, and return its number of changes (1 for most). Raises
+    # InvariantError or FormatError, which stop the node.
     cdef int apply(self, const char *record, Results to) except -1
-    # The same for those in one piece, `count` of them, until `most` changes are made: while one is
-    # applied, what the next ones will read is on its way from memory.
-    cdef int apply_all(self, const char *records, uint64_t count, int most, Results to) except -1
-    # Asks the memory for what the change of `kv.coming` needs, which arrives while it is written.
-    cdef void look_ahead(self) noexcept
-    # Acknowledged entries may be lost: so many revisions and ids of leases are never given, because
-    # clients may still have them.
-    cdef void leave_out(self, uint64_t count) noexcept
-    cdef int apply_entry(self, const Entry *e, Results to) except -1
-    # `out.number` is 0 before
-    cdef int execute(self, const Command *c, const Place *at, Outcome *out) except -1
-    cdef int execute_once(self, const Command *c, const Place *at, Outcome *out) except -1
-    cdef int execute_more(self, const Command *c, Outcome *out) except -1
-    cdef int execute_all(self, const Command *c, Outcome *out) except -1
-    # Does the condition of a write hold? False: `out` says what is true instead.
+    # Apply up to `count` contiguous records, stopping after `limit` changes. Prefetches the data of
+    # later records while applying earlier ones.
+    cdef int apply_all(self, const char *records, uint64_t count, int limit, Results to) except -1
+    # Prefetch what the change to `kv.hint_key` needs, while its record is being written.
+    cdef void prefetch_hinted(self) noexcept
+    # Skip `count` revisions and lease IDs after acknowledged entries may have been lost, because
+    # clients may still hold them.
+    cdef void skip_revisions(self, uint64_t count) noexcept
+    cdef int apply_entry(self, const DecodedEntry *e, Results to) except -1
+    # The caller sets `out.number` to 0.
+    cdef int execute(self, const Command *c, const Lookup *at, Outcome *out) except -1
+    cdef int execute_once(self, const Command *c, const Lookup *at, Outcome *out) except -1
+    cdef int execute_extended(self, const Command *c, Outcome *out) except -1
+    cdef int execute_batch(self, const Command *c, Outcome *out) except -1
+    # Return whether a write's condition holds. If not, `out` has the key's actual revision.
     cdef bint holds(self, const Command *c, Outcome *out) noexcept
-    # Returns whether this is the key of a lock, which no write may change.
-    cdef bint protects(self, const char *key, uint32_t key_size) noexcept
-    cdef bint protects_any(self, const Command *batch) noexcept
+    # Return whether this is a lock key, which no write may change.
+    cdef bint is_protected(self, const char *key, uint32_t key_size) noexcept
+    cdef bint has_protected_key(self, const Command *batch) noexcept
     cdef int grant(self, const Command *c, Outcome *out) except -1
-    # `out.number`: 0, or why it does nothing.
+    # Sets `out.number` to 0 or a CompactRefusal.
     cdef int compact(self, const Command *c, Outcome *out) except -1
-    cdef int order(self, const Command *c, Outcome *out) except -1
-    # All keys of the lease go, at one revision. How many.
+    cdef int append_machine_command(self, const Command *c, Outcome *out) except -1
+    # End a lease, delete its keys at one revision, and return their number.
     cdef int end_lease(self, uint64_t id) except -1
     cdef int register(self, const Command *c, uint64_t index) except -1
     cdef int reconfigure(self, const char *payload, size_t n) except -1
-    # Both return what they did, as `apply` does.
+    # `tick` and `renew` return their number of changes, like `apply`.
     cdef int tick(self, const char *payload, size_t n, uint64_t index) except -1
-    cdef int rise(self, const char *payload, size_t n, uint64_t index) except -1
+    cdef int apply_switch(self, const char *payload, size_t n, uint64_t index) except -1
     cdef int renew(self, const char *payload, size_t n, uint64_t index) except -1
     cdef int expire(self, uint64_t clock_ms, uint64_t horizon_ms) except -1
 
 
-# One change of a key, where nobody looked for it; False: there was nothing to delete.
+# Apply one change without a prefetched lookup. Return False for a delete of a missing key.
 cdef bint change_one(object machine, const Command *c) except -1

@@ -1,28 +1,25 @@
-"""Apply: what a committed entry does to the store, and whom it answers.
-
-It knows commands and the store; it does not know how an entry was committed.
-"""
+"""Applies committed entries to the replicated state, and reports results to their waiters."""
 cimport cython
 from cpython.ref cimport PyObject
 from libc.stdint cimport int32_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
-from dengine._core.base.interfaces cimport (CONFLICT, KEYS_FULL, LOCK_KEY, MAX_KEY, MISMATCH, MISSING,
-                                         OK, RECORD_HEADER, Item, Waiter, unlikely)
+from dengine._core.base.interfaces cimport (CONFLICT, KEYS_FULL, LOCK_KEY, MAX_KEY, MISMATCH,
+                                            MISSING, OK, RECORD_HEADER, Item, Waiter, unlikely)
 from dengine._core.base.fault cimport FAILPOINT
 from dengine._core.base.fields cimport Reader, padded
 from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_NOOP, ENTRY_RENEWAL,
                                         ENTRY_TICK, Record, is_switch)
 from dengine._core.store.command cimport (BATCH, COMPACT, DELETE, DELETE_IF, EXISTS, GRANT, LEVEL,
-                                          MAX_CHANGES, ORDER, PUT, PUT_IF, REGISTER, REVOKE, RISE,
-                                          TOKEN, TXN, command_decode, jump_decode,
+                                          MACHINE_COMMAND, MAX_CHANGES, PUT, PUT_IF, REGISTER,
+                                          REVOKE, TOKEN, TXN, UPGRADE, command_decode, jump_decode,
                                           renewal_decode, switch_decode, take_change, tick_decode)
 from dengine._core.store.history cimport NONE, Edit, History
-from dengine._core.store.idempotency cimport Kept
+from dengine._core.store.idempotency cimport CachedResult
 from dengine._core.store.leases cimport id_of, keys_of
 from dengine._core.store.locks cimport is_lock_key
-from dengine._core.store.sessions cimport Applied, Registered
-from dengine._core.store.txn cimport LEVEL2_GIVEN, LEVEL3_GIVEN
+from dengine._core.store.sessions cimport Session, WriteResult
+from dengine._core.store.txn cimport LEVEL2_RESULT_BYTES, LEVEL3_RESULT_BYTES
 
 from dengine.errors import FormatError, InvariantError
 
@@ -30,8 +27,8 @@ cdef extern from "native.h" nogil:
     void prefetch_all(const void *at, size_t n)
 
 cdef enum:
-    AHEAD = 16                  # entries between asking the memory for something and using it
-    DROPPED = 1000              # results that go with one tick at most: 10,000 a second
+    PREFETCH_DISTANCE = 16                  # entries between a prefetch and the use of its data
+    DROPS_PER_TICK = 1000                   # idempotency results evicted: at most 10,000 per second
 
 
 @cython.final
@@ -43,55 +40,55 @@ cdef class Machine:
         self.clock = Clock()
         self.txn = Txn()
         self.leases = Leases()
-        self.orders = Orders()
+        self.machine_log = MachineLog()
         self.tokens = Tokens()
         self.history = History()
         self.level = 1
         self.writes = writes
 
     cdef int apply(self, const char *record, Results to) except -1:
-        cdef Entry e
+        cdef DecodedEntry e
         decode(record, &e)
-        if e.fault == 0 and e.command.key != NULL:
-            self.kv.locate(e.command.key, e.command.key_size, &e.place)
+        if e.error == 0 and e.command.key != NULL:
+            self.kv.locate(e.command.key, e.command.key_size, &e.lookup)
         return self.apply_entry(&e, to)
 
-    cdef void look_ahead(self) noexcept:
-        cdef size_t size = self.kv.coming_size
-        self.kv.draw_near()
+    cdef void prefetch_hinted(self) noexcept:
+        cdef size_t size = self.kv.hint_size
+        self.kv.prefetch_hinted()
         prefetch_all(self.history.at, sizeof(Edit) + 2 * size)
 
-    cdef int apply_all(self, const char *records, uint64_t count, int most, Results to) except -1:
-        cdef Entry entries[2 * AHEAD]
-        cdef Entry *e
-        cdef uint64_t i, sought = 0, near = 0
+    cdef int apply_all(self, const char *records, uint64_t count, int limit, Results to) except -1:
+        cdef DecodedEntry entries[2 * PREFETCH_DISTANCE]
+        cdef DecodedEntry *e
+        cdef uint64_t i, decoded = 0, prefetched = 0
         cdef int changes = 0
         if count == 1:
             return self.apply(records, to)
         for i in range(count):
-            while sought < min(count, i + 2 * AHEAD):
-                e = &entries[sought % (2 * AHEAD)]
+            while decoded < min(count, i + 2 * PREFETCH_DISTANCE):
+                e = &entries[decoded % (2 * PREFETCH_DISTANCE)]
                 decode(records, e)
-                if e.fault == 0 and e.command.key != NULL:
-                    self.kv.seek(e.command.key, e.command.key_size, &e.place)
+                if e.error == 0 and e.command.key != NULL:
+                    self.kv.seek(e.command.key, e.command.key_size, &e.lookup)
                 records += padded(e.record.length)
-                sought += 1
-            while near < min(count, i + AHEAD):
-                e = &entries[near % (2 * AHEAD)]
-                if e.place.bucket != NULL:
-                    self.kv.approach(&e.place, e.command.key_size + e.command.value_size)
-                near += 1
-            changes += self.apply_entry(&entries[i % (2 * AHEAD)], to)
-            if changes >= most:
+                decoded += 1
+            while prefetched < min(count, i + PREFETCH_DISTANCE):
+                e = &entries[prefetched % (2 * PREFETCH_DISTANCE)]
+                if e.lookup.bucket != NULL:
+                    self.kv.prefetch_item(&e.lookup, e.command.key_size + e.command.value_size)
+                prefetched += 1
+            changes += self.apply_entry(&entries[i % (2 * PREFETCH_DISTANCE)], to)
+            if changes >= limit:
                 break
         return changes
 
-    cdef int apply_entry(self, const Entry *e, Results to) except -1:
+    cdef int apply_entry(self, const DecodedEntry *e, Results to) except -1:
         cdef const Record *r = e.record
         cdef const Command *c = &e.command
         cdef const char *payload = <const char *>r + RECORD_HEADER
         cdef PyObject *waiter
-        cdef Applied *result = NULL
+        cdef WriteResult *result = NULL
         cdef Outcome outcome
         cdef uint64_t jump
         cdef int changes = 1
@@ -99,27 +96,27 @@ cdef class Machine:
         if unlikely(r.index != self.applied + 1):
             raise InvariantError(f"entry {r.index} applied after {self.applied}")
         if r.kind == ENTRY_COMMAND:
-            if unlikely(e.fault == -2):
-                raise FormatError(f"entry {r.index} holds a command of a newer version: this node "
-                                  "stops and its data is untouched; upgrade it and start again")
-            if unlikely(e.fault):
-                raise InvariantError(f"entry {r.index} holds no command")
+            if unlikely(e.error == -2):
+                raise FormatError(f"entry {r.index} contains a command from a newer version; the "
+                                  "node is stopping with its data intact; upgrade and restart it")
+            if unlikely(e.error):
+                raise InvariantError(f"entry {r.index} contains a malformed command")
             if c.op == BATCH:
                 changes = c.count
             if c.op == REGISTER:
                 self.register(c, r.index)
             elif c.session != 0 and (result := self.sessions.admit(c)) == NULL:
-                pass                            # a copy of one that was applied, or given up
+                pass                            # a duplicate, or abandoned by its sender
             else:
                 outcome.number = 0
                 if unlikely(c.keyed):
-                    self.execute_once(c, &e.place, &outcome)
-                elif c.op == PUT and self.leases.locks == 0:        # most are
-                    change(self, c, &e.place)
+                    self.execute_once(c, &e.lookup, &outcome)
+                elif c.op == PUT and self.leases.locks == 0:        # the common case
+                    change(self, c, &e.lookup)
                     outcome.status = OK
                     outcome.revision = self.kv.revision
                 else:
-                    self.execute(c, &e.place, &outcome)
+                    self.execute(c, &e.lookup, &outcome)
                 if result != NULL:
                     result.status = <uint8_t>outcome.status
                     result.revision = outcome.revision
@@ -127,15 +124,15 @@ cdef class Machine:
                 waiter = self.writes.resolve(c.session, c.sequence, r.index)
                 if waiter != NULL:
                     if unlikely(c.op == TXN):
-                        self.txn.tell(<Waiter>waiter)
+                        self.txn.move_results(<Waiter>waiter)
                     to.add_outcome(waiter, &outcome)
                 if unlikely(c.op == TXN):
                     changes = <int>(1 + self.txn.changes + self.txn.walked)
         elif unlikely(r.kind == ENTRY_NOOP and r.length > RECORD_HEADER):
             if jump_decode(payload, r.length - RECORD_HEADER, &jump):
-                raise InvariantError(f"entry {r.index} holds no jump of the revision")
-            self.leave_out(jump)
-            self.history.begin_anew(self.kv.revision)
+                raise InvariantError(f"entry {r.index} contains a malformed revision jump")
+            self.skip_revisions(jump)
+            self.history.reset(self.kv.revision)
         elif unlikely(r.kind == ENTRY_CONFIG):
             self.reconfigure(payload, r.length - RECORD_HEADER)
         elif r.kind == ENTRY_TICK:
@@ -143,35 +140,35 @@ cdef class Machine:
         elif r.kind == ENTRY_RENEWAL:
             changes = self.renew(payload, r.length - RECORD_HEADER, r.index)
         elif is_switch(r.kind):
-            self.rise(payload, r.length - RECORD_HEADER, r.index)
+            self.apply_switch(payload, r.length - RECORD_HEADER, r.index)
         self.applied = r.index
         return changes
 
     cdef int register(self, const Command *c, uint64_t index) except -1:
-        cdef const Registered *began = self.sessions.register(c, index)
-        if began != NULL and self.writes.is_own(began):
+        cdef const Session *session = self.sessions.register(c, index)
+        if session != NULL and self.writes.is_own(session):
             self.writes.begin(index)
         return 0
 
     cdef int reconfigure(self, const char *payload, size_t n) except -1:
         self.sessions.reconfigure(payload, n)
         if self.writes.id != 0 and self.sessions.find(self.writes.id) == NULL:
-            self.writes.end()                   # 0 is the session of a node alone
+            self.writes.end()                   # ID 0 is the session of a single-node cluster
         return 0
 
     cdef int tick(self, const char *payload, size_t n, uint64_t index) except -1:
         cdef uint64_t clock, horizon
         if tick_decode(payload, n, &clock, &horizon):
-            raise InvariantError(f"entry {index} holds no time")
+            raise InvariantError(f"entry {index} contains a malformed tick")
         return self.expire(clock, horizon)
 
     cdef int renew(self, const char *payload, size_t n, uint64_t index) except -1:
-        """A tick, before which these leases are renewed."""
+        """Renew the entry's leases, then apply it as a tick."""
         cdef uint64_t clock, horizon, id
         cdef const char *ids
         cdef size_t i, count
         if renewal_decode(payload, n, &clock, &horizon, &ids, &count):
-            raise InvariantError(f"entry {index} renews no leases")
+            raise InvariantError(f"entry {index} contains a malformed lease renewal")
         self.clock.advance(clock)
         for i in range(count):
             memcpy(&id, ids + i * sizeof(id), sizeof(id))
@@ -179,13 +176,15 @@ cdef class Machine:
         return <int>count + self.expire(clock, horizon)
 
     cdef int expire(self, uint64_t clock_ms, uint64_t horizon_ms) except -1:
-        """What is due ends, the earliest first. An entry changes so many keys at most, and what is
-        left goes with the next tick."""
+        """End expired leases, earliest first, and return the number of changes.
+
+        One entry deletes at most MAX_CHANGES keys. The rest waits for the next tick.
+        """
         cdef const Item *lease
         cdef uint64_t ended = 0
         self.clock.advance(clock_ms)
         self.idempotency.horizon_ms = max(self.idempotency.horizon_ms, horizon_ms)
-        self.idempotency.drop(DROPPED)
+        self.idempotency.drop(DROPS_PER_TICK)
         lease = self.leases.due(self.clock.now_ms)
         while lease != NULL and ended + max(<uint64_t>1, keys_of(lease)) <= MAX_CHANGES:
             ended += max(<uint64_t>1, keys_of(lease))
@@ -195,32 +194,32 @@ cdef class Machine:
         self.overdue = lease != NULL
         return <int>ended + 1
 
-    cdef int rise(self, const char *payload, size_t n, uint64_t index) except -1:
+    cdef int apply_switch(self, const char *payload, size_t n, uint64_t index) except -1:
         cdef uint32_t level
         if switch_decode(payload, n, &level):
-            raise InvariantError(f"entry {index} holds no level")
+            raise InvariantError(f"entry {index} contains a malformed cluster version")
         if level > LEVEL:
-            raise FormatError(f"from entry {index} on the cluster uses what this version does not "
-                              "know: this node stops and its data is untouched; upgrade it and "
-                              "start again")
+            raise FormatError(f"entry {index} raises the cluster to a version that this release "
+                              "does not support; the node is stopping with its data intact; "
+                              "upgrade and restart it")
         if self.level == 1 and self.kv.revision >= JUMP:    # an earlier switch may have been lost
-            self.leases.made = self.kv.revision
+            self.leases.next_id = self.kv.revision
         self.level = max(self.level, level)
         return 0
 
-    cdef void leave_out(self, uint64_t count) noexcept:
+    cdef void skip_revisions(self, uint64_t count) noexcept:
         self.kv.revision += count
-        if self.level > 1:                      # no snapshot of level 1 keeps it: see `rise`
-            self.leases.made += count
+        if self.level > 1:                      # version 1 snapshots omit it: see `apply_switch`
+            self.leases.next_id += count
 
-    cdef int execute_once(self, const Command *c, const Place *at, Outcome *out) except -1:
-        """Under an Idempotency-Key: a copy is told what the first was told, and changes nothing."""
-        cdef const Kept *before = self.idempotency.find(c)
-        cdef Kept k
+    cdef int execute_once(self, const Command *c, const Lookup *at, Outcome *out) except -1:
+        """Execute a command with an Idempotency-Key. A retry only gets the cached result."""
+        cdef const CachedResult *before = self.idempotency.find(c)
+        cdef CachedResult k
         out.revision = 0
-        self.txn.forget()
+        self.txn.reset()
         if before != NULL:
-            if before.print != c.print:
+            if before.fingerprint != c.fingerprint:
                 out.status = MISMATCH
                 return 0
             out.revision = before.revision
@@ -234,43 +233,44 @@ cdef class Machine:
         k.status = out.status
         k.key[0] = c.idempotency[0]
         k.key[1] = c.idempotency[1]
-        k.print = c.print
+        k.fingerprint = c.fingerprint
         k.revision = out.revision
         k.number = out.number
         k.clock_ms = self.clock.now_ms
         self.idempotency.add(&k)
         return 0
 
-    cdef int execute(self, const Command *c, const Place *at, Outcome *out) except -1:
+    cdef int execute(self, const Command *c, const Lookup *at, Outcome *out) except -1:
         if unlikely(c.op >= BATCH):
-            assert self.level > 1 or c.op == BATCH, "a new operation stands behind the switch"
-            return self.execute_more(c, out)
+            assert self.level > 1 or c.op == BATCH, "newer ops must follow the version switch"
+            return self.execute_extended(c, out)
         if (c.op == PUT_IF or c.op == DELETE_IF) and not self.holds(c, out):
             return 0
-        if unlikely(self.leases.locks) and self.protects(c.key, c.key_size):
+        if unlikely(self.leases.locks) and self.is_protected(c.key, c.key_size):
             out.status = LOCK_KEY
         else:
             out.status = OK if change(self, c, at) else MISSING
         out.revision = self.kv.revision
         return 0
 
-    cdef int execute_more(self, const Command *c, Outcome *out) except -1:
-        """What is more than one change of one key."""
+    cdef int execute_extended(self, const Command *c, Outcome *out) except -1:
+        """Execute any command other than a single-key put or delete."""
         if c.op == BATCH:
-            return self.execute_all(c, out)
+            return self.execute_batch(c, out)
         if c.op == TXN:
             self.clock.advance(c.time_ms)
             self.txn.has_locks = self.level >= 3 and self.leases.locks != 0
-            self.txn.most_given = LEVEL3_GIVEN if self.level >= 3 else LEVEL2_GIVEN
+            self.txn.max_result_bytes = (LEVEL3_RESULT_BYTES if self.level >= 3
+                                         else LEVEL2_RESULT_BYTES)
             return self.txn.run(self, change_one, has_lease, self.kv, c,
-                                self.writes.awaits(c.session, c.sequence), out)
+                                self.writes.is_awaited(c.session, c.sequence), out)
         if c.op == GRANT:
             return self.grant(c, out)
         if c.op == COMPACT:
             return self.compact(c, out)
         out.status = OK
-        if c.op == ORDER:
-            return self.order(c, out)
+        if c.op == MACHINE_COMMAND:
+            return self.append_machine_command(c, out)
         if c.op == TOKEN:
             out.number = self.tokens.change(
                 c.compare, c.key[:c.key_size], c.value[:c.value_size])
@@ -279,7 +279,7 @@ cdef class Machine:
                 out.status = MISSING
             self.end_lease(c.lease)
         else:
-            assert c.op == RISE, "every op has its branch"
+            assert c.op == UPGRADE, "unhandled op"
         out.revision = self.kv.revision
         return 0
 
@@ -289,51 +289,51 @@ cdef class Machine:
         out.revision = 0 if item == NULL else item.mod_revision
         return item != NULL if c.compare == EXISTS else out.revision == c.revision
 
-    cdef bint protects(self, const char *key, uint32_t key_size) noexcept:
+    cdef bint is_protected(self, const char *key, uint32_t key_size) noexcept:
         cdef const Item *item
         if self.level < 3 or key_size <= 17 or key[key_size - 17] != c'@':
             return False
         item = self.kv.get(key, key_size)
         return item != NULL and is_lock_key(key, key_size, item.lease)
 
-    cdef bint protects_any(self, const Command *batch) noexcept:
+    cdef bint has_protected_key(self, const Command *batch) noexcept:
         cdef Reader r = batch.changes
         cdef Command c
         cdef uint32_t _
         for _ in range(batch.count):
-            if take_change(&r, &c) == 0 and self.protects(c.key, c.key_size):
+            if take_change(&r, &c) == 0 and self.is_protected(c.key, c.key_size):
                 return True
         return False
 
     cdef int grant(self, const Command *c, Outcome *out) except -1:
-        """A lease counts from when its leader appended the entry, which may be after a tick."""
+        """Grant a lease. Its TTL starts at the entry's time, which may be after the last tick."""
         self.clock.advance(c.time_ms)
         out.revision = self.kv.revision
         if c.lease != 0 and self.leases.find(c.lease) != NULL:
             out.status = CONFLICT
             return 0
         out.status = OK
-        out.number = self.leases.make(c.lease, c.ttl, self.clock.now_ms, b"", 0)
+        out.number = self.leases.create(c.lease, c.ttl, self.clock.now_ms, b"", 0)
         return 0
 
     cdef int compact(self, const Command *c, Outcome *out) except -1:
         out.status = OK
         out.revision = self.kv.revision
         if c.revision <= self.compacted:
-            out.number = ALREADY
+            out.number = ALREADY_COMPACTED
         elif c.revision > self.kv.revision + 1:
-            out.number = TO_COME
+            out.number = FUTURE_REVISION
         else:
             self.compacted = c.revision
         return 0
 
-    cdef int order(self, const Command *c, Outcome *out) except -1:
-        if not self.runs:
-            raise FormatError(f"entry {self.applied + 1} is for a state machine, and this program "
-                              "has none: this node stops and its data is untouched; start it with "
-                              "the program that has the machines of its cluster")
-        out.number = (self.orders.add_settled(c.value, c.value_size) if self.level >= 3 else
-                      self.orders.add(c.value, c.value_size))
+    cdef int append_machine_command(self, const Command *c, Outcome *out) except -1:
+        if not self.has_runner:
+            raise FormatError(f"entry {self.applied + 1} is for a state machine, but this program "
+                              "defines none; the node is stopping with its data intact; start it "
+                              "from the program that defines the cluster's state machines")
+        out.number = (self.machine_log.add_settled(c.value, c.value_size) if self.level >= 3
+                      else self.machine_log.add(c.value, c.value_size))
         out.revision = self.kv.revision
         return 0
 
@@ -346,7 +346,7 @@ cdef class Machine:
         c.op = DELETE
         c.key = key
         c.ttl = 0
-        kv.torn = True                          # as in `execute_all`
+        kv.torn = True                          # as in `execute_batch`
         c.key_size = self.leases.first_key(id, key)
         while c.key_size:
             change_one(self, &c)
@@ -358,32 +358,32 @@ cdef class Machine:
         kv.torn = False
         return ended
 
-    cdef int execute_all(self, const Command *c, Outcome *out) except -1:
-        """A batch: each change is made at the revision that the first one takes."""
+    cdef int execute_batch(self, const Command *c, Outcome *out) except -1:
+        """Apply all changes of a batch at one revision."""
         cdef KV kv = self.kv
         cdef uint64_t before = kv.revision
         cdef Reader r = c.changes
-        cdef Entry changes[2 * AHEAD]
-        cdef Entry *e
-        cdef uint32_t i, sought = 0, near = 0
+        cdef DecodedEntry changes[2 * PREFETCH_DISTANCE]
+        cdef DecodedEntry *e
+        cdef uint32_t i, decoded = 0, prefetched = 0
         cdef bint changed = False
-        if unlikely(self.leases.locks) and self.protects_any(c):
+        if unlikely(self.leases.locks) and self.has_protected_key(c):
             out.status = LOCK_KEY
             out.revision = before
             return 0
-        kv.torn = True                          # for good, where memory runs out before its end
+        kv.torn = True                          # stays set if memory runs out partway
         for i in range(c.count):
-            while sought < min(c.count, i + 2 * AHEAD):
-                e = &changes[sought % (2 * AHEAD)]
+            while decoded < min(c.count, i + 2 * PREFETCH_DISTANCE):
+                e = &changes[decoded % (2 * PREFETCH_DISTANCE)]
                 take_change(&r, &e.command)
-                kv.seek(e.command.key, e.command.key_size, &e.place)
-                sought += 1
-            while near < min(c.count, i + AHEAD):
-                e = &changes[near % (2 * AHEAD)]
-                kv.approach(&e.place, e.command.key_size + e.command.value_size)
-                near += 1
-            e = &changes[i % (2 * AHEAD)]
-            changed |= change(self, &e.command, &e.place)
+                kv.seek(e.command.key, e.command.key_size, &e.lookup)
+                decoded += 1
+            while prefetched < min(c.count, i + PREFETCH_DISTANCE):
+                e = &changes[prefetched % (2 * PREFETCH_DISTANCE)]
+                kv.prefetch_item(&e.lookup, e.command.key_size + e.command.value_size)
+                prefetched += 1
+            e = &changes[i % (2 * PREFETCH_DISTANCE)]
+            changed |= change(self, &e.command, &e.lookup)
             kv.revision = before
         kv.revision += changed
         kv.torn = False
@@ -392,19 +392,19 @@ cdef class Machine:
         return 0
 
 
-cdef inline bint change(Machine self, const Command *c, const Place *at) except -1:
-    """Every change of a key is made here, and nowhere else. False: there was nothing to delete."""
+cdef inline bint change(Machine self, const Command *c, const Lookup *at) except -1:
+    """Apply a put or delete of one key. Return False for a delete of a missing key."""
     if c.op != PUT and c.op != PUT_IF:
         return remove(self, c, at)
     set_item(self, c, at, c.lease)
-    if unlikely(self.kv.left != c.lease):
-        move(self, c, c.lease)
+    if unlikely(self.kv.previous_lease != c.lease):
+        move_lease(self, c, c.lease)
     return True
 
 
-cdef inline int set_item(Machine self, const Command *c, const Place *at,
+cdef inline int set_item(Machine self, const Command *c, const Lookup *at,
                          uint64_t lease) except -1:
-    """The key has this value from now on, and the history what was there before."""
+    """Set the key's value, and record the change in the history."""
     cdef const Item *before
     if self.history.limit:
         before = self.kv.find(at, c.key, c.key_size)
@@ -417,7 +417,7 @@ cdef inline int set_item(Machine self, const Command *c, const Place *at,
     return self.kv.put_at(at, c.key, c.key_size, c.value, c.value_size, lease)
 
 
-cdef bint remove(Machine self, const Command *c, const Place *at) except -1:
+cdef bint remove(Machine self, const Command *c, const Lookup *at) except -1:
     cdef const Item *before
     if self.history.limit:
         before = self.kv.find(at, c.key, c.key_size)
@@ -425,47 +425,47 @@ cdef bint remove(Machine self, const Command *c, const Place *at) except -1:
             self.history.add(self.kv.revision + 1, before, c.key, c.key_size, b"", NONE, 0)
     if self.kv.delete(c.key, c.key_size) == 0:
         return False
-    if unlikely(self.kv.left != 0):
-        move(self, c, 0)
+    if unlikely(self.kv.previous_lease != 0):
+        move_lease(self, c, 0)
     return True
 
 
-cdef bint put_for(Machine self, const Command *c, const Place *at) except -1:
-    """A put with a time of its own, which a lease of this one key has."""
-    cdef uint64_t lease = self.leases.make(0, c.ttl, self.clock.now_ms, c.key, c.key_size)
+cdef bint put_with_ttl(Machine self, const Command *c, const Lookup *at) except -1:
+    """Apply a put with a TTL by creating a single-key lease for it."""
+    cdef uint64_t lease = self.leases.create(0, c.ttl, self.clock.now_ms, c.key, c.key_size)
     set_item(self, c, at, lease)
-    if self.kv.left:
-        self.leases.detach(self.kv.left, c.key, c.key_size)
+    if self.kv.previous_lease:
+        self.leases.detach(self.kv.previous_lease, c.key, c.key_size)
     return True
 
 
-cdef int move(Machine self, const Command *c, uint64_t lease) except -1:
-    """The key has left its old lease for this one."""
-    if self.kv.left:
-        self.leases.detach(self.kv.left, c.key, c.key_size)
+cdef int move_lease(Machine self, const Command *c, uint64_t lease) except -1:
+    """Move the key from its previous lease, if any, to `lease`, if any."""
+    if self.kv.previous_lease:
+        self.leases.detach(self.kv.previous_lease, c.key, c.key_size)
     if lease:
         self.leases.attach(lease, c.key, c.key_size)
     return 0
 
 
 cdef bint change_one(object machine, const Command *c) except -1:
-    """One that a transaction makes."""
-    cdef Place at
+    """Apply one change of a transaction or of an ending lease."""
+    cdef Lookup at
     (<Machine>machine).kv.seek(c.key, c.key_size, &at)
     if c.ttl != 0:
-        return put_for(<Machine>machine, c, &at)
+        return put_with_ttl(<Machine>machine, c, &at)
     return change(<Machine>machine, c, &at)
 
 
 cdef bint has_lease(object machine, uint64_t id, uint64_t keys) noexcept:
-    return (<Machine>machine).leases.takes(id, keys)
+    return (<Machine>machine).leases.can_attach(id, keys)
 
 
-cdef inline void decode(const char *record, Entry *to) noexcept:
+cdef inline void decode(const char *record, DecodedEntry *to) noexcept:
     to.record = <const Record *>record
-    to.fault = 0
+    to.error = 0
     to.command.key = NULL
-    to.place.bucket = NULL
+    to.lookup.bucket = NULL
     if to.record.kind == ENTRY_COMMAND:
-        to.fault = command_decode(record + RECORD_HEADER, to.record.length - RECORD_HEADER,
+        to.error = command_decode(record + RECORD_HEADER, to.record.length - RECORD_HEADER,
                                   &to.command)

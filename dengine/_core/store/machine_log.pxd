@@ -1,56 +1,56 @@
-# What the state machines of the program were asked to do (dengine/machines): their state at one
-# order, and all orders behind it. The core applies none of them, and reads only their flags.
+# The log of user-defined state machines (dengine/_machines): their state as of one command, and all
+# later commands. The core does not execute the commands and reads only their flags.
 #
-# A runner takes the orders one after the other, and now and then gives the state that they lead to,
-# which takes their place. So a snapshot never waits for it: state and orders stand in it together.
+# A runner takes the commands in order, and periodically checkpoints the resulting state, which
+# replaces them. A snapshot stores both the state and the commands, so it never waits for a runner.
 #
-# Orders are numbered from 1 in the order of the log, alike on all nodes. Invariants (the tests
-# check them): `later` has those from `kept` + 1 up to `count`; `kept` <= `taken` <= `told` <=
-# `count`.
+# Commands are numbered from 1 in log order, identically on all nodes. Invariants (checked by
+# tests): `commands` holds the numbers `state_number` + 1 to `count`, and
+# `state_number` <= `taken` <= `released` <= `count`.
 from libc.stdint cimport uint64_t
 
-# An order: u8 size of the key, key, u64 time in ms, u64 random number, u8 flags, [SETTLED: u64
-# number], arguments. The key says which command of which machine.
+# Command layout: u8 key size, key, u64 time in ms, u64 random seed, u8 flags, [SETTLED: u64
+# number], arguments. The key names the machine and its method.
 cdef enum:
-    HEAD = 18                   # bytes without key, number and arguments
+    HEADER_SIZE = 18                    # bytes, excluding key, settled number and arguments
 
 cdef enum:                      # flags
-    KEPT = 1                    # the result is kept for retries
-    # From cluster level 3 on. The number says up to which order the outcomes were final on the node
-    # that made this one: see dengine/_machines/verdicts.py.
+    KEEP_RESULT = 1             # the result is kept for retries
+    # From cluster version 3 on. The number is the last command whose outcome was final on the
+    # proposing node: see dengine/_machines/verdicts.py.
     SETTLED = 2
 
 cdef enum:
-    ORDERS_MOST = 64 << 20      # bytes that wait for the runner, before no more entries are applied
+    MAX_BACKLOG_BYTES = 64 << 20        # applying pauses while the runner is this far behind
 
 
-cdef class Orders:
-    cdef readonly uint64_t count            # all that there ever were
-    cdef readonly uint64_t kept             # so many of them are in `state`
-    cdef readonly bytes state               # as the runner gave it; empty before the first
-    cdef readonly uint64_t taken            # up to here the runner has them
-    cdef readonly uint64_t told             # up to here it may: who waits for a result is known
-    cdef readonly size_t size               # bytes of all in `later`
-    cdef size_t waiting                     # bytes that it does not have yet
-    cdef list later
+cdef class MachineLog:
+    cdef readonly uint64_t count            # commands ever added
+    cdef readonly uint64_t state_number     # the last command included in `state`
+    cdef readonly bytes state               # the latest checkpoint; empty before the first
+    cdef readonly uint64_t taken            # the last command that the runner has taken
+    cdef readonly uint64_t released         # the last it may take; waiters up to here are known
+    cdef readonly size_t size               # total bytes in `commands`
+    cdef size_t backlog_bytes               # bytes that the runner has not taken yet
+    cdef list commands
 
-    # Returns its number.
+    # Append a command and return its number.
     cdef uint64_t add(self, const char *p, size_t n) except 0
-    # The same from cluster level 3 on, where an order made at a lower level becomes SETTLED too.
+    # Like `add`, from cluster version 3 on. Converts a command in the older format to SETTLED.
     cdef uint64_t add_settled(self, const char *p, size_t n) except 0
-    cdef PinnedOrders pin(self)
+    cdef PinnedMachineLog pin(self)
 
 
-cdef class PinnedOrders:
-    # State and orders as they were, in pieces; on any thread.
+cdef class PinnedMachineLog:
+    # An immutable view of the state and commands, read in pieces from any thread.
     cdef bytes state
-    cdef size_t at                          # so many of its bytes were given
-    cdef list later
+    cdef size_t at                          # bytes of `state` already returned
+    cdef list commands
     cdef Py_ssize_t next
 
-    cdef bytes take_state(self, size_t most)            # empty: that was all
-    cdef bytes take_orders(self, size_t most)           # likewise
+    cdef bytes take_state(self, size_t limit)           # empty at the end
+    cdef bytes take_commands(self, size_t limit)        # empty at the end
 
 
-# What the pieces of a snapshot say. FormatError.
-cdef Orders orders_from(uint64_t kept, list state, list pieces)
+# Rebuild the log from the pieces in a snapshot. Raises FormatError.
+cdef MachineLog decode_machine_log(uint64_t state_number, list state, list pieces)

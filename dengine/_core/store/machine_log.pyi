@@ -1,20 +1,20 @@
-class Orders:
-    """What the state machines were asked to do, numbered from 1."""
+class MachineLog:
+    """The checkpointed state of the state machines and the later commands, numbered from 1."""
 
     count: int
-    """All that there ever were."""
-    kept: int
-    """So many of them are in `state`."""
+    """The number of commands ever added."""
+    state_number: int
+    """The last command included in `state`."""
     state: bytes
-    """As `keep` was given it; empty before the first time."""
+    """The latest checkpoint; empty before the first."""
     taken: int
-    told: int
-    """Up to here they may be taken."""
+    released: int
+    """The last command that the runner may take."""
     size: int
-    """Bytes of all behind `state`."""
-    def take(self, most: int) -> list[bytes]:
-        """The next orders, at most so many."""
-    def again(self) -> list[bytes]:
-        """All orders behind `state` that were taken."""
-    def keep(self, number: int, state: bytes) -> None:
-        """This is the state after order `number`, which was taken."""
+    """Total bytes of the commands after `state`."""
+    def take(self, limit: int) -> list[bytes]:
+        """Return the next commands, at most `limit`."""
+    def replay(self) -> list[bytes]:
+        """Return the commands after `state` that have already been taken."""
+    def checkpoint(self, number: int, state: bytes) -> None:
+        """Replace the commands up to `number`, which must have been taken, with `state`."""

@@ -1,32 +1,32 @@
-# The numbers that transactions add to: which text is one, and whether each sum will be one.
+# Integer parsing and overflow checks for the ADD operation of transactions.
 #
-# What an ADD finds depends on the steps before it, and a transaction is refused whole or done
-# whole. So the changes of one that adds are foreseen in a dict before the first is made.
+# The value that an ADD reads depends on earlier operations, and a transaction is all or nothing.
+# So a transaction with an ADD is simulated in a dict before any change is applied.
 cimport cython
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from dengine._core.base.fields cimport Reader
 from dengine._core.store.kv cimport KV
-from dengine._core.store.txn_codec cimport Step
+from dengine._core.store.txn_codec cimport Operation
 
 cdef enum:
-    DIGITS = 24                 # of a number as text, with its sign and end
+    DIGITS = 24                 # buffer size for a number as text, with sign and terminator
 
-# Adds what an ADD says to the number in a text; NULL: there is none, it counts as 0. False: the
-# text is no whole number, or the sum has more than 64 bits.
-cdef bint add_up(const char *text, size_t size, const Step *s, int64_t *sum) noexcept
+# Add the operand of an ADD to the decimal number in `text` (NULL counts as 0). Return False if the
+# text is not an integer or the sum overflows 64 bits.
+cdef bint add_up(const char *text, size_t size, const Operation *op, int64_t *sum) noexcept
 
 
 @cython.final
-cdef class Foresight:
-    cdef KV kv                  # before the transaction
-    cdef dict values            # of the keys that it has changed so far; None: the key went
-    cdef const uint8_t *chosen  # as Txn has it
-    cdef uint32_t nests
-    cdef uint64_t left          # keys that may still be walked
+cdef class AddValidator:
+    cdef KV kv                  # the state before the transaction
+    cdef dict values            # keys changed so far; None: deleted
+    cdef const uint8_t *nested_succeeded    # see Txn
+    cdef uint32_t nested_count
+    cdef uint64_t scan_budget   # keys that may still be scanned
 
-    # 0, NO_NUMBER or TOO_MUCH.
-    cdef int look(self, Reader steps) except -1
+    # Simulate the operations. Return 0, NO_NUMBER or TOO_MUCH.
+    cdef int check(self, Reader operations) except -1
     # private
-    cdef bint add(self, const Step *s) except -1
-    cdef int clear(self, const Step *s) except -1
+    cdef bint add(self, const Operation *op) except -1
+    cdef int clear(self, const Operation *op) except -1

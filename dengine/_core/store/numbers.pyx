@@ -1,4 +1,4 @@
-"""The numbers that transactions add to: see numbers.pxd. It decides what counts as one."""
+"""Integer parsing and overflow checks for the ADD operation. See numbers.pxd."""
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdint cimport INT64_MAX, INT64_MIN
@@ -6,26 +6,26 @@ from libc.string cimport memcpy
 
 from dengine._core.base.interfaces cimport NO_NUMBER, TOO_MUCH, Item
 from dengine._core.base.fields cimport read_from
-from dengine._core.store.txn_codec cimport (ADD, CLEAR, NEST, REMOVE, SET, Parts, take_parts,
-                                        take_step)
+from dengine._core.store.txn_codec cimport (ADD, CLEAR, NEST, REMOVE, SET, Parts, take_operation,
+                                            take_parts)
 from dengine._core.store.tree cimport Cursor, tree_next, tree_seek
 
 
-cdef bint add_up(const char *text, size_t size, const Step *s, int64_t *sum) noexcept:
+cdef bint add_up(const char *text, size_t size, const Operation *op, int64_t *sum) noexcept:
     cdef int64_t n
-    cdef int64_t have = 0
-    memcpy(&n, s.value, sizeof(n))
-    if text != NULL and not parsed(text, size, &have):
+    cdef int64_t current = 0
+    memcpy(&n, op.value, sizeof(n))
+    if text != NULL and not parse_int64(text, size, &current):
         return False
-    if (n > 0 and have > INT64_MAX - n) or (n < 0 and have < INT64_MIN - n):
+    if (n > 0 and current > INT64_MAX - n) or (n < 0 and current < INT64_MIN - n):
         return False
-    sum[0] = have + n
+    sum[0] = current + n
     return True
 
 
-cdef bint parsed(const char *p, size_t n, int64_t *out) noexcept:
-    """Decimal text; white space around it is none of it."""
-    cdef uint64_t most = INT64_MAX, number = 0
+cdef bint parse_int64(const char *p, size_t n, int64_t *out) noexcept:
+    """Parse a decimal integer, ignoring surrounding whitespace. Return whether it is valid."""
+    cdef uint64_t limit = INT64_MAX, number = 0
     cdef bint negative
     while n and is_space(p[0]):
         p += 1
@@ -38,9 +38,9 @@ cdef bint parsed(const char *p, size_t n, int64_t *out) noexcept:
         n -= 1
     if n == 0:
         return False
-    most += negative
+    limit += negative
     while n:
-        if not c'0' <= p[0] <= c'9' or number > (most - (p[0] - c'0')) // 10:
+        if not c'0' <= p[0] <= c'9' or number > (limit - (p[0] - c'0')) // 10:
             return False
         number = 10 * number + (p[0] - c'0')
         p += 1
@@ -54,71 +54,71 @@ cdef inline bint is_space(char c) noexcept:
 
 
 @cython.final
-cdef class Foresight:
-    cdef int look(self, Reader steps) except -1:
-        cdef Step s
+cdef class AddValidator:
+    cdef int check(self, Reader operations) except -1:
+        cdef Operation op
         cdef Reader inner
         cdef Parts parts
-        cdef int fault
-        while take_step(&steps, &s):
-            if s.head.deed == SET:
-                self.values[s.key[:s.head.key_size]] = s.value[:s.head.value_size]
-            elif s.head.deed == REMOVE:
-                self.values[s.key[:s.head.key_size]] = None
-            elif s.head.deed == ADD and not self.add(&s):
+        cdef int error
+        while take_operation(&operations, &op):
+            if op.head.kind == SET:
+                self.values[op.key[:op.head.key_size]] = op.value[:op.head.value_size]
+            elif op.head.kind == REMOVE:
+                self.values[op.key[:op.head.key_size]] = None
+            elif op.head.kind == ADD and not self.add(&op):
                 return NO_NUMBER
-            elif s.head.deed == CLEAR and not self.clear(&s):
+            elif op.head.kind == CLEAR and not self.clear(&op):
                 return TOO_MUCH
-            elif s.head.deed == NEST:
-                read_from(&inner, s.value, s.head.value_size)
+            elif op.head.kind == NEST:
+                read_from(&inner, op.value, op.head.value_size)
                 take_parts(&inner, &parts)
-                self.nests += 1
-                fault = self.look(parts.then if self.chosen[self.nests - 1] else parts.otherwise)
-                if fault:
-                    return fault
+                self.nested_count += 1
+                error = self.check(parts.then if self.nested_succeeded[self.nested_count - 1]
+                                   else parts.otherwise)
+                if error:
+                    return error
         return 0
 
-    cdef bint add(self, const Step *s) except -1:
-        cdef bytes key = s.key[:s.head.key_size]
+    cdef bint add(self, const Operation *op) except -1:
+        cdef bytes key = op.key[:op.head.key_size]
         cdef bytes value
         cdef const Item *item
         cdef int64_t sum
-        cdef bint good
+        cdef bint valid
         if key in self.values:
             value = self.values[key]
-            good = add_up(NULL, 0, s, &sum) if value is None else add_up(
-                PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value), s, &sum)
+            valid = add_up(NULL, 0, op, &sum) if value is None else add_up(
+                PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value), op, &sum)
         else:
-            item = self.kv.get(s.key, s.head.key_size)
-            good = add_up(NULL, 0, s, &sum) if item == NULL else add_up(
-                item.data + item.key_size, item.value_size, s, &sum)
-        if good:
+            item = self.kv.get(op.key, op.head.key_size)
+            valid = add_up(NULL, 0, op, &sum) if item == NULL else add_up(
+                item.data + item.key_size, item.value_size, op, &sum)
+        if valid:
             self.values[key] = b"%d" % sum
-        return good
+        return valid
 
-    cdef int clear(self, const Step *s) except -1:
-        """The first keys of the range go: those that the store has, and those that came since. 0:
-        that are too many to look at."""
-        cdef bytes low = s.key[:s.head.key_size], end = s.end[:s.head.end_size], key
-        cdef uint64_t most = s.head.number or <uint64_t>-1, walked = len(self.values)
+    cdef int clear(self, const Operation *op) except -1:
+        """Simulate a range delete, including keys added earlier. Return 0 if over the budget."""
+        cdef bytes low = op.key[:op.head.key_size], end = op.end[:op.head.end_size], key
+        cdef uint64_t limit = op.head.number or <uint64_t>-1, scanned = len(self.values)
         cdef Cursor at
-        cdef const Item *item = tree_seek(self.kv.root, &at, s.key, s.head.key_size)
+        cdef const Item *item = tree_seek(self.kv.root, &at, op.key, op.head.key_size)
         cdef list found = [key for key, value in self.values.items()
                            if value is not None and low <= key and (not end or key < end)]
         cdef uint64_t count = 0
-        while item != NULL and count < most and walked <= self.left:
+        while item != NULL and count < limit and scanned <= self.scan_budget:
             key = item.data[:item.key_size]
             if end and key >= end:
                 break
             if key not in self.values:
                 found.append(key)
                 count += 1
-            walked += 1
+            scanned += 1
             item = tree_next(&at)
-        if walked > self.left:
+        if scanned > self.scan_budget:
             return 0
-        self.left -= walked
+        self.scan_budget -= scanned
         found.sort()
-        for key in found if <uint64_t>len(found) <= most else found[:most]:
+        for key in found if <uint64_t>len(found) <= limit else found[:limit]:
             self.values[key] = None
         return 1

@@ -1,4 +1,4 @@
-# What is told to waiters after the state has changed, in one batch.
+# Results that are delivered to their waiters in one batch, after the state has changed.
 cimport cython
 from libc.stdint cimport uint64_t
 
@@ -17,15 +17,15 @@ cdef class Results:
     cdef Result *items
     cdef size_t count
     cdef size_t capacity
-    # From the moment a request was taken to its answer. What was refused at once is in neither.
+    # Latency from accepting a request to its response, excluding immediate rejections.
     cdef Histogram writes
-    cdef Histogram reads        # also those that never came here: see `count_at_once`
+    cdef Histogram reads        # includes reads served immediately: see `count_at_once`
 
-    # Takes over the reference to the waiter.
+    # These two steal the reference to the waiter.
     cdef int add(self, PyObject *waiter, int status, uint64_t revision) except -1
     cdef int add_outcome(self, PyObject *waiter, const Outcome *outcome) except -1
-    cdef int tell(self, Waiter waiter, int status) except -1    # takes its own reference
-    # The store fell apart after these were told that they may read it: they may not.
+    cdef int add_status(self, Waiter waiter, int status) except -1      # takes a new reference
+    # Fail the queued successful reads, because the store has since become unusable.
     cdef int refuse_reads(self, int status) noexcept
     cdef size_t deliver(self, uint64_t now_us) except? 0
     cdef void measure(self, const Result *r, uint64_t now_us) noexcept

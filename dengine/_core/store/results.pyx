@@ -1,4 +1,4 @@
-"""Who is told what, once the state has changed. See results.pxd. It knows no requests."""
+"""Collects results and delivers them to their waiters. See results.pxd."""
 cimport cython
 from cpython.ref cimport Py_DECREF, Py_INCREF
 from libc.stdlib cimport free
@@ -39,7 +39,7 @@ cdef class Results:
         self.count += 1
         return 0
 
-    cdef int tell(self, Waiter waiter, int status) except -1:
+    cdef int add_status(self, Waiter waiter, int status) except -1:
         Py_INCREF(waiter)
         return self.add(<PyObject *>waiter, status, 0)
 
@@ -51,8 +51,10 @@ cdef class Results:
         return 0
 
     cdef void measure(self, const Result *r, uint64_t now_us) noexcept:
-        """A time-out counts as well: the caller has waited. A refusal does not, for a node that
-        refuses all that it is asked would look fast."""
+        """Record the latency of a request, including one that timed out.
+
+        Rejections are excluded, since a node that rejects everything would otherwise look fast.
+        """
         cdef uint64_t took_us = now_us - (<Waiter>r.waiter).begun_us
         if r.outcome.status > UNAVAILABLE:
             return
@@ -62,7 +64,7 @@ cdef class Results:
             count_many(&self.reads, took_us, 1 + (<Waiter>r.waiter).others)
 
     cdef size_t deliver(self, uint64_t now_us) except? 0:
-        """Tells every waiter. What they start meanwhile finds an empty batch."""
+        """Deliver all results and return their count. Results added meanwhile start a new batch."""
         cdef Result *items = self.items
         cdef size_t i, n = self.count, capacity = self.capacity
         cdef object failed = None

@@ -1,43 +1,44 @@
-# The items of one generation of the tree between two bounds, in either order.
+# An iterator over a key range of one tree generation, in either direction.
 #
-# A scan knows bounds, order and where it stands; it knows no revisions and no policies. It holds
-# the tree itself, so it outlives the Pin that began it.
+# A scan holds its own reference to the tree, so it can outlive the Pin that created it.
 from libc.stdint cimport uint8_t
 
 from dengine._core.base.interfaces cimport Item
 from dengine._core.store.tree cimport Cursor, Node
 
-cpdef enum Part:                # what is given of each item
+cpdef enum Part:                # which fields of each item a scan yields
     KEYS = 0
     VALUES = 1
     PAIRS = 2
     ENTRIES = 3                 # key, value and mod_revision
-    ROWS = 4                    # all of it: see row_of
+    ROWS = 4                    # all fields: see row_of
 
 
 cdef class Scan:
-    cdef Node *root             # one reference; NULL: an empty tree, or closed
-    cdef Cursor at              # where next_item stands
+    cdef Node *root             # one reference; NULL if the tree is empty or the scan closed
+    cdef Cursor at              # position of `next_item`
     cdef const Item *next_item
-    # The first item beyond the range, by address, since an item stands in a tree once: nothing is
-    # compared on the way. The scan ends where next_item is this one. NULL: the end of the tree.
+    # The first item past the range, or NULL for the end of the tree. An item occurs once in a tree,
+    # so the scan finds its end by comparing addresses instead of keys.
     cdef const Item *stop
-    cdef const Item *last       # given last; NULL: none
-    cdef size_t left            # of the limit
+    cdef const Item *last       # the last item returned, or NULL
+    cdef size_t remaining       # items left before the limit
     cdef bint reverse
     cdef uint8_t part
 
     cdef const Item *step(self) noexcept        # NULL at the end or at the limit
-    cdef object given(self, const Item *item)
+    cdef object convert(self, const Item *item)
 
 
-# Of the keys that begin with `prefix`, are not below `start` and are below `end`. An empty bound is
-# none; `limit` is a number or None.
+# Scan the keys in [start, end) that begin with `prefix`. An empty bound means unbounded. `limit` is
+# a number or None.
 cdef Scan scan_of(Node *root, bytes prefix, bytes start, bytes end, object limit, bint reverse,
                   uint8_t part)
 
 # (key, value, mod_revision, create_revision, version, lease)
 cdef tuple row_of(const Item *item)
 
-cdef bytes after(bytes prefix)                  # the lowest key above all that begin so; or None
-cdef bytes lower_of(bytes end, bytes other)     # of two upper bounds; None: neither is one
+# Return the smallest key above all keys that begin with `prefix`, or None.
+cdef bytes after(bytes prefix)
+# Return the lower of two upper bounds, or None if neither is set.
+cdef bytes lower_of(bytes end, bytes other)

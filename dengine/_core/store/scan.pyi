@@ -5,8 +5,11 @@ from typing import Generic, TypeVar
 T = TypeVar("T")
 
 class Part(IntEnum):
-    """What is given of each item: its key, its value, or both as a pair; or also mod_revision; or
-    (key, value, mod_revision, create_revision, version, lease)."""
+    """Which fields of each item a scan yields.
+
+    PAIRS is (key, value), ENTRIES is (key, value, mod_revision), and ROWS is (key, value,
+    mod_revision, create_revision, version, lease).
+    """
 
     KEYS = ...
     VALUES = ...
@@ -15,19 +18,18 @@ class Part(IntEnum):
     ROWS = ...
 
 class Scan(Iterator[T], Generic[T]):
-    """Iterates over the keys, the values or the (key, value) pairs of a range."""
+    """An iterator over the items of a key range."""
 
     def __iter__(self) -> Scan[T]: ...
     def __next__(self) -> T: ...
-    def take(self, most: int, most_bytes: int = ...) -> list[T]:
-        """The next ones, at most so many. It ends with the one that reaches so many bytes."""
+    def take(self, limit: int, max_bytes: int = ...) -> list[T]:
+        """Return up to `limit` items, stopping after the one that reaches `max_bytes`."""
     def count(self) -> int:
-        """Of those that are left; it uses them up. For many of them other threads run meanwhile."""
+        """Consume and count the remaining items. Releases the GIL for a large range."""
     @property
     def ended(self) -> bool:
-        """Is nothing left to give, by the range or by the limit?"""
+        """Whether the scan has reached the end of its range or its limit."""
     def bound(self) -> bytes | None:
-        """What parts the items that were given from those that are left in the range: the `start`
-        that goes on from here or, in reverse, the `end`. None: nothing is left."""
+        """Return the `start` (or in reverse the `end`) that resumes the scan, or None if done."""
     def close(self) -> None:
-        """Ends the scan, and frees what only it still holds: other threads run meanwhile."""
+        """End the scan, and free the memory that only it references. Releases the GIL."""

@@ -1,4 +1,4 @@
-"""Where a scan begins, where it ends, and what it gives of each item. See scan.pxd."""
+"""Range scans over a pinned tree. See scan.pxd."""
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport SIZE_MAX
@@ -7,7 +7,7 @@ from dengine._core.store.tree cimport (tree_drop, tree_hold, tree_next, tree_pre
                                        tree_seek_below)
 
 cdef enum:
-    COUNTED = 1 << 17           # items that are counted under the GIL, in some 0.1 ms
+    COUNT_UNDER_GIL = 1 << 17           # items counted before releasing the GIL: about 0.1 ms
 
 
 cdef Scan scan_of(Node *root, bytes prefix, bytes start, bytes end, object limit, bint reverse,
@@ -16,13 +16,13 @@ cdef Scan scan_of(Node *root, bytes prefix, bytes start, bytes end, object limit
     cdef Cursor beyond
     cdef bytes low = max(prefix, start)
     cdef bytes high = lower_of(end, after(prefix))
-    scan.left = SIZE_MAX if limit is None else limit
+    scan.remaining = SIZE_MAX if limit is None else limit
     scan.reverse = reverse
     scan.part = part
     scan.root = root
     tree_hold(root)
     if high is not None and low >= high:
-        return scan                             # nothing lies between them
+        return scan                             # empty range
     if reverse:
         scan.next_item = seek_below(root, &scan.at, high)
         scan.stop = seek_below(root, &beyond, low)
@@ -34,7 +34,7 @@ cdef Scan scan_of(Node *root, bytes prefix, bytes start, bytes end, object limit
 
 
 cdef const Item *seek_below(const Node *root, Cursor *at, bytes key) noexcept:
-    """The last item below the key; None: the last of all."""
+    """Return the last item below `key`, or the last item of all if `key` is None."""
     if key is None:
         return tree_seek_below(root, at, NULL, 0)
     return tree_seek_below(root, at, PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
@@ -54,7 +54,7 @@ cdef bytes lower_of(bytes end, bytes other):
 
 @cython.final
 cdef class Scan:
-    """Iterates over the keys, the values or the (key, value) pairs of a range."""
+    """An iterator over the items of a key range."""
 
     def __dealloc__(self):
         tree_drop(self.root)
@@ -66,49 +66,48 @@ cdef class Scan:
         cdef const Item *item = self.step()
         if item == NULL:
             raise StopIteration
-        return self.given(item)
+        return self.convert(item)
 
-    def take(self, size_t most, size_t most_bytes=SIZE_MAX) -> list:
-        """The next ones, at most so many. It ends with the one that reaches so many bytes."""
+    def take(self, size_t limit, size_t max_bytes=SIZE_MAX) -> list:
+        """Return up to `limit` items, stopping after the one that reaches `max_bytes`."""
         cdef list found = []
         cdef const Item *item
         cdef size_t size = 0
-        while most > 0 and size < most_bytes:
+        while limit > 0 and size < max_bytes:
             item = self.step()
             if item == NULL:
                 break
-            most -= 1
+            limit -= 1
             size += item.key_size
             if self.part != KEYS:
                 size += item.value_size
-            found.append(self.given(item))
+            found.append(self.convert(item))
         return found
 
     def count(self) -> int:
-        """Of those that are left; it uses them up. For many of them other threads run meanwhile."""
+        """Consume and count the remaining items. Releases the GIL for a large range."""
         cdef Cursor at = self.at
         cdef const Item *item = self.next_item
         cdef const Item *stop = self.stop
         cdef Node *root = self.root
         cdef bint reverse = self.reverse
-        cdef size_t n, left = self.left
+        cdef size_t n, remaining = self.remaining
         self.next_item = self.stop = NULL
-        n = pass_over(&at, &item, stop, reverse, min(left, <size_t>COUNTED))
-        if item != stop and n < left:
+        n = count_items(&at, &item, stop, reverse, min(remaining, <size_t>COUNT_UNDER_GIL))
+        if item != stop and n < remaining:
             tree_hold(root)                     # another thread may close this scan
             with nogil:
-                n += pass_over(&at, &item, stop, reverse, left - n)
+                n += count_items(&at, &item, stop, reverse, remaining - n)
                 tree_drop(root)
-        return min(n, left)
+        return min(n, remaining)
 
     @property
     def ended(self) -> bool:
-        """Is nothing left to give, by the range or by the limit?"""
-        return self.next_item == self.stop or self.left == 0
+        """Whether the scan has reached the end of its range or its limit."""
+        return self.next_item == self.stop or self.remaining == 0
 
     def bound(self) -> bytes | None:
-        """What parts the items that were given from those that are left in the range: the `start`
-        that goes on from here or, in reverse, the `end`. None: nothing is left."""
+        """Return the `start` (or in reverse the `end`) that resumes the scan, or None if done."""
         cdef const Item *item = self.next_item
         if item == self.stop:
             return None
@@ -117,7 +116,7 @@ cdef class Scan:
         return key_of(item) + b"\0" if self.last == NULL else key_of(self.last)
 
     def close(self) -> None:
-        """Ends the scan, and frees what only it still holds: other threads run meanwhile."""
+        """End the scan, and free the memory that only it references. Releases the GIL."""
         cdef Node *root = self.root
         self.root = NULL
         self.next_item = self.stop = self.last = NULL
@@ -126,14 +125,14 @@ cdef class Scan:
 
     cdef const Item *step(self) noexcept:
         cdef const Item *item = self.next_item
-        if item == self.stop or self.left == 0:
+        if item == self.stop or self.remaining == 0:
             return NULL
-        self.left -= 1
+        self.remaining -= 1
         self.last = item
         self.next_item = tree_previous(&self.at) if self.reverse else tree_next(&self.at)
         return item
 
-    cdef object given(self, const Item *item):
+    cdef object convert(self, const Item *item):
         if self.part == KEYS:
             return key_of(item)
         if self.part == VALUES:
@@ -155,15 +154,17 @@ cdef inline bytes key_of(const Item *item):
     return PyBytes_FromStringAndSize(item.data, item.key_size)
 
 
-cdef size_t pass_over(Cursor *at, const Item **item, const Item *stop, bint reverse,
-                      size_t most) noexcept nogil:
-    """Counts the items up to `stop`, and ends at the end of the leaf that has number `most`. It
-    reads leaves only: the items, which lie anywhere in memory, are not touched."""
+cdef size_t count_items(Cursor *at, const Item **item, const Item *stop, bint reverse,
+                        size_t limit) noexcept nogil:
+    """Count the items before `stop`, ending with the leaf in which the count reaches `limit`.
+
+    Reads only the leaves, and not the items, which are scattered in memory.
+    """
     cdef size_t n = 0
     cdef int by = -1 if reverse else 1
     cdef int slot
     cdef const Node *leaf
-    while item[0] != stop and n < most:
+    while item[0] != stop and n < limit:
         leaf = at.node[at.depth - 1]
         slot = at.slot[at.depth - 1]
         while 0 <= slot < leaf.count and leaf.item[slot] != stop:

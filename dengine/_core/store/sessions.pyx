@@ -1,7 +1,4 @@
-"""The registered sessions of all nodes. See sessions.pxd.
-
-It decides which write is applied, once. It knows no log, no roles, and nobody who waits.
-"""
+"""The sessions of all nodes, which ensure that each write is applied once. See sessions.pxd."""
 cimport cython
 from libc.stdlib cimport calloc, free
 from libc.string cimport memset
@@ -19,16 +16,16 @@ cdef class Sessions:
             free(self.table[i].results)
 
     cdef int reconfigure(self, const char *payload, size_t n) except -1:
-        cdef Registered ended
+        cdef Session ended
         cdef int i = 0
         memset(&self.members, 0, sizeof(self.members))
         if members_decode(payload, n, &self.members):
-            raise InvariantError("an entry of the log holds no configuration of this version")
+            raise InvariantError("a log entry contains a membership that this version cannot read")
         while i < self.count:
             if self.is_member(self.table[i].node, self.table[i].incarnation):
                 i += 1
                 continue
-            ended = self.table[i]               # its ring goes to whoever comes next
+            ended = self.table[i]               # keep its ring for the next session
             self.count -= 1
             self.table[i] = self.table[self.count]
             self.table[self.count] = ended
@@ -38,48 +35,48 @@ cdef class Sessions:
         cdef int slot = slot_in(&self.members, node)
         return slot >= 0 and self.members.incarnation[slot] == incarnation
 
-    cdef const Registered *find(self, uint64_t id) noexcept:
+    cdef const Session *find(self, uint64_t id) noexcept:
         cdef int i
         for i in range(self.count):
             if self.table[i].id == id:
                 return &self.table[i]
         return NULL
 
-    cdef const Registered *register(self, const Command *c, uint64_t index) except? NULL:
-        cdef Registered *r = NULL
+    cdef const Session *register(self, const Command *c, uint64_t index) except? NULL:
+        cdef Session *r = NULL
         cdef int i
         if not self.is_member(c.node, c.incarnation):
-            return NULL                         # it was removed since it asked
+            return NULL                         # removed since it sent the registration
         for i in range(self.count):
             if self.table[i].node == c.node:
                 r = &self.table[i]
         if r == NULL:
             r = self.add()
-            r.nonce = r.incarnation = 0         # the ring's last owner is gone
+            r.nonce = r.incarnation = 0         # clear the previous owner
         if r.node == c.node and r.nonce == c.nonce and r.incarnation == c.incarnation:
-            return NULL                         # a repeat changes nothing
+            return NULL                         # duplicate registration
         r.node = c.node
         r.incarnation = c.incarnation
         r.nonce = c.nonce
         r.id = index
         r.floor = 1
-        memset(r.results, 0, PENDING * sizeof(Applied))
+        memset(r.results, 0, PENDING * sizeof(WriteResult))
         return r
 
-    cdef Registered *add(self) except NULL:
-        cdef Registered *r = &self.table[self.count]
+    cdef Session *add(self) except NULL:
+        cdef Session *r = &self.table[self.count]
         if self.count == MAX_MEMBERS:
-            raise InvariantError("a session of one node too many")
+            raise InvariantError("more sessions than cluster members")
         if r.results == NULL:
-            r.results = <Applied *>calloc(PENDING, sizeof(Applied))
+            r.results = <WriteResult *>calloc(PENDING, sizeof(WriteResult))
         if r.results == NULL:
             raise MemoryError
         self.count += 1
         return r
 
-    cdef Applied *admit(self, const Command *c) noexcept:
-        cdef Registered *r
-        cdef Applied *a
+    cdef WriteResult *admit(self, const Command *c) noexcept:
+        cdef Session *r
+        cdef WriteResult *a
         cdef int i
         for i in range(self.count):
             r = &self.table[i]

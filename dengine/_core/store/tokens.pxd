@@ -1,31 +1,31 @@
-# Who may ask over HTTP, as all nodes know it: each token by its name, with a record that says what
-# it may do. The core keeps the records and does not read them (dengine/_security/tokens.py makes them).
+# The replicated table of access tokens: each name maps to a record of its permissions. Records are
+# opaque to the core; dengine/_security/tokens.py creates and reads them.
 cimport cython
 from libc.stdint cimport uint8_t, uint64_t
 
-cdef enum Way:                  # of a change; the record of one that goes is empty
-    MAKE = 0                    # there must be no such token, or this very one
-    REPLACE = 1                 # there must be one
-    SWAP = 2                    # level 3: the record follows the digest of the one that it replaces
+cdef enum TokenMode:            # how to change a token; an empty record deletes it
+    CREATE = 0                  # the token must not exist, or must be identical
+    REPLACE = 1                 # the token must exist
+    SWAP = 2                    # cluster version 3: the old record's digest precedes the new one
 
 cdef enum:
     MAX_NAME = 64               # bytes
-    MAX_TOKEN = 4096            # bytes of a record
+    MAX_TOKEN = 4096            # bytes per record
     TOKEN_DIGEST = 16           # bytes
 
 
 @cython.final
 cdef class Tokens:
-    cdef readonly dict records  # by name, both bytes; never changed in place, so it may be kept
-    cdef readonly size_t size   # bytes of all of them
+    cdef readonly dict records  # name -> record, both bytes; copy-on-write, so safe to keep
+    cdef readonly size_t size   # total bytes of the records
 
-    # Returns OK, CONFLICT or MISSING; nothing is changed but with OK.
-    cdef int change(self, uint8_t way, bytes name, bytes record) except -1
-    # As a snapshot has them: for each u32 + name, u32 + record, in the order of their names.
+    # Return OK, or CONFLICT or MISSING without changing anything.
+    cdef int change(self, uint8_t mode, bytes name, bytes record) except -1
+    # Encode for a snapshot: u32 + name, u32 + record for each token, sorted by name.
     cdef bytes encode(self)
 
 
-# Identifies a record in a SWAP.
+# Return the digest that identifies a record in a SWAP.
 cdef bytes digest_of(bytes record)
-# What the pieces of a snapshot say. FormatError.
+# Rebuild the table from the pieces in a snapshot. Raises FormatError.
 cdef Tokens tokens_from(list pieces)

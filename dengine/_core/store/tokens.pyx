@@ -1,4 +1,4 @@
-"""Names of tokens, each with its record: see tokens.pxd."""
+"""The replicated table of access tokens. See tokens.pxd."""
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdint cimport uint32_t
@@ -15,18 +15,18 @@ cdef class Tokens:
     def __cinit__(self):
         self.records = {}
 
-    cdef int change(self, uint8_t way, bytes name, bytes record) except -1:
+    cdef int change(self, uint8_t mode, bytes name, bytes record) except -1:
         cdef bytes before = self.records.get(name)
         cdef dict records
-        if way == SWAP:
+        if mode == SWAP:
             if before is None:
                 return MISSING
             if record[:TOKEN_DIGEST] != digest_of(before):
                 return CONFLICT
             record = record[TOKEN_DIGEST:]
-        if before is None and (way == REPLACE or not record):
+        if before is None and (mode == REPLACE or not record):
             return MISSING
-        if before is not None and way == MAKE and record and record != before:
+        if before is not None and mode == CREATE and record and record != before:
             return CONFLICT
         records = dict(self.records)
         if record:
@@ -60,8 +60,8 @@ cdef Tokens tokens_from(list pieces):
     while r.at != r.end:
         name, record = part_of(&r), part_of(&r)
         if r.bad or name in tokens.records:
-            raise FormatError("the snapshot has a token that is cut short: nothing was changed; use"
-                              " the dengine version that wrote it, or a later one")
+            raise FormatError("the snapshot contains a truncated or duplicate token; use the "
+                              "dengine version that wrote it, or a later one")
         tokens.records[name] = record
         tokens.size += PyBytes_GET_SIZE(record)
     return tokens

@@ -1,15 +1,14 @@
 # A copy-on-write B+tree of Items in key order.
 #
-# The tree decides order and sharing; it knows no revisions and no commands. A node is shared while
-# more than one parent, root or pin refers to it (`refs`, atomic); a change copies the shared nodes
-# on its path and no others. A pin is one more reference to a root: O(1), any number of times,
-# valid on any thread without the GIL; whoever drops the last reference frees. All trees are changed
-# under the GIL.
+# A node is shared while more than one parent, root or pin references it (`refs`, atomic). A change
+# copies only the shared nodes on its path. A pin is one more reference to a root, so it costs O(1),
+# can be taken any number of times, and is valid on any thread without the GIL. Dropping the last
+# reference frees a node. Trees are changed only under the GIL.
 #
-# Invariants (the tests check them): keys ascend; no node is empty; leaves have height 0, a parent
-# one more than its children; the keys below child i are at or above item[i] and below item[i + 1].
-# A removal leaves no neighbour under the same parent with which the changed node would fit in
-# MERGE entries: the tree stays about a third full at least, whatever is removed.
+# Invariants (checked by tests): keys ascend; no node is empty; leaves have height 0, and a parent
+# is one higher than its children; the keys under child i are in [item[i], item[i + 1]).
+# After a removal, the changed node and an adjacent sibling never fit in MERGE entries together, so
+# the tree stays at least about a third full.
 from libc.stdint cimport int32_t, int64_t, uint16_t, uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport Item
@@ -17,8 +16,8 @@ from dengine._core.base.interfaces cimport Item
 cdef extern from *:
     """
     #include "native.h"
-    /* References as they are now. 1: only the caller holds it, and what others did before they let
-       go of it is done (acquire pairs with their release). */
+    /* Return the current reference count. If it is 1, the caller is the only holder and sees all
+       writes of earlier holders (this acquire pairs with their release). */
     static inline int32_t refs_of(const int32_t *at) {
         return __atomic_load_n(at, __ATOMIC_ACQUIRE);
     }
@@ -26,53 +25,54 @@ cdef extern from *:
     int32_t refs_of(const int32_t *at) noexcept nogil
 
 cdef enum:
-    FANOUT = 32                 # entries of a node: its prefixes fill four cache lines
-    MERGE = 24                  # two neighbours that fit become one; room is left for inserts
-    DEPTH = 12                  # levels; more than 2^64 items need
+    FANOUT = 32                 # entries per node; the prefixes fill four cache lines
+    MERGE = 24                  # siblings merge if they fit in this, leaving room for inserts
+    DEPTH = 12                  # maximum levels; enough for 2^64 items
 
 cdef struct Node:
     int32_t refs                # parents, roots and pins that hold it; atomic
     uint16_t count              # entries in use
     uint16_t height             # 0: leaf
     uint64_t prefix[FANOUT]     # first 8 bytes of each item's key, big-endian, zero-padded
-    # One reference each. Leaf: the items. Inner: the lower bound of each child, a key without
-    # value; NULL at 0, which has none.
+    # One reference each. Leaf: the items. Inner node: each child's lower bound, as a key without a
+    # value; NULL for child 0, which has no bound.
     Item *item[FANOUT]
-    Node *child[0]              # inner: FANOUT of them, one reference each. Leaf: none
+    Node *child[0]              # inner nodes only: FANOUT children, one reference each
 
 ctypedef struct Cursor:
-    # A position in a pinned tree. Holds no references: the pin does.
-    int depth                   # levels; 0: nowhere
+    # A position in a pinned tree. It relies on the pin's references and holds none itself.
+    int depth                   # levels; 0: no position
     const Node *node[DEPTH]
     int slot[DEPTH]
 
-cdef size_t item_bytes(uint64_t key_size, uint64_t value_size) noexcept nogil   # allocated for one
+cdef size_t item_bytes(uint64_t key_size, uint64_t value_size) noexcept nogil   # allocation size
 cdef void item_hold(Item *item) noexcept nogil
 cdef void item_drop(Item *item) noexcept nogil
-# A new Item with refs 1, value and key copied, the rest zero; NULL when memory is out.
+# Return a new Item with one reference, a copy of key and value, and other fields zero; or NULL.
 cdef Item *item_new(const char *key, uint32_t key_size,
                     const char *value, uint32_t value_size) noexcept nogil
 
-# The two changes: *root is replaced where it was shared. -1: memory is out, nothing was changed.
-# insert: takes over the caller's reference to `item`; replaces the item of an equal key.
+# Both changes replace *root if it is shared. If out of memory, they return -1 and change nothing.
+# Insert `item`, stealing the caller's reference and replacing any item with the same key.
 cdef int tree_insert(Node **root, Item *item) noexcept nogil
-# remove: 1 removed, 0 no such key.
+# Return 1 if the key was removed, or 0 if it was missing.
 cdef int tree_remove(Node **root, const char *key, uint32_t key_size) noexcept nogil
 cdef void tree_hold(Node *root) noexcept nogil      # pin; NULL is an empty tree
-cdef void tree_drop(Node *root) noexcept nogil      # unpin, frees what nobody else holds
+cdef void tree_drop(Node *root) noexcept nogil      # unpin, and free unreferenced nodes
 
-# First item with key >= the given one; NULL at the end.
+# Return the first item at or above `key`, or NULL.
 cdef const Item *tree_seek(const Node *root, Cursor *at,
                            const char *key, uint32_t key_size) noexcept nogil
-# Last item with key < the given one, or of all where `key` is NULL; NULL: there is none.
+# Return the last item below `key` (the last of all if `key` is NULL), or NULL.
 cdef const Item *tree_seek_below(const Node *root, Cursor *at,
                                  const char *key, uint32_t key_size) noexcept nogil
-cdef const Item *tree_next(Cursor *at) noexcept nogil       # not after NULL
-cdef const Item *tree_previous(Cursor *at) noexcept nogil   # likewise
+# These two must not be called again after they return NULL.
+cdef const Item *tree_next(Cursor *at) noexcept nogil
+cdef const Item *tree_previous(Cursor *at) noexcept nogil
 
-# Every allocation of the store: NULL when memory is out, or when `allowance` is used up.
+# The allocator of the whole store. Returns NULL if out of memory or if `allowance` is used up.
 cdef void *allocate(size_t n) noexcept nogil
-cdef void release(void *p, size_t n) noexcept nogil     # of n bytes; NULL is none
-cdef uint64_t blocks_in_use() noexcept nogil            # of all stores; see slabs.h
-cdef uint64_t bytes_unused() noexcept nogil             # likewise; freed ones, for small items
+cdef void release(void *p, size_t n) noexcept nogil     # `n` as allocated; ignores NULL
+cdef uint64_t blocks_in_use() noexcept nogil            # across all stores; see slabs.h
+cdef uint64_t bytes_unused() noexcept nogil             # free slab bytes, reusable for small items
 cdef int64_t allowance          # allocations until one fails; only tests lower it

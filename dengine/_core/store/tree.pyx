@@ -1,8 +1,7 @@
-"""A copy-on-write B+tree of Items: which node is copied, split, merged and freed, and when.
+"""A copy-on-write B+tree of Items, independent of Python objects. See tree.pxd.
 
-Knows keys and references; knows no revisions, no commands and no Python objects. A change first
-makes its path private and splits what is full, steps that may fail but leave the same items, and
-only then changes, which cannot fail.
+A change first copies the shared nodes on its path and splits full ones. Those steps may fail, but
+leave the same items in the tree. The modification itself comes last and cannot fail.
 """
 from libc.stdint cimport INT64_MAX
 from libc.string cimport memcmp, memcpy, memmove, memset
@@ -11,8 +10,8 @@ from dengine._core.base.interfaces cimport unlikely
 from dengine._core.base.memory cimport give_up_reserve
 
 cdef extern from "slabs.h" nogil:
-    void *slab_take(size_t n)
-    void slab_give(void *p, size_t n)
+    void *slab_alloc(size_t n)
+    void slab_free(void *p, size_t n)
     uint64_t slab_blocks()
     uint64_t slab_unused()
 
@@ -28,7 +27,7 @@ cdef extern from *:
     void __builtin_prefetch(const void *at) noexcept nogil
 
 ctypedef struct Path:
-    # From the root to a leaf. While `own_path` has not run its nodes may be shared.
+    # From the root to a leaf. The nodes may be shared until `own_path` has run.
     int depth
     Node *node[DEPTH]
     int slot[DEPTH]             # inner: the child on the path. Leaf: the first item >= the key
@@ -55,7 +54,7 @@ cdef int tree_insert(Node **root, Item *item) noexcept nogil:
         leaf.item[slot] = item
         return 0
     if leaf.count == FANOUT:
-        if make_room(root, &path, item) < 0:
+        if split_path(root, &path, item) < 0:
             return -1
         leaf, slot = path.node[path.depth - 1], path.slot[path.depth - 1]
     put_entry(leaf, slot, item, NULL)
@@ -74,8 +73,8 @@ cdef int tree_remove(Node **root, const char *key, uint32_t key_size) noexcept n
     node = path.node[level]
     item_drop(node.item[path.slot[level]])
     take_entry(node, path.slot[level])
-    # Each round may take one entry from the parent, which is then judged in its turn.
-    while level > 0 and settle(path.node[level - 1], path.slot[level - 1]):
+    # Rebalancing may remove an entry from the parent, which is then rebalanced too.
+    while level > 0 and rebalance(path.node[level - 1], path.slot[level - 1]):
         level -= 1
     node = root[0]
     while node.height > 0 and node.count == 1:
@@ -138,7 +137,7 @@ cdef const Item *tree_next(Cursor *at) noexcept nogil:
         at.node[level] = node
         at.slot[level] = 0
     node, slot = at.node[level], at.slot[level]
-    # Items lie anywhere in memory: the one after the next is on its way while this one is read.
+    # Items are scattered in memory, so prefetch two ahead.
     __builtin_prefetch(node.item[min(slot + 2, node.count - 1)])
     return node.item[slot]
 
@@ -150,7 +149,7 @@ cdef const Item *tree_seek_below(const Node *root, Cursor *at,
     cdef int slot
     at.depth = 0
     while node != NULL:
-        slot = node.count - (node.height > 0)       # the last child, or behind the last item
+        slot = node.count - (node.height > 0)       # the last child, or past the last item
         if key != NULL:
             slot = search(node, prefix, key, key_size)
         at.node[at.depth] = node
@@ -181,9 +180,9 @@ cdef const Item *tree_previous(Cursor *at) noexcept nogil:
     return node.item[slot]
 
 
-# ---------------------------------------------------------------- the steps of a change
+# ---------------------------------------------------------------- helpers for changes
 cdef bint descend(Node *root, const char *key, uint32_t key_size, Path *path) noexcept nogil:
-    """Fills the path to where the key belongs. Is it there?"""
+    """Fill `path` down to the key's position, and return whether the key exists."""
     cdef uint64_t prefix = prefix_of(key, key_size)
     cdef Node *node = root
     cdef int slot
@@ -199,13 +198,13 @@ cdef bint descend(Node *root, const char *key, uint32_t key_size, Path *path) no
 
 
 cdef int own_path(Node **root, Path *path) noexcept nogil:
-    """Copies the nodes from the first shared one down: what is below it is seen by others too."""
+    """Make the path private by copying the first shared node and all nodes below it."""
     cdef Node **link = root
     cdef Node *node
     cdef int level
     for level in range(path.depth):
         node = link[0]
-        # Once a node was copied, its children have two parents: the test finds them shared.
+        # Copying a node gives its children a second parent, so they test as shared too.
         if refs_of(&node.refs) > 1:
             node = node_copy(node)
             if node == NULL:
@@ -217,8 +216,8 @@ cdef int own_path(Node **root, Path *path) noexcept nogil:
     return 0
 
 
-cdef int make_room(Node **root, Path *path, const Item *item) noexcept nogil:
-    """Splits a full leaf of an owned path and, from the top down, the full nodes above it."""
+cdef int split_path(Node **root, Path *path, const Item *item) noexcept nogil:
+    """Split the full leaf of a private path and its full ancestors, from the top down."""
     cdef bint append = at_right_edge(path)
     cdef int level = path.depth - 1
     cdef Node *node
@@ -237,7 +236,7 @@ cdef int make_room(Node **root, Path *path, const Item *item) noexcept nogil:
         path.depth += 1
         level = 0
     for level in range(level + 1, path.depth):
-        # Appending leaves full nodes behind. An inner node must keep a child for the new one.
+        # Appends leave the left node full, but a new inner node needs at least one child.
         node = path.node[level]
         if split(path, level, FANOUT // 2 if not append else FANOUT - (node.height > 0), item) < 0:
             return -1
@@ -245,9 +244,9 @@ cdef int make_room(Node **root, Path *path, const Item *item) noexcept nogil:
 
 
 cdef int split(Path *path, int level, int at, const Item *item) noexcept nogil:
-    """Moves the entries from `at` on to a new right neighbour; the path follows its slot.
+    """Move the entries from `at` on to a new right sibling, and update `path` to match.
 
-    A leaf's neighbour may be empty for the moment: `item` goes there if its slot is `at` or more.
+    A new leaf may be empty temporarily: `item` is inserted there if its slot is `at` or higher.
     """
     cdef Node *node = path.node[level]
     cdef Node *right = node_new(node.height)
@@ -277,15 +276,15 @@ cdef int split(Path *path, int level, int at, const Item *item) noexcept nogil:
     return 0
 
 
-cdef bint settle(Node *parent, int slot) noexcept nogil:
-    """Frees an empty child, or merges it with a neighbour. Did the parent lose an entry?"""
+cdef bint rebalance(Node *parent, int slot) noexcept nogil:
+    """Free an empty child or merge it with a sibling. Return whether the parent lost an entry."""
     cdef Node *node = parent.child[slot]
     if node.count == 0:
         node_free(node)
         item_drop(parent.item[slot])
         take_entry(parent, slot)
         return True
-    # The child is owned, its neighbours may be shared: it takes them in, from either side.
+    # The child is private but its siblings may be shared, so always merge into the child.
     if slot > 0 and parent.child[slot - 1].count + node.count <= MERGE:
         absorb(parent, slot, slot - 1)
         return True
@@ -300,7 +299,7 @@ cdef void absorb(Node *parent, int slot, int other_slot) noexcept nogil:
     cdef Node *other = parent.child[other_slot]
     cdef int right_slot = max(slot, other_slot)
     cdef int n = other.count
-    cdef int joint = n if other_slot < slot else node.count     # the first entry of the right one
+    cdef int joint = n if other_slot < slot else node.count     # first entry from the right node
     cdef int to = 0 if other_slot < slot else node.count
     if to == 0:
         memmove(&node.prefix[n], node.prefix, node.count * sizeof(uint64_t))
@@ -313,12 +312,12 @@ cdef void absorb(Node *parent, int slot, int other_slot) noexcept nogil:
         memcpy(&node.child[to], other.child, n * sizeof(Node *))
     hold_entries(node, to, to + n)
     node.count += n
-    if node.height > 0:         # the bound between the two moves down
+    if node.height > 0:         # the separating bound moves down from the parent
         node.item[joint] = parent.item[right_slot]
         node.prefix[joint] = parent.prefix[right_slot]
     else:
         item_drop(parent.item[right_slot])
-    # The left slot keeps its own bound, the right one goes.
+    # The left slot keeps its bound, and the right slot is removed.
     parent.child[right_slot - 1] = node
     parent.item[right_slot] = NULL
     take_entry(parent, right_slot)
@@ -326,7 +325,7 @@ cdef void absorb(Node *parent, int slot, int other_slot) noexcept nogil:
 
 
 cdef void put_entry(Node *node, int slot, Item *item, Node *child) noexcept nogil:
-    """Opens a slot in a node that has room."""
+    """Insert an entry into a node that is not full."""
     cdef size_t n = node.count - slot
     if n:
         memmove(&node.prefix[slot + 1], &node.prefix[slot], n * sizeof(uint64_t))
@@ -340,7 +339,7 @@ cdef void put_entry(Node *node, int slot, Item *item, Node *child) noexcept nogi
 
 
 cdef void take_entry(Node *node, int slot) noexcept nogil:
-    """Closes a slot whose references were given up or moved."""
+    """Remove an entry whose references have already been dropped or moved."""
     cdef size_t n
     node.count -= 1
     n = node.count - slot
@@ -364,7 +363,7 @@ cdef bint at_right_edge(const Path *path) noexcept nogil:
 # ---------------------------------------------------------------- comparing
 cdef int search(const Node *node, uint64_t prefix,
                 const char *key, uint32_t key_size) noexcept nogil:
-    """Leaf: the first slot with an item >= the key. Inner: the child whose range holds the key."""
+    """Return a leaf's first slot at or above the key, or an inner node's child that covers it."""
     cdef int inner = node.height > 0
     cdef int low = inner        # the first child of an inner node has no bound
     cdef int high = node.count
@@ -373,7 +372,7 @@ cdef int search(const Node *node, uint64_t prefix,
         return high - inner
     while low < high:
         middle = (low + high) >> 1
-        # An equal bound belongs to its child; an equal item is the one looked for.
+        # On an equal bound descend into its child; on an equal item stop there.
         if compare(node, middle, prefix, key, key_size) < inner:
             low = middle + 1
         else:
@@ -383,7 +382,7 @@ cdef int search(const Node *node, uint64_t prefix,
 
 cdef inline int compare(const Node *node, int slot, uint64_t prefix,
                         const char *key, uint32_t key_size) noexcept nogil:
-    """-1, 0 or 1: the order of the item in this slot and the key."""
+    """Return -1, 0 or 1 as the item in `slot` is below, equal to or above the key."""
     if node.prefix[slot] != prefix:
         return 1 if node.prefix[slot] > prefix else -1
     return order(node.item[slot], key, key_size)
@@ -398,7 +397,7 @@ cdef int order(const Item *item, const char *key, uint32_t key_size) noexcept no
 
 cdef inline uint64_t prefix_of(const char *key, uint32_t key_size) noexcept nogil:
     cdef uint64_t prefix = 0
-    if key_size >= sizeof(prefix):              # a constant size needs no call
+    if key_size >= sizeof(prefix):              # a constant-size memcpy is inlined
         memcpy(&prefix, key, sizeof(prefix))
     else:
         memcpy(&prefix, key, key_size)
@@ -434,7 +433,7 @@ cdef Node *node_copy(const Node *node) noexcept nogil:
 
 cdef void hold_entries(Node *node, int start, int end) noexcept nogil:
     cdef int i
-    # A locked add waits for its line: asking for all lines first lets them arrive together.
+    # An atomic add stalls on its cache line, so prefetch all lines first to overlap the misses.
     for i in range(start, end):
         __builtin_prefetch(node.item[i])
     for i in range(start, end):
@@ -444,7 +443,7 @@ cdef void hold_entries(Node *node, int start, int end) noexcept nogil:
 
 
 cdef inline bint last_reference(int32_t *refs) noexcept nogil:
-    """Gives up a reference. Was it the last? Alone, nobody can take another: no locked add."""
+    """Drop a reference and return whether it was the last. A sole owner needs no atomic add."""
     return refs_of(refs) == 1 or add_acq_rel(refs, -1) == 0
 
 
@@ -459,7 +458,7 @@ cdef void item_drop(Item *item) noexcept nogil:
 
 
 cdef size_t item_bytes(uint64_t key_size, uint64_t value_size) noexcept nogil:
-    # Multiples of 16, as slabs give them: what is left is room for a longer value.
+    # Round up to the slab granularity of 16 bytes; the slack can hold a longer value later.
     return (sizeof(Item) + key_size + value_size + 15) & ~<size_t>15
 
 
@@ -478,7 +477,7 @@ cdef Item *item_new(const char *key, uint32_t key_size,
 
 
 cdef Item *bound_new(const Item *left, const Item *right) noexcept nogil:
-    """The shortest key above left's and not above right's: short bounds compare by prefix."""
+    """Return the shortest key in (left, right]. Short bounds can be compared by prefix alone."""
     cdef uint32_t n = 0
     while n < left.key_size and left.data[n] == right.data[n]:
         n += 1
@@ -491,14 +490,14 @@ cdef void *allocate(size_t n) noexcept nogil:
     allowance -= 1
     if unlikely(allowance < 0):
         return NULL
-    p = slab_take(n)
+    p = slab_alloc(n)
     if unlikely(p == NULL) and give_up_reserve():
-        p = slab_take(n)
+        p = slab_alloc(n)
     return p
 
 
 cdef void release(void *p, size_t n) noexcept nogil:
-    slab_give(p, n)
+    slab_free(p, n)
 
 
 cdef uint64_t blocks_in_use() noexcept nogil:

@@ -1,12 +1,11 @@
-# A transaction while it is applied: which of its branches is taken, whether that may be done at
-# all, and what each step gives.
+# Applies a transaction: selects a branch, checks the limits, and runs the operations.
 #
-# Everything is decided on the state before it: comparisons, those of nested ones too, and limits.
-# So it is refused whole or done whole. It knows the store and what steps.pxd says; how one key is
-# changed, and what belongs to that, is given to it.
+# All comparisons, including nested ones, and all limits are evaluated before anything changes, so a
+# transaction is either rejected or applied in full. The caller supplies the function that changes
+# a key. txn_codec.pxd describes the encoding.
 #
-# Limits are first checked on a cheap estimate, which is final below cluster level 3. From level 3
-# on, where the estimate refuses or may be too low, a dry run on a private copy of the tree decides.
+# Limits are first checked with a cheap estimate, which is final below cluster version 3. From
+# version 3 on, if the estimate rejects or may be too low, a dry run on a private tree copy decides.
 cimport cython
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
@@ -14,67 +13,67 @@ from dengine._core.base.interfaces cimport MAX_COMMAND, Item, Outcome, Waiter
 from dengine._core.base.fields cimport Reader
 from dengine._core.store.command cimport Command
 from dengine._core.store.kv cimport KV
-from dengine._core.store.txn_codec cimport MAX_STEPS, Comparison, Step
+from dengine._core.store.txn_codec cimport MAX_OPERATIONS, Comparison, Operation
 from dengine._core.store.tree cimport Node
 
-cdef enum:                      # of one transaction: every node applies it at the same moment
-    MOST_CHANGED = 10000        # keys
-    MOST_WALKED = 100000        # keys of ranges that it reads
-    LEVEL2_GIVEN = 16 << 20     # bytes of what it reads, below cluster level 3
-    LEVEL3_GIVEN = 2 * MAX_COMMAND      # the largest value, before and after it is replaced
+cdef enum:                      # limits per transaction, which every node applies in one step
+    MAX_CHANGED_KEYS = 10000
+    MAX_SCANNED_KEYS = 100000   # keys read in ranges
+    LEVEL2_RESULT_BYTES = 16 << 20  # bytes read, below cluster version 3
+    LEVEL3_RESULT_BYTES = 2 * MAX_COMMAND   # the largest value, before and after it is replaced
 
-# Makes one change of a key; False: there was nothing to delete.
+# Apply one change to a key. Return False for a delete of a missing key.
 ctypedef bint (*Change)(object state, const Command *c) except -1
-# Is there such a lease, with room for so many more keys?
+# Return whether the lease exists and has capacity for `keys` more keys.
 ctypedef bint (*HasLease)(object state, uint64_t id, uint64_t keys) noexcept
 
 
 @cython.final
 cdef class Txn:
-    cdef KV kv                  # while it is applied
-    cdef object state           # likewise
+    cdef KV kv                  # set only during `run`
+    cdef object state           # passed to the two callbacks; set only during `run`
     cdef Change change
     cdef HasLease has_lease
-    cdef list results           # what each step gave, where somebody waits for it; else None
-    cdef uint64_t walked
-    cdef uint64_t puts          # steps that may add a key
-    cdef uint64_t joining       # puts of keys that may come to a lease
-    cdef uint64_t changes       # keys that it may change
-    cdef uint64_t written       # bytes of values in them
-    cdef uint64_t given         # bytes that it may give
-    cdef uint64_t most_given    # the limit for that, by the cluster level; set before `run`
-    cdef uint64_t found         # by the comparison that failed
-    cdef uint64_t number        # its place or, where all hold, what the last step counted
-    cdef uint64_t before        # the revision
-    cdef bint has_locks         # keys of locks exist and are protected; set before `run`
-    cdef bint adds              # to some number
-    cdef bint removes           # a step so far may have deleted a key
-    cdef bint uncertain         # `given` may be too low: deletions moved a range that has a limit
-    cdef bint exact             # a dry run is under way
-    cdef Node *root             # that is weighed: the store's, or the dry run's own reference
+    cdef list results           # one per operation, or None if nothing waits for them
+    cdef uint64_t scanned
+    cdef uint64_t puts          # operations that may add a key
+    cdef uint64_t attaching     # puts that may attach a key to a lease
+    cdef uint64_t changes       # keys that may change
+    cdef uint64_t written       # bytes that may be written
+    cdef uint64_t result_bytes  # bytes that may be returned
+    cdef uint64_t max_result_bytes      # depends on the cluster version; set before `run`
+    cdef uint64_t found         # the actual value in the failed comparison
+    cdef uint64_t number        # index of that comparison, else the last operation's count
+    cdef uint64_t before        # the revision before the transaction
+    cdef bint has_locks         # lock keys exist and are protected; set before `run`
+    cdef bint adds              # contains an ADD
+    cdef bint removes           # an earlier operation may have deleted a key
+    cdef bint uncertain         # `result_bytes` may be too low: deletes shifted a limited range
+    cdef bint exact             # a dry run is in progress
+    cdef Node *root             # the tree being estimated: the store's, or the dry run's reference
     cdef bint changed
-    cdef uint32_t nests
-    cdef uint8_t chosen[MAX_STEPS]      # of each nested one: do its comparisons hold?
+    cdef uint32_t nested_count
+    cdef uint8_t nested_succeeded[MAX_OPERATIONS]   # whether each nested one's comparisons hold
 
-    # `wanted`: somebody waits for what the steps give.
+    # `want_results`: a caller on this node is waiting for the operations' results.
     cdef int run(self, object state, Change change, HasLease has_lease, KV kv, const Command *c,
-                 bint wanted, Outcome *out) except -1
-    cdef int tell(self, Waiter waiter) except -1
-    cdef int forget(self) noexcept
+                 bint want_results, Outcome *out) except -1
+    cdef int move_results(self, Waiter waiter) except -1
+    cdef int reset(self) noexcept
     # private
     cdef bint holds_all(self, Reader r) noexcept
     cdef bint holds(self, const Comparison *c) noexcept
     cdef bint holds_for_all(self, const Comparison *c) noexcept
-    cdef int refusal(self, Reader steps) except -1
-    cdef int dry_run(self, Reader steps, uint64_t walked) except -1
-    cdef int weigh(self, Reader r) except -1
-    cdef int weigh_put(self, const Step *s) except -1
-    cdef const Item *find(self, const Step *s) noexcept
-    cdef bint protects(self, const Item *item) noexcept
-    cdef bint can_join(self, const Step *s) noexcept
-    cdef int weigh_range(self, const Step *s) except -1
-    cdef int perform(self, Reader r, list results) except -1
-    cdef object do_step(self, const Step *s, bint wanted)
-    cdef object add(self, const Step *s)
-    cdef uint64_t clear(self, const Step *s) except? 0
-    cdef bint make(self, const Command *c) except -1
+    cdef int validate(self, Reader operations) except -1
+    cdef int dry_run(self, Reader operations, uint64_t scanned) except -1
+    cdef int estimate(self, Reader r) except -1
+    cdef int estimate_put(self, const Operation *op) except -1
+    cdef const Item *find(self, const Operation *op) noexcept
+    cdef bint is_protected(self, const Item *item) noexcept
+    cdef bint can_attach(self, const Operation *op) noexcept
+    cdef int estimate_range(self, const Operation *op) except -1
+    cdef int run_operations(self, Reader r, list results) except -1
+    cdef object run_operation(self, const Operation *op, bint want_results)
+    cdef object add(self, const Operation *op)
+    cdef uint64_t clear(self, const Operation *op) except? 0
+    cdef bint apply_change(self, const Command *c) except -1

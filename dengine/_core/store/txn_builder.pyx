@@ -1,7 +1,4 @@
-"""The bytes of a transaction, from what a program says: see script.pxd.
-
-It decides what an argument may be, and how large a transaction may become.
-"""
+"""Validates the arguments of a transaction and encodes it. See txn_builder.pxd."""
 from reprlib import Repr
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
@@ -18,28 +15,30 @@ from dengine._core.store.command cimport (COMMAND_HEADER, KEYED_BYTES, PUT, TXN,
                                           check_size, command_decode, encode_keyed, take_change,
                                           text)
 from dengine._core.store.scan cimport after, lower_of
-from dengine._core.store.txn_codec cimport (ABOVE, ADD, BELOW, CHANGED, CLEAR, COUNT, CREATED, EQUAL,
-                                        LEASED, LIST, MAX_STEPS, NEST, NEWEST, OLDEST, ONLY_COUNT,
-                                        ONLY_KEYS, READ, REMOVE, REVERSE, SET, TIMED, TIME_BYTES,
-                                        TTL, UNEQUAL, VALUE, VERSION, Against, Branches, Move,
-                                        Parts, Step, take_parts, take_step)
+from dengine._core.store.txn_codec cimport (ADD, CLEAR, COUNT, CREATED, EQUAL, GREATER, LEASED,
+                                            LESS, LIST, MAX_OPERATIONS, MODIFIED, NEST, NEWEST,
+                                            NOT_EQUAL, OLDEST, ONLY_COUNT, ONLY_KEYS, READ, REMOVE,
+                                            REVERSE, SET, TIMED, TIME_BYTES, TTL, VALUE, VERSION,
+                                            CompareHeader, Operation, OperationHeader, Parts,
+                                            TxnHeader, take_operation, take_parts)
 
 from dengine.errors import InvariantError, RequestError, RevisionError, TooLargeError
 from dengine._model.outcomes import failure
 
 cdef enum:
-    MAX_SCRIPT = MAX_COMMAND - KEYED_BYTES      # the same with and without an Idempotency-Key
-    FIRST = 512                 # bytes of the buffer; doubled as it fills
-    EXISTENCE = 100             # in WHATS: it is asked for as a VERSION
+    MAX_TXN_BYTES = MAX_COMMAND - KEYED_BYTES   # leaves space for an Idempotency-Key
+    INITIAL_SIZE = 512          # bytes; the buffer doubles as it fills
+    EXISTENCE = 100             # pseudo-target in TARGETS, encoded as a VERSION comparison
 
-cdef uint64_t LONGEST_MS = 100 * 366 * <uint64_t>86400000       # of a TTL
-cdef dict WHATS = {"value": VALUE, "version": VERSION, "created": CREATED, "revision": CHANGED,
-                   "lease": LEASED, "exists": EXISTENCE, "count": COUNT, "newest": NEWEST,
-                   "oldest": OLDEST}
+cdef uint64_t MAX_TTL_MS = 100 * 366 * <uint64_t>86400000
+cdef dict TARGETS = {"value": VALUE, "version": VERSION, "created": CREATED, "revision": MODIFIED,
+                     "lease": LEASED, "exists": EXISTENCE, "count": COUNT, "newest": NEWEST,
+                     "oldest": OLDEST}
 cdef object BRIEF = Repr()
-BRIEF.maxstring = BRIEF.maxother = 200      # then `shown` cuts off the end
-cdef dict RELATIONS = {"=": EQUAL, "!=": UNEQUAL, ">": ABOVE, "<": BELOW}
-WAITERS = b"/lock@"             # between the name of a lock and the lease of who asked for it
+BRIEF.maxstring = BRIEF.maxother = 200      # `short_repr` truncates the end itself
+cdef dict RELATIONS = {"=": EQUAL, "!=": NOT_EQUAL, ">": GREATER, "<": LESS}
+WAITERS = b"/lock@"             # separates a lock's name from the lease ID of a holder or waiter
+cdef str UNCHANGED = "; nothing was changed"
 cdef frozenset BOUNDS = frozenset(("prefix", "start", "end"))
 cdef frozenset RANGE = BOUNDS | {"limit", "reverse"}
 cdef dict FIELDS = {
@@ -49,27 +48,26 @@ cdef dict FIELDS = {
     "txn": frozenset(("compare", "then", "otherwise"))}
 
 
-cdef class Script:
+cdef class TxnBuilder:
     def __dealloc__(self):
         free(self.data)
 
     cdef int reserve(self, size_t n) except -1:
-        if unlikely(self.size + n > MAX_SCRIPT):
-            raise TooLargeError(
-                f"the transaction has more than {MAX_SCRIPT} bytes: nothing was changed; divide it")
+        if unlikely(self.size + n > MAX_TXN_BYTES):
+            raise TooLargeError(f"the transaction exceeds {MAX_TXN_BYTES} bytes; split it up")
         if self.size + n > self.capacity:
-            self.data = <char *>grown(self.data, self.size + n, &self.capacity, 1, FIRST)
+            self.data = <char *>grown(self.data, self.size + n, &self.capacity, 1, INITIAL_SIZE)
         return 0
 
-    cdef int give(self, const void *p, size_t n) except -1:
+    cdef int write(self, const void *p, size_t n) except -1:
         self.reserve(n)
         memcpy(self.data + self.size, p, n)
         self.size += n
         return 0
 
     cdef int open(self, uint8_t flags) except -1:
-        """Branches that this script is in from now on."""
-        cdef Branches b
+        """Write a TxnHeader, and start its list of comparisons."""
+        cdef TxnHeader b
         if self.size == 0:
             self.reserve(COMMAND_HEADER)
             memset(self.data, 0, COMMAND_HEADER)
@@ -77,15 +75,15 @@ cdef class Script:
             self.size = COMMAND_HEADER
         memset(&b, 0, sizeof(b))
         b.flags = flags
-        self.branches = self.size
+        self.header_at = self.size
         self.part = 0
-        self.give(&b, sizeof(b))
+        self.write(&b, sizeof(b))
         self.part_at = self.size
         return 0
 
     cdef int next_part(self) except -1:
-        """The comparisons are complete, then the steps of `then`, then those of `otherwise`."""
-        cdef Branches *b = <Branches *>(self.data + self.branches)
+        """Finish the current part: first the comparisons, then `then`, then `otherwise`."""
+        cdef TxnHeader *b = <TxnHeader *>(self.data + self.header_at)
         cdef uint32_t n = <uint32_t>(self.size - self.part_at)
         if self.part == 0:
             b.compares = n
@@ -99,9 +97,9 @@ cdef class Script:
 
     cdef int add(self, const void *head, size_t n, bytes key, bytes end, bytes value) except -1:
         self.count += 1
-        if unlikely(self.count > MAX_STEPS):
-            raise TooLargeError(f"the transaction has more than {MAX_STEPS} comparisons and steps: "
-                                "nothing was changed; divide it")
+        if unlikely(self.count > MAX_OPERATIONS):
+            raise TooLargeError(f"the transaction has more than {MAX_OPERATIONS} comparisons and "
+                                "operations; split it up")
         self.reserve(n + PyBytes_GET_SIZE(key) + (0 if end is None else PyBytes_GET_SIZE(end))
                      + (0 if value is None else PyBytes_GET_SIZE(value)))
         memcpy(self.data + self.size, head, n)
@@ -114,14 +112,14 @@ cdef class Script:
         return 0
 
     cdef void append(self, bytes part) noexcept:
-        """Where room is reserved for it."""
+        """Append `part` to space that is already reserved."""
         memcpy(self.data + self.size, PyBytes_AS_STRING(part), PyBytes_GET_SIZE(part))
         self.size += PyBytes_GET_SIZE(part)
 
-    cdef int compare(self, uint8_t what, uint8_t relation, bint ranged, bytes key, bytes end,
+    cdef int compare(self, uint8_t target, uint8_t relation, bint ranged, bytes key, bytes end,
                      bytes value, uint64_t number) except -1:
-        cdef Against a
-        a.what = what
+        cdef CompareHeader a
+        a.target = target
         a.relation = relation
         a.ranged = ranged
         a.zero = 0
@@ -131,11 +129,11 @@ cdef class Script:
         a.number = number
         return self.add(&a, sizeof(a), key, end, value)
 
-    cdef int step(self, uint8_t deed, uint8_t flags, bytes key, bytes end, bytes value,
-                  uint64_t number) except -1:
-        cdef Move m
+    cdef int operation(self, uint8_t kind, uint8_t flags, bytes key, bytes end, bytes value,
+                       uint64_t number) except -1:
+        cdef OperationHeader m
         self.timed |= flags & TTL
-        m.deed = deed
+        m.kind = kind
         m.flags = flags
         m.key_size = <uint16_t>PyBytes_GET_SIZE(key)
         m.end_size = 0 if end is None else <uint16_t>PyBytes_GET_SIZE(end)
@@ -147,342 +145,343 @@ cdef class Script:
     cdef bytes command(self):
         cdef uint64_t time = 0
         cdef bytes out
-        self.give(&time, TIME_BYTES)
+        self.write(&time, TIME_BYTES)
         if self.timed:
-            (<Branches *>(self.data + COMMAND_HEADER)).flags |= TIMED
+            (<TxnHeader *>(self.data + COMMAND_HEADER)).flags |= TIMED
         out = PyBytes_FromStringAndSize(self.data, self.size)
         return out
 
 
-# -------------------------------------------------------------------------------------- one deed
-def put_script(key, value, if_revision=None, ttl=None, lease=None, fence=None,
-               bint exists=False) -> bytes:
-    """The command of a put that has more than a key and a value. `exists`: if there is such a key,
-    at any revision."""
-    cdef Script s = begun(key, if_revision, fence, None, exists)
-    set_key(s, key, value, ttl, lease)
-    return ended(s)
+# --------------------------------------------------------------------------------- single writes
+def build_put(key, value, if_revision=None, ttl=None, lease=None, fence=None,
+              bint exists=False) -> bytes:
+    """Encode a put with options. With `exists`, the key must exist, at any revision."""
+    cdef TxnBuilder builder = begin_single_write(key, if_revision, fence, None, exists)
+    set_key(builder, key, value, ttl, lease)
+    return finish(builder)
 
 
-def delete_script(key, if_revision=None, fence=None, bint exists=False) -> bytes:
-    """Likewise of a deletion."""
-    cdef Script s = begun(key, if_revision, fence, None, exists)
-    s.step(REMOVE, 0, key_of(key), None, None, 0)
-    return ended(s)
+def build_delete(key, if_revision=None, fence=None, bint exists=False) -> bytes:
+    """Encode a delete with the same conditions as `build_put`."""
+    cdef TxnBuilder builder = begin_single_write(key, if_revision, fence, None, exists)
+    builder.operation(REMOVE, 0, key_of(key), None, None, 0)
+    return finish(builder)
 
 
-def add_script(key, n=1, ttl=None) -> bytes:
-    """The command that adds to a number."""
-    cdef Script s = begun(None, None, None)
-    add_to(s, key, n, ttl)
-    return ended(s)
+def build_add(key, n=1, ttl=None) -> bytes:
+    """Encode a command that adds `n` to the integer stored at `key`."""
+    cdef TxnBuilder builder = begin_single_write(None, None, None)
+    add_to(builder, key, n, ttl)
+    return finish(builder)
 
 
-def clear_script(prefix, start, end, limit) -> bytes:
-    """The command that deletes the first `limit` keys of a range; of 0 it only says the revision.
-    """
-    cdef Script s = begun(None, None, None)
+def build_delete_range(prefix, start, end, limit) -> bytes:
+    """Encode a delete of the first `limit` keys of a range. With 0 it only reports the revision."""
+    cdef TxnBuilder builder = begin_single_write(None, None, None)
     cdef dict d = {"prefix": prefix, "start": start, "end": end}
     if limit == 0 and not isinstance(limit, bool):
-        cleared(d)
+        delete_bounds(d)
     else:
-        clear(s, {**d, "limit": limit})
-    return ended(s)
+        clear(builder, {**d, "limit": limit})
+    return finish(builder)
 
 
-def batch_script(bytes batch not None, dict if_revisions not None, fence=None) -> bytes:
-    """The changes of a BATCH, made only if these keys are at these revisions."""
-    cdef Script s = begun(None, None, fence, if_revisions)
+def build_batch(bytes batch not None, dict if_revisions not None, fence=None) -> bytes:
+    """Re-encode a BATCH as a transaction that is conditional on revisions and a fence."""
+    cdef TxnBuilder builder = begin_single_write(None, None, fence, if_revisions)
     cdef Command c
     cdef Reader r
     cdef uint32_t _
     if command_decode(PyBytes_AS_STRING(batch), PyBytes_GET_SIZE(batch), &c):
-        raise InvariantError("a batch whose bytes are none")
+        raise InvariantError("malformed batch command")
     r = c.changes
     for _ in range(c.count):
         take_change(&r, &c)
-        s.step(SET if c.op == PUT else REMOVE, 0, c.key[:c.key_size], None,
-               c.value[:c.value_size], 0)
-    return ended(s)
+        builder.operation(SET if c.op == PUT else REMOVE, 0, c.key[:c.key_size], None,
+                          c.value[:c.value_size], 0)
+    return finish(builder)
 
 
-cdef Script begun(object key, object if_revision, object fence, dict more=None,
-                  bint exists=False):
-    """All comparisons of a single write: a lock's first, then those of revisions."""
-    cdef Script s = Script.__new__(Script)
-    s.open(1)
+cdef TxnBuilder begin_single_write(object key, object if_revision, object fence, dict more=None,
+                                   bint exists=False):
+    """Return a builder with the comparisons of a single write: the fence, then the revisions."""
+    cdef TxnBuilder builder = TxnBuilder.__new__(TxnBuilder)
+    builder.open(1)
     if fence is not None:
-        fenced(s, fence)
+        compare_fence(builder, fence)
     if exists:
-        s.compare(VERSION, ABOVE, False, key_of(key), None, None, 0)
+        builder.compare(VERSION, GREATER, False, key_of(key), None, None, 0)
     elif if_revision is not None:
-        s.compare(CHANGED, EQUAL, False, key_of(key), None, None, revision_of(if_revision))
+        builder.compare(MODIFIED, EQUAL, False, key_of(key), None, None, revision_of(if_revision))
     if more is not None:
         for key, if_revision in more.items():
-            s.compare(CHANGED, EQUAL, False, key_of(key), None, None, revision_of(if_revision))
-    s.next_part()
-    return s
+            builder.compare(MODIFIED, EQUAL, False, key_of(key), None, None,
+                            revision_of(if_revision))
+    builder.next_part()
+    return builder
 
 
-cdef bytes ended(Script s):
-    s.next_part()
-    s.next_part()
-    return s.command()
+cdef bytes finish(TxnBuilder builder):
+    builder.next_part()
+    builder.next_part()
+    return builder.command()
 
 
-cdef int fenced(Script s, object fence) except -1:
-    """`fence`: (name of a lock, token). Whoever asked for a lock has a key, the oldest one holds
-    it: see dengine/_recipes/locks.py. A token of 0 would be that of a lock that nobody holds."""
+cdef int compare_fence(TxnBuilder builder, object fence) except -1:
+    """Add the comparison that checks `fence`, a pair of lock name and fencing token.
+
+    Each contender for a lock has a key, and the oldest key holds it (see _recipes/locks.py).
+    Token 0 is rejected because it would match a lock that is not held.
+    """
     cdef bytes waiters
     if not isinstance(fence, (tuple, list)) or len(fence) != 2:
-        raise RequestError(f"fence is {shown(fence)}: nothing was changed; give a lock that is held"
-                           ", or its name and token")
+        raise RequestError("fence must be a held lock or a (name, token) pair, not "
+                           f"{short_repr(fence)}")
     waiters = bound({"lock": key_of(fence[0]) + WAITERS}, "lock")
-    s.compare(OLDEST, EQUAL, True, waiters, after(waiters), None,
-              whole(fence[1], "token", 1, 2**64 - 1))
+    builder.compare(OLDEST, EQUAL, True, waiters, after(waiters), None,
+                    check_integer(fence[1], "token", 1, 2**64 - 1))
     return 0
 
 
-def under(bytes command not None, bytes idempotency not None) -> bytes:
-    """The command under an Idempotency-Key: what is equal but for the key is the same request."""
+def with_idempotency_key(bytes command not None, bytes idempotency not None) -> bytes:
+    """Add an Idempotency-Key to a command. Equal commands count as the same request."""
     return encode_keyed(command, digest(idempotency, 16) + digest(command, 8))
 
 
-# ------------------------------------------------------------------------- limits of a served node
+# ------------------------------------------------------------------------ configured server limits
 def check_put(size_t key_size, size_t value_size, size_t key_bytes, size_t value_bytes):
     if key_size > key_bytes:
         raise failure("KEY_TOO_LARGE",
-                      what=f"the key has {key_size} bytes, and limits.key_bytes is {key_bytes}")
+                      target=f"the key has {key_size} bytes, and limits.key_bytes is {key_bytes}")
     if value_size > value_bytes:
-        raise failure("VALUE_TOO_LARGE", what=(
+        raise failure("VALUE_TOO_LARGE", target=(
             f"the value has {value_size} bytes, and limits.value_bytes is {value_bytes}"))
 
 
 def check_puts(bytes command not None, size_t key_bytes, size_t value_bytes):
     cdef Command c
     if command_decode(PyBytes_AS_STRING(command), PyBytes_GET_SIZE(command), &c) or c.op != TXN:
-        raise InvariantError("the command is no transaction")
+        raise InvariantError("the command is not a transaction")
     check_branches(c.changes, key_bytes, value_bytes)
 
 
 cdef int check_branches(Reader r, size_t key_bytes, size_t value_bytes) except -1:
     cdef Parts parts
     cdef Reader inner
-    cdef Step s
+    cdef Operation op
     take_parts(&r, &parts)
-    while take_step(&parts.then, &s) or take_step(&parts.otherwise, &s):
-        if s.head.deed == NEST:
-            read_from(&inner, s.value, s.head.value_size)
+    while take_operation(&parts.then, &op) or take_operation(&parts.otherwise, &op):
+        if op.head.kind == NEST:
+            read_from(&inner, op.value, op.head.value_size)
             check_branches(inner, key_bytes, value_bytes)
-        elif s.head.deed == SET or s.head.deed == ADD:
-            check_put(s.head.key_size, s.head.value_size if s.head.deed == SET else 0, key_bytes,
+        elif op.head.kind == SET or op.head.kind == ADD:
+            check_put(op.head.key_size, op.head.value_size if op.head.kind == SET else 0, key_bytes,
                       value_bytes)
     return 0
 
 
 # ---------------------------------------------------------------------------------- from dicts
-def txn_script(compare, then, otherwise) -> bytes:
-    """The command of a transaction; its comparisons and steps are dicts, as in the JSON of /txn."""
-    cdef Script s = Script.__new__(Script)
-    write_branches(s, compare, then, otherwise, False)
-    return s.command()
+def build_txn(compare, then, otherwise) -> bytes:
+    """Encode a transaction. Comparisons and operations are dicts, as in the JSON body of /txn."""
+    cdef TxnBuilder builder = TxnBuilder.__new__(TxnBuilder)
+    write_branches(builder, compare, then, otherwise, False)
+    return builder.command()
 
 
-cdef int write_branches(Script s, object compare, object then, object otherwise,
+cdef int write_branches(TxnBuilder builder, object compare, object then, object otherwise,
                         bint nested) except -1:
-    s.open(0)
-    for i, each in enumerate(listed(compare, "compare")):
+    builder.open(0)
+    for i, spec in enumerate(as_list(compare, "compare")):
         try:
-            read_comparison(s, each)
+            read_comparison(builder, spec)
         except (RequestError, TypeError, ValueError, OverflowError) as error:
-            raise misplaced(error, f"compare[{i}]") from None
-    s.next_part()
-    read_steps(s, listed(then, "then"), "then", nested)
-    s.next_part()
-    read_steps(s, listed(otherwise, "otherwise"), "otherwise", nested)
-    s.next_part()
+            raise locate_error(error, f"compare[{i}]") from None
+    builder.next_part()
+    read_operations(builder, as_list(then, "then"), "then", nested)
+    builder.next_part()
+    read_operations(builder, as_list(otherwise, "otherwise"), "otherwise", nested)
+    builder.next_part()
     return 0
 
 
-cdef object listed(object x, str name):
+cdef object as_list(object x, str name):
     if x is None:
         return ()
     if not isinstance(x, (list, tuple)):
-        raise RequestError(f"{name} is {shown(x)}: nothing was changed; give a list of dicts")
+        raise RequestError(f"{name} must be a list of dicts, not {short_repr(x)}{UNCHANGED}")
     return x
 
 
-cdef int read_steps(Script s, object steps, str name, bint nested) except -1:
-    for i, each in enumerate(steps):
+cdef int read_operations(TxnBuilder builder, object operations, str name, bint nested) except -1:
+    for i, spec in enumerate(operations):
         try:
-            read_step(s, each, nested)
+            read_operation(builder, spec, nested)
         except (RequestError, TypeError, ValueError, OverflowError) as error:
-            raise misplaced(error, f"{name}[{i}]") from None
+            raise locate_error(error, f"{name}[{i}]") from None
     return 0
 
 
-cdef object misplaced(object error, str where):
-    """The same error, which says where."""
+cdef object locate_error(object error, str where):
+    """Return a copy of `error` whose message says where in the transaction it occurred."""
     kind = TooLargeError if isinstance(error, TooLargeError) else RequestError
-    why = str(error)
-    if isinstance(error, TypeError) and why.startswith("Expected str"):
-        why = "the name of a field is no text"
-    if ": nothing was " not in why:
-        why += ": nothing was changed"
-    if why.startswith(("in compare[", "in then[", "in otherwise[")):    # of a nested one
-        return kind(f"in {where}.{why[3:]}")
-    return kind(f"in {where}: {why}")
+    message = str(error)
+    if isinstance(error, TypeError) and message.startswith("Expected str"):
+        message = "field names must be strings"
+    if not message.endswith(UNCHANGED):
+        message += UNCHANGED
+    if message.startswith(("in compare[", "in then[", "in otherwise[")):    # from a nested one
+        return kind(f"in {where}.{message[3:]}")
+    return kind(f"in {where}: {message}")
 
 
-cdef int read_comparison(Script s, object each) except -1:
+cdef int read_comparison(TxnBuilder builder, object spec) except -1:
     cdef str name, field = None
-    cdef object given, known, of = None, wanted = None
-    cdef uint8_t what = 0, relation = EQUAL
+    cdef object argument, known, key_argument = None, expected = None
+    cdef uint8_t target = 0, relation = EQUAL
     cdef bint ranged = True, bounded = False
     cdef bytes key, end = None, value = None
-    if not isinstance(each, dict):
-        raise RequestError(f"{shown(each)} is no comparison: give a dict such as "
+    if not isinstance(spec, dict):
+        raise RequestError(f"{short_repr(spec)} is not a comparison; use a dict such as "
                            '{"key": "a", "revision": 5}')
-    for name, given in (<dict>each).items():
-        known = WHATS.get(name)
+    for name, argument in (<dict>spec).items():
+        known = TARGETS.get(name)
         if known is not None:
             if field is not None:
-                raise RequestError(f"{field} and {name} are two comparisons: write one dict for "
-                                   "each")
+                raise RequestError(f"cannot compare both {field} and {name}; use one dict for each")
             field = name
-            what = known
-            wanted = given
+            target = known
+            expected = argument
         elif name == "key":
-            of = given
+            key_argument = argument
             ranged = False
         elif name in BOUNDS:
             bounded = True
         else:
-            raise RequestError(f"{shown(name)} cannot be compared: use key, or prefix, start and "
-                               f"end, and one of {', '.join(WHATS)}")
+            raise RequestError(f"unknown comparison field {short_repr(name)}; use key, or prefix, "
+                               f"start and end, with one of {', '.join(TARGETS)}")
     if field is None:
-        raise RequestError("nothing is compared: add one of " + ", ".join(WHATS))
+        raise RequestError("nothing to compare; add one of " + ", ".join(TARGETS))
     if ranged:
-        key, end = bounds_of(<dict>each)
+        key, end = bounds_of(<dict>spec)
     elif bounded:
-        raise RequestError("a key has no prefix, start and end: compare the one or the others")
+        raise RequestError("key cannot be combined with prefix, start or end")
     else:
-        key = key_of(of)
-    if what == EXISTENCE:
-        if not isinstance(wanted, bool):
-            raise RequestError(f"exists is {shown(wanted)}: use true or false")
-        return s.compare(VERSION, ABOVE if wanted else EQUAL, ranged, key, end, None, 0)
-    if what >= COUNT and not ranged:
-        raise RequestError(f"{field} belongs to a range: give prefix, or start and end")
-    if isinstance(wanted, dict):
-        wanted = related(field, <dict>wanted, &relation)
-    if what == VALUE:
-        value = text(wanted)
+        key = key_of(key_argument)
+    if target == EXISTENCE:
+        if not isinstance(expected, bool):
+            raise RequestError(f"exists must be true or false, not {short_repr(expected)}")
+        return builder.compare(VERSION, GREATER if expected else EQUAL, ranged, key, end, None, 0)
+    if target >= COUNT and not ranged:
+        raise RequestError(f"{field} requires a range; use prefix, or start and end")
+    if isinstance(expected, dict):
+        expected = parse_relation(field, <dict>expected, &relation)
+    if target == VALUE:
+        value = text(expected)
         check_size(1, PyBytes_GET_SIZE(value))
-        return s.compare(what, relation, ranged, key, end, value, 0)
-    return s.compare(what, relation, ranged, key, end, None,
-                     natural(wanted, field, 0, <uint64_t>-1))
+        return builder.compare(target, relation, ranged, key, end, value, 0)
+    return builder.compare(target, relation, ranged, key, end, None,
+                           check_unsigned(expected, field, 0, <uint64_t>-1))
 
 
-cdef object related(str field, dict wanted, uint8_t *relation):
-    """The value in one such as {">": 3}, and how it is compared."""
+cdef object parse_relation(str field, dict expected, uint8_t *relation):
+    """Parse a dict such as {">": 3}: set `relation`, and return the operand."""
     cdef object sign, value, known
-    if len(wanted) == 1:
-        for sign, value in wanted.items():
+    if len(expected) == 1:
+        for sign, value in expected.items():
             known = RELATIONS.get(sign)
             if known is not None:
                 relation[0] = known
                 return value
-    raise RequestError(f"{field} is {shown(wanted)}: use one of =, !=, > and <, such as "
-                       f'{{"{field}": {{">": 3}}}}')
+    raise RequestError(f"invalid {field} comparison {short_repr(expected)}; use one of =, !=, > "
+                       f'and <, as in {{"{field}": {{">": 3}}}}')
 
 
-cdef int read_step(Script s, object each, bint nested) except -1:
+cdef int read_operation(TxnBuilder builder, object spec, bint nested) except -1:
     cdef str name
-    cdef object given
-    if not isinstance(each, dict) or len(<dict>each) != 1:
-        raise RequestError(f"{shown(each)} is no step: give a dict with one of "
+    cdef object argument
+    if not isinstance(spec, dict) or len(<dict>spec) != 1:
+        raise RequestError(f"{short_repr(spec)} is not an operation; use a dict with one of "
                            f"{', '.join(FIELDS)}, "
                            'such as {"get": {"key": "a"}}')
-    for name, given in (<dict>each).items():
-        return read_named(s, name, given, nested)
+    for name, argument in (<dict>spec).items():
+        return read_named(builder, name, argument, nested)
 
 
-cdef int read_named(Script s, str name, object given, bint nested) except -1:
+cdef int read_named(TxnBuilder builder, str name, object argument, bint nested) except -1:
     cdef object key, value
     cdef dict d
-    if name == "put" and type(given) is dict and len(<dict>given) == 2:     # most are
-        d = <dict>given
+    if name == "put" and type(argument) is dict and len(<dict>argument) == 2:       # fast path
+        d = <dict>argument
         key, value = d.get("key"), d.get("value")
         if key is not None and value is not None:
-            return set_key(s, key, value, None, None)
+            return set_key(builder, key, value, None, None)
     if name not in FIELDS:
-        raise RequestError(f"{shown(name)} is no step: use one of {', '.join(FIELDS)}")
-    if not isinstance(given, dict):
-        raise RequestError(f"{name} is {shown(given)}: give a dict with {', '.join(FIELDS[name])}")
-    d = <dict>given
+        raise RequestError(f"unknown operation {short_repr(name)}; use one of {', '.join(FIELDS)}")
+    if not isinstance(argument, dict):
+        raise RequestError(f"{name} must be a dict with {', '.join(FIELDS[name])}, not "
+                           f"{short_repr(argument)}")
+    d = <dict>argument
     for field in d:
         if field not in <frozenset>FIELDS[name]:
-            raise RequestError(f"{name} has no field {shown(field)}: use "
+            raise RequestError(f"{name} has no field {short_repr(field)}; use "
                                f"{', '.join(FIELDS[name])}")
     if name == "put":
-        return set_key(s, d.get("key"), d.get("value"), d.get("ttl"), d.get("lease"))
+        return set_key(builder, d.get("key"), d.get("value"), d.get("ttl"), d.get("lease"))
     if name == "add":
-        return add_to(s, d.get("key"), d.get("n", 1), d.get("ttl"))
+        return add_to(builder, d.get("key"), d.get("n", 1), d.get("ttl"))
     if name == "delete":
-        return s.step(REMOVE, 0, key_of(d.get("key")), None, None, 0)
+        return builder.operation(REMOVE, 0, key_of(d.get("key")), None, None, 0)
     if name == "get" or name == "entry":
-        return s.step(READ, 0, key_of(d.get("key")), None, None, 0)
+        return builder.operation(READ, 0, key_of(d.get("key")), None, None, 0)
     if name == "delete_range":
-        return clear(s, d)
+        return clear(builder, d)
     if name == "txn":
-        return nest(s, d, nested)
-    return list_range(s, name, d)
+        return nest(builder, d, nested)
+    return list_range(builder, name, d)
 
 
-cdef int set_key(Script s, object key, object value, object ttl, object lease) except -1:
+cdef int set_key(TxnBuilder builder, object key, object value, object ttl, object lease) except -1:
     cdef bytes k = key_of(key)
     cdef bytes v
     if value is None:
-        raise RequestError("there is no value: a put has a key and a value")
+        raise RequestError("a put requires a value")
     v = text(value)
     check_size(PyBytes_GET_SIZE(k), PyBytes_GET_SIZE(v))
     if ttl is not None:
         if lease is not None:
-            raise RequestError("ttl and lease both say when a key ends: nothing was changed; give "
-                               "one of them")
-        return s.step(SET, TTL, k, None, v, milliseconds(ttl))
-    return s.step(SET, 0, k, None, v, 0 if lease is None else whole(
+            raise RequestError("ttl and lease are mutually exclusive")
+        return builder.operation(SET, TTL, k, None, v, milliseconds(ttl))
+    return builder.operation(SET, 0, k, None, v, 0 if lease is None else check_integer(
         getattr(lease, "id", lease), "lease", 1, 2**63 - 1))
 
 
-cdef int add_to(Script s, object key, object n, object ttl) except -1:
-    cdef int64_t number = whole(n, "n", -2**63, 2**63 - 1)
-    return s.step(ADD, 0 if ttl is None else TTL, key_of(key), None,
-                  PyBytes_FromStringAndSize(<char *>&number, sizeof(number)),
-                  0 if ttl is None else milliseconds(ttl))
+cdef int add_to(TxnBuilder builder, object key, object n, object ttl) except -1:
+    cdef int64_t number = check_integer(n, "n", -2**63, 2**63 - 1)
+    return builder.operation(ADD, 0 if ttl is None else TTL, key_of(key), None,
+                             PyBytes_FromStringAndSize(<char *>&number, sizeof(number)),
+                             0 if ttl is None else milliseconds(ttl))
 
 
-cdef int clear(Script s, dict d) except -1:
+cdef int clear(TxnBuilder builder, dict d) except -1:
     cdef bytes low, high
-    low, high = cleared(d)
-    return s.step(CLEAR, 0, low, high, None, limit_of(d))
+    low, high = delete_bounds(d)
+    return builder.operation(CLEAR, 0, low, high, None, limit_of(d))
 
 
-cdef tuple cleared(dict d):
-    """The bounds of keys that are to go: at least one is given."""
+cdef tuple delete_bounds(dict d):
+    """Return the bounds of a range delete, which must have at least one."""
     if not (d.get("prefix") or d.get("start") or d.get("end")):
-        raise RequestError("a range without bounds has all keys: nothing was changed; give a "
-                           "prefix, or start or end")
+        raise RequestError("a range without bounds would delete all keys; pass a prefix, start "
+                           "or end")
     return bounds_of(d)
 
 
-cdef int list_range(Script s, str name, dict d) except -1:
+cdef int list_range(TxnBuilder builder, str name, dict d) except -1:
     cdef uint8_t flags = 0
     cdef bytes low, high
     cdef object reverse = d.get("reverse", False)
     if not isinstance(reverse, bool):
-        raise RequestError(f"reverse is {shown(reverse)}: use true or false")
+        raise RequestError(f"reverse must be true or false, not {short_repr(reverse)}")
     if reverse:
         flags |= REVERSE
     if name == "keys":
@@ -490,28 +489,28 @@ cdef int list_range(Script s, str name, dict d) except -1:
     elif name == "count":
         flags |= ONLY_COUNT
     low, high = bounds_of(d)
-    return s.step(LIST, flags, low, high, None, limit_of(d))
+    return builder.operation(LIST, flags, low, high, None, limit_of(d))
 
 
-cdef int nest(Script s, dict d, bint nested) except -1:
-    """Its steps go where its value is to be; then its length is known."""
-    cdef Script inner
+cdef int nest(TxnBuilder builder, dict d, bint nested) except -1:
+    """Encode a nested transaction separately, and add it as the value of a NEST operation."""
+    cdef TxnBuilder inner
     cdef bytes body
     if nested:
-        raise RequestError("a transaction within one within another: one of them has to go")
-    inner = Script.__new__(Script)
-    inner.count = s.count
+        raise RequestError("transactions can be nested only one level deep")
+    inner = TxnBuilder.__new__(TxnBuilder)
+    inner.count = builder.count
     write_branches(inner, d.get("compare"), d.get("then"), d.get("otherwise"), True)
     body = PyBytes_FromStringAndSize(inner.data + COMMAND_HEADER, inner.size - COMMAND_HEADER)
-    s.count = inner.count
-    s.timed |= inner.timed
-    return s.step(NEST, 0, b"", None, body, 0)
+    builder.count = inner.count
+    builder.timed |= inner.timed
+    return builder.operation(NEST, 0, b"", None, body, 0)
 
 
 # ------------------------------------------------------------------------------------ arguments
 cdef uint64_t revision_of(object x) except? 0:
     try:
-        return natural(x, "if_revision", 0, <uint64_t>-1)
+        return check_unsigned(x, "if_revision", 0, <uint64_t>-1)
     except RequestError as error:
         raise RevisionError(*error.args) from None
 
@@ -519,74 +518,72 @@ cdef uint64_t revision_of(object x) except? 0:
 cdef bytes key_of(object key):
     cdef bytes k
     if key is None:
-        raise RequestError("there is no key: nothing was changed; name one")
+        raise RequestError("a key is required")
     k = text(key)
     check_size(PyBytes_GET_SIZE(k), 0)
     return k
 
 
 cdef tuple bounds_of(dict d):
-    """(lowest key, lowest key above all of them or None) of prefix, start and end."""
+    """Return (inclusive lower bound, exclusive upper bound or None) from prefix, start and end."""
     cdef bytes prefix = bound(d, "prefix"), start = bound(d, "start"), end = bound(d, "end")
     cdef bytes low = max(prefix, start), high = lower_of(end, after(prefix))
     if high is not None and low >= high:
-        raise RequestError("the range ends before it begins: nothing was changed; end is the upper "
-                           "bound, which is left out")
+        raise RequestError("the range ends before it begins; end is the exclusive upper bound")
     return low, high
 
 
 cdef bytes bound(dict d, str name):
-    cdef object given = d.get(name)
-    cdef bytes b = b"" if given is None else text(given)
+    cdef object argument = d.get(name)
+    cdef bytes b = b"" if argument is None else text(argument)
     if PyBytes_GET_SIZE(b) > MAX_KEY:
-        raise TooLargeError(f"{name} has {len(b)} bytes, a key at most {MAX_KEY}: nothing was "
-                            "changed")
+        raise TooLargeError(f"{name} is too long: {len(b)} bytes, the limit is {MAX_KEY}")
     return b
 
 
 cdef uint64_t limit_of(dict d) except? 0:
-    """0: all of them."""
+    """Return the range's limit, or 0 if it has none."""
     cdef object limit = d.get("limit")
-    return 0 if limit is None else whole(limit, "limit", 1, 2**63 - 1)
+    return 0 if limit is None else check_integer(limit, "limit", 1, 2**63 - 1)
 
 
-cdef uint64_t natural(object x, str name, uint64_t least, uint64_t most) except? 0:
-    """The same where it is not negative."""
-    cdef int beyond
+cdef uint64_t check_unsigned(object x, str name, uint64_t minimum, uint64_t maximum) except? 0:
+    """Like `check_integer`, with a fast path for non-negative ints."""
+    cdef int overflow
     cdef long long n
     if PyLong_CheckExact(x):
-        n = PyLong_AsLongLongAndOverflow(x, &beyond)
-        if beyond == 0 and n >= 0 and least <= <uint64_t>n <= most:
+        n = PyLong_AsLongLongAndOverflow(x, &overflow)
+        if overflow == 0 and n >= 0 and minimum <= <uint64_t>n <= maximum:
             return n
-    return whole(x, name, least, most)
+    return check_integer(x, name, minimum, maximum)
 
 
-cdef object whole(object x, str name, object least, object most):
-    """A whole number in that range; RequestError for all else, also for True."""
+cdef object check_integer(object x, str name, object minimum, object maximum):
+    """Return `x` if it is an integer in the range and not a bool, else raise RequestError."""
     try:
-        if not isinstance(x, bool) and least <= x.__index__() <= most:
+        if not isinstance(x, bool) and minimum <= x.__index__() <= maximum:
             return x.__index__()
     except (AttributeError, TypeError):
         pass
-    raise RequestError(f"{name} is {shown(x)}: nothing was changed; give a whole number from "
-                       f"{least} to {most}")
+    raise RequestError(f"{name} must be an integer from {minimum} to {maximum}, not "
+                       f"{short_repr(x)}")
 
 
 cdef uint64_t milliseconds(object ttl) except? 0:
     try:
-        # Compared first: multiplying a text or a list would repeat it.
-        if not isinstance(ttl, bool) and ttl > 0 and 1 <= ttl * 1000 <= LONGEST_MS:
+        # Compare first, since multiplying a str or a list would repeat it.
+        if not isinstance(ttl, bool) and ttl > 0 and 1 <= ttl * 1000 <= MAX_TTL_MS:
             return <uint64_t>(ttl * 1000)
     except (TypeError, ArithmeticError):
         pass
-    raise RequestError(f"ttl is {shown(ttl)}: nothing was changed; give a number of seconds from "
-                       "0.001 to 100 years")
+    raise RequestError("ttl must be a number of seconds from 0.001 to 100 years, not "
+                       f"{short_repr(ttl)}")
 
 
-cdef str shown(object x):
-    cdef str said
+cdef str short_repr(object x):
+    cdef str shortened
     try:
-        said = BRIEF.repr(x[:60] if isinstance(x, (str, bytes)) else x)
-    except ValueError:          # Python does not print numbers with thousands of digits
-        return "too long to show"
-    return said if len(said) <= 60 else f"{said[:60]}..."
+        shortened = BRIEF.repr(x[:60] if isinstance(x, (str, bytes)) else x)
+    except ValueError:          # Python refuses to format ints with thousands of digits
+        return "<too long to show>"
+    return shortened if len(shortened) <= 60 else f"{shortened[:60]}..."

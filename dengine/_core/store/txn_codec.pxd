@@ -1,78 +1,78 @@
-# What a transaction asks for <-> bytes: comparisons, and two lists of steps of which one is made.
+# The encoding of a transaction: comparisons, and two lists of operations of which one is run.
 #
-# Payload of a TXN behind its header (and hashes), little-endian: Branches, its comparisons, the
-# steps of `then` and those of `otherwise`; then u64 time in ms, 0 until a leader appends it, and
-# for good where nothing is TIMED.
-#    comparison   Against, key, end, value
-#    step         Move, key, end, value; of a NEST the value is Branches and what belongs to it
+# Payload of a TXN after the command header (and hashes), little-endian: TxnHeader, the comparisons,
+# the `then` operations, the `otherwise` operations, and a u64 time in ms. The time is 0 until the
+# leader stamps it, and stays 0 unless the transaction is TIMED.
+#    comparison   CompareHeader, key, end, value
+#    operation    OperationHeader, key, end, value; a NEST's value is a TxnHeader and its parts
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport MAX_KEY, MAX_VALUE, unlikely
 from dengine._core.base.fields cimport Reader, take_bytes
 
 cdef enum:
-    MAX_STEPS = 10000           # comparisons and steps of one transaction, nested ones too
-    TIME_BYTES = 8              # at the end of a command in which a leader writes the time
+    MAX_OPERATIONS = 10000      # comparisons and operations per transaction, with nested ones
+    TIME_BYTES = 8              # the time that the leader stamps at the end of a command
 
-cdef enum What:                 # is compared. Of a missing key all numbers are 0
+cdef enum CompareTarget:        # all numeric targets of a missing key are 0
     VALUE = 0
     VERSION = 1
     CREATED = 2                 # create_revision
-    CHANGED = 3                 # mod_revision
-    LEASED = 4                  # id of the lease
-    COUNT = 5                   # of a range, from here on: how many keys it has
-    NEWEST = 6                  # the highest mod_revision, 0 where there is no key
-    OLDEST = 7                  # the lowest create_revision, likewise
-    WHATS
+    MODIFIED = 3                # mod_revision
+    LEASED = 4                  # lease ID
+    COUNT = 5                   # number of keys; this and the later targets need a range
+    NEWEST = 6                  # highest mod_revision, or 0 for an empty range
+    OLDEST = 7                  # lowest create_revision, or 0 for an empty range
+    TARGETS
 
 cdef enum Relation:
     EQUAL = 0
-    UNEQUAL = 1
-    ABOVE = 2
-    BELOW = 3
+    NOT_EQUAL = 1
+    GREATER = 2
+    LESS = 3
     RELATIONS
 
-cdef enum Deed:                 # of a step
-    SET = 1                     # number: the lease or, with TTL, ms
+cdef enum OperationKind:
+    SET = 1                     # number: the lease or, with the TTL flag, the TTL in ms
     REMOVE = 2
     READ = 3
-    LIST = 4                    # a range; number: at most so many, 0: all
-    CLEAR = 5                   # likewise: deletes them
-    ADD = 6                     # to a decimal number; value: i64, number: as of SET, for a new key
-    NEST = 7                    # another transaction, which has none in it
-    DEEDS
+    LIST = 4                    # read a range; number: the limit, or 0 for none
+    CLEAR = 5                   # delete a range; number as for LIST
+    ADD = 6                     # add the i64 value to a decimal; number: the TTL of a new key
+    NEST = 7                    # a nested transaction, which cannot nest further
+    OPERATION_KINDS
 
-cdef enum:                      # flags of a step
+cdef enum:                      # operation flags
     TTL = 1
     REVERSE = 2
-    ONLY_KEYS = 4               # of a LIST: without values
-    ONLY_COUNT = 8              # of a LIST: how many
+    ONLY_KEYS = 4               # LIST: omit the values
+    ONLY_COUNT = 8              # LIST: return only the count
 
-cdef enum:                      # flags of Branches
-    TELLS_FOUND = 1             # where a comparison fails, `revision` tells what was found
-    TIMED = 2                   # of the outer one: a step has a TTL, so a leader writes the time
-    UNKNOWN_FLAG = 4            # from here on they are of a newer format
+cdef enum:                      # TxnHeader flags
+    REPORT_FOUND = 1            # if a comparison fails, `revision` reports the value found
+    TIMED = 2                   # outer header only: an operation has a TTL, so stamp the time
+    UNKNOWN_FLAG = 4            # this and higher bits belong to a newer format
 
-cdef packed struct Branches:
+cdef packed struct TxnHeader:
     uint8_t flags
     uint8_t zero
     uint16_t zeros
-    uint32_t compares           # bytes of each part
+    uint32_t compares           # size of each part in bytes
     uint32_t then
     uint32_t otherwise
 
-cdef packed struct Against:
-    uint8_t what
+cdef packed struct CompareHeader:
+    uint8_t target
     uint8_t relation
-    uint8_t ranged              # of all keys from `key` on that are below `end`; none: to the last
+    uint8_t ranged              # compare all keys in [key, end); an empty end is unbounded
     uint8_t zero
     uint16_t key_size
     uint16_t end_size
     uint32_t value_size         # VALUE only
-    uint64_t number             # all others; of VALUE 0
+    uint64_t number             # all other targets; 0 for VALUE
 
-cdef packed struct Move:
-    uint8_t deed
+cdef packed struct OperationHeader:
+    uint8_t kind
     uint8_t flags
     uint16_t key_size
     uint16_t end_size
@@ -80,26 +80,26 @@ cdef packed struct Move:
     uint32_t value_size
     uint64_t number
 
-ctypedef struct Parts:          # of a transaction, borrowed from its bytes
+ctypedef struct Parts:          # a transaction's parts, borrowed from its encoding
     uint8_t flags
     Reader compares
     Reader then
     Reader otherwise
 
 ctypedef struct Comparison:
-    const Against *head
+    const CompareHeader *head
     const char *key
     const char *end
     const char *value
 
-ctypedef struct Step:
-    const Move *head
+ctypedef struct Operation:
+    const OperationHeader *head
     const char *key
     const char *end
     const char *value
 
 cdef inline void take_parts(Reader *r, Parts *out) noexcept nogil:
-    cdef const Branches *b = <const Branches *>take_bytes(r, sizeof(Branches))
+    cdef const TxnHeader *b = <const TxnHeader *>take_bytes(r, sizeof(TxnHeader))
     out.flags = 0 if b == NULL else b.flags
     if unlikely(b == NULL):
         out.compares = out.then = out.otherwise = r[0]
@@ -116,10 +116,10 @@ cdef inline void take_part(Reader *r, size_t n, Reader *out) noexcept nogil:
     out.bad = r.bad
 
 cdef inline bint take_comparison(Reader *r, Comparison *out) noexcept nogil:
-    """False: there is no more, or it is cut short."""
+    """Decode the next comparison. Return False at the end or if it is truncated."""
     if r.at == r.end:
         return False
-    out.head = <const Against *>take_bytes(r, sizeof(Against))
+    out.head = <const CompareHeader *>take_bytes(r, sizeof(CompareHeader))
     if unlikely(r.bad):
         return False
     out.key = take_bytes(r, out.head.key_size)
@@ -127,11 +127,11 @@ cdef inline bint take_comparison(Reader *r, Comparison *out) noexcept nogil:
     out.value = take_bytes(r, out.head.value_size)
     return not r.bad
 
-cdef inline bint take_step(Reader *r, Step *out) noexcept nogil:
-    """Likewise."""
+cdef inline bint take_operation(Reader *r, Operation *out) noexcept nogil:
+    """Decode the next operation. Return False at the end or if it is truncated."""
     if r.at == r.end:
         return False
-    out.head = <const Move *>take_bytes(r, sizeof(Move))
+    out.head = <const OperationHeader *>take_bytes(r, sizeof(OperationHeader))
     if unlikely(r.bad):
         return False
     out.key = take_bytes(r, out.head.key_size)
@@ -139,9 +139,8 @@ cdef inline bint take_step(Reader *r, Step *out) noexcept nogil:
     out.value = take_bytes(r, out.head.value_size)
     return not r.bad
 
-# Is this what a transaction may hold? It is looked at whole: nothing may turn out bad once the
-# first change is made. 0; -1: it is none; -2: it is of a newer format. `largest`: bytes of its
-# largest value.
+# Validate a whole transaction up front, so that applying it cannot stop at malformed data. Return 0
+# if valid, -1 if malformed, or -2 for a newer format. Sets `largest` to the largest value size.
 cdef int check_parts(Reader *r, uint32_t *largest) noexcept nogil
-# Returns whether its steps only delete. `reads`: it may also read, if it deletes something.
+# Return whether all operations are deletes. With `reads`, reads are allowed alongside a delete.
 cdef bint parts_only_delete(Reader r, bint reads) noexcept nogil

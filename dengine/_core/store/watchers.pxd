@@ -1,91 +1,93 @@
-# Who waits for changes of keys, and whom each change concerns.
+# Watchers, and the index that matches each change to the watchers of its key.
 #
-# A Watcher is a position in the history and a Filter. One that is slow costs no more than that: it
-# reads on from its position, or learns that a change of its keys is gone. One that has read all
-# waits, and is found by the hash of the key that was changed, or of what that key begins with.
+# A Watcher is just a Filter and a position in the history, so a slow one costs nothing extra: it
+# continues from its position, or finds that a change to its keys was evicted. A watcher that has
+# caught up waits, and is found by hashing the changed key or its prefixes.
 #
-# Invariants (the tests check them): a watcher that waits has missed nothing up to revision `seen`;
-# it never gives two events of one revision, nor an earlier one after a later one.
+# Invariants (checked by tests): a waiting watcher has missed nothing up to revision `seen`, and the
+# revisions of a watcher's events strictly increase.
 from libc.stdint cimport uint8_t, uint64_t
 
-from dengine._core.store.history cimport Edit, Follower, Spot
+from dengine._core.store.history cimport Edit, EvictionListener, Position
 from dengine._core.store.machine cimport Machine
 
 cdef enum:
-    SEARCHED = 1 << 20          # bytes of the history that are looked through at once
-    EXACT = 256                 # bytes of an anchor up to which each length is looked for
+    SEARCH_BYTES = 1 << 20          # history searched per `take` call
+    EXACT_ANCHOR_BYTES = 256        # longer anchors are clipped to a power of two
 
 
-cdef enum Gives:                # what an event has of each key
-    NEW = 0                     # a Change, without the value before
-    BOTH = 1                    # a Change
-    # Each change of it, also where one revision has several: key, row before the revision, row
-    # after the change. Rows are as scan.row_of has them, or None.
+cdef enum EventDetail:          # what an event contains for each key
+    NEW = 0                     # a Change without the previous value
+    BOTH = 1                    # a Change with the previous value
+    # (key, row before the revision, row after the change) for every change, even several to one key
+    # in a revision. Rows are in the format of scan.row_of, or None.
     ALL = 2
 
 
 cdef class Filter:
-    # Keys from `low` on and below `high`; None: there is no upper bound.
+    # Matches the keys in [low, high). A `high` of None means unbounded.
     cdef bytes low
     cdef bytes high
-    cdef bytes anchor           # with which all of them begin; of a filter for one key, that key
+    cdef bytes anchor           # common prefix of those keys, or the key of a single-key filter
     cdef bint single
-    cdef uint8_t gives          # of each change, one of Gives
-    cdef uint64_t lost          # the newest revision with a change that fits and is not kept
-    cdef size_t watchers        # that have it; the last one removes it
-    cdef dict waiting           # of them: keys, each with None
+    cdef uint8_t detail         # an EventDetail
+    cdef uint64_t lost          # revision of the latest evicted change that matches
+    cdef size_t watchers        # watchers using this filter; the last one removes it
+    cdef dict waiting           # those that are waiting, as an ordered set
 
 
 cdef class Watcher:
-    cdef Watchers all           # None: closed
+    cdef Watchers registry      # None once closed
     cdef Filter filter
-    # Up to here nothing is missing: it was given and asked past, or does not fit.
+    # Every change up to this revision has been consumed or does not match.
     cdef uint64_t done
-    cdef uint64_t oldest        # the base of the history when it began
-    cdef uint64_t given         # revision of the event that was given last
-    cdef Spot at                # of the first Edit after both
-    cdef bint waits
-    cdef bint searching         # `take` found nothing so far, and there is more to look through
+    cdef uint64_t oldest        # the history's base when the watcher started
+    cdef uint64_t delivered     # revision of the last event returned
+    cdef Position at            # the first Edit after `done` and `delivered`
+    cdef bint is_waiting
+    cdef bint searching         # `take` found nothing yet, but has more history to search
 
-    # Of one key, or of a range as `Pin.scan` has it. `since`: None is from now on.
-    cdef int begin(self, Watchers all, bytes key, bytes prefix, bytes start, bytes end,
-                   uint8_t gives, object since) except -1
-    cdef bint ahead(self) noexcept          # of the node: its revision is still to come
-    # The next event; None: there is none yet. Not while it is `ahead`. Raises CompactedError.
+    # Start watching one key, or a range as in `Pin.scan`. A `since` of None means from now on.
+    cdef int begin(self, Watchers registry, bytes key, bytes prefix, bytes start, bytes end,
+                   uint8_t detail, object since) except -1
+    cdef bint is_ahead(self) noexcept       # the node has not reached the start revision yet
+    cdef uint64_t consumed_revision(self) noexcept      # where a new watch would resume
+    # Return the next event, or None if there is none yet. Must not be called while `is_ahead`.
+    # Raises CompactedError.
     cdef object take(self)
     cdef object find(self)
-    # `wake` will be called once, when there may be one. False: look again, there may be one now.
+    # Register for one `wake` call. Return False if there may already be an event to take.
     cdef bint wait(self) except -1
-    cdef int give_up(self) except -1        # to wait
+    cdef int stop_waiting(self) except -1
     cdef int end(self) except -1
-    # Called by the turn, outside the part that may not run Python.
+    # Called during a step, at a point where Python code may run.
     cdef int wake(self) except -1
 
 
-cdef class Watchers(Follower):
-    cdef Machine machine        # None: the node is not open
-    cdef dict filters           # by (low, high, single, gives)
-    cdef dict places            # lists of Filters: by (their only key,), or by their anchor
-    cdef dict lengths           # of these anchors: how many places have one
-    cdef list ascending         # these lengths
-    cdef size_t waiting         # watchers that wait
-    cdef Spot at                # while some do: of the first Edit that nobody was told of
-    cdef uint64_t seen          # and the revision before it
-    # The event made last: those who have one filter share it.
-    cdef Filter made_of
-    cdef Spot made_at
-    cdef Spot made_end
-    cdef object made
+cdef class Watchers(EvictionListener):
+    cdef Machine machine        # None while the node is not open
+    cdef dict filters           # by (low, high, single, detail)
+    cdef dict index             # lists of Filters, by (key,) for a single key, else by anchor
+    cdef dict lengths           # anchor length -> number of anchors of that length
+    cdef list sorted_lengths    # the keys of `lengths`
+    cdef size_t waiting         # number of waiting watchers
+    cdef Position at            # while any wait: the first Edit not yet matched against them
+    cdef uint64_t seen          # the revision before that Edit
+    # The most recently built event, shared by watchers with the same filter.
+    cdef Filter cached_filter
+    cdef Position cached_at
+    cdef Position cached_end
+    cdef object cached_event
     cdef readonly size_t count              # open watchers
-    cdef readonly uint64_t given            # events, since the start
-    cdef readonly uint64_t compacted        # watchers that the history passed by
+    cdef readonly uint64_t delivered            # events delivered since startup
+    cdef readonly uint64_t compacted        # watchers that fell behind the history
 
-    # After changes: wakes whom they concern; how many.
-    cdef size_t tell(self) except? 0
-    cdef size_t wake_all(self) except? 0    # the node has stopped
-    cdef int look(self, list woken) except -1
-    cdef Filter filter_of(self, bytes key, bytes prefix, bytes start, bytes end, uint8_t gives)
+    # Wake the watchers affected by new changes, and return their number.
+    cdef size_t notify(self) except? 0
+    cdef size_t wake_all(self) except? 0    # called when the node stops
+    cdef int collect_woken(self, list woken) except -1
+    cdef Filter filter_of(self, bytes key, bytes prefix, bytes start, bytes end, uint8_t detail)
     cdef int drop(self, Filter filter) except -1
-    cdef int concern(self, const Edit *e, list woken) except -1
-    cdef int gather(self, Filter filter, uint64_t revision, list woken) except -1
-    cdef object event(self, Filter filter, Spot *at)
+    cdef int match_edit(self, const Edit *e, list woken) except -1
+    cdef int wake_filter(self, Filter filter, uint64_t revision, list woken) except -1
+    cdef object event(self, Filter filter, Position *at)

@@ -1,6 +1,6 @@
 class Watchers:
-    """Who waits for changes of keys, and whom each change concerns."""
+    """The registry of a node's watchers."""
 
     @property
     def count(self) -> int:
-        """Open watches."""
+        """The number of open watches."""

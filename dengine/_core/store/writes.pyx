@@ -1,7 +1,4 @@
-"""The writes of this process under way. See writes.pxd.
-
-It decides who is told, and what is sent again. It knows no log and no roles.
-"""
+"""Tracks this process's writes in flight: their waiters, resends and deadlines. See writes.pxd."""
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from cpython.ref cimport Py_DECREF, Py_INCREF
@@ -9,14 +6,14 @@ from libc.string cimport memset
 
 from dengine._core.base.interfaces cimport NOT_PROPOSED, Outcome, unlikely
 from dengine._core.store.command cimport stamp
-from dengine._core.store.sessions cimport Applied
+from dengine._core.store.sessions cimport WriteResult
 
 from dengine.errors import InvariantError
 
 cdef enum:
-    IN_FLIGHT_BYTES = 32 << 20  # of commands of one node: bounds the logs' unacknowledged tail
+    IN_FLIGHT_BYTES = 32 << 20  # per node; bounds the unacknowledged tail of the logs
 
-cdef uint64_t NOBODYS = 0xFFFFFFFFFFFFFFFF      # a session that no entry has
+cdef uint64_t NO_SESSION = 0xFFFFFFFFFFFFFFFF       # matches no entry
 
 
 @cython.final
@@ -44,7 +41,7 @@ cdef class Writes:
 
     cdef int assign(self, Waiter waiter) except -1:
         if unlikely(not self.has_room() or waiter.command is None):
-            raise InvariantError("a write without room, or a waiter without a command")
+            raise InvariantError("too many writes in flight, or a waiter has no command")
         waiter.sequence = self.next
         stamp(PyBytes_AS_STRING(waiter.command), self.id, waiter.sequence, self.floor)
         Py_INCREF(waiter)
@@ -60,7 +57,7 @@ cdef class Writes:
             return NULL
         return self.pending[sequence % PENDING]
 
-    cdef bint awaits(self, uint64_t session, uint64_t sequence) noexcept:
+    cdef bint is_awaited(self, uint64_t session, uint64_t sequence) noexcept:
         return session == self.id and self.waiting(sequence) != NULL
 
     cdef PyObject *withdraw(self, uint64_t sequence) noexcept:
@@ -88,7 +85,7 @@ cdef class Writes:
         waiter.sent = True
         return waiter
 
-    cdef int send_again(self) noexcept:
+    cdef int mark_unsent(self) noexcept:
         cdef uint64_t i
         cdef PyObject *waiter
         for i in range(self.floor, self.next):
@@ -115,7 +112,7 @@ cdef class Writes:
             return NULL
         return self.withdraw(sequence)
 
-    cdef bint is_own(self, const Registered *r) noexcept:
+    cdef bint is_own(self, const Session *r) noexcept:
         return (r.node == self.node and r.incarnation == self.incarnation
                 and r.nonce == self.nonce)
 
@@ -125,14 +122,14 @@ cdef class Writes:
         return 0
 
     cdef int end(self) noexcept:
-        """What is under way stays unknown; the next write needs another session."""
+        """End the session. Writes in flight stay unresolved, and new ones need a new session."""
         self.ready = False
-        self.id = NOBODYS                       # 0 is that of a node alone
+        self.id = NO_SESSION                        # not 0, which a single-node cluster uses
         return 0
 
-    cdef int recognise(self, Sessions sessions, Results to) except -1:
-        cdef const Registered *r
-        cdef const Applied *a
+    cdef int restore_session(self, Sessions sessions, Results to) except -1:
+        cdef const Session *r
+        cdef const WriteResult *a
         cdef PyObject *waiter
         cdef Outcome outcome
         cdef uint64_t sequence
@@ -155,15 +152,15 @@ cdef class Writes:
         return 0
 
     cdef int expire(self, uint64_t now_us, int status, Results to) except -1:
-        """Waiters past their deadline are told; now_us = UINT64_MAX tells all."""
+        """Fail the waiters whose deadline has passed; all of them if `now_us` is UINT64_MAX."""
         cdef uint64_t sequence = self.floor, end = self.next
         cdef PyObject *waiter
-        cdef bint sure
+        cdef bint never_sent
         while sequence < end:
             waiter = self.pending[sequence % PENDING]
             if waiter != NULL and (<Waiter>waiter).deadline_us <= now_us:
-                sure = not (<Waiter>waiter).sent and not (<Waiter>waiter).doubtful
-                to.add(waiter, NOT_PROPOSED if sure else status, 0)
+                never_sent = not (<Waiter>waiter).sent and not (<Waiter>waiter).doubtful
+                to.add(waiter, NOT_PROPOSED if never_sent else status, 0)
                 self.withdraw(sequence)
             sequence += 1
         return 0
