@@ -104,7 +104,7 @@ def build_command(bytes key not None, bytes args not None, bint keep_result=Fals
 
 def attach_runner(Turn turn not None, on_commands) -> None:
     """Register the runner. The driver calls `on_commands` when new commands are available."""
-    turn.core.machine.runs = True
+    turn.core.machine.has_runner = True
     turn.on_orders = on_commands
 
 

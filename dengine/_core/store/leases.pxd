@@ -28,7 +28,7 @@ cdef enum:
 cdef extern from *:
     """
     #define LEASE_TTL_MAX 10000000000000ULL
-    #define OWN_LEASES (1ULL << 52)
+    #define AUTO_LEASE_IDS (1ULL << 52)
     """
     const uint64_t LEASE_TTL_MAX        # ms: 317 years, so sums of times cannot overflow
     # Generated IDs range from this value to twice this value, which JavaScript represents exactly.

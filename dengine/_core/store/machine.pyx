@@ -127,7 +127,7 @@ cdef class Machine:
                         self.txn.move_results(<Waiter>waiter)
                     to.add_outcome(waiter, &outcome)
                 if unlikely(c.op == TXN):
-                    changes = <int>(1 + self.txn.changes + self.txn.walked)
+                    changes = <int>(1 + self.txn.changes + self.txn.scanned)
         elif unlikely(r.kind == ENTRY_NOOP and r.length > RECORD_HEADER):
             if jump_decode(payload, r.length - RECORD_HEADER, &jump):
                 raise InvariantError(f"entry {r.index} contains a malformed revision jump")
