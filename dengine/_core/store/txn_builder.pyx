@@ -252,9 +252,9 @@ def with_idempotency_key(bytes command not None, bytes idempotency not None) -> 
 def check_put(size_t key_size, size_t value_size, size_t key_bytes, size_t value_bytes):
     if key_size > key_bytes:
         raise failure("KEY_TOO_LARGE",
-                      target=f"the key has {key_size} bytes, and limits.key_bytes is {key_bytes}")
+                      what=f"the key has {key_size} bytes, and limits.key_bytes is {key_bytes}")
     if value_size > value_bytes:
-        raise failure("VALUE_TOO_LARGE", target=(
+        raise failure("VALUE_TOO_LARGE", what=(
             f"the value has {value_size} bytes, and limits.value_bytes is {value_bytes}"))
 
 
