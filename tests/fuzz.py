@@ -29,7 +29,7 @@ from typing import Any
 from dengine import Client, Engine, errors
 from dengine._core.calls.writes import Write
 from dengine._core.store.scan import Part
-from dengine._core.store.txn_builder import txn_script, under
+from dengine._core.store.txn_builder import build_txn, with_idempotency_key
 from dengine._server.etcd.gateway import Gateway
 from dengine._server.etcd.messages import ENUMS, MESSAGES
 from dengine._server.http.handler import Answer, Request
@@ -113,11 +113,11 @@ async def txn(rng: random.Random, engine: Engine) -> bool:
 
 async def script(rng: random.Random, engine: Engine) -> bool:
     try:
-        command = txn_script(*(bent(rng, part, 0.01) for part in transaction(rng).values()))
+        command = build_txn(*(bent(rng, part, 0.01) for part in transaction(rng).values()))
     except errors.RequestError:
         return False
     if rng.random() < 0.3:
-        command = under(command, rng.randbytes(8))
+        command = with_idempotency_key(command, rng.randbytes(8))
     command = command[:HEADER] + mutated(rng, command[HEADER:])
     try:
         await engine.commit(Write(command, lambda told: told))

@@ -12,7 +12,7 @@ from dengine._core.base.interfaces import Event
 from dengine._core.calls.watch import TaskWatcher, ThreadWatcher
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import Gate
+    from dengine._core.calls.engine import EngineBase
     from dengine._core.store.batch import _Bytes as Bytes
 
 
@@ -32,7 +32,7 @@ class AsyncWatch(TaskWatcher, AsyncIterator[Event]):
     revision at which it begins, as the first event does otherwise. Without `since`, `async with
     engine.watch(...)` begins after every write that was acknowledged before it."""
 
-    def __init__(self, gate: Gate, key: Bytes | None, prefix: Bytes | None, start: Bytes | None,
+    def __init__(self, gate: EngineBase, key: Bytes | None, prefix: Bytes | None, start: Bytes | None,
                  end: Bytes | None, since: int | None, previous: bool,
                  timeout: float | None = None) -> None:
         super().__init__(gate, key, prefix, start, end, since, previous)
@@ -48,10 +48,10 @@ class AsyncWatch(TaskWatcher, AsyncIterator[Event]):
         """Raises RequestError for a revision that is still to come, and what a read raises."""
         if self._fresh:
             self.skip_to((await self._gate.pin(consistency="linearizable")).revision)
-        if not self._begun and self.to_come():
+        if not self._begun and self.is_pending():
             await self._gate.pin(consistency="linearizable")
-            if self.to_come():
-                raise self.refused()
+            if self.is_pending():
+                raise self.ahead_error()
         self._begun = True
         return self
 
@@ -74,7 +74,7 @@ class AsyncWatch(TaskWatcher, AsyncIterator[Event]):
             try:
                 await found
             except BaseException:
-                self.forget(found)
+                self.remove_waiter(found)
                 raise
         return found
 

@@ -14,14 +14,14 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from dengine._core.calls.machines import (
-    give_up,
+    stop_node,
     level,
-    made,
+    build_command,
     members,
-    order,
-    order_once,
-    orders,
-    serve,
+    propose,
+    propose_once,
+    get_machine_log,
+    attach_runner,
     voters,
 )
 from dengine._machines.base import ENCODER, Machine, Method
@@ -33,7 +33,7 @@ from dengine._system import fork
 from dengine.errors import CLOSED, ClosedError, Error, RequestError, UnavailableError
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import Consistency, Gate
+    from dengine._core.calls.engine import Consistency, EngineBase
     from dengine._core.node.driver import Turn
 
 SLICE_S = 0.005                 # then others in the loop have a turn
@@ -57,7 +57,7 @@ class AsyncRunner:
         self.waiting: dict[asyncio.Future[None], int] = {}      # for the order of this number
         self.called = False                     # `step` is
         self.ended = False                      # the engine was closed, or its node has stopped
-        self._gate: Callable[[], Gate | None] = nobody
+        self._gate: Callable[[], EngineBase | None] = nobody
         self.fresh_until = 0.0
         self.agreed: dict[str, int] = {}        # from which `chosen` was made
         self.chosen: dict[tuple[str, Method[Any, Any]], tuple[bytes, Method[Any, Any]]] = {}
@@ -74,7 +74,7 @@ class AsyncRunner:
     # -------------------------------------------------------------------------- from the node
     def attach(self, turn: Turn) -> None:
         self.turn = turn
-        serve(turn, self.told)
+        attach_runner(turn, self.told)
 
     def told(self) -> None:
         """From any thread: there are orders, or a state was saved."""
@@ -93,14 +93,14 @@ class AsyncRunner:
             return
         runner = self.runner
         try:
-            more = runner.run(orders(self.turn), time.monotonic() + SLICE_S, self.results, settle,
+            more = runner.run(get_machine_log(self.turn), time.monotonic() + SLICE_S, self.results, settle,
                               self.loop)
             if self.current and (runner.undecided or runner.verdicts.ballots
                                  or runner.verdicts.requests):
                 self.take_part()
         except Exception as error:
             self.error = error
-            give_up(self.turn, error)
+            stop_node(self.turn, error)
             return
         except BaseException:                   # Ctrl+C, in a loop that takes it so
             runner.begin_again()
@@ -120,12 +120,12 @@ class AsyncRunner:
         if more or runner.undecided:
             self.turn.go_on()
 
-    async def replay(self, gate: Gate) -> None:
+    async def replay(self, gate: EngineBase) -> None:
         """Runs the commands that the node has applied. Raises what its program cannot replay."""
         if len(members(self.turn)) < 2:         # its whole log is committed within a moment
             with contextlib.suppress(UnavailableError):
                 await gate.pin(consistency="linearizable")
-        count = orders(self.turn).count
+        count = get_machine_log(self.turn).count
         while self.runner.number < count and not (self.error or self.ended or self.runner.stuck
                                                   or self.runner.lacking[0]):
             self.step()
@@ -180,7 +180,7 @@ class AsyncRunner:
         """Confirms the last commands before the engine is closed, if that is quick."""
         if not self.ended and not self.runner.verdicts.is_final(self.runner.settled):
             with contextlib.suppress(Error):
-                await order_once(self.gate, self.order(CONFIRM, b""), None, LOOK_S)
+                await propose_once(self.gate, self.order(CONFIRM, b""), None, LOOK_S)
 
     def look(self) -> None:
         """Repeats what may have been lost, and ends the waits that take too long."""
@@ -227,12 +227,12 @@ class AsyncRunner:
             return self.runner.number
 
         number, end = await self.between(begin), time.monotonic() + STUCK_S
-        while orders(self.turn).kept < number and not self.runner.unsaved and (  # noqa: ASYNC110
+        while get_machine_log(self.turn).state_number < number and not self.runner.unsaved and (  # noqa: ASYNC110
                 self.runner.saving or time.monotonic() < end) and not self.ended:
             await asyncio.sleep(SLICE_S)
 
     # ------------------------------------------------------------------------------ the calls
-    def start(self, gate: Gate, node: int) -> None:
+    def start(self, gate: EngineBase, node: int) -> None:
         """Once the node serves: tells the others which commands this program has."""
         self._gate, self.node = weakref.ref(gate), node     # a forgotten engine ends its node
         self.runner.peers = lambda: [each for each in members(self.turn) if each != node]
@@ -280,7 +280,7 @@ class AsyncRunner:
             log.error("the states of two nodes could not be compared: %s", error)
 
     @property
-    def gate(self) -> Gate:
+    def gate(self) -> EngineBase:
         gate = self._gate()
         if gate is None:
             raise ClosedError(CLOSED if self._gate is not nobody else
@@ -288,11 +288,11 @@ class AsyncRunner:
         return gate
 
     def order(self, key: bytes, args: bytes, is_kept: bool = False) -> bytes:
-        return made(key, args, is_kept, 0, 0,
+        return build_command(key, args, is_kept, 0, 0,
                     self.runner.settled if level(self.turn) >= 3 else None)
 
     def send(self, key: bytes, args: Any) -> asyncio.Future[int]:
-        return order_once(self.gate, self.order(key, ENCODER.encode(args)))
+        return propose_once(self.gate, self.order(key, ENCODER.encode(args)))
 
     def close(self) -> None:
         if self.telling is not None:
@@ -314,7 +314,7 @@ class AsyncRunner:
             self.sending.cancel()
         gate = self._gate()
         self.release(lost("was not run here before the engine was closed"),
-                     ClosedError(CLOSED) if gate is None else gate.refusal())
+                     ClosedError(CLOSED) if gate is None else gate.closed_error())
 
     def release(self, of_commands: Error, of_queries: Exception) -> None:
         """Ends all calls that wait, with these errors."""
@@ -347,7 +347,7 @@ class AsyncRunner:
     async def ask(self, machine: str, name: str, args: Sequence[Any], named: Mapping[str, Any],
                   consistency: Consistency | None, once: bytes) -> Any:
         """A call that came from elsewhere. `once`: of a command that may come again, see
-        `order_once`; else empty."""
+        `propose_once`; else empty."""
         method = method_of(self.runner, machine, name)
         if not method.changes:
             return await self.read(method, machine, method.natural(args, named), consistency)
@@ -355,8 +355,8 @@ class AsyncRunner:
         what = self.order(key, method.encode(method.natural(args, named), {},
                                              self.runner.unknown[key]), bool(once))
         if not once:
-            return await order(self.gate, self.results, what)
-        number = await order_once(self.gate, what, once)
+            return await propose(self.gate, self.results, what)
+        number = await propose_once(self.gate, what, once)
         try:
             await self.ran(number)
         except Error:
@@ -393,7 +393,7 @@ class AsyncRunner:
         if consistency == "eventual":
             return
         await self.gate.pin(consistency=consistency, timeout=timeout)
-        await self.ran(orders(self.turn).count)
+        await self.ran(get_machine_log(self.turn).count)
 
     async def ran(self, number: int) -> None:
         """Waits until the outcome of this order is final. Raises what stopped the node."""
@@ -429,7 +429,7 @@ class AsyncCalls:
         def call(*args: Any, timeout: float | None = None, **named: Any) -> Awaitable[Any]:
             key, chosen = runner.newest(machine, method)
             data = chosen.encode(args, named, runner.runner.unknown[key])
-            return order(gate, results, runner.order(key, data), timeout)
+            return propose(gate, results, runner.order(key, data), timeout)
 
         return call
 

@@ -43,7 +43,7 @@ from dengine._machines import serialization
 from dengine.errors import ConfigError, RequestError
 
 if TYPE_CHECKING:
-    from dengine._core.calls.machine_loop import Moment
+    from dengine._core.calls.machine_loop import CommandContext
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -61,7 +61,7 @@ class Attachment:
     belong to the user."""
 
     initial: bytes                      # the state before the first command
-    moment: Moment | None = None
+    moment: CommandContext | None = None
 
 
 attachments: dict[int, Attachment] = {}     # by id: a machine need not be hashable
@@ -75,7 +75,7 @@ def attachment(machine: Machine) -> Attachment:
     return attachments[id(machine)]
 
 
-def moment_of(machine: Machine) -> Moment | None:
+def moment_of(machine: Machine) -> CommandContext | None:
     found = attachments.get(id(machine))
     return None if found is None else found.moment
 
@@ -99,9 +99,9 @@ class Machine:
         moment = moment_of(self)
         if moment is None:
             return Random()
-        if moment.drawn is None:                # by this command
-            moment.drawn = Random(moment.seed)
-        return moment.drawn
+        if moment.rng is None:                # by this command
+            moment.rng = Random(moment.seed)
+        return moment.rng
 
     def save(self) -> bytes:
         """Returns the whole state. Override it, together with `load`, unless all attributes are

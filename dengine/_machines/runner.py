@@ -24,7 +24,7 @@ from functools import cache
 from reprlib import repr as shortened
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from dengine._core.calls.machine_loop import SLOW_S, Moment, Stop, look_ahead, settled_in
+from dengine._core.calls.machine_loop import SLOW_S, CommandContext, StopReason, look_ahead, settled_number
 from dengine._machines import serialization
 from dengine._machines.base import DECODER, ENCODER, Machine, Method, attachment, methods, plain
 from dengine._machines.verdicts import CONFIRM, PIECE, REQUEST, VOTE, Verdicts
@@ -39,7 +39,7 @@ from dengine.errors import (
 )
 
 if TYPE_CHECKING:
-    from dengine._core.store.machine_log import Orders
+    from dengine._core.store.machine_log import MachineLog
 
 SAVED_BYTES = 4 << 20           # of orders, behind the newest state: then it is saved again
 QUICK_S = 0.005                 # a state that takes no longer is saved at once, others by a child
@@ -91,7 +91,7 @@ class Runner:
         """Raises ConfigError."""
         self.machines = dict(sorted(machines.items()))      # all nodes save them in one order
         self.methods = {name: methods(machine, name) for name, machine in machines.items()}
-        self.moment = Moment()
+        self.moment = CommandContext()
         # The state of each before the first order. An object that was used before has it again.
         self.begun = {name: begun(machine, name) for name, machine in self.machines.items()}
         if len({id(machine) for machine in machines.values()}) < len(machines):
@@ -120,7 +120,7 @@ class Runner:
         # What only some nodes have to do with is no reason to stop.
         for key in (STATE, WAY, VOTE, CONFIRM, REQUEST, PIECE):
             self.handlers[key] = ignored, lambda _: ()
-        self.orders: Orders | None = None
+        self.orders: MachineLog | None = None
         self.taken: list[bytes] = []            # of which those from `place` on are to be done
         self.place = 0
         self.failed: set[int] = set()           # orders behind the saved state that were undone
@@ -149,7 +149,7 @@ class Runner:
     # ------------------------------------------------------------------------------- the state
     def saved(self) -> bytes:
         """All machines, and what belongs to them."""
-        return ENCODER.encode((1, self.moment.at_ms, self.moment.since, self.moment.next_ms,
+        return ENCODER.encode((1, self.moment.at_ms, self.moment.unchecked_bytes, self.moment.next_ms,
                                [*self.once.items()], self.known,
                                {name: each.save() for name, each in self.machines.items()}))
 
@@ -173,7 +173,7 @@ class Runner:
             raise FormatError(f"the data of this node needs {lacks}, which this program lacks: it "
                               "stops and its data is untouched; start it with the program that has "
                               "the machines of its cluster")
-        self.moment.since, self.moment.next_ms, self.known = since, next_ms, known
+        self.moment.unchecked_bytes, self.moment.next_ms, self.known = since, next_ms, known
         self.moment.at_ms, self.agreed = at_ms, {}
         self.once = OrderedDict((number, tuple(rest)) for number, rest in once)
         self.once_bytes = sum(len(result) for _, result in self.once.values())
@@ -186,16 +186,16 @@ class Runner:
                                   "start it with a program that can") from error
         self.quick = len(state) < QUICK_BYTES
 
-    def follow(self, orders: Orders) -> None:
+    def follow(self, orders: MachineLog) -> None:
         """Starts again from the saved state of these orders."""
-        self.taken, self.place = orders.again(), 0
+        self.taken, self.place = orders.replay(), 0
         self.load(orders.state)
-        self.moment.number = self.settled = orders.kept
+        self.moment.number = self.settled = orders.state_number
         self.failed, self.undecided, self.errors, self.held, self.saves = set(), {}, {}, {}, []
         self.lacking = 0, b""
         self.resets += 1
         self.on_order = None
-        self.verdicts = Verdicts(orders.kept)
+        self.verdicts = Verdicts(orders.state_number)
         look_ahead(orders, self.verdicts)
         self.verdicts.new = []
         self.orders = orders
@@ -208,7 +208,7 @@ class Runner:
 
     def close(self) -> None:
         """No order is run any more: the machines may be used by another runner."""
-        self.moment.over = True
+        self.moment.stopped = True
         if self.child is not None:
             self.child.end()
 
@@ -227,7 +227,7 @@ class Runner:
             return first
         return first if first <= self.verdicts.confirmed else 0
 
-    def run(self, orders: Orders, until: float, results: dict[int, Any],
+    def run(self, orders: MachineLog, until: float, results: dict[int, Any],
             tell: Callable[[Any, Any, bool], object], loop: object = None) -> bool:
         """Does what there is until this time. `tell` is called for each of `results` with the value
         or the exception, and whether it is a value; futures of `loop` are told at once. True: there
@@ -246,10 +246,10 @@ class Runner:
         if (orders.size > max(self.saved_bytes, 2 * len(orders.state)) and not self.saving
                 and not self.saves and time.monotonic() > self.rests_until):
             self.save()
-        return self.place < len(self.taken) or self.verdicts.read < orders.told or (
-            orders.taken < orders.told or self.stuck != 0)
+        return self.place < len(self.taken) or self.verdicts.read < orders.released or (
+            orders.taken < orders.released or self.stuck != 0)
 
-    def run_orders(self, orders: Orders, until: float, results: dict[int, Any],
+    def run_orders(self, orders: MachineLog, until: float, results: dict[int, Any],
                    tell: Callable[[Any, Any, bool], object], loop: object) -> None:
         def told(waiter: Any, value: Any, well: bool) -> None:
             tell(waiter, *self.given(value, well))
@@ -260,24 +260,24 @@ class Runner:
                     min(AT_ONCE, max(0, self.verdicts.read - orders.taken))), 0
                 if not self.taken:
                     break
-            self.place, why = self.moment.go(
+            self.place, why = self.moment.run(
                 self.taken, self.place, {} if self.checked or self.undecided else self.handlers,
                 results, loop, told, self.on_order, self.verdicts.failed,
                 int(min(until, 1e9) * 1e9))
-            if why == Stop.SLOW:
+            if why == StopReason.SLOW:
                 self.tell_slow()
-            elif why == Stop.COMPARE:
+            elif why == StopReason.COMPARE:
                 self.point()
-            elif why != Stop.NOTHING:
+            elif why != StopReason.DONE:
                 begun = time.monotonic()
-                self.place += why == Stop.SPECIAL
-                self.settle(self.taken[self.place - 1], why == Stop.FAILED, results, told)
-                if why == Stop.SPECIAL and time.monotonic() - begun > SLOW_S:
+                self.place += why == StopReason.SPECIAL
+                self.settle(self.taken[self.place - 1], why == StopReason.FAILED, results, told)
+                if why == StopReason.SPECIAL and time.monotonic() - begun > SLOW_S:
                     self.tell_slow()
             if time.monotonic() > until:
                 break
 
-    def read_verdicts(self, orders: Orders, results: dict[int, Any],
+    def read_verdicts(self, orders: MachineLog, results: dict[int, Any],
                       tell: Callable[[Any, Any, bool], object]) -> None:
         """Acts on what the log says about the orders that were run already."""
         look_ahead(orders, self.verdicts)
@@ -304,7 +304,7 @@ class Runner:
                 raise self.cannot_replay()      # the command is not obsolete: this program is
             log.warning("%s; this node continues with the state of another one", self.mismatch())
             orders.take(max(0, number - orders.taken))
-            orders.keep(number, state)
+            orders.checkpoint(number, state)
             self.follow(orders)
 
     def vote(self, node: int, needed: list[int], above: int = 0) -> tuple[Any, ...]:
@@ -319,7 +319,7 @@ class Runner:
         assert self.orders is not None
         if self.stuck == self.lacking[0]:
             return f"there is an order for {self.lacking[1].decode()}, which this program lacks"
-        order = self.orders.again()[self.stuck - self.orders.kept - 1]
+        order = self.orders.replay()[self.stuck - self.orders.state_number - 1]
         return (f"the command {self.said(order)} has succeeded according to the log, and this "
                 f"program raises {self.errors[self.stuck]}")
 
@@ -364,7 +364,7 @@ class Runner:
             why = described(value)
             if not refused:
                 value = self.examine(order, value)
-            if verdict is None and settled_in(order) is not None:
+            if verdict is None and settled_number(order) is not None:
                 self.undecided[number], self.errors[number] = refused, why
         if self.on_order is not None:
             self.on_order(order if well or refused else b"")
@@ -380,12 +380,12 @@ class Runner:
     def count(self, order: bytes) -> bool:
         """Returns whether the nodes compare their states after this order."""
         moment = self.moment
-        moment.since += len(order)
-        return moment.since >= moment.every_bytes or moment.at_ms >= moment.next_ms
+        moment.unchecked_bytes += len(order)
+        return moment.unchecked_bytes >= moment.every_bytes or moment.at_ms >= moment.next_ms
 
     def point(self) -> None:
         """Here all nodes compare their states."""
-        self.moment.since, self.moment.next_ms = 0, self.moment.at_ms + self.every_ms
+        self.moment.unchecked_bytes, self.moment.next_ms = 0, self.moment.at_ms + self.every_ms
         if self.on_point is not None:
             self.on_point()
 
@@ -409,7 +409,7 @@ class Runner:
 
     def decoded(self, order: bytes) -> tuple[Callable[..., Any], Any]:
         """Returns the function and the arguments of an order. Raises FormatError."""
-        key, _, args = Moment().enter(order)
+        key, _, args = CommandContext().enter(order)
         handler, decode = self.handlers[key]
         try:
             return handler, decode(args)
@@ -462,7 +462,7 @@ class Runner:
             return no_plain(error), False
 
     def said(self, order: bytes) -> str:
-        key, _, args = Moment().enter(order)
+        key, _, args = CommandContext().enter(order)
         try:
             return f"{key.decode()} {shortened(DECODER.decode(args))}"
         except (TypeError, ValueError, RecursionError):     # such as keys that are dataclasses
@@ -493,8 +493,8 @@ class Runner:
         told = brief = Refused(f"the command {self.said(order)} was refused") if refused else (
             RequestError(f"the command {self.said(order)} {how}: nothing was changed; its program "
                          "has to be corrected"))
-        if Moment().enter(order)[1]:
-            if not refused and settled_in(order) is not None:   # some nodes never run it
+        if CommandContext().enter(order)[1]:
+            if not refused and settled_number(order) is not None:   # some nodes never run it
                 self.details[self.number] = str(told)
                 brief = RequestError(f"the command {self.said(order)} failed: nothing was changed")
             self.remember(brief, well=False)
@@ -510,16 +510,16 @@ class Runner:
         """Restores the state after an earlier order, from the newest saved state before it."""
         orders, moment = self.orders, self.moment
         assert orders is not None
-        first, state = max(each for each in [(orders.kept, orders.state), *self.saves]
+        first, state = max(each for each in [(orders.state_number, orders.state), *self.saves]
                            if each[0] <= number)
         self.load(state)
-        for place, order in enumerate(orders.again()[first - orders.kept:number - orders.kept],
+        for place, order in enumerate(orders.replay()[first - orders.state_number:number - orders.state_number],
                                       first + 1):
             moment.enter(order)
             if place not in self.failed:
                 self.repeat(place, order)
             if self.count(order):
-                moment.since, moment.next_ms = 0, moment.at_ms + self.every_ms
+                moment.unchecked_bytes, moment.next_ms = 0, moment.at_ms + self.every_ms
         moment.number = number
 
     def settled_state(self) -> bytes:
@@ -616,7 +616,7 @@ class Runner:
     def keep(self, number: int, state: bytes) -> None:
         assert self.orders is not None
         self.unsaved = ""
-        if number >= (self.saves[-1][0] if self.saves else self.orders.kept):
+        if number >= (self.saves[-1][0] if self.saves else self.orders.state_number):
             self.saves[1:] = [(number, state)]
         self.keep_final()
 
@@ -625,7 +625,7 @@ class Runner:
         while self.saves and self.verdicts.is_final(number := self.saves[0][0]) and (
                 number < next(iter(self.undecided), number + 1)):
             assert self.orders is not None
-            self.orders.keep(*self.saves.pop(0))
+            self.orders.checkpoint(*self.saves.pop(0))
             self.failed = {each for each in self.failed if each > number}
             self.verdicts.forget(number)
 
@@ -654,7 +654,7 @@ def begun(machine: Machine, name: str) -> bytes:
             raise
         raise ConfigError(f"{type(machine).__name__} has no save, and {error}: nothing was started;"
                           " write save() -> bytes and load(data)") from None
-    if known.moment is not None and not known.moment.over:
+    if known.moment is not None and not known.moment.stopped:
         raise ConfigError(f"the machine {name} is in use by another engine or store: nothing was "
                           "started; close that one first, or give an object of its own")
     if known.moment is not None:

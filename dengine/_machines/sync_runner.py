@@ -10,7 +10,7 @@ from contextlib import suppress
 from threading import RLock, get_ident
 from typing import TYPE_CHECKING, Any
 
-from dengine._core.calls.machines import give_up, level, made, order_here, orders, serve
+from dengine._core.calls.machines import stop_node, level, build_command, propose_sync, get_machine_log, attach_runner
 from dengine._machines.base import ENCODER, Machine
 from dengine._machines.runner import Runner, answer, key_of, lost, method_of
 from dengine._machines.verdicts import CONFIRM, VOTE
@@ -51,7 +51,7 @@ class ThreadRunner:
 
     def attach(self, turn: Turn) -> None:
         self.turn = turn
-        serve(turn, self.told)
+        attach_runner(turn, self.told)
 
     def told(self) -> None:
         """In a turn. While the log is read nobody else runs its orders, of which no more are
@@ -68,13 +68,13 @@ class ThreadRunner:
         self.runner.close()
 
     def order(self, key: bytes, args: bytes) -> bytes:
-        return made(key, args, False, 0, 0, self.runner.settled if level(self.turn) >= 3 else None)
+        return build_command(key, args, False, 0, 0, self.runner.settled if level(self.turn) >= 3 else None)
 
     def confirm(self, store: LocalStore) -> None:
         """Records in the log that the commands so far have succeeded. Raises what a write does."""
         with self.lock:
             if not self.in_command and not self.runner.verdicts.is_final(self.runner.settled):
-                self.run_until(order_here(store, self.order(CONFIRM, b"")), store)
+                self.run_until(propose_sync(store, self.order(CONFIRM, b"")), store)
 
     def leave(self, store: LocalStore) -> None:
         """Confirms before the store is closed, unless another thread is in a command."""
@@ -109,10 +109,10 @@ class ThreadRunner:
             self.run(number)
             while store is not None and self.runner.undecided:
                 if self.runner.stuck:
-                    give_up(self.turn, error := self.runner.cannot_replay())
+                    stop_node(self.turn, error := self.runner.cannot_replay())
                     raise error
                 try:
-                    number = order_here(store, self.order(
+                    number = propose_sync(store, self.order(
                         VOTE, ENCODER.encode(self.runner.vote(0, [0]))))
                 except Error:                   # the next call tries again
                     return
@@ -125,11 +125,11 @@ class ThreadRunner:
         runner = self.runner
         self.runs = get_ident()
         try:
-            while (runner.run(orders(self.turn), math.inf, self.wanted or {}, keep)
+            while (runner.run(get_machine_log(self.turn), math.inf, self.wanted or {}, keep)
                    or runner.verdicts.read < number):
                 pass
         except Exception as error:
-            give_up(self.turn, error)
+            stop_node(self.turn, error)
             raise
         except BaseException:                   # Ctrl+C: whoever comes next goes on
             told = runner.begin_again()
@@ -150,7 +150,7 @@ class ThreadRunner:
                                "changed; call the method of that machine's object")
         if self.runner.unsaved:
             self.runner.check_room()
-        number = order_here(store, order)
+        number = propose_sync(store, order)
         self.run_until(number, store)
         with self.lock:
             self.runner.held.pop(number, None)

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any
 
 from dengine._core.base.digest import hashed
 from dengine._core.base.kernel import free_bytes
-from dengine._core.calls.machines import has_locks, level, orders
+from dengine._core.calls.machines import has_locks, level, get_machine_log
 from dengine._core.node import control, restore, status
 from dengine._core.node.open import open_turn, what_is_left
 from dengine._core.node.status import HIGHEST_LEVEL
@@ -359,7 +359,7 @@ os.register_at_fork(after_in_child=_after_fork)
 
 def waiting_fixes(turn: Turn) -> str:
     """Returns a warning if locks or state machines are used below cluster level 3."""
-    if level(turn) >= 3 or not (orders(turn).count or has_locks(turn)):
+    if level(turn) >= 3 or not (get_machine_log(turn).count or has_locks(turn)):
         return ""
     return (f"the data is at cluster level {level(turn)}, where ordinary writes can break a lock "
             "and a failed command of a state machine can be replayed as a success; run `dengine "

@@ -13,7 +13,7 @@ import random
 import re
 from typing import TYPE_CHECKING, Any, Protocol
 
-from dengine._core.calls.machines import orders
+from dengine._core.calls.machines import get_machine_log
 from dengine._core.node import change, control, status
 from dengine._core.node.peer import Peer
 from dengine._node import ports, resolver
@@ -104,7 +104,7 @@ class Node:
         self._warned_of_level = False
         if machines is not None:
             machines.attach(self.turn)
-        elif orders(self.turn).count:
+        elif get_machine_log(self.turn).count:
             self.directory.close()
             raise without_machines(config.cluster.db_root_dir)
         self._named = {m.id: m.address for m in config.cluster.initial_cluster}  # by the file

@@ -12,7 +12,7 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
-from dengine._core.calls.engine import Gate
+from dengine._core.calls.engine import EngineBase
 from dengine._node.ports import let_go
 from dengine._node.transport import open_door
 from dengine._security.audit import Audit
@@ -39,7 +39,7 @@ class Checks:
     `admission`: that of all ports. `host`: where the port is, if http.host does not say it."""
 
     def __init__(self, node: Node, config: Config, http: HttpServer | None = None,
-                 gate: Gate | None = None, admission: Admission | None = None, *,
+                 gate: EngineBase | None = None, admission: Admission | None = None, *,
                  host: str = "") -> None:
         if gate is None:
             gate = gate_to(node, config)
@@ -84,16 +84,16 @@ class Checks:
         let_go([*listening, *self.health.server.sockets()])
 
 
-def gate_to(node: Node, config: Config, most_s: float = 1e6) -> Gate:
+def gate_to(node: Node, config: Config, most_s: float = 1e6) -> EngineBase:
     """For the handlers, which ask as the tasks of an engine do."""
-    gate = Gate()
+    gate = EngineBase()
     gate.attach(node.turn, asyncio.get_running_loop(),
                 min(config.http.request_timeout_ms / 1000, most_s),
                 CONSISTENCY[POLICIES[config.raft.read_consistency.default_policy]])
     return gate
 
 
-def admission_to(gate: Gate, node: Node, config: Config, host: str = "") -> Admission | None:
+def admission_to(gate: EngineBase, node: Node, config: Config, host: str = "") -> Admission | None:
     """None: whoever reaches a port may do everything, which is said where that may be many."""
     host = host or config.http.host
     if config.access.required:

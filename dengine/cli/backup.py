@@ -19,7 +19,7 @@ import click
 
 from dengine import config as configuration
 from dengine import errors
-from dengine._core.calls.machines import orders, serve
+from dengine._core.calls.machines import get_machine_log, attach_runner
 from dengine._core.calls.store import LocalStore
 from dengine._core.inspect.reader import Reader
 from dengine._core.node import control
@@ -203,7 +203,7 @@ def stored(directory: str) -> Iterator[tuple[Directory, LocalStore]]:
             for note in turn.core.notes:
                 complain(note)
             # No more of the log is applied while many commands wait to be taken.
-            serve(turn, lambda: orders(turn).take(orders(turn).count))
+            attach_runner(turn, lambda: get_machine_log(turn).take(get_machine_log(turn).count))
             control.start(turn, -1)
             yield place, LocalStore(turn)
         finally:

@@ -9,7 +9,7 @@ import urllib.request
 
 import click
 
-from dengine._core.calls.store import rise
+from dengine._core.calls.store import upgrade_cluster
 from dengine._core.node.status import HIGHEST_LEVEL, level
 from dengine.cli.admin import opened, url_of
 from dengine.cli.arguments import SECONDS
@@ -35,7 +35,7 @@ def upgrade(directory: str | None, health: str, timeout: float) -> None:
     """
     if directory is not None:
         with stored(directory) as (_, store):
-            rise(store)
+            upgrade_cluster(store)
             click.echo(f"the store has level {level(store.turn)}")
         return
     request = urllib.request.Request(f"{url_of(health)}/admin/upgrade", method="POST")

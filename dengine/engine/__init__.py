@@ -30,7 +30,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Self, TypeVar, overl
 
 from dengine import config as configuration
 from dengine._core.calls import leases, writes
-from dengine._core.calls.engine import Gate
+from dengine._core.calls.engine import EngineBase
 from dengine._core.calls.store import as_bytes
 from dengine._core.node import status
 from dengine._core.store.scan import Part
@@ -105,7 +105,7 @@ def _settings(where: str | bytes | os.PathLike[str] | os.PathLike[bytes] | confi
     return configuration.single(path, overrides=overrides), True
 
 
-class Engine(Gate):
+class Engine(EngineBase):
     """An open node; use `Engine.open`. Its methods may be called from any event loop."""
 
     def __init__(self, settings: configuration.Config, loop: Literal["own", "current"] = "own",
@@ -176,9 +176,9 @@ class Engine(Gate):
         self.attach(node.turn, node.loop, self.config.http.request_timeout_ms / 1000, policy)
 
     def _ended(self) -> None:
-        self.shut()
+        self.disable()
         if self._runner is not None:
-            self._runner.runner.moment.over = True
+            self._runner.runner.moment.stopped = True
         if not self._home.forked:  # those who wait and listen are the parent's
             if self._runner is not None:
                 self._runner.node_ended()
@@ -192,7 +192,7 @@ class Engine(Gate):
             if self._runner is not None and self.is_open:
                 await self._runner.leave()
         finally:
-            self.shut()
+            self.disable()
             if self._runner is not None:
                 self._runner.close()
             await self._home.close()
@@ -230,7 +230,7 @@ class Engine(Gate):
         type checkers."""
         if self._runner is None:
             if self._machines is not None:
-                raise self.refusal()
+                raise self.closed_error()
             raise RequestError("this engine has no machines: nothing was changed; open it with "
                                "machines={name: object}")
         from dengine._machines.async_runner import AsyncCalls
@@ -241,7 +241,7 @@ class Engine(Gate):
     def _node(self) -> Node | None:
         return self._home.node
 
-    def refusal(self) -> Exception:
+    def closed_error(self) -> Exception:
         """Why calls are refused: the error that stopped the node, or its life."""
         if self._home.forked:
             return forked("engine")
@@ -313,7 +313,7 @@ class Engine(Gate):
         change."""
         deleted = 0
         try:
-            for part in writes.parts(limit):
+            for part in writes.chunk_limits(limit):
                 deleted += (went := await self.commit(writes.clear(prefix, start, end, part),
                                                       timeout=timeout))
                 if went < part:
@@ -439,7 +439,7 @@ class Engine(Gate):
             async for change in self.leadership():
                 if change.leader is not None:
                     return change.leader
-        raise self.refusal()
+        raise self.closed_error()
 
     async def transfer(self, to: int | None = None) -> int:
         """Hands the lead to that voter, or to the one that is ahead; who leads then.
@@ -448,14 +448,14 @@ class Engine(Gate):
         lead, or the other did not take over: then this one leads on.
         """
         if self._node is None:
-            raise self.refusal()
+            raise self.closed_error()
         return await self._in_node(self._node.transfer(to or 0))
 
     async def _in_node(self, work: Coroutine[None, None, T]) -> T:
         """Runs it in the loop of the node."""
         if self._node is None or not self.is_open:
             work.close()
-            raise self.refusal()
+            raise self.closed_error()
         done = asyncio.run_coroutine_threadsafe(work, self._node.loop)
         try:
             return await asyncio.wrap_future(done)
@@ -485,7 +485,7 @@ class Engine(Gate):
         lead: nothing was changed; OutcomeUnknownError where it lost the lead meanwhile.
         """
         if self._node is None:
-            raise self.refusal()
+            raise self.closed_error()
         await self._in_node(self._node.change_members(what, node, address, promote=promote))
 
     async def leadership(self) -> AsyncIterator[Leadership]:
@@ -497,13 +497,13 @@ class Engine(Gate):
         self._listeners.append(listener)  # first: whoever ends them after the look below ends this
         try:
             if self._node is None or not self.is_open:
-                raise self.refusal()
+                raise self.closed_error()
             yield self._leadership(self._node)
             while (change := await listener.next()) is not None:
                 yield change
         finally:
             self._listeners.remove(listener)
-        if not isinstance(refusal := self.refusal(), ClosedError):
+        if not isinstance(refusal := self.closed_error(), ClosedError):
             raise refusal
 
     def _leadership(self, node: Node) -> Leadership:
@@ -519,7 +519,7 @@ class Engine(Gate):
     def status(self) -> dict[str, Any]:
         """Role, term, commit, applied and counters of this node."""
         if self._node is None or not self.is_open:
-            raise self.refusal()
+            raise self.closed_error()
         return status.report(self._node.turn)
 
 

@@ -29,7 +29,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 
 from dengine import config as configuration
 from dengine._core.calls import leases, writes
-from dengine._core.calls.machines import orders
+from dengine._core.calls.machines import get_machine_log
 from dengine._core.calls.store import LocalStore, as_bytes
 from dengine._core.node import control, status
 from dengine._core.store.scan import Part
@@ -107,7 +107,7 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
 
                 runner = ThreadRunner(machines)
                 runner.attach(turn)
-            elif orders(turn).count:
+            elif get_machine_log(turn).count:
                 raise without_machines(settings.cluster.db_root_dir)
             control.start(turn, -1)
             self = super().__new__(cls)
@@ -127,7 +127,7 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
         _open.add(self)
         self._warn_of_level()
         if not self.ticking and (leases.has_deadline(self) or status.report(turn)["disk_full"]):
-            self.keep_time()
+            self.start_ticking()
         return self
 
     def _warn_of_level(self) -> None:
@@ -192,7 +192,7 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
         change."""
         deleted = 0
         try:
-            for part in writes.parts(limit):
+            for part in writes.chunk_limits(limit):
                 deleted += (went := self.commit(writes.clear(prefix, start, end, part)))
                 if went < part:
                     break
@@ -226,7 +226,7 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
     def item(self, key: Bytes) -> Item | None:
         """All that is known of a key: Item(value, create_revision, mod_revision, version, lease,
         remaining), or None."""
-        return item_of(leases.item_here(self, key))
+        return item_of(leases.item_sync(self, key))
 
     def lease(self, ttl: float = 10) -> Lease:
         """Keys that go when this process does: `with store.lease() as lease: store.put(key, value,
@@ -234,19 +234,19 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
         return Lease(self, ttl, None)
 
     def _grant(self, ttl: float, timeout: float | None) -> int:
-        return leases.grant_here(self, round(ttl * 1000))
+        return leases.grant_sync(self, round(ttl * 1000))
 
     def _renew(self, ids: Collection[int], timeout: float) -> Collection[int]:
-        return leases.renew_here(self, ids)
+        return leases.renew_sync(self, ids)
 
     def _revoke(self, id: int, timeout: float | None) -> bool:
-        return leases.revoke_here(self, id)
+        return leases.revoke_sync(self, id)
 
     def _keys_of(self, id: int, timeout: float | None) -> list[bytes]:
-        found = leases.lease_here(self, id)
+        found = leases.lease_sync(self, id)
         return [] if found is None else found[3]
 
-    def keep_time(self) -> None:
+    def start_ticking(self) -> None:
         self.ticking = True
         self._time = keep_time(self)
         self.ticking = self._time is not None
@@ -428,7 +428,7 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
         if self._runner is not None:
             self._runner.leave(self)
         self._closed = True
-        self.shut()
+        self.disable()
         _open.discard(self)
         if self._time is not None:
             self._time.end()
@@ -442,7 +442,7 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
     def _forked(self) -> None:
         self._closed = True
         if self._runner is not None:
-            self._runner.runner.moment.over = True
+            self._runner.runner.moment.stopped = True
         self.after_fork()
 
     def __enter__(self) -> Self:

@@ -124,7 +124,7 @@ def test_a_damaged_command_is_refused_in_its_turn(bad: bytes, before: int, behin
         refused = type(error)
     slices = Slices()
     commands = [put(number(n), b"v") for n in range(before)]
-    with pytest.raises(refused, match=f"entry {before + 1} holds"):
+    with pytest.raises(refused, match=f"entry {before + 1} contains"):
         slices.apply([*commands, bad, *[put(b"behind", b"v")] * behind])
     assert slices.applied == slices.kv.revision == before
     assert contents(slices) == {number(n): b"v" for n in range(before)}

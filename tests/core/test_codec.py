@@ -226,7 +226,7 @@ def test_fields_of_a_command_are_checked() -> None:
 def test_limits_of_keys_and_values() -> None:
     views.encode_put(b"k" * MAX_KEY, b"v" * MAX_VALUE)
     for key, value in [(b"", b"v"), (b"k" * (MAX_KEY + 1), b"v"), (b"k", b"v" * (MAX_VALUE + 1))]:
-        with pytest.raises(TooLargeError, match="nothing was written"):
+        with pytest.raises(TooLargeError, match="must not be empty|the limit is"):
             views.encode_put(key, value)
         with pytest.raises(TooLargeError):
             views.encode_put_if(key, value, 0, 0)

@@ -6,7 +6,7 @@ import random
 import pytest
 
 from dengine._core.base.interfaces import Status
-from dengine._core.store.txn_builder import put_script
+from dengine._core.store.txn_builder import build_put
 from tests.core.clusters import done, followers
 
 MS, SECOND = 1000, 1_000_000
@@ -245,7 +245,7 @@ class History:
         lease = self.chance.choice([None, *self.held])
         if lease is None:
             ttl = self.chance.choice([500, 2500])
-        put = self.cluster.write(node, put_script(key, b"v", ttl=ttl and ttl / 1000, lease=lease))
+        put = self.cluster.write(node, build_put(key, b"v", ttl=ttl and ttl / 1000, lease=lease))
         if done(self.cluster, put) == [OK]:
             self.keys[key] = (lease, 0) if ttl is None else (ttl, asked)
 

@@ -178,7 +178,7 @@ def test_limits_are_refused_and_change_nothing() -> None:
     kv = KV()
     assert kv.store(b"k" * 4096, b"v" * (16 << 20)) == 1
     for key, value in ((b"k" * 4097, b""), (b"", b"v" * ((16 << 20) + 1))):
-        with pytest.raises(TooLargeError, match="nothing was changed"):
+        with pytest.raises(TooLargeError, match="key or value is too large"):
             kv.store(key, value)
     assert (kv.revision, len(kv)) == (1, 1)
 

@@ -12,8 +12,8 @@ import pytest
 
 import dengine
 from dengine import Store
-from dengine._core.calls.writes import Told, Write
-from dengine._core.store.txn_builder import txn_script, under
+from dengine._core.calls.writes import TxnResult, Write
+from dengine._core.store.txn_builder import build_txn, with_idempotency_key
 from dengine.errors import ConflictError, FormatError, InvariantError, RequestError, TooLargeError
 from tests.sim.slices import Slices, put
 from tests.sim.store import check
@@ -47,7 +47,7 @@ def command(body: bytes) -> bytes:
     return struct.pack("<BQQQ", 6, 0, 0, 0) + body + bytes(8)
 
 
-ALL = txn_script(
+ALL = build_txn(
     [{"key": "a", "value": {">": b"v"}}, {"prefix": "p", "newest": {"!=": 3}},
      {"start": "b", "end": "c", "exists": False}],
     [{"put": {"key": "k", "value": "v"}}, {"delete": {"key": "k"}}, {"get": {"key": "k"}},
@@ -128,13 +128,13 @@ NEWER = {
 
 @pytest.mark.parametrize("name", BAD)
 def test_what_is_no_transaction_is_refused(name: str) -> None:
-    with pytest.raises(InvariantError, match="entry 2 holds no command"):
+    with pytest.raises(InvariantError, match="entry 2 contains a malformed command"):
         applied(command(BAD[name]))
 
 
 @pytest.mark.parametrize("name", NEWER)
 def test_what_a_newer_version_knows_is_named_so(name: str) -> None:
-    with pytest.raises(FormatError, match="of a newer version"):
+    with pytest.raises(FormatError, match="from a newer version"):
         applied(command(NEWER[name]))
 
 
@@ -171,7 +171,7 @@ def many(tmp_path: Path) -> Iterator[Store]:
         yield store
 
 
-def told(store: Store, data: bytes) -> Told:
+def told(store: Store, data: bytes) -> TxnResult:
     return store.commit(Write(data, lambda told: told))
 
 
@@ -235,9 +235,9 @@ def test_how_many_steps_there_are(many: Store) -> None:
     steps: list[Any] = [{"delete": {"key": "none"}}] * 9999
     assert many.txn([{"key": "none", "exists": False}], steps).succeeded
     for more in ([{"key": "none", "version": 0}] * 2, [{"key": "none", "version": 1}] * 2):
-        with pytest.raises(TooLargeError, match="more than 10000 comparisons and steps"):
+        with pytest.raises(TooLargeError, match="more than 10000 comparisons and operations"):
             many.txn(more, steps)
-    with pytest.raises(TooLargeError, match="divide it"):
+    with pytest.raises(TooLargeError, match="split it up"):
         many.txn(then=[{"txn": {"then": steps}}, *steps[:1]])
     with pytest.raises(TooLargeError, match="bytes"):
         many.txn(then=[{"put": {"key": "k", "value": bytes(9_000_000)}}] * 2)
@@ -265,10 +265,10 @@ def test_a_number_is_what_the_steps_before_made_of_it(many: Store) -> None:
 def test_which_comparison_failed_is_told(many: Store) -> None:
     """Also where a nested one failed later, and steps counted something."""
     holds, fails = {"key": "none", "exists": False}, {"key": "none", "exists": True}
-    data = txn_script([holds, holds, fails], [], [
+    data = build_txn([holds, holds, fails], [], [
         {"txn": {"compare": [fails]}}, {"delete_range": {"prefix": "none"}}])
     assert told(many, data)[:3] == (False, many.revision, 2)
-    data = txn_script([holds], [{"delete_range": {"prefix": "m", "limit": 3}}, {"txn": {
+    data = build_txn([holds], [{"delete_range": {"prefix": "m", "limit": 3}}, {"txn": {
         "compare": [holds, fails]}}, {"get": {"key": "none"}}], [])
     assert told(many, data)[:3] == (True, many.revision, 3)
 
@@ -276,9 +276,9 @@ def test_which_comparison_failed_is_told(many: Store) -> None:
 @pytest.mark.parametrize("saved", [False, True])
 def test_a_copy_is_told_the_same_and_changes_nothing(tmp_path: Path, saved: bool) -> None:
     """Also after a restart, by the log or by a snapshot."""
-    add = under(txn_script([], [{"add": {"key": "n", "n": -7}}], []), b"one")
-    assert add == under(txn_script([], [{"add": {"key": "n", "n": -7}}], []), b"one")
-    fails = under(txn_script([{"key": "a", "version": 0}, {"key": "a", "exists": True}], [], [
+    add = with_idempotency_key(build_txn([], [{"add": {"key": "n", "n": -7}}], []), b"one")
+    assert add == with_idempotency_key(build_txn([], [{"add": {"key": "n", "n": -7}}], []), b"one")
+    fails = with_idempotency_key(build_txn([{"key": "a", "version": 0}, {"key": "a", "exists": True}], [], [
         {"add": {"key": "n"}}]), b"two")
     with dengine.open(tmp_path / "s") as store:
         first = told(store, add), told(store, fails)
@@ -292,7 +292,7 @@ def test_a_copy_is_told_the_same_and_changes_nothing(tmp_path: Path, saved: bool
         assert [told(store, bytes(bytearray(data))) for data in (add, fails)] == expected
         assert (store["n"], store.revision) == (b"-6", 3)
         with pytest.raises(RequestError, match="another request"):
-            told(store, under(txn_script([], [{"add": {"key": "n"}}], []), b"one"))
+            told(store, with_idempotency_key(build_txn([], [{"add": {"key": "n"}}], []), b"one"))
 
 
 def test_a_condition_names_what_it_found(many: Store) -> None:

@@ -82,10 +82,10 @@ def test_what_is_refused_at_once(tmp_path: Path, loop: Loop) -> None:
                     e.put("k", bad)
             for bad in (-1, float("nan"), float("inf"), -0.5, 1e9):
                 for call in (e.get, e.delete):
-                    with pytest.raises(ValueError, match="timeout is a number of seconds"):
+                    with pytest.raises(ValueError, match="timeout must be None or a number of seconds"):
                         call("k", timeout=bad) if call == e.delete else e.put("k", "", timeout=bad)
             bad = "strong"
-            with pytest.raises(ValueError, match="consistency is one of linearizable, lease"):
+            with pytest.raises(ValueError, match="consistency must be one of linearizable, lease"):
                 e.get("k", consistency=bad)
             for key, value in (("", ""), ("k" * 4097, ""), ("k", "v" * ((16 << 20) + 1))):
                 with pytest.raises(TooLargeError):

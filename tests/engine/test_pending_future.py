@@ -172,7 +172,7 @@ def test_a_loop_does_other_things_between_thousands_of_results(go):
 @pytest.mark.parametrize("revision", [-1, 1 << 64])
 def test_a_number_that_is_no_revision_is_refused_at_once(go, revision):
     async def main(engine):
-        with pytest.raises(errors.RequestError, match=f"if_revision={revision} is no revision"):
+        with pytest.raises(errors.RequestError, match=f"if_revision={revision} is out of range"):
             engine.put("k", "v", if_revision=revision)
         with pytest.raises(OverflowError):      # as in version 0.1
             engine.delete("k", if_revision=revision)

@@ -12,7 +12,7 @@ from typing import Any
 import uvloop
 
 from dengine import config
-from dengine._core.calls.engine import Gate
+from dengine._core.calls.engine import EngineBase
 from dengine._core.http.server import HttpServer
 from dengine._server.http.application import routes
 from dengine._server.http.handler import Handler
@@ -82,7 +82,7 @@ class Server:
     def __init__(self, **limits: Any) -> None:
         self.turn = FakeTurn()
         self.turn.put(b"a", b"one")
-        self.gate = Gate()
+        self.gate = EngineBase()
         self.gate.attach(self.turn, asyncio.get_running_loop(), PATIENCE_S, "eventual")
         # A test adds handlers of its own.
         self.table: dict[str, Mapping[str, Handler]] = {

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 import dengine
-from dengine._core.store.txn_builder import txn_script
+from dengine._core.store.txn_builder import build_txn
 from dengine._security.tokens import OWN_FILE
 from dengine._server.http.handler import MAX_JSON_VALUES, check_json_size
 from dengine.errors import RequestError, TooLargeError
@@ -343,8 +343,8 @@ def test_a_number_out_of_range_is_named(wrong: Any) -> None:
     tracemalloc.start()
     try:
         for name, step in steps.items():
-            with pytest.raises(RequestError, match=rf"^in then\[0\].*: {name} is .{{1,200}}$"):
-                txn_script([], [step], [])
+            with pytest.raises(RequestError, match=rf"^in then\[0\].*: {name} must be .{{1,200}}$"):
+                build_txn([], [step], [])
         assert tracemalloc.get_traced_memory()[1] < MIB
     finally:
         tracemalloc.stop()

@@ -203,7 +203,7 @@ def test_it_waits_as_a_read_of_its_policy() -> None:
                 server.turn.fail(Status[status])
                 assert (await client.answer()).code == code
             assert (await client.ask(get(b"/kv"))).status == 200
-            server.gate.shut()
+            server.gate.disable()
             assert (await client.ask(get(b"/kv"))).code == "stopped"
 
     serving(test)

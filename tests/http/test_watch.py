@@ -171,7 +171,7 @@ def test_a_reader_that_is_slow_costs_its_position(tmp_path: Path) -> None:
     (b"since=1e9", "no number from 0"), (b"previous=2", "neither 1 nor 0"),
     (b"since=1&since=2", "comes 2 times"), (b"keys=1", "there is no parameter keys"),
     (b"start=b&end=a", "end is below start"), (b"prefix=a&start=b", "start is above all keys"),
-    (b"since=7", "revision 7 is still to come, the store is at 0"), (b"key=%zz", "is no escape")])
+    (b"since=7", "revision 7 is in the future, the store is at 0"), (b"key=%zz", "is no escape")])
 def test_what_is_refused(query: bytes, says: str, tmp_path: Path) -> None:
     async def test(node: Node) -> None:
         async with node.client() as client:

@@ -114,7 +114,7 @@ def test_a_program_without_the_machine_changes_nothing(tmp_path: Path) -> None:
     with opened(tmp_path / "s") as store:
         store.machine("ledger").pay_in("ann", 10)
     for _ in range(2):
-        with pytest.raises(errors.FormatError, match="this program has none"):
+        with pytest.raises(errors.FormatError, match="this program defines none"):
             dengine.open(tmp_path / "s")
         with pytest.raises(errors.FormatError, match=r"ledger\.pay_in/1, which this program lacks"):
             dengine.open(tmp_path / "s", machines={"book": Ledger()})

@@ -29,7 +29,7 @@ HOT = {
     "store/machine": ["apply", "apply_all", "apply_entry", "decode", "execute", "change"],
     "store/writes": ["resolve"],
     "store/sessions": ["admit"],
-    "store/kv": ["get", "put", "append", "seek", "approach", "overwrite"],
+    "store/kv": ["get", "put", "append", "seek", "prefetch_item", "overwrite"],
     "snapshot/items": ["items_encode", "items_check"],
     "snapshot/file": ["load", "frame_crc"],
     "store/tree": ["tree_insert", "tree_remove", "tree_seek", "tree_next"],

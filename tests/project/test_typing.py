@@ -18,7 +18,7 @@ STUBS = sorted((ROOT / "dengine" / "_core").rglob("*.pyi"))
 OWN = {"__init__", "__iter__", "__next__", "__len__", "__getitem__", "__setitem__", "__delitem__",
        "__contains__", "__call__"}  # fmt: skip
 # of no use outside their modules
-INNER = {"Call", "Mailbox", "Post", "Task", "Sight", "Failure", "Readers", "call_back"}
+INNER = {"Call", "Mailbox", "Mailboxes", "AsyncCall", "PinCall", "Failure", "ReadGroup", "run_callbacks"}
 ADDED = {"__reduce_cython__", "__setstate_cython__", "__pyx_vtable__", "__test__"}
 
 

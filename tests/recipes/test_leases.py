@@ -132,7 +132,7 @@ def test_the_longest_time_survives_a_snapshot(tmp_path: Path) -> None:
 def test_an_id_that_may_be_given_to_another_lease_is_refused(store: Store, id: int) -> None:
     before = store.revision
     with pytest.raises(RequestError, match="choose another"):
-        calls.grant_here(store, 1000, id)
+        calls.grant_sync(store, 1000, id)
     assert store.revision == before
 
 

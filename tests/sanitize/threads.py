@@ -28,7 +28,7 @@ STRATEGIES = ("DiskFirst", "MemFirst")
 JOIN_S = 60.0           # a thread that does not end by then hangs
 
 
-class Gate:
+class EngineBase:
     """Many writers, or one that pins: nobody writes while it is held alone."""
 
     def __init__(self) -> None:
@@ -68,7 +68,7 @@ class Run:
         self.model: dict[bytes, bytes] = {}
         self.locks = [threading.Lock() for _ in range(KEYS)]
         self.written = [0] * KEYS       # the newest number that was given to the key
-        self.gate = Gate()
+        self.gate = EngineBase()
         self.stop = threading.Event()
         self.failures: list[BaseException] = []
         self.done = dict.fromkeys(("put", "delete", "get", "scan", "pin", "compared"), 0)

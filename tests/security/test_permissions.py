@@ -168,9 +168,9 @@ def test_a_change_does_not_revive_a_revoked_secret(tmp_path: Path,
                 monkeypatch.undo()
                 await asyncio.gather(
                     tokens.replace(engine, b"web", b""),
-                    tokens.make(engine, b"web", record_of(["write"], [b"b"], new).encode()))
+                    tokens.create(engine, b"web", record_of(["write"], [b"b"], new).encode()))
 
-            await tokens.make(engine, b"web", record_of(["write"], [b"a"], old).encode())
+            await tokens.create(engine, b"web", record_of(["write"], [b"a"], old).encode())
             monkeypatch.setattr(Tokens, "prepare", overtaken)
             answer = await Tokens(engine).change(
                 Request("POST", "/admin/tokens/web", "", {}, b'{"rights": ["read"]}'))

@@ -169,8 +169,8 @@ def test_a_backup_has_the_tokens(tmp_path: Path) -> None:
 
     async def write() -> None:
         async with Engine.open(tmp_path / "old") as engine:
-            assert await tokens.make(engine, b"web", record) == 0
-            assert await tokens.make(engine, b"gone", record) == 0
+            assert await tokens.create(engine, b"web", record) == 0
+            assert await tokens.create(engine, b"gone", record) == 0
             assert await tokens.replace(engine, b"gone", b"") == 0
 
     async def read() -> dict[bytes, bytes]:

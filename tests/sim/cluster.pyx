@@ -18,11 +18,11 @@ from dengine._core.raft.raft cimport Raft
 from dengine._core.raft.wire cimport FRAME_OK, Frame, frame_check
 from dengine._core.snapshot.metadata cimport RESERVED, engine_encode
 from dengine._core.store.command cimport (BATCH, COMMAND_HEADER, DELETE, DELETE_IF, EXISTS, GET,
-                                          GRANT, IS_REVISION, ORDER, PUT, PUT_IF, REVOKE, RISE,
+                                          GRANT, IS_REVISION, MACHINE_COMMAND, PUT, PUT_IF, REVOKE, UPGRADE,
                                           TXN, encode_delete, encode_delete_if, encode_grant,
-                                          encode_order, encode_put, encode_put_if, encode_revoke,
-                                          encode_rise)
-from dengine._core.store.idempotency cimport CHUNK, Answers, Idempotency, Kept
+                                          encode_machine_command, encode_put, encode_put_if, encode_revoke,
+                                          encode_upgrade)
+from dengine._core.store.idempotency cimport CHUNK, PinnedResults, Idempotency, CachedResult
 from dengine._core.store.kv cimport KV
 from dengine._core.store.leases cimport Leases
 from dengine._core.store.txn_codec cimport TIME_BYTES
@@ -36,7 +36,7 @@ from tests.sim.nodes cimport SimNode
 from dengine._core.base.interfaces import Status
 from dengine._core.calls import writes
 from dengine._core.node.status import report
-from dengine._core.store.txn_builder import txn_script
+from dengine._core.store.txn_builder import build_txn
 from tests.sim.checks import Violation
 from tests.sim.nodes import PATH
 from tests.sim.views import encode_batch
@@ -84,7 +84,7 @@ cdef class Client(Waiter):
                 for key, value in self.changes:
                     cluster.revisions[key] = 0 if value is None else revision
             elif self.kind == TXN:
-                self.given = writes.txn(*self.asked).result(writes.Told(
+                self.given = writes.txn(*self.asked).result(writes.TxnResult(
                     status == OK, revision, outcome.number, self.results))
             elif status == OK:
                 cluster.revisions[self.key_text] = (
@@ -119,7 +119,7 @@ cdef class Client(Waiter):
         return {GET: ("linearizable read", "lease read", "eventual read", "renewal")[self.rule],
                 PUT: "put", DELETE: "delete", PUT_IF: "put if", DELETE_IF: "delete if",
                 BATCH: "batch", TXN: "transaction", GRANT: "grant", REVOKE: "revoke",
-                ORDER: "order", RISE: "rise"}[self.kind]
+                MACHINE_COMMAND: "order", UPGRADE: "rise"}[self.kind]
 
     def __repr__(self):
         return (f"<{self.name()} {self.key_text} {(self.value or b'')[:20]} "
@@ -139,7 +139,7 @@ cdef Client asks(Client x, list compare, list then, list otherwise):
     x.changes = [(step["put"]["key"], step["put"]["value"]) for steps in x.asked[1:]
                  for step in steps if "put" in step]
     x.key_text = b" ".join([k + b"=" + v for k, v in x.changes])
-    x.command = txn_script(*x.asked)
+    x.command = build_txn(*x.asked)
     x.body = x.command[COMMAND_HEADER:-TIME_BYTES]
     return x
 
@@ -166,8 +166,8 @@ cdef class Session:
             x = c.new_client(self.node, key, GET, <int>c.draw(3), timeout)
             x.key, x.policy = key, x.rule
         elif c.rise_percent and <int>c.draw(100) < c.rise_percent:
-            x = c.new_client(self.node, b"", RISE, 0, timeout)
-            x.command = encode_rise()
+            x = c.new_client(self.node, b"", UPGRADE, 0, timeout)
+            x.command = encode_upgrade()
         elif c.batch_percent and <int>c.draw(100) < c.batch_percent:
             x = self.batch(timeout)
         elif (c.txn_percent and not (node.old and node.old_level == 1)
@@ -370,8 +370,8 @@ cdef class Cluster(Operated):
 
     def order(self, int node, bytes order not None, uint64_t timeout_us=5_000_000):
         """Likewise, an order to a state machine."""
-        cdef Client c = self.new_client(node, b"", ORDER, 0, timeout_us)
-        c.command = encode_order(order)
+        cdef Client c = self.new_client(node, b"", MACHINE_COMMAND, 0, timeout_us)
+        c.command = encode_machine_command(order)
         return self.submit(c)
 
     def renew(self, int node, leases, uint64_t timeout_us=5_000_000):
@@ -393,8 +393,8 @@ cdef class Cluster(Operated):
 
     def rise(self, int node, uint64_t timeout_us=5_000_000):
         """Likewise, an operation that raises the cluster to the highest level, and no more."""
-        cdef Client c = self.new_client(node, b"", RISE, 0, timeout_us)
-        c.command = encode_rise()
+        cdef Client c = self.new_client(node, b"", UPGRADE, 0, timeout_us)
+        c.command = encode_upgrade()
         return self.submit(c)
 
     def level(self, int node):
@@ -435,7 +435,7 @@ cdef class Cluster(Operated):
         if self.story is not None:
             self.tell(f"{c.words()}: asked")
         if node.old and c.command is not None and (
-                c.op == RISE or level_of_command(c.command, len(c.command)) > node.old_level):
+                c.op == UPGRADE or level_of_command(c.command, len(c.command)) > node.old_level):
             refused.status = NOT_UPGRADED       # the released version knows no such request
             refused.revision = refused.number = 0
             c.done(&refused)
@@ -620,13 +620,13 @@ cdef bytes sessions_of(Turn turn):
 
 
 cdef bytes newest(Idempotency known, uint64_t count):
-    cdef Answers answers = known.pin()
-    cdef const Kept *kept
+    cdef PinnedResults answers = known.pin()
+    cdef const CachedResult *kept
     cdef uint64_t n
     cdef list parts = []
     answers.at = answers.next - count
     n = answers.take(CHUNK, &kept)
     while n:
-        parts.append((<const char *>kept)[:n * sizeof(Kept)])
+        parts.append((<const char *>kept)[:n * sizeof(CachedResult)])
         n = answers.take(CHUNK, &kept)
     return b"".join(parts)

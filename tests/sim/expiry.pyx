@@ -61,7 +61,7 @@ cdef class Expiry:
         return change_one(self.machine, &c)
 
     def takes(self, uint64_t id) -> bool:
-        return self.machine.leases.takes(id, 1)
+        return self.machine.leases.can_attach(id, 1)
 
     @property
     def revision(self) -> int:

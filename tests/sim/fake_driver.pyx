@@ -138,7 +138,7 @@ cdef class FakeTurn(Turn):
     cdef int transact(self, Waiter waiter, const Command *c) except -1:
         cdef Txn txn = Txn()
         cdef Outcome outcome
-        txn.most_given = 16 << 20
+        txn.max_result_bytes = 16 << 20
         txn.run(self.machine, change_one, no_lease, self.kv, c, True, &outcome)
         waiter.results = txn.results
         return waiter.done(&outcome)

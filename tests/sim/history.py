@@ -97,7 +97,7 @@ class Replay:
             while later and later[0][0] < index:
                 self._reconfigure(later.popleft()[1])
             if payload is None:
-                self.leases.made = self.revision if self.gaps else 0
+                self.leases.next_id = self.revision if self.gaps else 0
                 continue
             if isinstance(payload, int):
                 self._jump(payload)
@@ -135,7 +135,7 @@ class Replay:
         self.gaps.append((self.revision, self.revision + by))
         self.revision += by
         self.model.revision += by
-        self.leases.made += by
+        self.leases.next_id += by
 
     def _tick(self, clock: int, horizon: int, *renewed: int) -> None:
         self._clock, self._horizon = max(clock, self._clock), max(horizon, self._horizon)

@@ -3,7 +3,7 @@ from libc.stdint cimport uint64_t
 from libc.string cimport memset
 
 from dengine._core.store.command cimport Command
-from dengine._core.store.idempotency cimport CHUNK, IDEMPOTENCY_MAX, Answers, Idempotency, Kept
+from dengine._core.store.idempotency cimport CHUNK, IDEMPOTENCY_MAX, PinnedResults, Idempotency, CachedResult
 
 
 cdef class Keys:
@@ -21,7 +21,7 @@ cdef class Keys:
     def find(self, uint64_t key):
         """(revision, time) or None."""
         cdef Command c
-        cdef const Kept *k
+        cdef const CachedResult *k
         memset(&c, 0, sizeof(c))
         c.idempotency[0] = (key % 8) << 42
         c.idempotency[1] = key
@@ -29,7 +29,7 @@ cdef class Keys:
         return None if k == NULL else (k.revision, k.clock_ms)
 
     def add(self, uint64_t key, uint64_t revision, uint64_t clock):
-        cdef Kept k
+        cdef CachedResult k
         memset(&k, 0, sizeof(k))
         k.key[0] = (key % 8) << 42
         k.key[1] = key
@@ -54,9 +54,9 @@ cdef class Keys:
     def pin(self):
         return self.table.pin()
 
-    def revisions(self, Answers pin not None):
+    def revisions(self, PinnedResults pin not None):
         """Of all that a pin holds."""
-        cdef const Kept *k
+        cdef const CachedResult *k
         cdef uint64_t n = pin.take(CHUNK, &k), i
         out = []
         while n:

@@ -4,11 +4,11 @@ import time
 from libc.stdint cimport uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport MAX_KEY, Item
-from dengine._core.store.leases cimport (OWN_LEASES, Leases, PinnedLeases, deadline_of, id_of,
+from dengine._core.store.leases cimport (AUTO_LEASE_IDS, Leases, PinnedLeases, deadline_of, id_of,
                                          keys_of, ttl_of)
 from dengine._core.store.tree cimport FANOUT, Cursor, Node, item_bytes, tree_next, tree_seek
 
-FIRST_OWN = OWN_LEASES
+FIRST_OWN = AUTO_LEASE_IDS
 
 
 cdef class Table:
@@ -18,7 +18,7 @@ cdef class Table:
         self.leases = Leases()
 
     def make(self, uint64_t ttl, uint64_t now, bytes key=b"", uint64_t id=0) -> int:
-        return self.leases.make(id, ttl, now, key, <uint32_t>len(key))
+        return self.leases.create(id, ttl, now, key, <uint32_t>len(key))
 
     def renew(self, uint64_t id, uint64_t now) -> bool:
         return self.leases.renew(id, now)
@@ -33,7 +33,7 @@ cdef class Table:
         self.leases.end(id)
 
     def takes(self, uint64_t id, uint64_t keys=1) -> bool:
-        return self.leases.takes(id, keys)
+        return self.leases.can_attach(id, keys)
 
     def attach(self, uint64_t id, bytes key not None):
         self.leases.attach(id, key, <uint32_t>len(key))
@@ -47,7 +47,7 @@ cdef class Table:
         return 0 if lease == NULL else id_of(lease)
 
     def keys(self, uint64_t id, bytes above=b"", size_t most=1 << 30) -> list[bytes]:
-        return self.leases.some_keys(id, above, most)
+        return self.leases.list_keys(id, above, most)
 
     def pin(self) -> Pinned:
         cdef Pinned out = Pinned()
@@ -128,12 +128,12 @@ def measure(uint64_t n) -> dict[str, float]:
     out = {}
     began = time.perf_counter()
     for i in range(n):
-        leases.make(0, 10_000 + i * 7919 % 100_000, i // 100, <const char *>&i, 16 - 8)
+        leases.create(0, 10_000 + i * 7919 % 100_000, i // 100, <const char *>&i, 16 - 8)
     out["make"] = time.perf_counter() - began
     out["bytes"] = t.bytes_used() / 1e9
     began = time.perf_counter()
     for i in range(n):
-        leases.renew(OWN_LEASES + i * 7919 % n, n // 100)
+        leases.renew(AUTO_LEASE_IDS + i * 7919 % n, n // 100)
     out["renew"] = time.perf_counter() - began
     began = time.perf_counter()
     pin = leases.pin()

@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 import dengine
-from dengine._core.calls.machines import made, orders, serve
+from dengine._core.calls.machines import build_command, get_machine_log, attach_runner
 from dengine._machines.runner import Runner, key_of, log
 from tests.sim.checks import Violation
 from tests.sim.history import OK, UNKNOWN, Replay
@@ -64,8 +64,8 @@ class Machines:
         """A start of this node: its program begins anew."""
         runner = self.runners[node] = Runner({NAME: Book()})
         runner.saved_bytes = SAVED_BYTES
-        serve(turn, lambda: self.run(node, turn))
-        if orders(turn).kept:
+        attach_runner(turn, lambda: self.run(node, turn))
+        if get_machine_log(turn).state_number:
             self.cluster.count("machines: start from a saved state")
 
     def run(self, node: int, turn: Any) -> None:
@@ -77,7 +77,7 @@ class Machines:
 
     def run_all(self, node: int, turn: Any) -> None:
         for _ in range(ROUNDS):
-            if not self.runners[node].run(orders(turn), math.inf, {}, lambda *_: None):
+            if not self.runners[node].run(get_machine_log(turn), math.inf, {}, lambda *_: None):
                 return
         raise Violation(f"the machine of node {node + 1} comes to no end")
 
@@ -90,7 +90,7 @@ class Machines:
         if cluster.nodes[node].alive:
             entry, number = f"e{len(self.asked)}", self.random.randrange(100)
             args = msgspec.msgpack.encode((entry, number))
-            self.asked.append((entry, number, cluster.order(node, made(
+            self.asked.append((entry, number, cluster.order(node, build_command(
                 key_of(NAME, "write", 1), args, False, 1 + cluster.now_us // 1000,
                 1 + self.random.getrandbits(63)))))
         cluster.at(1 + self.random.randrange(20 * MS), self.ask)

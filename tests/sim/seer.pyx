@@ -26,7 +26,7 @@ cdef class Seer(Watcher):
     @property
     def early(self) -> bool:
         """Is its revision still to come here?"""
-        return self.ahead()
+        return self.is_ahead()
 
     @property
     def revision(self) -> int:

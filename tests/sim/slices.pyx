@@ -8,7 +8,7 @@ from dengine._core.base.fields cimport padded
 from dengine._core.disk.record cimport ENTRY_COMMAND, record_encode
 from dengine._core.store.command cimport (LEVEL, encode_delete, encode_delete_if, encode_put,
                                           encode_put_if)
-from dengine._core.store.kv cimport KV, Place
+from dengine._core.store.kv cimport KV, Lookup
 from dengine._core.store.machine cimport Machine
 from dengine._core.store.results cimport Results
 from dengine._core.store.writes cimport Writes
@@ -50,7 +50,7 @@ cdef class Slices:
         return self.machine.applied
 
     def hash_of(self, bytes key not None) -> int:
-        cdef Place place
+        cdef Lookup place
         self.kv.seek(key, len(key), &place)
         return place.hash
 

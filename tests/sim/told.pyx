@@ -3,20 +3,20 @@ write that only a cluster of level 2 takes."""
 from libc.stdint cimport uint64_t
 
 from dengine._core.base.interfaces cimport EVENTUAL, Outcome
-from dengine._core.calls.engine cimport Gate, Task
-from dengine._core.calls.future cimport expected
+from dengine._core.calls.engine cimport EngineBase, AsyncCall
+from dengine._core.calls.future cimport pending_future
 from dengine._core.calls.store cimport Call, LocalStore
 from dengine._core.store.command cimport GET
 
 
-def engine(Gate gate not None, int op, int status):
+def engine(EngineBase gate not None, int op, int status):
     """The future of the call. The engine has to run in the loop of now."""
-    cdef Task task = Task.__new__(Task)
+    cdef AsyncCall task = AsyncCall.__new__(AsyncCall)
     task.op = op
     task.key = b"k"
-    task.want = 1
+    task.argument = 1
     task.mailbox = gate.mailbox()
-    task.future = expected(task.mailbox.common)
+    task.future = pending_future(task.mailbox.loop_state)
     cdef Outcome outcome
     outcome.status = status
     outcome.revision = 7
@@ -26,15 +26,15 @@ def engine(Gate gate not None, int op, int status):
     return task.future
 
 
-def torn(Gate gate not None):
+def torn(EngineBase gate not None):
     """The future of a read that its turn lets pass before a batch of the same turn finds no memory,
     and leaves the store in pieces."""
-    cdef Task task = Task.__new__(Task)
+    cdef AsyncCall task = AsyncCall.__new__(AsyncCall)
     task.op = GET
     task.policy = EVENTUAL
     task.key = b"k"
     task.mailbox = gate.mailbox()
-    task.future = expected(task.mailbox.common)
+    task.future = pending_future(task.mailbox.loop_state)
     task.deadline_us = <uint64_t>-1
     gate.turn.submit(task)
     gate.core.kv.torn = True
@@ -47,4 +47,4 @@ def store(LocalStore store not None, int status):
     """Raises what the write raises."""
     cdef Call call = Call.__new__(Call)
     call.outcome.status = status
-    store.failed(call)
+    store.raise_failure(call)

@@ -19,7 +19,7 @@ from dengine._core.raft.wire cimport (FRAME_APPEND, FRAME_HELLO, FRAME_OK, Frame
                                       PieceFields, append_decode, frame_check, hello_decode,
                                       message_decode)
 from dengine._core.snapshot.transfer cimport Offer, Transfer
-from dengine._core.store.batch cimport MADE, Changes
+from dengine._core.store.batch cimport CREATED, Changes
 from dengine._core.store.command cimport (BATCH, DELETE, GRANT, REGISTER, REVOKE, Command,
                                           command_decode, take_change)
 
@@ -60,7 +60,7 @@ def encode_delete_if(bytes key not None, int compare, uint64_t revision) -> byte
 def encode_batch(list changes not None) -> bytes:
     """Of (key, value) pairs, None for a key that goes."""
     cdef Changes batch = Changes.__new__(Changes)
-    batch.stage = MADE
+    batch.stage = CREATED
     batch.begin()
     for key, value in changes:
         if value is None:
@@ -104,7 +104,7 @@ def idempotency_of(bytes data not None):
     memset(&c, 0, sizeof(c))
     if command_decode(data, len(data), &c) or not c.keyed:
         return None
-    return (<const char *>c.idempotency)[:sizeof(c.idempotency)], c.print
+    return (<const char *>c.idempotency)[:sizeof(c.idempotency)], c.fingerprint
 
 
 def keyed(bytes command not None, bytes key not None):

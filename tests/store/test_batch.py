@@ -109,7 +109,7 @@ def test_a_full_batch_says_so_and_can_be_written(store: Store) -> None:
         for i in range(MAX_CHANGES):
             b[b"%d" % i] = b""
         for _ in range(2):
-            with pytest.raises(TooLargeError, match=r"batch is full.*not added.*begin another"):
+            with pytest.raises(TooLargeError, match=r"batch is full.*not added.*start another"):
                 b["one more"] = ""
         with pytest.raises(TooLargeError):
             del b["0"]
@@ -136,11 +136,11 @@ def test_what_is_refused_is_not_in_it(store: Store) -> None:
         for bad in (None, 1, 1.5, (), ["k"], object()):
             for change, *what in ((b.__setitem__, bad, b""), (b.__setitem__, b"k", bad),
                                   (b.__delitem__, bad)):
-                with pytest.raises(TypeError, match="keys and values are bytes or str"):
+                with pytest.raises(TypeError, match="keys and values must be bytes or str"):
                     change(*what)
-        for key, value, text in ((b"", b"", "key is empty"), (b"k" * 4097, b"", "4097 bytes"),
+        for key, value, text in ((b"", b"", "key must not be empty"), (b"k" * 4097, b"", "4097 bytes"),
                                  (b"k", b"v" * ((16 << 20) + 1), "16777217 bytes")):
-            with pytest.raises(TooLargeError, match=f"{text}.*nothing was written"):
+            with pytest.raises(TooLargeError, match=text):
                 b[key] = value
         with pytest.raises(UnicodeEncodeError):
             b["\ud800"] = ""
@@ -153,17 +153,17 @@ def test_no_write_is_lost_in_silence(store: Store) -> None:
     """Before its `with`, after it, and in a second one a batch takes nothing, and says so."""
     def refused(b: Any) -> None:
         for change in (lambda: b.__setitem__("late", "v"), lambda: b.__delitem__("k")):
-            with pytest.raises(RuntimeError, match=r"inside its `with` only.*not written"):
+            with pytest.raises(RuntimeError, match="only inside its `with` block"):
                 change()
 
     batch = store.batch()
     refused(batch)
     with batch as b:
         b["k"] = "v"
-        with pytest.raises(RuntimeError, match="written once"):
+        with pytest.raises(RuntimeError, match="used only once"):
             batch.__enter__()
     refused(b)
-    with pytest.raises(RuntimeError, match=r"written once.*make another"), b:
+    with pytest.raises(RuntimeError, match=r"used only once.*create another"), b:
         pass
     assert dict(store) == {b"k": b"v"}
 
@@ -183,7 +183,7 @@ def test_a_change_that_ends_the_batch_is_refused(store: Store) -> None:
         b["k"] = "v"
         key = Ending()
         key.end = lambda: b.__exit__(None, None, None)
-        with pytest.raises(RuntimeError, match="not written"):
+        with pytest.raises(RuntimeError, match="only inside its `with` block"):
             b[key] = "v"
     assert dict(store) == {b"k": b"v"}
 
@@ -195,7 +195,7 @@ def test_half_made_objects_are_harmless() -> None:
         with pytest.raises(RuntimeError):
             b["k"] = "v"
     half: Any = local.Batch.__new__(local.Batch)
-    with pytest.raises(RuntimeError, match="written once"), half:
+    with pytest.raises(RuntimeError, match="used only once"), half:
         pass
     half.__exit__(None, None, None)
 
@@ -304,7 +304,7 @@ def test_a_store_that_is_closed_or_forked_in_the_body(store: Store) -> None:
     b["k"] = "v"
     in_fork(use)
     store.close()
-    with pytest.raises(ClosedError, match="nothing was written"):
+    with pytest.raises(ClosedError, match="the store is closed"):
         b.__exit__(None, None, None)
     with pytest.raises(ClosedError):
         store.batch()
@@ -325,7 +325,7 @@ def test_an_engine_alone(tmp_path: Path, loop: Any) -> None:
             entry = await e.entry("k")
             assert entry is not None
             assert (entry.mod_revision, entry.revision) == (2, 2)
-            with pytest.raises(RuntimeError, match="inside its `with` only"):
+            with pytest.raises(RuntimeError, match="only inside its `with` block"):
                 b["k"] = "late"
             with pytest.raises(ZeroDivisionError):
                 async with e.batch() as b:

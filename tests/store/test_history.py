@@ -38,7 +38,7 @@ def test_each_state_can_be_told_from_the_newest(tmp_path: Path) -> None:
             now = states[-1]
             for revision, state in enumerate(states):
                 for low, high in ((b"", None), (b"b", b"c")):
-                    changed = history.undo(engine, revision, low, high)
+                    changed = history.rows_at(engine, revision, low, high)
                     there = {key: row for key, row in (now | changed).items() if row is not None}
                     assert {key: row for key, row in there.items()
                             if low <= key and (high is None or key < high)} == {
@@ -76,9 +76,9 @@ def test_what_the_history_has_forgotten_is_refused(tmp_path: Path) -> None:
                 await engine.put("k", str(i))
             oldest = history.position(engine)[3]
             assert 0 < oldest < 500
-            assert history.undo(engine, oldest, b"", None)[b"k"][1] == str(oldest - 1).encode()
+            assert history.rows_at(engine, oldest, b"", None)[b"k"][1] == str(oldest - 1).encode()
             with pytest.raises(CompactedError) as caught:
-                history.undo(engine, oldest - 1, b"", None)
+                history.rows_at(engine, oldest - 1, b"", None)
             assert caught.value.revision == oldest
 
     run(ask())

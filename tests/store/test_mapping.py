@@ -38,7 +38,7 @@ def test_views_know_what_they_hold(filled: Store) -> None:
                        (filled.items(), ItemsView)):
         assert isinstance(view, kind)
         assert repr(view).startswith("<3 ")
-    with pytest.raises(TypeError, match="keys and values are bytes or str, not int"):
+    with pytest.raises(TypeError, match="keys and values must be bytes or str, not int"):
         assert 1 in filled.keys()  # noqa: SIM118
 
 
@@ -105,7 +105,7 @@ def test_many_changes_take_few_writes(store: Store) -> None:
     large = {f"{i}": b"v" * 700_000 for i in range(3)}
     store.update(large)
     assert store == large
-    with pytest.raises(TooLargeError, match="the value has"):
+    with pytest.raises(TooLargeError, match="value is too large"):
         store.update({"k": "v", "large": b"v" * ((16 << 20) + 1)})
     assert "k" not in store
 

@@ -137,7 +137,7 @@ def test_an_engine_refuses_at_the_call(tmp_path: Path) -> None:
             for call in (e.items, e.keys, e.values, e.count, e.scan):
                 with pytest.raises(ValueError, match="limit is"):
                     call(limit=-1)
-                with pytest.raises(ValueError, match="consistency is one of"):
+                with pytest.raises(ValueError, match="consistency must be one of"):
                     call(consistency="some")  # type: ignore[arg-type]
         with pytest.raises(ClosedError):
             e.items()

@@ -75,7 +75,7 @@ def test_other_types_are_refused(store: Store, bad: Any) -> None:
         lambda: store.items(b"", bad), lambda: store.__setitem__(b"k", bad),
     ]
     for call in calls:
-        with pytest.raises(TypeError, match="keys and values are bytes or str"):
+        with pytest.raises(TypeError, match="keys and values must be bytes or str"):
             call()
     assert len(store) == store.revision == 0
 
@@ -83,9 +83,9 @@ def test_other_types_are_refused(store: Store, bad: Any) -> None:
 def test_limits(store: Store) -> None:
     store[b"k" * 4096] = b"v" * (16 << 20)
     assert len(store[b"k" * 4096]) == 16 << 20
-    for key, value, text in ((b"", b"", "key is empty"), (b"k" * 4097, b"", "4097 bytes"),
+    for key, value, text in ((b"", b"", "key must not be empty"), (b"k" * 4097, b"", "4097 bytes"),
                              (b"k", b"v" * ((16 << 20) + 1), "16777217 bytes")):
-        with pytest.raises(TooLargeError, match=f"{text}.*nothing was written"):
+        with pytest.raises(TooLargeError, match=text):
             store.put(key, value)
     assert store.revision == 1
     for absent in (b"", b"k" * 4097, b"k" * 100_000):

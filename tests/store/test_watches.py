@@ -122,7 +122,7 @@ def test_what_no_watch_can_be_for_is_refused(memory: Store) -> None:
     for wrong in ({"key": 1}, {"prefix": 1.5}, {"since": "1"}):
         with pytest.raises(TypeError):
             memory.watch(**wrong)       # type: ignore[arg-type]
-    with pytest.raises(RequestError, match="revision 1 is still to come, the store is at 0"):
+    with pytest.raises(RequestError, match="revision 1 is in the future, the store is at 0"):
         memory.watch(since=1)
     assert counted(memory, "watches") == 0
 
@@ -381,7 +381,7 @@ def test_a_revision_that_is_still_to_come(tmp_path: Path) -> None:
                 revision = await leader.put("k", str(n))
                 async with followers[0].watch(since=revision) as watch:
                     assert watch.revision == revision, "it waited for it as a get does"
-            with pytest.raises(RequestError, match="revision 21 is still to come"):
+            with pytest.raises(RequestError, match="revision 21 is in the future"):
                 await anext(followers[0].watch(since=21))
 
     run(main())

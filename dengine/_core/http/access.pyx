@@ -72,7 +72,7 @@ cdef class Holder:
             return True
         if not self.rights & right or self.turn is None:
             return False
-        while keys := self.turn.core.machine.leases.some_keys(id, above, 1):
+        while keys := self.turn.core.machine.leases.list_keys(id, above, 1):
             for prefix in self.prefixes:
                 if keys[0].startswith(prefix):
                     above = prefix.ljust(MAX_KEY, b"\xff")      # skips all keys with this prefix

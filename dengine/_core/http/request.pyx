@@ -29,7 +29,7 @@ from dengine._core.http.headers cimport is_host, prefers_bytes, revision_of
 from dengine._core.store.command cimport (EXISTS, IS_REVISION, encode_delete, encode_delete_if,
                                           encode_keyed, encode_put, encode_put_if)
 
-from dengine._core.store.txn_builder import check_put, delete_script, put_script
+from dengine._core.store.txn_builder import check_put, build_delete, build_put
 from dengine.errors import RequestError, TooLargeError
 from dengine._model.outcomes import OUTCOMES
 
@@ -476,8 +476,8 @@ cdef class RequestReader:
             fence = (more[b"lock"], more[b"token"]) if b"lock" in more else None
             r.fenced = fence is not None
             if r.kind == DELETE_KEY:
-                return delete_script(key, revision, fence, exists)
-            return put_script(key, value, revision, more.get(b"ttl"), more.get(b"lease"), fence,
+                return build_delete(key, revision, fence, exists)
+            return build_put(key, value, revision, more.get(b"ttl"), more.get(b"lease"), fence,
                               exists)
         except RequestError as error:
             self.explain(BAD_JSON if r.kind == POST_KEY else BAD_QUERY, error)

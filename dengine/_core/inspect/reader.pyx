@@ -13,8 +13,8 @@ from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_RENEW
 from dengine._core.disk.segments cimport UNIT, SegmentHeader, header_decode
 from dengine._core.raft.members cimport Members, members_decode
 from dengine._core.snapshot.file cimport SnapshotReader
-from dengine._core.store.command cimport (BATCH, COMPACT, GRANT, LEVEL, ORDER, PUT, PUT_IF,
-                                          REGISTER, REVOKE, RISE, TOKEN, TXN, Command,
+from dengine._core.store.command cimport (BATCH, COMPACT, GRANT, LEVEL, MACHINE_COMMAND, PUT, PUT_IF,
+                                          REGISTER, REVOKE, UPGRADE, TOKEN, TXN, Command,
                                           command_decode, jump_decode, renewal_decode,
                                           switch_decode, take_change, tick_decode)
 
@@ -280,11 +280,11 @@ cdef dict decoded(const char *record, uint64_t offset):
             out["revision"] = c.revision - 1
         elif c.op == TXN:
             out["clock_ms"] = c.time_ms
-        elif c.op == ORDER:
+        elif c.op == MACHINE_COMMAND:
             out["bytes"] = c.value_size
         elif c.op == TOKEN:
             out.update(token=c.key[:c.key_size], bytes=c.value_size)
-        elif c.op != RISE:
+        elif c.op != UPGRADE:
             out.update(change_of(&c))
         if c.keyed:
             out["idempotency"] = f"{c.idempotency[0]:016x}{c.idempotency[1]:016x}"

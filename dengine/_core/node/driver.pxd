@@ -14,7 +14,7 @@ from dengine._core.node.membership cimport Membership
 from dengine._core.node.requests cimport Requests
 from dengine._core.node.snapshots cimport Snapshots
 from dengine._core.raft.messages cimport Message
-from dengine._core.store.machine_log cimport Orders
+from dengine._core.store.machine_log cimport MachineLog
 
 cdef enum:
     APPLY_ENTRIES = 1000        # entries, or changes of batches, in one slice of apply
@@ -49,7 +49,7 @@ cdef class Turn:
     cdef public object on_results           # called once after each batch of results; or None
     cdef public object post                 # whose results these are: all gates to a node have one
     cdef public object on_orders            # called when state machines have something to do
-    cdef Orders orders                      # which it was last called for
+    cdef MachineLog orders                      # which it was last called for
     # called with the exception that stopped the node; or None
     cdef public object on_fatal
     cdef public object on_role              # called when role, term or leader changed; or None

@@ -27,7 +27,7 @@ from dengine._core.raft.wire cimport FRAME_ENTRIES, Outbox
 from dengine._core.snapshot.transfer cimport TRANSFER
 from dengine._core.store.command cimport BATCH, encode_jump
 from dengine._core.store.machine cimport JUMP, Machine
-from dengine._core.store.machine_log cimport ORDERS_MOST
+from dengine._core.store.machine_log cimport MAX_BACKLOG_BYTES
 
 from dengine.errors import Error, InvariantError, StorageError, out_of_memory
 
@@ -109,8 +109,8 @@ cdef class Turn:
                                              or core.raft.room != ROOM_AMPLE):
                     self.tick(now)
                 requests.take_inbox(now)
-                if core.kv.coming_size:
-                    core.machine.look_ahead()
+                if core.kv.hint_size:
+                    core.machine.prefetch_hinted()
                 if unlikely(core.transfer.asking):
                     self.snapshots.serve_pieces(now)
                 if unlikely(core.transfer.useless.index):
@@ -172,14 +172,14 @@ cdef class Turn:
         if unlikely(core.kv.torn):
             core.results.refuse_reads(STOPPED)
         told = core.results.deliver(self.last_us)
-        if unlikely(core.machine.orders is not self.orders
-                    or core.machine.orders.count != core.machine.orders.told):
-            self.orders = core.machine.orders
-            self.orders.told = self.orders.count
+        if unlikely(core.machine.machine_log is not self.orders
+                    or core.machine.machine_log.count != core.machine.machine_log.released):
+            self.orders = core.machine.machine_log
+            self.orders.released = self.orders.count
             if self.on_orders is not None:
                 self.on_orders()
         if unlikely(core.watchers.waiting):
-            told += core.watchers.tell() if core.failed is None else core.watchers.wake_all()
+            told += core.watchers.notify() if core.failed is None else core.watchers.wake_all()
             if self.is_cut_off():
                 told += core.watchers.wake_all()
         if told and self.on_results is not None:
@@ -617,7 +617,7 @@ cdef class Turn:
         cdef uint64_t next, last, count
         cdef const char *records
         cdef int n = 0
-        if unlikely(machine.orders.waiting > ORDERS_MOST):      # who takes them calls `go_on`
+        if unlikely(machine.machine_log.backlog_bytes > MAX_BACKLOG_BYTES):      # who takes them calls `go_on`
             return False
         assert end <= core.raft.commit, "only committed entries are applied"
         if machine.applied == end:

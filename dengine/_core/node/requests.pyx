@@ -20,7 +20,7 @@ from dengine._core.raft.quorum cimport slot_of
 from dengine._core.raft.wire cimport (FRAME_ENTRIES, FRAME_FORWARD, FRAME_GRANTED, FRAME_READ,
                                       FRAME_RENEW, LEASE_READ, Outbox)
 from dengine._core.store.clock cimport Clock
-from dengine._core.store.command cimport (GET, KEYED, LEVEL, ORDER, RISE, TOKEN, Command,
+from dengine._core.store.command cimport (GET, KEYED, LEVEL, MACHINE_COMMAND, UPGRADE, TOKEN, Command,
                                           carries_time, command_decode, encode_register,
                                           encode_tick, level_of, only_deletes, stamp_time)
 from dengine._core.store.tree cimport bytes_unused
@@ -64,14 +64,14 @@ cdef class Requests:
             if waiter.op != GET:
                 self.take_write(waiter, now_us)
             elif core.may_read(waiter.policy):
-                core.results.tell(waiter, OK)
+                core.results.add_status(waiter, OK)
             elif core.reads.waiting < self.waiting_reads and core.reads.bytes < self.waiting_bytes:
                 core.reads.add(waiter)
             elif (waiter.policy == RENEWAL and core.reads.waiting // 2 < self.waiting_reads
                   and core.reads.bytes // 2 < self.waiting_bytes):      # or a lease might be lost
                 core.reads.add(waiter)
             else:
-                core.results.tell(waiter, OVERLOADED)
+                core.results.add_status(waiter, OVERLOADED)
         if not core.writes.ready:
             self.register(now_us)
         if self.backlog.count or (core.writes.id and core.writes.next > core.writes.floor):
@@ -86,14 +86,14 @@ cdef class Requests:
         cdef int status = self.admit(waiter)
         cdef size_t n = PyBytes_GET_SIZE(waiter.command)
         if unlikely(status != OK):
-            return self.core.results.tell(waiter, status)
+            return self.core.results.add_status(waiter, status)
         if unlikely(now_us < self.stale_us) and PyBytes_AS_STRING(waiter.command)[0] & KEYED:
-            return self.core.results.tell(waiter, NOT_PROPOSED)
+            return self.core.results.add_status(waiter, NOT_PROPOSED)
         if unlikely(self.backlog.count >= self.waiting_writes
                     or self.backlog_bytes >= self.waiting_bytes
                     or (n > LEVEL2_COMMAND and self.backlog_bytes      # small ones keep their room
                         and self.backlog_bytes + n >= self.waiting_bytes - LEVEL2_COMMAND)):
-            return self.core.results.tell(waiter, OVERLOADED)
+            return self.core.results.add_status(waiter, OVERLOADED)
         push(&self.backlog, waiter)
         self.backlog_bytes += n
         return 0
@@ -108,11 +108,11 @@ cdef class Requests:
         cdef Command c
         if unlikely(command_decode(PyBytes_AS_STRING(waiter.command), n, &c)):
             return TOO_LARGE if n > MAX_COMMAND else MALFORMED
-        if unlikely(c.value_size > self.value_bytes) and c.op != ORDER and c.op != TOKEN:
+        if unlikely(c.value_size > self.value_bytes) and c.op != MACHINE_COMMAND and c.op != TOKEN:
             return TOO_LARGE
         if unlikely(n > LEVEL2_COMMAND) and not has_more(COPIES * n):
             return NO_MEMORY
-        waiter.level = LEVEL if unlikely(c.op == RISE) else level_of(&c, n)
+        waiter.level = LEVEL if unlikely(c.op == UPGRADE) else level_of(&c, n)
         return OK
 
     cdef int ask_for_level(self, uint64_t now_us) except -1:
@@ -135,7 +135,7 @@ cdef class Requests:
     cdef int refuse(self, Waiter waiter, int status) except -1:
         """Refuses a write that was taken out of the backlog."""
         self.backlog_bytes -= PyBytes_GET_SIZE(waiter.command)
-        return self.core.results.tell(waiter, status)
+        return self.core.results.add_status(waiter, status)
 
     cdef bint has_next(self) noexcept:
         """Returns whether the oldest write of the backlog may be sent to a leader."""
@@ -179,7 +179,7 @@ cdef class Requests:
         cdef Core core = self.core
         self.refuse_level(0, status)
         while self.inbox.count:
-            core.results.tell(pop(&self.inbox), status)
+            core.results.add_status(pop(&self.inbox), status)
         core.writes.expire(FOREVER, UNKNOWN, core.results)
         return core.reads.expire(FOREVER, status, core.results)
 
@@ -207,13 +207,13 @@ cdef class Requests:
         cdef Core core = self.core
         return (unlikely(core.supply.full) and self.renewals.count == 0
                 and now_us < core.machine.clock.ticked_us + FULL_TICK_US
-                and core.machine.leases.due(core.machine.clock.tell(now_us)) == NULL)
+                and core.machine.leases.due(core.machine.clock.stamp(now_us)) == NULL)
 
     cdef int append_tick(self, uint64_t now_us) except -1:
         """With all that is to be renewed. A disk that has no room for that holds time back: else
         leases would end that somebody renews."""
         cdef Core core = self.core
-        cdef uint64_t now_ms = core.machine.clock.tell(now_us)
+        cdef uint64_t now_ms = core.machine.clock.stamp(now_us)
         cdef bytes tick = encode_tick(now_ms, max(now_ms, self.retention_ms) - self.retention_ms)
         cdef int entries = 1
         if self.renewals.term != core.raft.term:
@@ -233,7 +233,7 @@ cdef class Requests:
         if likely(not carries_time(command)):
             core.log.append(core.raft.term, ENTRY_COMMAND, command, n)
             return 0
-        stamped = stamp_time(command, n, core.machine.clock.tell(core.io.now_us(core.io.ctx)))
+        stamped = stamp_time(command, n, core.machine.clock.stamp(core.io.now_us(core.io.ctx)))
         self.stamped = core.log.append(core.raft.term, ENTRY_COMMAND, PyBytes_AS_STRING(stamped), n)
         return 0
 
@@ -364,7 +364,7 @@ cdef class Requests:
             self.sent_term = core.raft.term
             self.sent_leader = core.raft.leader
             self.sent_link = link
-            core.writes.send_again()
+            core.writes.mark_unsent()
         return 0
 
     cdef Waiter number(self):

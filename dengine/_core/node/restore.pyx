@@ -61,9 +61,9 @@ cdef dict make_alone(const Io *io, bytes directory, object setup, Machine old, S
     machine.leases = old.leases
     machine.clock = old.clock
     machine.compacted = old.compacted
-    machine.orders = old.orders
+    machine.machine_log = old.machine_log
     machine.tokens = old.tokens
-    machine.leave_out(JUMP)
+    machine.skip_revisions(JUMP)
     memset(&m, 0, sizeof(m))
     fill_member(&m, 0, setup.node, setup.incarnation, VOTER, setup.members[0][1])
     m.count = 1
@@ -74,7 +74,7 @@ cdef dict make_alone(const Io *io, bytes directory, object setup, Machine old, S
     writer.open(io, directory + b"/snapshot", h, engine_encode((1, encode_members(&m)), machine),
                 None, kv.pin())
     writer.leases = machine.leases.pin()
-    writer.orders = machine.orders.pin()
+    writer.orders = machine.machine_log.pin()
     writer.tokens = machine.tokens.encode()
     while writer.step():
         pass
@@ -98,7 +98,7 @@ def recover(bytes directory not None, list names not None, list snapshots not No
         read(turn, directory, names, snapshots, setup)
         machine = core.machine
         machine.applied = core.checkpoint.base.index
-        machine.runs = True                     # the program does, once it has the new node
+        machine.has_runner = True                     # the program does, once it has the new node
         while machine.applied < core.log.last:
             machine.apply(core.log.record(machine.applied + 1), core.results)
             progress(1)

@@ -18,9 +18,9 @@ from dengine._core.snapshot.file cimport SNAPSHOT_ENGINE, SnapshotHeader
 from dengine._core.snapshot.items cimport ITEM_HEADER
 from dengine._core.snapshot.leases cimport TERM_BYTES
 from dengine._core.snapshot.transfer cimport Loader, Offer, Piece, Source
-from dengine._core.store.idempotency cimport Kept
-from dengine._core.store.kv cimport KV, remains_free
-from dengine._core.store.leases cimport Leases, leases_free
+from dengine._core.store.idempotency cimport CachedResult
+from dengine._core.store.kv cimport KV, free_detached_kv
+from dengine._core.store.leases cimport Leases, free_detached_leases
 
 from dengine.errors import StorageError
 
@@ -51,9 +51,9 @@ cdef class Snapshots:
         cdef Core core = self.core
         cdef uint64_t raw = (
             core.kv.bytes + ITEM_HEADER * core.kv.count
-            + sizeof(Kept) * core.machine.idempotency.count()
+            + sizeof(CachedResult) * core.machine.idempotency.count()
             + LEASE_SIZE * core.machine.leases.count
-            + len(core.machine.orders.state) + core.machine.orders.size + core.machine.tokens.size
+            + len(core.machine.machine_log.state) + core.machine.machine_log.size + core.machine.tokens.size
             + SNAPSHOT_ENGINE // MAX_MEMBERS * core.machine.sessions.count + FIXED_SIZE)
         if core.checkpoint.raw < SURE or core.checkpoint.size > core.checkpoint.raw:
             return raw
@@ -134,7 +134,7 @@ cdef class Snapshots:
         core.checkpoint.begin(&h, core.kv, engine_encode(self.membership.newest(), core.machine),
                               core.machine.idempotency.pin(), core.log.bytes_written)
         core.checkpoint.writer.leases = core.machine.leases.pin()
-        core.checkpoint.writer.orders = core.machine.orders.pin()
+        core.checkpoint.writer.orders = core.machine.machine_log.pin()
         core.checkpoint.writer.tokens = core.machine.tokens.encode()
         self.begun.append(core.checkpoint.writer)
         return 0
@@ -337,12 +337,12 @@ cdef class Snapshots:
             old = core.kv
             core.kv = core.machine.kv = loader.kv
             core.machine.applied = o.index
-            core.machine.history.begin_anew(core.kv.revision)
-            core.preparer.release(old.give_up(), remains_free)
+            core.machine.history.reset(core.kv.revision)
+            core.preparer.release(old.detach_storage(), free_detached_kv)
             core.machine.leases.expired, core.machine.leases.renewed = (
                 leases.expired, leases.renewed)
-            core.preparer.release(leases.give_up(), leases_free)
-            core.writes.recognise(core.machine.sessions, core.results)
+            core.preparer.release(leases.detach_storage(), free_detached_leases)
+            core.writes.restore_session(core.machine.sessions, core.results)
             core.raft.restart(o.index, o.term)
             self.membership.configs = []
             self.membership.adopt(config)
@@ -352,5 +352,5 @@ cdef class Snapshots:
             if loader.complete:
                 core.checkpoint.discard(o.index)        # the log brought it all meanwhile
             if loader.kv is not None and core.preparer.has_slots(1):
-                core.preparer.release(loader.kv.give_up(), remains_free)
+                core.preparer.release(loader.kv.detach_storage(), free_detached_kv)
         return core.transfer.ended(loader.complete, now_us)

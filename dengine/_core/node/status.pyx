@@ -93,7 +93,7 @@ cdef dict counters(Turn turn):
         "leases_expired": core.machine.leases.expired,
         "leases_renewed": core.machine.leases.renewed,
         "watches": core.watchers.count,
-        "watch_events": core.watchers.given,
+        "watch_events": core.watchers.delivered,
         "watches_compacted": core.watchers.compacted,
         "history_bytes": core.machine.history.bytes,
         "history_base": core.machine.history.base,

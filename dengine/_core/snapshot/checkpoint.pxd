@@ -9,7 +9,7 @@ from dengine._core.disk.recovery cimport Base
 from dengine._core.disk.worker cimport Worker
 from dengine._core.snapshot.file cimport SnapshotHeader, SnapshotReader, SnapshotWriter
 from dengine._core.snapshot.transfer cimport Offer
-from dengine._core.store.idempotency cimport Answers
+from dengine._core.store.idempotency cimport PinnedResults
 from dengine._core.store.kv cimport KV
 
 
@@ -55,7 +55,7 @@ cdef class Checkpoint:
     cdef bint due(self, uint64_t applied, uint64_t last, uint64_t written,
                   uint64_t now_us) noexcept
     # The caller fills in what the header says of the entry.
-    cdef int begin(self, SnapshotHeader *header, KV kv, bytes engine, Answers answers,
+    cdef int begin(self, SnapshotHeader *header, KV kv, bytes engine, PinnedResults answers,
                    uint64_t written) except -1
     cdef int end(self, uint64_t now_us) except -1
     # The disk has no room for the past: only the newest is kept, and the log behind it.

@@ -95,7 +95,7 @@ cdef class Checkpoint:
             applied - self.base.index >= self.entries * self.wait // 256
             or written - self.written >= max(self.bytes, self.size) * self.wait // 256)
 
-    cdef int begin(self, SnapshotHeader *header, KV kv, bytes engine, Answers answers,
+    cdef int begin(self, SnapshotHeader *header, KV kv, bytes engine, PinnedResults answers,
                    uint64_t written) except -1:
         cdef SnapshotWriter writer = SnapshotWriter()
         self.asked = False

@@ -28,10 +28,10 @@ from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport Io, Item, Work
 from dengine._core.snapshot.items cimport ItemFields
-from dengine._core.store.idempotency cimport Answers, Idempotency
+from dengine._core.store.idempotency cimport PinnedResults, Idempotency
 from dengine._core.store.kv cimport KV, Pin
 from dengine._core.store.leases cimport Leases, PinnedLeases
-from dengine._core.store.machine_log cimport PinnedOrders
+from dengine._core.store.machine_log cimport PinnedMachineLog
 from dengine._core.store.tree cimport Cursor, Node
 
 cdef enum:
@@ -93,10 +93,10 @@ cdef class SnapshotWriter(Work):
     cdef int stage                          # Stage
     cdef bytes engine                       # its first `engine_at` bytes are written
     cdef size_t engine_at
-    cdef Answers answers                    # None: there are none
+    cdef PinnedResults answers                    # None: there are none
     cdef size_t kept_bytes                  # of each
     cdef PinnedLeases leases                # None: there are none; to be set after `open`
-    cdef PinnedOrders orders                # likewise
+    cdef PinnedMachineLog orders                # likewise
     cdef bytes tokens                       # likewise; the first `tokens_at` bytes are written
     cdef size_t tokens_at
     cdef Node *root                         # held until close
@@ -117,7 +117,7 @@ cdef class SnapshotWriter(Work):
     # index, term and last_crc. `pin` may be dropped afterwards. No system call: the first step
     # creates the file, instead of one that a writer left.
     cdef int open(self, const Io *io, bytes directory, const SnapshotHeader *header, bytes engine,
-                  Answers answers, Pin pin) except -1
+                  PinnedResults answers, Pin pin) except -1
     # One frame written, or one read back. False: the snapshot is complete, its name durable. Raises
     # StorageError, CorruptionError (it was not read back as it was written): then nothing is left
     # of it.

@@ -25,7 +25,7 @@ from dengine._core.disk.jobs cimport write_all
 from dengine._core.snapshot.items cimport (SNAPSHOT_FRAME, SNAPSHOT_FRAME_MAX, ItemFields,
                                            encoded_size, item_take, items_check, items_encode)
 from dengine._core.snapshot.leases cimport terms_encode, terms_load
-from dengine._core.store.idempotency cimport IDEMPOTENCY_MAX, Kept
+from dengine._core.store.idempotency cimport IDEMPOTENCY_MAX, CachedResult
 from dengine._core.store.tree cimport tree_drop, tree_hold, tree_seek
 
 from dengine.errors import CorruptionError, FormatError, InvariantError, StorageError
@@ -92,7 +92,7 @@ cdef class SnapshotWriter(Work):
         free(self.raw)
 
     cdef int open(self, const Io *io, bytes directory, const SnapshotHeader *header, bytes engine,
-                  Answers answers, Pin pin) except -1:
+                  PinnedResults answers, Pin pin) except -1:
         cdef SnapshotHeader *h = <SnapshotHeader *>self.raw
         if unlikely(PyBytes_GET_SIZE(engine) > SNAPSHOT_ENGINE):
             raise InvariantError(
@@ -184,7 +184,7 @@ cdef class SnapshotWriter(Work):
     cdef int write_next(self) except -1:
         cdef int64_t n = PyBytes_GET_SIZE(self.engine) - self.engine_at
         cdef uint64_t keys = 0, results, i
-        cdef const Kept *kept
+        cdef const CachedResult *kept
         cdef bytes piece
         if n > 0:
             n = min(n, SNAPSHOT_FRAME)
@@ -205,7 +205,7 @@ cdef class SnapshotWriter(Work):
             piece = self.orders.take_state(SNAPSHOT_FRAME)
             if piece:
                 return self.write_frame(STATES, PyBytes_AS_STRING(piece), PyBytes_GET_SIZE(piece))
-            piece = self.orders.take_orders(SNAPSHOT_FRAME)
+            piece = self.orders.take_commands(SNAPSHOT_FRAME)
             if piece:
                 return self.write_frame(ORDERS, PyBytes_AS_STRING(piece), PyBytes_GET_SIZE(piece))
         if self.tokens is not None and self.tokens_at < <size_t>PyBytes_GET_SIZE(self.tokens):
@@ -298,7 +298,7 @@ cdef class SnapshotWriter(Work):
 
 
 cdef inline size_t kept_bytes(uint32_t format) noexcept nogil:
-    return UNNUMBERED if format == 1 else sizeof(Kept)
+    return UNNUMBERED if format == 1 else sizeof(CachedResult)
 
 
 cdef inline uint32_t header_crc(const char *page, uint32_t format) noexcept nogil:
@@ -493,7 +493,7 @@ cdef class SnapshotReader:
             self.corrupt(str(error))
 
     cdef int results(self, const char *raw, size_t n) except -1:
-        cdef Kept k
+        cdef CachedResult k
         cdef size_t i, size = kept_bytes(self.header.format)
         if n % size:
             self.corrupt("a frame of results has another length")

@@ -9,8 +9,8 @@ from dengine._core.base.fields cimport (Reader, Writer, give_bytes, give_u8, giv
                                         read_from, take_bytes, take_u8, take_u32, take_u64)
 from dengine._core.snapshot.file cimport SNAPSHOT_FORMAT
 from dengine._core.store.command cimport LEVEL
-from dengine._core.store.machine_log cimport orders_from
-from dengine._core.store.sessions cimport PENDING, Applied, Registered, Sessions
+from dengine._core.store.machine_log cimport decode_machine_log
+from dengine._core.store.sessions cimport PENDING, WriteResult, Session, Sessions
 from dengine._core.store.tokens cimport tokens_from
 
 from dengine.errors import FormatError, InvariantError
@@ -52,9 +52,9 @@ cdef bytes engine_encode(tuple config, Machine machine):
         results_of(&sessions.table[i], numbered, &w)
     if numbered:
         give_u32(&w, machine.level)
-        give_u64(&w, machine.leases.made)
+        give_u64(&w, machine.leases.next_id)
         give_u64(&w, machine.compacted)
-        give_u64(&w, machine.orders.kept)
+        give_u64(&w, machine.machine_log.state_number)
         for _ in range(<int>RESERVED):
             give_u64(&w, 0)
     give_u64(&w, machine.clock.now_ms)
@@ -64,9 +64,9 @@ cdef bytes engine_encode(tuple config, Machine machine):
     return out
 
 
-cdef uint32_t results_of(const Registered *r, bint numbered, Writer *w) noexcept:
+cdef uint32_t results_of(const Session *r, bint numbered, Writer *w) noexcept:
     """How many results somebody may still wait for; they go to `w`, unless it is NULL."""
-    cdef const Applied *a
+    cdef const WriteResult *a
     cdef uint64_t sequence
     cdef uint32_t count = 0
     for sequence in range(r.floor, r.floor + PENDING):
@@ -87,8 +87,8 @@ cdef tuple engine_decode(SnapshotReader loaded, Machine machine):
     cdef bint numbered = loaded.header.format > 1
     cdef Sessions sessions = machine.sessions
     cdef Reader r
-    cdef Registered *s
-    cdef Applied a
+    cdef Session *s
+    cdef WriteResult a
     cdef const char *payload
     cdef uint64_t index
     cdef uint32_t n, results, _, count
@@ -104,7 +104,7 @@ cdef tuple engine_decode(SnapshotReader loaded, Machine machine):
     sessions.reconfigure(payload, n)
     for _ in range(count):
         s = sessions.add()
-        memset(s.results, 0, PENDING * sizeof(Applied))
+        memset(s.results, 0, PENDING * sizeof(WriteResult))
         s.node = take_u64(&r)
         s.incarnation = take_u64(&r)
         s.nonce = take_u64(&r)
@@ -120,10 +120,10 @@ cdef tuple engine_decode(SnapshotReader loaded, Machine machine):
             s.results[a.sequence % PENDING] = a
     machine.level = take_u32(&r) if numbered else 1
     machine.leases = loaded.leases
-    machine.leases.made = take_u64(&r) if numbered else 0
+    machine.leases.next_id = take_u64(&r) if numbered else 0
     machine.compacted = take_u64(&r) if numbered else 0
     machine.tokens = tokens_from(loaded.tokens)
-    machine.orders = orders_from(take_u64(&r) if numbered else 0, loaded.states, loaded.orders)
+    machine.machine_log = decode_machine_log(take_u64(&r) if numbered else 0, loaded.states, loaded.orders)
     for _ in range(<uint32_t>RESERVED if numbered else 0):
         r.bad |= take_u64(&r) != 0
     machine.clock.now_ms = take_u64(&r)

@@ -11,7 +11,7 @@ from dengine.config._schema import split_address
 from dengine.errors import Error, OverloadedError
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import Gate
+    from dengine._core.calls.engine import EngineBase
     from dengine.config import Config
 
 SERVER, CLUSTER = "3.5.0", "3.5.0"      # what clients choose their paths by: three numbers
@@ -59,7 +59,7 @@ class Quorum:
     While any of them waits, one linearizable read per second serves them all. An election that ends
     within the gate's timeout goes unnoticed."""
 
-    def __init__(self, gate: Gate) -> None:
+    def __init__(self, gate: EngineBase) -> None:
         self.gate = gate
         self.waiting: set[asyncio.Future[Any]] = set()
         self.probing = False

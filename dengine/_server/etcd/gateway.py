@@ -42,7 +42,7 @@ from dengine._server.http.routes import run
 from dengine.errors import Error
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import Gate
+    from dengine._core.calls.engine import EngineBase
     from dengine._core.http.access import Holder
     from dengine._core.http.server import Reply
     from dengine._server.http.admission import Admission
@@ -72,7 +72,7 @@ class Gateway:
 
     reword = staticmethod(reworded)             # for the HttpServer
 
-    def __init__(self, gate: Gate, node: Any, config: Config, most: int,
+    def __init__(self, gate: EngineBase, node: Any, config: Config, most: int,
                  admission: Admission | None = None) -> None:
         self.gate = gate
         self.node = node

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dengine._core.calls import history, writes
-from dengine._core.calls.writes import Told, Write
+from dengine._core.calls.writes import TxnResult, Write
 from dengine._core.store.scan import Part
 from dengine._core.store.txn import MAX_READ_BYTES, MAX_READ_KEYS, evaluate
 from dengine._core.store.txn_builder import check_put, check_puts
@@ -47,7 +47,7 @@ from dengine._server.http.handler import offload
 from dengine.errors import RequestError
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import Consistency, Gate
+    from dengine._core.calls.engine import Consistency, EngineBase
     from dengine._core.store.kv import Pin
     from dengine.config._schema import Limits
 
@@ -67,7 +67,7 @@ NEVER = {"key": b"0", "version": {"<": 0}}
 class Keys:
     """The handlers. `gate` has the calls of the node."""
 
-    def __init__(self, gate: Gate, limits: Limits) -> None:
+    def __init__(self, gate: EngineBase, limits: Limits) -> None:
         self.gate = gate
         self.limits = limits
 
@@ -226,7 +226,7 @@ class Results:
 class Plan:
     """A transaction as the node takes it, and how its results are read."""
 
-    def __init__(self, gate: Gate, limits: Limits, policy: Consistency | None, *,
+    def __init__(self, gate: EngineBase, limits: Limits, policy: Consistency | None, *,
                  single: bool) -> None:
         self.gate = gate
         self.limits = limits
@@ -296,7 +296,7 @@ class Plan:
         """The answer. None: what is to be kept was changed meanwhile, and nothing was done."""
         command, branches = await offload(size, self.command, txn)
         try:
-            found: Told = (Told(*evaluate(self.gate.turn.core.kv, command)) if self.policy else
+            found: TxnResult = (TxnResult(*evaluate(self.gate.turn.core.kv, command)) if self.policy else
                            await self.gate.commit(Write(command, lambda told: told)))
         except RequestError as error:
             if error.outcome == "NOT_A_NUMBER" and self.inner:
@@ -304,7 +304,7 @@ class Plan:
             raise
         if found.results is None:               # of a copy: what the first one read is lost
             raise failure("OUTCOME_UNKNOWN")
-        held, given = found.held, found.results
+        held, given = found.succeeded, found.results
         if self.kept:
             if not held:
                 return None
@@ -323,10 +323,10 @@ class Plan:
         if len(self.inner) > 1:
             nested = [[each.request_txn for each in operations if each.request_txn is not None]
                       for operations in (txn.success, txn.failure)]
-            found: Told = await self.gate.commit(Write(writes.txn(compared(txn), *(
+            found: TxnResult = await self.gate.commit(Write(writes.txn(compared(txn), *(
                 [{"txn": {"compare": compared(each)}} for each in operations]
                 for operations in nested)).command, lambda told: told))
-            for asked, (held, _) in zip(nested[not found.held], found.results or (), strict=False):
+            for asked, (held, _) in zip(nested[not found.succeeded], found.results or (), strict=False):
                 for inner, success, refusal in self.inner:
                     if inner is asked and success == held:
                         return refusal

@@ -8,14 +8,14 @@ from dengine._server.etcd.errors import INVALID, OUT_OF_RANGE, PRECONDITION, Ref
 from dengine.errors import ConflictError
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import Gate
+    from dengine._core.calls.engine import EngineBase
 
 LEAST_S = 2                 # the shortest time that etcd gives, with its usual settings
 MOST_S = 9_000_000_000
 PAGE = 10_000
 
 
-async def granted(gate: Gate, id: int) -> int | None:
+async def granted(gate: EngineBase, id: int) -> int | None:
     """The whole time of a lease in seconds; None: there is no such lease here."""
     found = await leases.leases(gate, id - 1, 1, consistency="eventual")
     return found[0][1] // 1000 if found and found[0][0] == id else None
@@ -24,7 +24,7 @@ async def granted(gate: Gate, id: int) -> int | None:
 class Leases:
     """The handlers. `gate` has the calls of the node."""
 
-    def __init__(self, gate: Gate) -> None:
+    def __init__(self, gate: EngineBase) -> None:
         self.gate = gate
 
     async def grant(self, asked: Any) -> dict[str, Any]:

@@ -18,7 +18,7 @@ from dengine._server.etcd.errors import no_key, no_lease
 from dengine.errors import CompactedError, UnavailableError
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import Gate
+    from dengine._core.calls.engine import EngineBase
     from dengine._server.etcd.cluster import Quorum
     from dengine.config._schema import Limits
 
@@ -30,7 +30,7 @@ BATCH, BATCH_BYTES = 1000, 1 << 20      # of keys or changes that are read witho
 class Locks:
     """The handlers. `gate` has the calls of the node."""
 
-    def __init__(self, gate: Gate, quorum: Quorum, limits: Limits) -> None:
+    def __init__(self, gate: EngineBase, quorum: Quorum, limits: Limits) -> None:
         self.gate = gate
         self.quorum = quorum
         self.limits = limits
@@ -93,7 +93,7 @@ class Queue:
     """The keys of one lock, oldest first. They are read once and then followed by one watch, so a
     hand-over costs the same however many requests wait."""
 
-    def __init__(self, gate: Gate, prefix: bytes) -> None:
+    def __init__(self, gate: EngineBase, prefix: bytes) -> None:
         self.gate = gate
         self.prefix = prefix
         self.keys: OrderedDict[bytes, int] = OrderedDict()      # with their create revisions
@@ -149,7 +149,7 @@ class Queue:
                     self.wake()
                     self.idle = found
                     await found
-                    watcher.forget(found)
+                    watcher.remove_waiter(found)
                     continue
                 if found is not None:
                     self.apply(found.changes)

@@ -18,12 +18,12 @@ from dengine._server.http.admission import (
 )
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import Gate
+    from dengine._core.calls.engine import EngineBase
 
 FREE = ("MemberList", "Status")  # for whoever is known
 
 
-async def permit_message(gate: Gate, holder: Holder, message: str, asked: Any) -> None:
+async def permit_message(gate: EngineBase, holder: Holder, message: str, asked: Any) -> None:
     """Raises AccessError, unless he may ask this."""
     if holder is EVERYBODY or message in FREE:
         return

@@ -13,7 +13,7 @@ from dengine._core.store.scan import Part
 from dengine._server.etcd.errors import compacted, no_key, to_come
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import Gate
+    from dengine._core.calls.engine import EngineBase
     from dengine._core.calls.history import Row
     from dengine._core.store.kv import Pin
 
@@ -70,20 +70,20 @@ def told(row: Row | None, *, value: bool = True) -> dict[str, Any] | None:
 
 
 # ------------------------------------------------------------------------------------- one range
-async def read_range(gate: Gate, asked: Any) -> dict[str, Any]:
+async def read_range(gate: EngineBase, asked: Any) -> dict[str, Any]:
     """Answers a RangeRequest. The header has the revision of the state that was read."""
     of = bounds(asked.key, asked.range_end)
     pin = await gate.pin(consistency="eventual" if asked.serializable else "linearizable")
     return {"header": {"revision": pin.revision + 1}, **await select(gate, pin, of, asked)}
 
 
-async def select(gate: Gate, pin: Pin, of: Bounds, asked: Any) -> dict[str, Any]:
+async def select(gate: EngineBase, pin: Pin, of: Bounds, asked: Any) -> dict[str, Any]:
     """Returns the fields of a RangeResponse. Its `kvs` read the values as they are consumed."""
     changed: dict[bytes, Row | None] = {}       # since the revision asked for: the rows of then
     if asked.revision > 0:
         check_revision(gate, asked.revision, pin.revision)
     if 0 < asked.revision <= pin.revision:
-        changed = history.undo(gate, asked.revision - 1, of.low, of.high)
+        changed = history.rows_at(gate, asked.revision - 1, of.low, of.high)
     if of.empty:
         return {}
     if len(changed) > BATCH or (len(pin) > MANY and asked.range_end):
@@ -107,7 +107,7 @@ async def select(gate: Gate, pin: Pin, of: Bounds, asked: Any) -> dict[str, Any]
     return response(asked, merged, sum(map(len, runs)), count)
 
 
-def check_revision(gate: Gate, asked: int, newest: int) -> None:
+def check_revision(gate: EngineBase, asked: int, newest: int) -> None:
     """May one read at this revision, as etcd counts them?"""
     if asked > newest + 1:
         raise to_come()

@@ -19,7 +19,7 @@ from dengine._server.etcd.ranges import bounds, told
 from dengine.errors import ClosedError, CompactedError, Error
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import Gate
+    from dengine._core.calls.engine import EngineBase
     from dengine._core.calls.history import Row
     from dengine._server.etcd.cluster import Quorum
 
@@ -35,7 +35,7 @@ PUT, DELETE = 0, 1          # types of events, and filters that leave them out
 class Watch:
     """One of them: what is to be told next."""
 
-    def __init__(self, gate: Gate, asked: Any, number: int) -> None:
+    def __init__(self, gate: EngineBase, asked: Any, number: int) -> None:
         self.asked, self.number = asked, number
         self.end: dict[str, Any] | None = None          # the message that ends it
         revision, _, compacted, base = history.position(gate)
@@ -79,7 +79,7 @@ class Watch:
             return {"events": events} if events else None
         if events:
             if isinstance(found, asyncio.Future):
-                self.watcher.forget(found)
+                self.watcher.remove_waiter(found)
                 self.told = self.complete
             return {"events": events}
         return found
@@ -114,7 +114,7 @@ class Watch:
 class Watches:
     """The handler's part that speaks: `header` makes the header of a message at a revision."""
 
-    def __init__(self, gate: Gate, quorum: Quorum, header: Any) -> None:
+    def __init__(self, gate: EngineBase, quorum: Quorum, header: Any) -> None:
         self.gate = gate
         self.quorum = quorum
         self.header = header

@@ -21,7 +21,7 @@ from dengine._server.http.respond import respond
 from dengine.errors import AccessError, Error
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import Gate
+    from dengine._core.calls.engine import EngineBase
     from dengine._core.http.server import Reply
 
 ANYBODY, KNOWN = 0, -1  # beside the rights: no token is needed; any token will do
@@ -41,7 +41,7 @@ class Admission:
     """Of one node. `gate` has its reads, `own` is the hash of its operator's token. `eventual`: so
     it reads where a request does not say it."""
 
-    def __init__(self, gate: Gate, own: bytes, *, eventual: bool = False) -> None:
+    def __init__(self, gate: EngineBase, own: bytes, *, eventual: bool = False) -> None:
         self.gate = gate
         self.own = own
         self.eventual = eventual
@@ -210,7 +210,7 @@ def permit_lease(holder: Holder, right: int, id: int) -> None:
         raise forbidden_lease(holder, right, id)
 
 
-async def permit_lease_now(gate: Gate, holder: Holder, right: int, id: int) -> None:
+async def permit_lease_now(gate: EngineBase, holder: Holder, right: int, id: int) -> None:
     """Like `permit_lease`, but first waits for the keys that other nodes have put on the lease."""
     permit_some(holder, right)
     if not holder.may_all(right, b"", None):

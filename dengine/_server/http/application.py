@@ -6,7 +6,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dengine._core.calls.engine import Gate
+from dengine._core.calls.engine import EngineBase
 from dengine._core.http.response import Problem
 from dengine._server.http.leases import Leases
 from dengine._server.http.limits import Limits
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from dengine.config._schema import Config
 
 
-def routes(gate: Gate, config: Config, watches: int = 1024,
+def routes(gate: EngineBase, config: Config, watches: int = 1024,
            runner: AsyncRunner | None = None) -> Table:
     """`gate` has the calls of the node; so many `watches` may be open; `runner` has machines."""
     return {

@@ -11,7 +11,7 @@ from collections.abc import AsyncGenerator, Callable, Set
 from inspect import isawaitable
 from typing import Protocol
 
-from dengine._core.calls.engine import Gate, rise
+from dengine._core.calls.engine import EngineBase, upgrade_cluster
 from dengine._core.http.access import Right
 from dengine._core.http.response import Problem, title
 from dengine._core.http.server import Connection, HttpServer
@@ -61,11 +61,11 @@ class Health:
     """Answers by path; called by the event loop for each new connection."""
 
     def __init__(self, node: Node, http: Requests | None, names: Set[str] = frozenset(),
-                 gate: Gate | None = None, admission: Admission | None = None,
+                 gate: EngineBase | None = None, admission: Admission | None = None,
                  audit: Audit | None = None, cluster: str = "") -> None:
         self.node = node
         self.cluster = cluster          # its name
-        self.gate = gate or Gate()      # for what is a write
+        self.gate = gate or EngineBase()      # for what is a write
         self.audit = audit or Audit(0)
         self.closed = admission is not None
         self.metrics = Metrics(node, http)
@@ -169,7 +169,7 @@ class Health:
         if request.query:
             return Problem.NO_CHECK
         try:
-            await rise(self.gate)
+            await upgrade_cluster(self.gate)
             return as_json(self.state(public=False))
         except RequestError as error:
             return refusal(str(error), "not_upgraded", 501)

@@ -13,7 +13,7 @@ from urllib.parse import unquote_to_bytes
 import msgspec
 
 from dengine._core.calls import leases
-from dengine._core.calls.engine import Gate
+from dengine._core.calls.engine import EngineBase
 from dengine._core.http.access import Right
 from dengine._core.http.response import Problem
 from dengine._recipes.leases import check_ttl
@@ -39,7 +39,7 @@ Handle = Callable[[Request], Awaitable[Answer]]
 class Leases:
     """The handlers."""
 
-    def __init__(self, gate: Gate) -> None:
+    def __init__(self, gate: EngineBase) -> None:
         self.gate = gate
 
     def routes(self) -> Table:
@@ -134,12 +134,12 @@ def only_post(_: Request) -> Answer:
                    405, {"Allow": "POST"})
 
 
-def revision(gate: Gate) -> dict[str, str]:
+def revision(gate: EngineBase) -> dict[str, str]:
     """The header by which clients know an answer of a node."""
     return {"Dengine-Revision": str(gate.turn.core.kv.revision)}
 
 
-def missing(what: str, gate: Gate) -> Answer:
+def missing(what: str, gate: EngineBase) -> Answer:
     return refusal(f"There is no such {what}.", f"{what}_not_found", 404, revision(gate))
 
 

@@ -9,14 +9,14 @@ from dengine._core.node import status
 from dengine._server.http.handler import Answer, Request
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import Gate
+    from dengine._core.calls.engine import EngineBase
     from dengine.config._schema import Config
 
 
 class Limits:
     """The handler. Clients ask it before they let a batch grow beyond the default limits."""
 
-    def __init__(self, gate: Gate, config: Config) -> None:
+    def __init__(self, gate: EngineBase, config: Config) -> None:
         self.gate = gate
         self.config = config
 

@@ -15,13 +15,13 @@ from dengine._server.http.ranges import number
 from dengine.errors import Error, RequestError
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import Gate
+    from dengine._core.calls.engine import EngineBase
 
 
 class Waiters:
     """The handler."""
 
-    def __init__(self, gate: Gate) -> None:
+    def __init__(self, gate: EngineBase) -> None:
         self.gate = gate
 
     async def __call__(self, request: Request) -> Answer:

@@ -21,7 +21,7 @@ from dengine.client._commands.machines import MSGPACK
 from dengine.errors import Error, Refused, RequestError
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import Gate
+    from dengine._core.calls.engine import EngineBase
     from dengine._machines.async_runner import AsyncRunner
     from dengine._server.http.routes import Table
 
@@ -31,7 +31,7 @@ PREFIX = "/machines/"
 class Machines:
     """The handlers. `gate` has the calls of the node."""
 
-    def __init__(self, gate: Gate, runner: AsyncRunner) -> None:
+    def __init__(self, gate: EngineBase, runner: AsyncRunner) -> None:
         self.gate = gate
         self.runner = runner
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, cast
 
 import msgspec
 
-from dengine._core.calls.engine import Gate
+from dengine._core.calls.engine import EngineBase
 from dengine._core.http.access import Right
 from dengine._core.http.listing import listing
 from dengine._core.http.response import Problem
@@ -47,7 +47,7 @@ class Asked:
 class Ranges:
     """The handler. `gate` has the reads of the node, `kept_s` is for tests."""
 
-    def __init__(self, gate: Gate, kept_s: float = KEPT_S) -> None:
+    def __init__(self, gate: EngineBase, kept_s: float = KEPT_S) -> None:
         self.gate = gate
         self.kept_s = kept_s
 

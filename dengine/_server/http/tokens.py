@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import msgspec
 
 from dengine._core.calls import tokens
-from dengine._core.calls.engine import rise
+from dengine._core.calls.engine import upgrade_cluster
 from dengine._core.node.status import level
 from dengine._security.tokens import (
     MOST,
@@ -28,7 +28,7 @@ from dengine._server.http.handler import Answer, Request, as_json, refusal, refu
 from dengine.errors import Error, RequestError
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import Gate
+    from dengine._core.calls.engine import EngineBase
     from dengine._server.http.routes import Table
 
 PATH = "/admin/tokens"
@@ -52,7 +52,7 @@ class Said(msgspec.Struct, forbid_unknown_fields=True):
 class Tokens:
     """The handlers. `gate` has the writes of the node."""
 
-    def __init__(self, gate: Gate) -> None:
+    def __init__(self, gate: EngineBase) -> None:
         self.gate = gate
 
     def routes(self) -> Table:
@@ -83,7 +83,7 @@ class Tokens:
         if taken := self.other_owner(name, record.certificate):
             return taken
         await self.prepare(record)
-        if await tokens.make(self.gate, name.encode(), record.encode()):
+        if await tokens.create(self.gate, name.encode(), record.encode()):
             return refusal(f"There is a token {name} already. Nothing was changed. Choose another "
                            "name, or revoke that one.", "token_exists", 409)
         return as_json({**shown(name, record.encode()), **({"token": token} if token else {})})
@@ -124,7 +124,7 @@ class Tokens:
     async def prepare(self, record: Record) -> None:
         """Raises the cluster level if nodes of an older version would not honour the record."""
         if "backup" in record.rights and level(self.gate.turn) < NEW_LEVEL:
-            await rise(self.gate)
+            await upgrade_cluster(self.gate)
 
     async def revoke(self, request: Request) -> Answer:
         name = name_in(request)

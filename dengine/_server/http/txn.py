@@ -13,10 +13,10 @@ import msgspec
 from msgspec.json import encode
 
 from dengine._core.calls import writes
-from dengine._core.calls.engine import Gate
-from dengine._core.calls.writes import Told, Write
+from dengine._core.calls.engine import EngineBase
+from dengine._core.calls.writes import TxnResult, Write
 from dengine._core.http.access import Right
-from dengine._core.store.txn_builder import check_puts, under
+from dengine._core.store.txn_builder import check_puts, with_idempotency_key
 from dengine._model.outcomes import OUTCOMES, partly, sentence
 from dengine._server.http.admission import permit, permit_steps
 from dengine._server.http.handler import (
@@ -48,7 +48,7 @@ FIELDS = {"put": "revision", "delete": "deleted", "delete_range": "deleted", "co
 class Transactions:
     """The handler of POST /txn. `gate` has the writes of the node."""
 
-    def __init__(self, gate: Gate, limits: Limits) -> None:
+    def __init__(self, gate: EngineBase, limits: Limits) -> None:
         self.gate = gate
         self.limits = limits
 
@@ -62,7 +62,7 @@ class Transactions:
             told = await commit(self.gate, request, write)
         except Error as error:
             if (isinstance(error, TooLargeError) and error.outcome not in OUTCOMES
-                    and "the key is empty" not in str(error)):  # that is a TooLargeError too
+                    and "key must not be empty" not in str(error)):  # that is a TooLargeError too
                 return refusal(f"{sentence(str(error))}.", "transaction_too_large", 413)
             return refused(error, "bad_json")
         return Answer(body_of(encoded(steps, told)),
@@ -81,7 +81,7 @@ class Transactions:
 class Deletions:
     """The handler of DELETE /kv."""
 
-    def __init__(self, gate: Gate) -> None:
+    def __init__(self, gate: EngineBase) -> None:
         self.gate = gate
 
     async def __call__(self, request: Request) -> Answer:
@@ -91,7 +91,7 @@ class Deletions:
             said = request.raw_parameters(*BOUNDS)
             fields = {name: value for name, value in said.items() if value}
             permit(request.holder, Right.WRITE, *(fields.get(name, b"") for name in BOUNDS[:3]))
-            for place, part in enumerate(writes.parts(number("limit", fields, 10**18))):
+            for place, part in enumerate(writes.chunk_limits(number("limit", fields, 10**18))):
                 told = await commit(self.gate, request, writes.clear(
                     fields.get("prefix"), fields.get("start"), fields.get("end"), part), place)
                 revision, deleted = told.revision, deleted + told.number
@@ -111,12 +111,12 @@ def check_conditions(request: Request, instead: str) -> None:
                                f"{instead}")
 
 
-async def commit(gate: Gate, request: Request, write: Write[Any], place: int = 0) -> Told:
+async def commit(gate: EngineBase, request: Request, write: Write[Any], place: int = 0) -> TxnResult:
     """Under the Idempotency-Key of the request, if it has one; `place`: of several writes of one
     request, each of which has a key of its own."""
     key, command = once(request), write.command
     if key is not None:
-        command = under(command, key + (b"\0%d" % place if place else b""))
+        command = with_idempotency_key(command, key + (b"\0%d" % place if place else b""))
     return await gate.commit(Write(command, lambda told: told))
 
 
@@ -157,14 +157,14 @@ def plain(said: Any, depth: int = 1) -> Any:
     return found
 
 
-def encoded(steps: list[Any], told: Told) -> Iterator[bytes]:
+def encoded(steps: list[Any], told: TxnResult) -> Iterator[bytes]:
     """Yields the JSON of the answer, in pieces of at most one key and value."""
     yield b'{"succeeded":%b,"revision":%d,"number":%d,"results":' % (
-        encode(told.held), told.revision, writes.signed(told.number))
+        encode(told.succeeded), told.revision, writes.signed(told.number))
     if told.results is None:
         yield b"null"
     else:
-        yield from results(steps[2 - told.held], told.results, told.revision)
+        yield from results(steps[2 - told.succeeded], told.results, told.revision)
     yield b"}"
 
 

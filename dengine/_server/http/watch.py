@@ -13,7 +13,7 @@ from typing import TypedDict
 import msgspec
 
 from dengine._core.base.interfaces import Event
-from dengine._core.calls.engine import Gate
+from dengine._core.calls.engine import EngineBase
 from dengine._core.http.access import Holder, Right
 from dengine._core.http.changes import event_text
 from dengine._core.http.response import Problem
@@ -46,7 +46,7 @@ class Asked(TypedDict):
 class Watching:
     """The handler. `most`: so many watches may be open."""
 
-    def __init__(self, gate: Gate, most: int, beat_s: float = BEAT_S) -> None:
+    def __init__(self, gate: EngineBase, most: int, beat_s: float = BEAT_S) -> None:
         self.gate = gate
         self.most = most
         self.beats = Beats(beat_s)
@@ -94,7 +94,7 @@ class Watching:
                 passed = not waits and watch.revision > told        # all that it did not ask for
                 waits = True
                 if passed or await self.beats.wait(found):
-                    watch.forget(found)
+                    watch.remove_waiter(found)
                     told = watch.revision
                     yield b"id: %d\n\n" % told      # moves Last-Event-ID, and gives no event
         except CompactedError as error:
