@@ -10,7 +10,7 @@ from dengine._core.calls.watch import TaskWatcher, ThreadWatcher
 from dengine._recipes.interfaces import AsyncWatch, Watch
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import Gate
+    from dengine._core.calls.engine import EngineBase
     from dengine._core.store.batch import _Bytes as Bytes
 
 
@@ -25,7 +25,7 @@ class EngineWatch(TaskWatcher, AsyncWatch):
     Without `since`, `async with engine.watch(...)` starts after every write acknowledged before it.
     """
 
-    def __init__(self, gate: Gate, key: Bytes | None, prefix: Bytes | None, start: Bytes | None,
+    def __init__(self, gate: EngineBase, key: Bytes | None, prefix: Bytes | None, start: Bytes | None,
                  end: Bytes | None, since: int | None, previous: bool,
                  timeout: float | None = None) -> None:
         super().__init__(gate, key, prefix, start, end, since, previous)
@@ -41,10 +41,10 @@ class EngineWatch(TaskWatcher, AsyncWatch):
         """Wait for the start revision. Raise RequestError if it is in the future."""
         if self._fresh:
             self.skip_to((await self._gate.pin(consistency="linearizable")).revision)
-        if not self._started and self.to_come():
+        if not self._started and self.is_pending():
             await self._gate.pin(consistency="linearizable")
-            if self.to_come():
-                raise self.refused()
+            if self.is_pending():
+                raise self.ahead_error()
         self._started = True
         return self
 
@@ -69,7 +69,7 @@ class EngineWatch(TaskWatcher, AsyncWatch):
             try:
                 await found
             except BaseException:
-                self.forget(found)
+                self.remove_waiter(found)
                 raise
         return found
 

@@ -14,14 +14,14 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from dengine._core.calls.machines import (
-    give_up,
+    stop_node,
     level,
-    made,
+    build_command,
     members,
-    order,
-    order_once,
-    orders,
-    serve,
+    propose,
+    propose_once,
+    get_machine_log,
+    attach_runner,
 )
 from dengine._machines.agreement import POLL_S, STUCK_S, Agreement
 from dengine._machines.base import ENCODER, Machine, Method
@@ -34,7 +34,7 @@ from dengine._model.outcomes import failure
 from dengine.errors import CLOSED, ClosedError, Error, RequestError, UnavailableError
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import Consistency, Gate
+    from dengine._core.calls.engine import Consistency, EngineBase
     from dengine._core.node.driver import Turn
 
 SLICE_S = 0.005                 # run commands this long before yielding to the event loop
@@ -56,7 +56,7 @@ class AsyncRunner:
         self.waiting: dict[asyncio.Future[None], int] = {}      # see `wait_settled`
         self.scheduled = False                  # a call to `step` is pending
         self.ended = False                      # the engine was closed, or its node has stopped
-        self._gate: Callable[[], Gate | None] = not_started
+        self._gate: Callable[[], EngineBase | None] = not_started
         # The cache of `choose_version`, the agreed versions it is based on, and its expiry time.
         self.chosen: dict[tuple[str, Method[Any, Any]], tuple[bytes, Method[Any, Any]]] = {}
         self.agreed: dict[str, int] = {}
@@ -71,12 +71,12 @@ class AsyncRunner:
         self.turn = self.agreement.turn = turn
         serve(turn, self.schedule_step)
 
-    async def replay(self, gate: Gate) -> None:
+    async def replay(self, gate: EngineBase) -> None:
         """Run the commands that the node has applied. Raise if the program cannot replay them."""
         if len(members(self.turn)) < 2:         # a single node commits its whole log right away
             with contextlib.suppress(UnavailableError):
                 await gate.pin(consistency="linearizable")
-        count = orders(self.turn).count
+        count = get_machine_log(self.turn).count
         while self.runner.number < count and not (self.error or self.ended or self.runner.stuck
                                                   or self.runner.missing[0]):
             self.step()
@@ -88,7 +88,7 @@ class AsyncRunner:
             if self.runner.stuck:
                 raise self.runner.replay_error()
 
-    def start(self, gate: Gate, node: int) -> None:
+    def start(self, gate: EngineBase, node: int) -> None:
         """Announce this program's commands and start comparing states, once the node serves."""
         self._gate = weakref.ref(gate)          # weak, so that a dropped engine stops its node
         self.node = self.agreement.node = node
@@ -133,7 +133,7 @@ class AsyncRunner:
         """Try briefly to confirm the last commands before the engine closes."""
         if not self.ended and not self.runner.verdicts.is_final(self.runner.settled):
             with contextlib.suppress(Error):
-                await order_once(self.gate, self.encode(CONFIRM, b""), None, TICK_S)
+                await propose_once(self.gate, self.encode(CONFIRM, b""), None, TICK_S)
 
     def close(self) -> None:
         if self.announcing is not None:
@@ -154,7 +154,7 @@ class AsyncRunner:
         self.agreement.close()
         gate = self._gate()
         self.fail_waiters(outcome_unknown("had not run on this node when the engine was closed"),
-                          ClosedError(CLOSED) if gate is None else gate.refusal())
+                          ClosedError(CLOSED) if gate is None else gate.closed_error())
 
     def fail_waiters(self, command_error: Error, query_error: Exception) -> None:
         for number in [*self.results]:
@@ -262,7 +262,7 @@ class AsyncRunner:
                    consistency: Consistency | None, idempotency: bytes) -> Any:
         """Run a command or query for a remote client.
 
-        `idempotency` identifies a command that may be retried (see `order_once`), or is empty.
+        `idempotency` identifies a command that may be retried (see `propose_once`), or is empty.
         """
         method = self.runner.method(machine, name)
         if not method.changes:
@@ -271,8 +271,8 @@ class AsyncRunner:
         payload = self.encode(key, method.encode(method.from_json(args, named), {},
                                                  self.versions.unknown[key]), bool(idempotency))
         if not idempotency:
-            return await order(self.gate, self.results, payload)
-        number = await order_once(self.gate, payload, idempotency)
+            return await propose(self.gate, self.results, payload)
+        number = await propose_once(self.gate, payload, idempotency)
         try:
             await self.wait_settled(number)
         except Error:
@@ -309,7 +309,7 @@ class AsyncRunner:
         if consistency == "eventual":
             return
         await self.gate.pin(consistency=consistency, timeout=timeout)
-        await self.wait_settled(orders(self.turn).count)
+        await self.wait_settled(get_machine_log(self.turn).count)
 
     async def wait_settled(self, number: int) -> None:
         """Wait until the outcome of command `number` is final. Raise if the node stops first."""
@@ -342,7 +342,7 @@ class AsyncCalls:
         def call(*args: Any, timeout: float | None = None, **named: Any) -> Awaitable[Any]:
             key, chosen = runner.choose_version(machine, method)
             data = chosen.encode(args, named, runner.versions.unknown[key])
-            return order(gate, results, runner.encode(key, data), timeout)
+            return propose(gate, results, runner.encode(key, data), timeout)
 
         return call
 

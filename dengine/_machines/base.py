@@ -42,7 +42,7 @@ from dengine._machines import serialization
 from dengine.errors import ConfigError, RequestError
 
 if TYPE_CHECKING:
-    from dengine._core.calls.machine_loop import Moment
+    from dengine._core.calls.machine_loop import CommandContext
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -59,7 +59,7 @@ class Attachment:
     """dengine's data about a machine, stored separately because the user owns all attributes."""
 
     initial: bytes                      # the state before the first command
-    moment: Moment | None = None
+    moment: CommandContext | None = None
 
 
 attachments: dict[int, Attachment] = {}     # keyed by id(), as machines need not be hashable
@@ -73,7 +73,7 @@ def attachment(machine: Machine) -> Attachment:
     return attachments[id(machine)]
 
 
-def moment_of(machine: Machine) -> Moment | None:
+def moment_of(machine: Machine) -> CommandContext | None:
     found = attachments.get(id(machine))
     return None if found is None else found.moment
 
@@ -105,9 +105,9 @@ class Machine:
         moment = moment_of(self)
         if moment is None:
             return Random()
-        if moment.drawn is None:                # first use in this command
-            moment.drawn = Random(moment.seed)
-        return moment.drawn
+        if moment.rng is None:                # first use in this command
+            moment.rng = Random(moment.seed)
+        return moment.rng
 
     def save(self) -> bytes:
         """Serialize the whole state.

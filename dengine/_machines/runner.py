@@ -18,7 +18,7 @@ import time
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from dengine._core.calls.machine_loop import SLOW_S, Moment, Stop, look_ahead, settled_in
+from dengine._core.calls.machine_loop import SLOW_S, CommandContext, StopReason, look_ahead, settled_number
 from dengine._machines.base import DECODER, Machine
 from dengine._machines.results import describe, for_caller
 from dengine._machines.state import KEEP_OLD_CODE, MachineSet, ignore, label
@@ -27,7 +27,7 @@ from dengine._system import fork
 from dengine.errors import Error, FormatError, Refused, RequestError
 
 if TYPE_CHECKING:
-    from dengine._core.store.machine_log import Orders
+    from dengine._core.store.machine_log import MachineLog
 
 SAVED_BYTES = 4 << 20           # save the state again after this many bytes of commands
 UNSAVED_BYTES = 64 << 20        # while `save` fails, reject new commands beyond this backlog
@@ -59,7 +59,7 @@ class Runner(MachineSet):
     def __init__(self, machines: Mapping[str, Machine]) -> None:
         super().__init__(machines)
         self.moment.every_bytes, self.compare_ms = COMPARE_BYTES, COMPARE_MS
-        self.queue: Orders | None = None
+        self.queue: MachineLog | None = None
         self.batch: list[bytes] = []            # commands taken from the queue
         self.position = 0                       # of the next command in `batch`
         self.failed: set[int] = set()           # commands since the saved state that replays skip
@@ -91,7 +91,7 @@ class Runner(MachineSet):
         self.missing = 0, b""
         self.resets += 1
         self.on_command = None
-        self.verdicts = Verdicts(queue.kept)
+        self.verdicts = Verdicts(queue.state_number)
         look_ahead(queue, self.verdicts)
         self.verdicts.new = []
         self.queue = queue
@@ -106,7 +106,7 @@ class Runner(MachineSet):
 
     def close(self) -> None:
         """Stop running commands, and release the machines for use by another runner."""
-        self.moment.over = True
+        self.moment.stopped = True
         if self.child is not None:
             self.child.end()
 
@@ -122,7 +122,7 @@ class Runner(MachineSet):
             return first
         return first if first <= self.verdicts.confirmed else 0
 
-    def run(self, queue: Orders, until: float, results: dict[int, Any], deliver: Deliver,
+    def run(self, queue: MachineLog, until: float, results: dict[int, Any], deliver: Deliver,
             loop: object = None) -> bool:
         """Run queued commands until the monotonic time `until`. Return whether work remains.
 
@@ -143,10 +143,10 @@ class Runner(MachineSet):
         if (queue.size > max(self.saved_bytes, 2 * len(queue.state)) and not self.saving
                 and not self.saves and time.monotonic() > self.next_save_at):
             self.save()
-        return self.position < len(self.batch) or self.verdicts.read < queue.told or (
-            queue.taken < queue.told or self.stuck != 0)
+        return self.position < len(self.batch) or self.verdicts.read < queue.released or (
+            queue.taken < queue.released or self.stuck != 0)
 
-    def run_commands(self, queue: Orders, until: float, results: dict[int, Any], deliver: Deliver,
+    def run_commands(self, queue: MachineLog, until: float, results: dict[int, Any], deliver: Deliver,
                      loop: object) -> None:
         def deliver_copy(waiter: Any, value: Any, ok: bool) -> None:
             deliver(waiter, *for_caller(value, ok))
@@ -159,19 +159,19 @@ class Runner(MachineSet):
                     break
             # Without handlers, the compiled loop leaves every command to `finish_command`.
             handlers = {} if self.check_refusals or self.undecided else self.handlers
-            self.position, reason = self.moment.go(
+            self.position, reason = self.moment.run(
                 self.batch, self.position, handlers, results, loop, deliver_copy, self.on_command,
                 self.verdicts.failed, int(min(until, 1e9) * 1e9))
-            if reason == Stop.SLOW:
+            if reason == StopReason.SLOW:
                 self.warn_slow()
-            elif reason == Stop.COMPARE:
+            elif reason == StopReason.COMPARE:
                 self.checkpoint()
-            elif reason != Stop.NOTHING:
+            elif reason != StopReason.DONE:
                 started = time.monotonic()
-                self.position += reason == Stop.SPECIAL
-                self.finish_command(self.batch[self.position - 1], reason == Stop.FAILED, results,
+                self.position += reason == StopReason.SPECIAL
+                self.finish_command(self.batch[self.position - 1], reason == StopReason.FAILED, results,
                                     deliver_copy)
-                if reason == Stop.SPECIAL and time.monotonic() - started > SLOW_S:
+                if reason == StopReason.SPECIAL and time.monotonic() - started > SLOW_S:
                     self.warn_slow()
             if time.monotonic() > until:
                 break
@@ -238,7 +238,7 @@ class Runner(MachineSet):
             self.on_checkpoint()
 
     # ------------------------------------------------------------------------------------ verdicts
-    def read_verdicts(self, queue: Orders, results: dict[int, Any], deliver: Deliver) -> None:
+    def read_verdicts(self, queue: MachineLog, results: dict[int, Any], deliver: Deliver) -> None:
         """Apply the log's new verdicts on commands that have already run."""
         look_ahead(queue, self.verdicts)
         new, self.verdicts.new = self.verdicts.new, []
@@ -264,7 +264,7 @@ class Runner(MachineSet):
                 raise self.replay_error()       # peers still have it, so this program is outdated
             log.warning("%s; continuing from the state of another node", self.mismatch())
             queue.take(max(0, number - queue.taken))
-            queue.keep(number, state)
+            queue.checkpoint(number, state)
             self.restart(queue)
 
     def vote(self, node: int, needed: list[int], above: int = 0) -> tuple[Any, ...]:
@@ -280,7 +280,7 @@ class Runner(MachineSet):
         if self.stuck == self.missing[0]:
             return (f"the log contains the command {self.missing[1].decode()}, which this program "
                     "lacks")
-        command = self.queue.again()[self.stuck - self.queue.kept - 1]
+        command = self.queue.replay()[self.stuck - self.queue.state_number - 1]
         return (f"the command {label(command)} has succeeded according to the log, but this "
                 f"program raises {self.errors[self.stuck]}")
 
@@ -319,8 +319,8 @@ class Runner(MachineSet):
         error = brief = Refused(f"the command {label(command)} was refused") if refused else (
             RequestError(f"the command {label(command)} {how}: nothing was changed; its program "
                          "has to be corrected"))
-        if Moment().enter(command)[1]:
-            if not refused and settled_in(command) is not None:     # some nodes never run it
+        if CommandContext().enter(command)[1]:
+            if not refused and settled_number(command) is not None:     # some nodes never run it
                 self.cache.details[self.number] = str(error)
                 brief = RequestError(f"the command {label(command)} failed: nothing was changed")
             self.remember(brief, ok=False)
@@ -336,16 +336,16 @@ class Runner(MachineSet):
         """Rebuild the state after command `number` from the newest saved state before it."""
         queue, moment = self.queue, self.moment
         assert queue is not None
-        first, state = max(each for each in [(queue.kept, queue.state), *self.saves]
+        first, state = max(each for each in [(queue.state_number, queue.state), *self.saves]
                            if each[0] <= number)
         self.load(state)
-        for current, command in enumerate(queue.again()[first - queue.kept:number - queue.kept],
+        for current, command in enumerate(queue.replay()[first - queue.state_number:number - queue.state_number],
                                           first + 1):
             moment.enter(command)
             if current not in self.failed:
                 self.replay(current, command)
             if self.count(command):
-                moment.since, moment.next_ms = 0, moment.at_ms + self.compare_ms
+                moment.unchecked_bytes, moment.next_ms = 0, moment.at_ms + self.compare_ms
         moment.number = number
 
     def settled_state(self) -> bytes:
@@ -401,7 +401,7 @@ class Runner(MachineSet):
         """Record the serialized state after command `number`."""
         assert self.queue is not None
         self.save_error = ""
-        if number >= (self.saves[-1][0] if self.saves else self.queue.kept):
+        if number >= (self.saves[-1][0] if self.saves else self.queue.state_number):
             self.saves[1:] = [(number, state)]
         self.compact()
 
@@ -410,7 +410,7 @@ class Runner(MachineSet):
         while self.saves and self.verdicts.is_final(number := self.saves[0][0]) and (
                 number < next(iter(self.undecided), number + 1)):
             assert self.queue is not None
-            self.queue.keep(*self.saves.pop(0))
+            self.queue.checkpoint(*self.saves.pop(0))
             self.failed = {each for each in self.failed if each > number}
             self.verdicts.forget(number)
 

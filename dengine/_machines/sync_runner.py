@@ -7,7 +7,7 @@ from contextlib import suppress
 from threading import RLock, get_ident
 from typing import TYPE_CHECKING, Any
 
-from dengine._core.calls.machines import give_up, level, made, order_here, orders, serve
+from dengine._core.calls.machines import stop_node, level, build_command, propose_sync, get_machine_log, attach_runner
 from dengine._machines.base import ENCODER, Machine
 from dengine._machines.results import outcome_unknown, run_query
 from dengine._machines.runner import Runner
@@ -53,7 +53,7 @@ class ThreadRunner:
 
     def attach(self, turn: Turn) -> None:
         self.turn = turn
-        serve(turn, self.on_commands)
+        attach_runner(turn, self.on_commands)
 
     def on_commands(self) -> None:
         """Called by the node when it has queued commands.
@@ -74,13 +74,13 @@ class ThreadRunner:
 
     def encode(self, key: bytes, args: bytes) -> bytes:
         """Build the log payload of a command."""
-        return made(key, args, False, 0, 0, self.runner.settled if level(self.turn) >= 3 else None)
+        return build_command(key, args, False, 0, 0, self.runner.settled if level(self.turn) >= 3 else None)
 
     def confirm(self, store: LocalStore) -> None:
         """Record in the log that the commands so far have succeeded. May fail like any write."""
         with self.lock:
             if not self.in_command and not self.runner.verdicts.is_final(self.runner.settled):
-                self.run_until(order_here(store, self.encode(CONFIRM, b"")), store)
+                self.run_until(propose_sync(store, self.encode(CONFIRM, b"")), store)
 
     def leave(self, store: LocalStore) -> None:
         """Confirm the last commands before the store closes, unless another thread is busy."""
@@ -118,10 +118,10 @@ class ThreadRunner:
             self.run(number)
             while store is not None and self.runner.undecided:
                 if self.runner.stuck:
-                    give_up(self.turn, error := self.runner.replay_error())
+                    stop_node(self.turn, error := self.runner.replay_error())
                     raise error
                 try:
-                    number = order_here(store, self.encode(
+                    number = propose_sync(store, self.encode(
                         VOTE, ENCODER.encode(self.runner.vote(0, [0]))))
                 except Error:                   # the next call retries
                     return
@@ -134,11 +134,11 @@ class ThreadRunner:
         runner = self.runner
         self.running_thread = get_ident()
         try:
-            while (runner.run(orders(self.turn), math.inf, self.waiters or {}, store_result)
+            while (runner.run(get_machine_log(self.turn), math.inf, self.waiters or {}, store_result)
                    or runner.verdicts.read < number):
                 pass
         except Exception as error:
-            give_up(self.turn, error)
+            stop_node(self.turn, error)
             raise
         except BaseException:                   # Ctrl-C: the next caller resumes the work
             delivered = runner.invalidate()
@@ -160,7 +160,7 @@ class ThreadRunner:
                                "machine's object directly")
         if self.runner.save_error:
             self.runner.check_backlog()
-        number = order_here(store, payload)
+        number = propose_sync(store, payload)
         self.run_until(number, store)
         with self.lock:
             self.runner.held.pop(number, None)

@@ -11,7 +11,7 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
-from dengine._core.calls.engine import Gate
+from dengine._core.calls.engine import EngineBase
 from dengine._node.ports import let_go
 from dengine._node.transport import open_door
 from dengine._security.audit import Audit
@@ -38,7 +38,7 @@ class HealthPort:
     `admission` is shared by all ports. `host` overrides http.host."""
 
     def __init__(self, node: Node, config: Config, http: HttpServer | None = None,
-                 gate: Gate | None = None, admission: Admission | None = None, *,
+                 gate: EngineBase | None = None, admission: Admission | None = None, *,
                  host: str = "") -> None:
         if gate is None:
             gate = create_gate(node, config)
@@ -83,16 +83,16 @@ class HealthPort:
         let_go([*listening, *self.health.server.sockets()])
 
 
-def create_gate(node: Node, config: Config, max_timeout_s: float = 1e6) -> Gate:
+def create_gate(node: Node, config: Config, max_timeout_s: float = 1e6) -> EngineBase:
     """Return the interface through which handlers call the node, as an Engine's tasks do."""
-    gate = Gate()
+    gate = EngineBase()
     gate.attach(node.turn, asyncio.get_running_loop(),
                 min(config.http.request_timeout_ms / 1000, max_timeout_s),
                 CONSISTENCY[POLICIES[config.raft.read_consistency.default_policy]])
     return gate
 
 
-def create_admission(gate: Gate, node: Node, config: Config, host: str = "") -> Admission | None:
+def create_admission(gate: EngineBase, node: Node, config: Config, host: str = "") -> Admission | None:
     """Return the access control, or None if it is off. Warn if it is off on a non-local host."""
     host = host or config.http.host
     if config.access.required:

@@ -16,7 +16,7 @@ import click
 
 from dengine import config as configuration
 from dengine import errors
-from dengine._core.calls.machines import orders, serve
+from dengine._core.calls.machines import get_machine_log, attach_runner
 from dengine._core.calls.store import LocalStore
 from dengine._core.inspect.reader import Reader
 from dengine._core.node import control
@@ -205,7 +205,7 @@ def open_store(directory: str) -> Iterator[tuple[Directory, LocalStore]]:
             for note in turn.core.notes:
                 print_error(note)
             # Drain the command queue, because the core stops applying the log when it is full.
-            serve(turn, lambda: orders(turn).take(orders(turn).count))
+            attach_runner(turn, lambda: get_machine_log(turn).take(get_machine_log(turn).count))
             control.start(turn, -1)
             yield data_dir, LocalStore(turn)
         finally:

@@ -30,7 +30,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Self, TypeVar, overl
 from dengine import config as configuration
 from dengine._core.calls import leases, writes
 from dengine._core.calls.engine import Batch as CompiledBatch
-from dengine._core.calls.engine import Gate
+from dengine._core.calls.engine import EngineBase
 from dengine._core.calls.store import as_bytes
 from dengine._core.node import status
 from dengine._core.store.scan import Part
@@ -122,7 +122,7 @@ def _settings(where: str | bytes | os.PathLike[str] | os.PathLike[bytes] | confi
 
 
 @public
-class Engine(Gate):
+class Engine(EngineBase):
     """A cluster node embedded in an asyncio application. Create one with `Engine.open`.
 
     Its methods may be called from any event loop. Reads accept a `consistency` of "linearizable",
@@ -207,9 +207,9 @@ class Engine(Gate):
         self.attach(node.turn, node.loop, self.config.http.request_timeout_ms / 1000, policy)
 
     def _ended(self) -> None:
-        self.shut()
+        self.disable()
         if self._runner is not None:
-            self._runner.runner.moment.over = True
+            self._runner.runner.moment.stopped = True
         if not self._engine_thread.forked:  # a child must not wake the parent's waiters
             if self._runner is not None:
                 self._runner.node_ended()
@@ -222,7 +222,7 @@ class Engine(Gate):
             if self._runner is not None and self.is_open:
                 await self._runner.leave()
         finally:
-            self.shut()
+            self.disable()
             if self._runner is not None:
                 self._runner.close()
             await self._engine_thread.close()
@@ -261,7 +261,7 @@ class Engine(Gate):
         """
         if self._runner is None:
             if self._machines is not None:
-                raise self.refusal()
+                raise self.closed_error()
             raise RequestError("this engine has no machines; open it with machines={name: object}")
         from dengine._machines.async_runner import AsyncCalls
 
@@ -271,7 +271,7 @@ class Engine(Gate):
     def _node(self) -> Node | None:
         return self._engine_thread.node
 
-    def refusal(self) -> Exception:
+    def closed_error(self) -> Exception:
         """Return the error that calls raise while the engine is not running."""
         if self._engine_thread.forked:
             return forked("engine")
@@ -344,7 +344,7 @@ class Engine(Gate):
         """Delete a range and return the number of keys deleted. See `Store.delete_range`."""
         deleted = 0
         try:
-            for part in writes.parts(limit):
+            for part in writes.chunk_limits(limit):
                 deleted += (count := await self.commit(writes.clear(prefix, start, end, part),
                                                        timeout=timeout))
                 if count < part:
@@ -473,7 +473,7 @@ class Engine(Gate):
             async for change in self.leadership():
                 if change.leader is not None:
                     return change.leader
-        raise self.refusal()
+        raise self.closed_error()
 
     async def transfer(self, to: int | None = None) -> int:
         """Transfer Raft leadership and return the id of the new leader.
@@ -483,14 +483,14 @@ class Engine(Gate):
         in which case this node remains the leader.
         """
         if self._node is None:
-            raise self.refusal()
+            raise self.closed_error()
         return await self._in_node(self._node.transfer(to or 0))
 
     async def _in_node(self, work: Coroutine[None, None, T]) -> T:
         """Run a coroutine in the node's event loop and return its result."""
         if self._node is None or not self.is_open:
             work.close()
-            raise self.refusal()
+            raise self.closed_error()
         done = asyncio.run_coroutine_threadsafe(work, self._node.loop)
         try:
             return await asyncio.wrap_future(done)
@@ -526,7 +526,7 @@ class Engine(Gate):
         lost leadership during the change.
         """
         if self._node is None:
-            raise self.refusal()
+            raise self.closed_error()
         await self._in_node(self._node.change_members(what, node, address, promote=promote))
 
     async def leadership(self) -> AsyncIterator[Leadership]:
@@ -538,13 +538,13 @@ class Engine(Gate):
         self._listeners.append(listener)  # before the check below, so that a close cannot be missed
         try:
             if self._node is None or not self.is_open:
-                raise self.refusal()
+                raise self.closed_error()
             yield self._leadership(self._node)
             while (change := await listener.next()) is not None:
                 yield change
         finally:
             self._listeners.remove(listener)
-        if not isinstance(refusal := self.refusal(), ClosedError):
+        if not isinstance(refusal := self.closed_error(), ClosedError):
             raise refusal
 
     def _leadership(self, node: Node) -> Leadership:
@@ -560,7 +560,7 @@ class Engine(Gate):
     def status(self) -> dict[str, Any]:
         """Return this node's role, term, commit index, applied index and counters."""
         if self._node is None or not self.is_open:
-            raise self.refusal()
+            raise self.closed_error()
         return status.report(self._node.turn)
 
 

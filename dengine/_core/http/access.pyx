@@ -73,7 +73,7 @@ cdef class Caller:
             return True
         if not self.permissions & permission or self.turn is None:
             return False
-        while keys := self.turn.core.machine.leases.some_keys(id, above, 1):
+        while keys := self.turn.core.machine.leases.list_keys(id, above, 1):
             for prefix in self.prefixes:
                 if keys[0].startswith(prefix):
                     above = prefix.ljust(MAX_KEY, b"\xff")      # skips all keys with this prefix

@@ -9,7 +9,7 @@ from dengine._core.disk.recovery cimport Base
 from dengine._core.disk.worker cimport Worker
 from dengine._core.snapshot.file cimport SnapshotHeader, SnapshotReader, SnapshotWriter
 from dengine._core.snapshot.transfer cimport Offer
-from dengine._core.store.idempotency cimport Answers
+from dengine._core.store.idempotency cimport PinnedResults
 from dengine._core.store.kv cimport KV
 
 
@@ -56,7 +56,7 @@ cdef class Checkpoint:
     cdef bint due(self, uint64_t applied, uint64_t last, uint64_t written,
                   uint64_t now_us) noexcept
     # Start a snapshot. The caller fills in the header fields that describe the last entry.
-    cdef int begin(self, SnapshotHeader *header, KV kv, bytes engine, Answers responses,
+    cdef int begin(self, SnapshotHeader *header, KV kv, bytes engine, PinnedResults responses,
                    uint64_t written) except -1
     cdef int end(self, uint64_t now_us) except -1
     # When disk space is low, keep only the newest snapshot and the log after it.

@@ -28,10 +28,10 @@ from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport Io, Item, Work
 from dengine._core.snapshot.items cimport ItemFields
-from dengine._core.store.idempotency cimport Answers, Idempotency
+from dengine._core.store.idempotency cimport PinnedResults, Idempotency
 from dengine._core.store.kv cimport KV, Pin
 from dengine._core.store.leases cimport Leases, PinnedLeases
-from dengine._core.store.machine_log cimport PinnedOrders
+from dengine._core.store.machine_log cimport PinnedMachineLog
 from dengine._core.store.tree cimport Cursor, Node
 
 cdef enum:
@@ -93,10 +93,10 @@ cdef class SnapshotWriter(Work):
     cdef int stage                          # Stage
     cdef bytes engine                       # written up to offset `engine_at`
     cdef size_t engine_at
-    cdef Answers responses                  # or None
+    cdef PinnedResults responses                  # or None
     cdef size_t response_bytes              # encoded size of each response
     cdef PinnedLeases leases                # or None; the caller sets it after `open`
-    cdef PinnedOrders commands              # likewise
+    cdef PinnedMachineLog commands              # likewise
     cdef bytes tokens                       # likewise; written up to offset `tokens_at`
     cdef size_t tokens_at
     cdef Node *root                         # held until close
@@ -117,7 +117,7 @@ cdef class SnapshotWriter(Work):
     # incarnation, index, term and last_crc, and may drop `pin` afterwards. Makes no system call:
     # the first step creates the file, replacing any leftover temporary file.
     cdef int open(self, const Io *io, bytes directory, const SnapshotHeader *header, bytes engine,
-                  Answers responses, Pin pin) except -1
+                  PinnedResults responses, Pin pin) except -1
     # Write or verify one frame. Return False once the snapshot is complete and durable. Raise
     # StorageError, or CorruptionError if verification fails, after removing the file.
     cpdef bint step(self) except -1

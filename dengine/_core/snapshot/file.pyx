@@ -22,7 +22,7 @@ from dengine._core.disk.jobs cimport write_all
 from dengine._core.snapshot.items cimport (SNAPSHOT_FRAME, SNAPSHOT_FRAME_MAX, ItemFields,
                                            encoded_size, item_take, items_check, items_encode)
 from dengine._core.snapshot.leases cimport leases_encode, leases_load
-from dengine._core.store.idempotency cimport IDEMPOTENCY_MAX, Kept
+from dengine._core.store.idempotency cimport IDEMPOTENCY_MAX, CachedResult
 from dengine._core.store.tree cimport tree_drop, tree_hold, tree_seek
 
 from dengine.errors import CorruptionError, FormatError, InvariantError, StorageError
@@ -89,7 +89,7 @@ cdef class SnapshotWriter(Work):
         free(self.raw)
 
     cdef int open(self, const Io *io, bytes directory, const SnapshotHeader *header, bytes engine,
-                  Answers responses, Pin pin) except -1:
+                  PinnedResults responses, Pin pin) except -1:
         cdef SnapshotHeader *h = <SnapshotHeader *>self.raw
         if unlikely(PyBytes_GET_SIZE(engine) > SNAPSHOT_ENGINE):
             raise InvariantError(
@@ -181,7 +181,7 @@ cdef class SnapshotWriter(Work):
     cdef int write_next(self) except -1:
         cdef int64_t n = PyBytes_GET_SIZE(self.engine) - self.engine_at
         cdef uint64_t keys = 0, results, i
-        cdef const Kept *kept
+        cdef const CachedResult *kept
         cdef bytes piece
         if n > 0:
             n = min(n, SNAPSHOT_FRAME)
@@ -202,7 +202,7 @@ cdef class SnapshotWriter(Work):
             piece = self.commands.take_state(SNAPSHOT_FRAME)
             if piece:
                 return self.write_frame(STATES, PyBytes_AS_STRING(piece), PyBytes_GET_SIZE(piece))
-            piece = self.commands.take_orders(SNAPSHOT_FRAME)
+            piece = self.commands.take_commands(SNAPSHOT_FRAME)
             if piece:
                 return self.write_frame(COMMANDS, PyBytes_AS_STRING(piece), PyBytes_GET_SIZE(piece))
         if self.tokens is not None and self.tokens_at < <size_t>PyBytes_GET_SIZE(self.tokens):
@@ -295,7 +295,7 @@ cdef class SnapshotWriter(Work):
 
 
 cdef inline size_t response_bytes(uint32_t format) noexcept nogil:
-    return UNNUMBERED if format == 1 else sizeof(Kept)
+    return UNNUMBERED if format == 1 else sizeof(CachedResult)
 
 
 cdef inline uint32_t header_crc(const char *page, uint32_t format) noexcept nogil:
@@ -490,7 +490,7 @@ cdef class SnapshotReader:
             self.corrupt(str(error))
 
     cdef int load_responses(self, const char *raw, size_t n) except -1:
-        cdef Kept k
+        cdef CachedResult k
         cdef size_t i, size = response_bytes(self.header.format)
         if n % size:
             self.corrupt("a frame of idempotency results has an invalid length")

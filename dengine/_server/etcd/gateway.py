@@ -48,7 +48,7 @@ from dengine._server.http.routes import run
 from dengine.errors import Error
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import Gate
+    from dengine._core.calls.engine import EngineBase
     from dengine._core.http.access import Caller
     from dengine._core.http.server import ResponseWriter
     from dengine._server.http.admission import Admission
@@ -77,7 +77,7 @@ class Gateway:
 
     translate = staticmethod(translate_problem)             # for the HttpServer
 
-    def __init__(self, gate: Gate, node: Any, config: Config, max_watches: int,
+    def __init__(self, gate: EngineBase, node: Any, config: Config, max_watches: int,
                  admission: Admission | None = None) -> None:
         self.gate = gate
         self.node = node

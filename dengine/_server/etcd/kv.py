@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dengine._core.calls import history, writes
-from dengine._core.calls.writes import Told, Write
+from dengine._core.calls.writes import TxnResult, Write
 from dengine._core.store.scan import Part
 from dengine._core.store.txn import MAX_READ_BYTES, MAX_READ_KEYS, evaluate
 from dengine._core.store.txn_builder import check_put, check_puts
@@ -47,7 +47,7 @@ from dengine._server.http.handler import offload
 from dengine.errors import RequestError
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import Consistency, Gate
+    from dengine._core.calls.engine import Consistency, EngineBase
     from dengine._core.store.kv import Pin
     from dengine.config._schema import Limits
 
@@ -67,7 +67,7 @@ NEVER = {"key": b"0", "version": {"<": 0}}
 class Keys:
     """Handlers for /v3/kv."""
 
-    def __init__(self, gate: Gate, limits: Limits) -> None:
+    def __init__(self, gate: EngineBase, limits: Limits) -> None:
         self.gate = gate
         self.limits = limits
 
@@ -227,7 +227,7 @@ class Results:
 class Plan:
     """Translates an etcd transaction to a native one and interprets its results."""
 
-    def __init__(self, gate: Gate, limits: Limits, policy: Consistency | None, *,
+    def __init__(self, gate: EngineBase, limits: Limits, policy: Consistency | None, *,
                  single: bool) -> None:
         self.gate = gate
         self.limits = limits
@@ -297,7 +297,7 @@ class Plan:
         """Return the response fields, or None if a row in `kept` changed and nothing was done."""
         command, branches = await offload(size, self.command, txn)
         try:
-            found: Told = (Told(*evaluate(self.gate.turn.core.kv, command)) if self.policy else
+            found: TxnResult = (TxnResult(*evaluate(self.gate.turn.core.kv, command)) if self.policy else
                            await self.gate.commit(Write(command, lambda result: result)))
         except RequestError as error:
             if error.outcome == "NOT_A_NUMBER" and self.inner:
@@ -305,7 +305,7 @@ class Plan:
             raise
         if found.results is None:               # a retry: the first attempt's reads are lost
             raise failure("OUTCOME_UNKNOWN")
-        held, given = found.held, found.results
+        held, given = found.succeeded, found.results
         if self.kept:
             if not held:
                 return None
@@ -324,11 +324,10 @@ class Plan:
         if len(self.inner) > 1:
             nested = [[each.request_txn for each in operations if each.request_txn is not None]
                       for operations in (txn.success, txn.failure)]
-            found: Told = await self.gate.commit(Write(writes.txn(comparisons(txn), *(
+            found: TxnResult = await self.gate.commit(Write(writes.txn(comparisons(txn), *(
                 [{"txn": {"compare": comparisons(each)}} for each in operations]
                 for operations in nested)).command, lambda result: result))
-            for request, (held, _) in zip(nested[not found.held], found.results or (),
-                                          strict=False):
+            for request, (held, _) in zip(nested[not found.succeeded], found.results or (), strict=False):
                 for inner, success, error in self.inner:
                     if inner is request and success == held:
                         return error

@@ -18,7 +18,7 @@ from dengine._server.etcd.errors import no_key, no_lease
 from dengine.errors import CompactedError, UnavailableError
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import Gate
+    from dengine._core.calls.engine import EngineBase
     from dengine._server.etcd.cluster import Quorum
     from dengine.config._schema import Limits
 
@@ -30,7 +30,7 @@ BATCH, BATCH_BYTES = 1000, 1 << 20      # keys or changes read without yielding
 class Locks:
     """Handlers for /v3/lock."""
 
-    def __init__(self, gate: Gate, quorum: Quorum, limits: Limits) -> None:
+    def __init__(self, gate: EngineBase, quorum: Quorum, limits: Limits) -> None:
         self.gate = gate
         self.quorum = quorum
         self.limits = limits
@@ -93,7 +93,7 @@ class Queue:
     """The keys of one lock, oldest first. They are read once and then tracked by a single watch, so
     the cost of passing the lock on does not depend on the number of waiters."""
 
-    def __init__(self, gate: Gate, prefix: bytes) -> None:
+    def __init__(self, gate: EngineBase, prefix: bytes) -> None:
         self.gate = gate
         self.prefix = prefix
         self.keys: OrderedDict[bytes, int] = OrderedDict()      # key -> create revision
@@ -149,7 +149,7 @@ class Queue:
                     self.wake()
                     self.idle = found
                     await found
-                    watcher.forget(found)
+                    watcher.remove_waiter(found)
                     continue
                 if found is not None:
                     self.apply(found.changes)

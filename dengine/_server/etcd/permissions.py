@@ -18,12 +18,12 @@ from dengine._server.http.admission import (
 )
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import Gate
+    from dengine._core.calls.engine import EngineBase
 
 ANY_CALLER = ("MemberList", "Status")  # allowed for any known caller
 
 
-async def authorize_message(gate: Gate, caller: Caller, message: str, request: Any) -> None:
+async def authorize_message(gate: EngineBase, caller: Caller, message: str, request: Any) -> None:
     """Raise AccessError unless the caller may send this message."""
     if caller is UNRESTRICTED or message in ANY_CALLER:
         return

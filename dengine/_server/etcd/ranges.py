@@ -13,7 +13,7 @@ from dengine._core.store.scan import Part
 from dengine._server.etcd.errors import compacted, future_revision, no_key
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import Gate
+    from dengine._core.calls.engine import EngineBase
     from dengine._core.calls.history import Row
     from dengine._core.store.kv import Pin
 
@@ -70,20 +70,20 @@ def key_value(row: Row | None, *, value: bool = True) -> dict[str, Any] | None:
 
 
 # ------------------------------------------------------------------------------------- one range
-async def read_range(gate: Gate, request: Any) -> dict[str, Any]:
+async def read_range(gate: EngineBase, request: Any) -> dict[str, Any]:
     """Handle a RangeRequest. The header carries the revision of the state that was read."""
     span = bounds(request.key, request.range_end)
     pin = await gate.pin(consistency="eventual" if request.serializable else "linearizable")
     return {"header": {"revision": pin.revision + 1}, **await select(gate, pin, span, request)}
 
 
-async def select(gate: Gate, pin: Pin, span: Bounds, request: Any) -> dict[str, Any]:
+async def select(gate: EngineBase, pin: Pin, span: Bounds, request: Any) -> dict[str, Any]:
     """Return the fields of a RangeResponse. `kvs` reads the values lazily."""
     changed: dict[bytes, Row | None] = {}       # old rows of keys changed since that revision
     if request.revision > 0:
         check_revision(gate, request.revision, pin.revision)
     if 0 < request.revision <= pin.revision:
-        changed = history.undo(gate, request.revision - 1, span.low, span.high)
+        changed = history.rows_at(gate, request.revision - 1, span.low, span.high)
     if span.empty:
         return {}
     if len(changed) > BATCH or (len(pin) > THREADED_COUNT and request.range_end):
@@ -107,7 +107,7 @@ async def select(gate: Gate, pin: Pin, span: Bounds, request: Any) -> dict[str, 
     return range_fields(request, merged, sum(map(len, runs)), count)
 
 
-def check_revision(gate: Gate, revision: int, newest: int) -> None:
+def check_revision(gate: EngineBase, revision: int, newest: int) -> None:
     """Raise EtcdError if the revision, in etcd's numbering, is compacted or in the future."""
     if revision > newest + 1:
         raise future_revision()

@@ -19,7 +19,7 @@ from dengine._server.etcd.ranges import bounds, key_value
 from dengine.errors import ClosedError, CompactedError, Error
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import Gate
+    from dengine._core.calls.engine import EngineBase
     from dengine._core.calls.history import Row
     from dengine._server.etcd.cluster import Quorum
 
@@ -35,7 +35,7 @@ PUT, DELETE = 0, 1          # event types, and the filters that exclude them
 class Watch:
     """One watch and its position in the history."""
 
-    def __init__(self, gate: Gate, create: Any, number: int) -> None:
+    def __init__(self, gate: EngineBase, create: Any, number: int) -> None:
         self.request, self.number = create, number
         self.end: dict[str, Any] | None = None          # the cancellation message
         revision, _, compacted, base = history.position(gate)
@@ -79,7 +79,7 @@ class Watch:
             return {"events": events} if events else None
         if events:
             if isinstance(found, asyncio.Future):
-                self.watcher.forget(found)
+                self.watcher.remove_waiter(found)
                 self.sent = self.complete
             return {"events": events}
         return found
@@ -114,7 +114,7 @@ class Watch:
 class Watches:
     """Produces watch streams. `header` builds a message header for a revision."""
 
-    def __init__(self, gate: Gate, quorum: Quorum, header: Any) -> None:
+    def __init__(self, gate: EngineBase, quorum: Quorum, header: Any) -> None:
         self.gate = gate
         self.quorum = quorum
         self.header = header

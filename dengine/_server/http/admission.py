@@ -34,7 +34,7 @@ from dengine._server.http.respond import respond
 from dengine.errors import AccessError, Error
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import Gate
+    from dengine._core.calls.engine import EngineBase
     from dengine._core.http.server import ResponseWriter
 
 PUBLIC, ANY_TOKEN = 0, -1  # in addition to the permissions: no token needed; any valid token
@@ -54,7 +54,7 @@ class Admission:
     """A node's access control. `operator_hash` is the hash of its operator token, and `eventual` is
     whether reads default to eventual consistency."""
 
-    def __init__(self, gate: Gate, operator_hash: bytes, *, eventual: bool = False) -> None:
+    def __init__(self, gate: EngineBase, operator_hash: bytes, *, eventual: bool = False) -> None:
         self.gate = gate
         self.operator_hash = operator_hash
         self.eventual = eventual
@@ -224,7 +224,7 @@ def require_lease(caller: Caller, permission: int, id: int) -> None:
         raise forbidden_lease(caller, permission, id)
 
 
-async def require_lease_now(gate: Gate, caller: Caller, permission: int, id: int) -> None:
+async def require_lease_now(gate: EngineBase, caller: Caller, permission: int, id: int) -> None:
     """Like `require_lease`, but first catch up on keys attached through other nodes."""
     require_any(caller, permission)
     if not caller.may_all(permission, b"", None):

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dengine._core.calls.engine import Gate
+from dengine._core.calls.engine import EngineBase
 from dengine._core.http.response import Problem
 from dengine._server.http.handler import Handler, with_problems
 from dengine._server.http.leases import Leases, only_post
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from dengine.config._schema import Config
 
 
-def routes(gate: Gate, config: Config, watches: int = 1024,
+def routes(gate: EngineBase, config: Config, watches: int = 1024,
            runner: AsyncRunner | None = None) -> Table:
     """Return the routing table. `watches` limits open watches; `runner` enables /machines."""
     leases = Leases(gate)

@@ -9,7 +9,7 @@ from urllib.parse import unquote_to_bytes
 import msgspec
 
 from dengine._core.calls import leases
-from dengine._core.calls.engine import Gate
+from dengine._core.calls.engine import EngineBase
 from dengine._core.http.access import Permission
 from dengine._model.arguments import check_ttl
 from dengine._server.http.admission import (
@@ -68,7 +68,7 @@ class Revocation(msgspec.Struct):
 class Leases:
     """Handlers for /leases and /item. They raise dengine errors; see `with_problems`."""
 
-    def __init__(self, gate: Gate) -> None:
+    def __init__(self, gate: EngineBase) -> None:
         self.gate = gate
 
     async def grant(self, request: Request) -> Response:
@@ -155,12 +155,12 @@ def only_post(_: Request) -> Response:
                             {"Allow": "POST"})
 
 
-def revision(gate: Gate) -> dict[str, str]:
+def revision(gate: EngineBase) -> dict[str, str]:
     """Return the Dengine-Revision header, by which clients recognize a node's response."""
     return {"Dengine-Revision": str(gate.turn.core.kv.revision)}
 
 
-def missing(what: str, gate: Gate) -> Response:
+def missing(what: str, gate: EngineBase) -> Response:
     return problem_response(f"There is no such {what}.", f"{what}_not_found", 404, revision(gate))
 
 

@@ -9,7 +9,7 @@ from dengine._core.node import status
 from dengine._server.http.handler import Request, Response
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import Gate
+    from dengine._core.calls.engine import EngineBase
     from dengine.config._schema import Config
 
 
@@ -25,7 +25,7 @@ class NodeLimits(msgspec.Struct):
 class Limits:
     """Handler for GET /limits. Clients call it before growing a batch beyond the default limits."""
 
-    def __init__(self, gate: Gate, config: Config) -> None:
+    def __init__(self, gate: EngineBase, config: Config) -> None:
         self.gate = gate
         self.config = config
 

@@ -15,7 +15,7 @@ from dengine._server.http.ranges import number
 from dengine.errors import Error, RequestError
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import Gate
+    from dengine._core.calls.engine import EngineBase
 
 
 class QueuePosition(msgspec.Struct):
@@ -30,7 +30,7 @@ class QueuePosition(msgspec.Struct):
 class Waiters:
     """Handler for GET /waiter."""
 
-    def __init__(self, gate: Gate) -> None:
+    def __init__(self, gate: EngineBase) -> None:
         self.gate = gate
 
     async def __call__(self, request: Request) -> Response:

@@ -26,7 +26,7 @@ from dengine._model.names import MSGPACK
 from dengine.errors import Error, Refused, RequestError
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import Gate
+    from dengine._core.calls.engine import EngineBase
     from dengine._machines.async_runner import AsyncRunner
 
 PREFIX = "/machines/"
@@ -35,7 +35,7 @@ PREFIX = "/machines/"
 class Machines:
     """Handlers for /machines."""
 
-    def __init__(self, gate: Gate, runner: AsyncRunner) -> None:
+    def __init__(self, gate: EngineBase, runner: AsyncRunner) -> None:
         self.gate = gate
         self.runner = runner
 

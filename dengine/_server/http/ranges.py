@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, cast
 
 import msgspec
 
-from dengine._core.calls.engine import Gate
+from dengine._core.calls.engine import EngineBase
 from dengine._core.http.access import Permission
 from dengine._core.http.listing import listing
 from dengine._core.http.response import Problem
@@ -47,7 +47,7 @@ class RangeQuery:
 class Ranges:
     """Handler for GET /kv. Tests override `pin_s`."""
 
-    def __init__(self, gate: Gate, pin_s: float = PIN_S) -> None:
+    def __init__(self, gate: EngineBase, pin_s: float = PIN_S) -> None:
         self.gate = gate
         self.pin_s = pin_s
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import msgspec
 
 from dengine._core.calls import tokens
-from dengine._core.calls.engine import rise
+from dengine._core.calls.engine import upgrade_cluster
 from dengine._core.node.status import level
 from dengine._security.tokens import (
     MAX_TOKENS,
@@ -27,7 +27,7 @@ from dengine._server.http.handler import Request, Response, as_json, problem_res
 from dengine.errors import RequestError
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import Gate
+    from dengine._core.calls.engine import EngineBase
     from dengine._server.http.routes import Table
 
 PATH = "/admin/tokens"
@@ -51,7 +51,7 @@ class TokenRequest(msgspec.Struct, forbid_unknown_fields=True):
 class Tokens:
     """Handlers for /admin/tokens."""
 
-    def __init__(self, gate: Gate) -> None:
+    def __init__(self, gate: EngineBase) -> None:
         self.gate = gate
 
     def routes(self) -> Table:
@@ -83,7 +83,7 @@ class Tokens:
         if conflict := self.other_owner(name, record.certificate):
             return conflict
         await self.prepare(record)
-        if await tokens.make(self.gate, name.encode(), record.encode()):
+        if await tokens.create(self.gate, name.encode(), record.encode()):
             return problem_response(f"The token {name} already exists. Choose another name, or "
                                     "revoke it first.", "token_exists", 409)
         return as_json({**public_fields(name, record.encode()),
@@ -125,7 +125,7 @@ class Tokens:
     async def prepare(self, record: Record) -> None:
         """Raise the cluster version if older nodes would not honor the record."""
         if "backup" in record.rights and level(self.gate.turn) < NEW_LEVEL:
-            await rise(self.gate)
+            await upgrade_cluster(self.gate)
 
     async def revoke(self, request: Request) -> Response:
         name = token_name(request)

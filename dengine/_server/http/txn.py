@@ -12,10 +12,10 @@ import msgspec
 from msgspec.json import encode
 
 from dengine._core.calls import writes
-from dengine._core.calls.engine import Gate
-from dengine._core.calls.writes import Told, Write
+from dengine._core.calls.engine import EngineBase
+from dengine._core.calls.writes import TxnResult, Write
 from dengine._core.http.access import Permission
-from dengine._core.store.txn_builder import check_puts, under
+from dengine._core.store.txn_builder import check_puts, with_idempotency_key
 from dengine._model.outcomes import OUTCOMES, partial_delete_error, sentence
 from dengine._server.http.admission import authorize_txn, require
 from dengine._server.http.handler import (
@@ -47,7 +47,7 @@ FIELDS = {"put": "revision", "delete": "deleted", "delete_range": "deleted", "co
 class Transactions:
     """Handler for POST /txn."""
 
-    def __init__(self, gate: Gate, limits: Limits) -> None:
+    def __init__(self, gate: EngineBase, limits: Limits) -> None:
         self.gate = gate
         self.limits = limits
 
@@ -80,7 +80,7 @@ class Transactions:
 class Deletions:
     """Handler for DELETE /kv."""
 
-    def __init__(self, gate: Gate) -> None:
+    def __init__(self, gate: EngineBase) -> None:
         self.gate = gate
 
     async def __call__(self, request: Request) -> Response:
@@ -91,7 +91,7 @@ class Deletions:
             fields = {name: value for name, value in data.items() if value}
             require(request.caller, Permission.WRITE,
                     *(fields.get(name, b"") for name in BOUNDS[:3]))
-            for index, part in enumerate(writes.parts(number("limit", fields, 10**18))):
+            for index, part in enumerate(writes.chunk_limits(number("limit", fields, 10**18))):
                 result = await commit(self.gate, request, writes.clear(
                     fields.get("prefix"), fields.get("start"), fields.get("end"), part), index)
                 revision, deleted = result.revision, deleted + result.number
@@ -110,12 +110,12 @@ def check_conditions(request: Request, instead: str) -> None:
             raise RequestError(f"{name} applies only to a single key; {instead}")
 
 
-async def commit(gate: Gate, request: Request, write: Write[Any], index: int = 0) -> Told:
+async def commit(gate: EngineBase, request: Request, write: Write[Any], index: int = 0) -> TxnResult:
     """Commit the write with the request's Idempotency-Key, if any. `index` distinguishes the writes
     of one request, so that each gets its own key."""
     key, command = idempotency_key(request), write.command
     if key is not None:
-        command = under(command, key + (b"\0%d" % index if index else b""))
+        command = with_idempotency_key(command, key + (b"\0%d" % index if index else b""))
     return await gate.commit(Write(command, lambda result: result))
 
 
@@ -156,14 +156,14 @@ def decode_base64_fields(data: Any, depth: int = 1) -> Any:
     return found
 
 
-def encode_response(steps: list[Any], result: Told) -> Iterator[bytes]:
+def encode_response(steps: list[Any], result: TxnResult) -> Iterator[bytes]:
     """Yield the JSON response in pieces, each with at most one key and value."""
     yield b'{"succeeded":%b,"revision":%d,"number":%d,"results":' % (
-        encode(result.held), result.revision, writes.signed(result.number))
+        encode(result.succeeded), result.revision, writes.signed(result.number))
     if result.results is None:
         yield b"null"
     else:
-        yield from results(steps[2 - result.held], result.results, result.revision)
+        yield from results(steps[2 - result.succeeded], result.results, result.revision)
     yield b"}"
 
 

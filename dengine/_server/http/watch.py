@@ -9,7 +9,7 @@ from typing import TypedDict
 import msgspec
 
 from dengine._core.base.interfaces import Event
-from dengine._core.calls.engine import Gate
+from dengine._core.calls.engine import EngineBase
 from dengine._core.http.access import Caller, Permission
 from dengine._core.http.changes import event_text
 from dengine._core.http.response import Problem
@@ -42,7 +42,7 @@ class WatchQuery(TypedDict):
 class WatchHandler:
     """Handler for GET /watch."""
 
-    def __init__(self, gate: Gate, limit: int, beat_s: float = HEARTBEAT_S) -> None:
+    def __init__(self, gate: EngineBase, limit: int, beat_s: float = HEARTBEAT_S) -> None:
         self.gate = gate
         self.limit = limit
         self.heartbeats = Heartbeats(beat_s)
@@ -91,7 +91,7 @@ class WatchHandler:
                 skipped = not waits and watch.revision > sent       # skipped unrelated changes
                 waits = True
                 if skipped or await self.heartbeats.wait(found):
-                    watch.forget(found)
+                    watch.remove_waiter(found)
                     sent = watch.revision
                     yield b"id: %d\n\n" % sent      # advances Last-Event-ID without an event
         except CompactedError as error:
