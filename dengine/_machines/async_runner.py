@@ -69,7 +69,7 @@ class AsyncRunner:
     # ---------------------------------------------------------------------------------- life cycle
     def attach(self, turn: Turn) -> None:
         self.turn = self.agreement.turn = turn
-        serve(turn, self.schedule_step)
+        attach_runner(turn, self.schedule_step)
 
     async def replay(self, gate: EngineBase) -> None:
         """Run the commands that the node has applied. Raise if the program cannot replay them."""
@@ -125,7 +125,7 @@ class AsyncRunner:
             return self.runner.number
 
         number, end = await self.in_loop(begin), time.monotonic() + STUCK_S
-        while orders(self.turn).kept < number and not self.runner.save_error and (  # noqa: ASYNC110
+        while get_machine_log(self.turn).state_number < number and not self.runner.save_error and (  # noqa: ASYNC110
                 self.runner.saving or time.monotonic() < end) and not self.ended:
             await asyncio.sleep(POLL_S)
 
@@ -181,14 +181,14 @@ class AsyncRunner:
             return
         runner = self.runner
         try:
-            more = runner.run(orders(self.turn), time.monotonic() + SLICE_S, self.results, resolve,
+            more = runner.run(get_machine_log(self.turn), time.monotonic() + SLICE_S, self.results, resolve,
                               self.loop)
             if self.agreement.caught_up and (runner.undecided or runner.verdicts.ballots
                                              or runner.verdicts.requests):
                 self.agreement.participate()
         except Exception as error:
             self.error = error
-            give_up(self.turn, error)
+            stop_node(self.turn, error)
             return
         except BaseException:                   # Ctrl-C, if the loop has no signal handler
             runner.invalidate()
@@ -220,7 +220,7 @@ class AsyncRunner:
 
     # ------------------------------------------------------------------------ commands and queries
     @property
-    def gate(self) -> Gate:
+    def gate(self) -> EngineBase:
         gate = self._gate()
         if gate is None:
             raise ClosedError(CLOSED if self._gate is not not_started else
@@ -229,12 +229,12 @@ class AsyncRunner:
 
     def encode(self, key: bytes, args: bytes, cache_result: bool = False) -> bytes:
         """Build the log payload of a command."""
-        return made(key, args, cache_result, 0, 0,
+        return build_command(key, args, cache_result, 0, 0,
                     self.runner.settled if level(self.turn) >= 3 else None)
 
     def send(self, key: bytes, args: Any) -> asyncio.Future[int]:
         """Append an internal command to the log. The future resolves to its number."""
-        return order_once(self.gate, self.encode(key, ENCODER.encode(args)))
+        return propose_once(self.gate, self.encode(key, ENCODER.encode(args)))
 
     def choose_version(self, machine: str,
                        method: Method[Any, Any]) -> tuple[bytes, Method[Any, Any]]:

@@ -82,11 +82,11 @@ class Runner(MachineSet):
         self.on_command: Callable[[bytes], None] | None = None      # called after each command
         self.on_checkpoint: Callable[[], None] | None = None        # see `checkpoint`
 
-    def restart(self, queue: Orders) -> None:
+    def restart(self, queue: MachineLog) -> None:
         """Load the queue's saved state, and prepare to run all commands after it."""
-        self.batch, self.position = queue.again(), 0
+        self.batch, self.position = queue.replay(), 0
         self.load(queue.state)
-        self.moment.number = self.settled = queue.kept
+        self.moment.number = self.settled = queue.state_number
         self.failed, self.undecided, self.errors, self.held, self.saves = set(), {}, {}, {}, []
         self.missing = 0, b""
         self.resets += 1
@@ -208,7 +208,7 @@ class Runner(MachineSet):
             description = describe(value)
             if not refused:
                 value = self.handle_exception(command, value)
-            if verdict is None and settled_in(command) is not None:
+            if verdict is None and settled_number(command) is not None:
                 self.undecided[number], self.errors[number] = refused, description
         if self.on_command is not None:
             self.on_command(command if ok or refused else b"")
@@ -228,12 +228,12 @@ class Runner(MachineSet):
     def count(self, command: bytes) -> bool:
         """Count the command's size, and return whether a checkpoint is due after it."""
         moment = self.moment
-        moment.since += len(command)
-        return moment.since >= moment.every_bytes or moment.at_ms >= moment.next_ms
+        moment.unchecked_bytes += len(command)
+        return moment.unchecked_bytes >= moment.every_bytes or moment.at_ms >= moment.next_ms
 
     def checkpoint(self) -> None:
         """Start a state comparison. All nodes do so after the same commands (see divergence.py)."""
-        self.moment.since, self.moment.next_ms = 0, self.moment.at_ms + self.compare_ms
+        self.moment.unchecked_bytes, self.moment.next_ms = 0, self.moment.at_ms + self.compare_ms
         if self.on_checkpoint is not None:
             self.on_checkpoint()
 

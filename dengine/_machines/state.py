@@ -13,7 +13,7 @@ from contextlib import suppress
 from reprlib import repr as shortened
 from typing import Any
 
-from dengine._core.calls.machine_loop import Moment
+from dengine._core.calls.machine_loop import CommandContext
 from dengine._machines import serialization
 from dengine._machines.base import DECODER, ENCODER, Machine, Method, attachment, methods
 from dengine._machines.results import MAX_ERROR_CHARS, ResultCache, Typed, describe
@@ -41,7 +41,7 @@ class MachineSet:
         """Raise ConfigError if a machine is invalid or already in use."""
         self.machines = dict(sorted(machines.items()))      # all nodes must save in the same order
         self.methods = {name: methods(machine, name) for name, machine in machines.items()}
-        self.moment = Moment()
+        self.moment = CommandContext()
         self.initial = {name: reset(machine, name) for name, machine in self.machines.items()}
         if len({id(machine) for machine in machines.values()}) < len(machines):
             raise ConfigError("the same machine object is registered under two names; create one "
@@ -91,7 +91,7 @@ class MachineSet:
     # ------------------------------------------------------------------------------- serialization
     def dump(self) -> bytes:
         """Serialize all machines and their metadata."""
-        return ENCODER.encode((1, self.moment.at_ms, self.moment.since, self.moment.next_ms,
+        return ENCODER.encode((1, self.moment.at_ms, self.moment.unchecked_bytes, self.moment.next_ms,
                                [*self.cache.entries.items()], self.versions.known,
                                {name: each.save() for name, each in self.machines.items()}))
 
@@ -131,7 +131,7 @@ class MachineSet:
             raise FormatError(f"this node's data requires {missing}, which this program lacks; the "
                               "data is intact; run a program that has all of the cluster's state "
                               "machines")
-        self.moment.since, self.moment.next_ms, self.moment.at_ms = since, next_ms, at_ms
+        self.moment.unchecked_bytes, self.moment.next_ms, self.moment.at_ms = since, next_ms, at_ms
         self.versions.known, self.versions.agreed = known, {}
         self.cache.load(results)
         for name, machine in self.machines.items():
@@ -170,7 +170,7 @@ class MachineSet:
 
     def decode(self, command: bytes) -> tuple[Callable[..., Any], Any]:
         """Return a command's function and arguments. Raise FormatError if they do not decode."""
-        key, _, args = Moment().enter(command)
+        key, _, args = CommandContext().enter(command)
         handler, decode = self.handlers[key]
         try:
             return handler, decode(args)
@@ -185,7 +185,7 @@ class MachineSet:
 
 def label(command: bytes) -> str:
     """Return a command's key and abbreviated arguments, for messages."""
-    key, _, args = Moment().enter(command)
+    key, _, args = CommandContext().enter(command)
     try:
         return f"{key.decode()} {shortened(DECODER.decode(args))}"
     except (TypeError, ValueError, RecursionError):     # e.g. dict keys that are dataclasses
@@ -211,7 +211,7 @@ def reset(machine: Machine, name: str) -> bytes:
             raise
         raise ConfigError(f"{type(machine).__name__} has no save method, and {error}; define "
                           "save() -> bytes and load(data)") from None
-    if known.moment is not None and not known.moment.over:
+    if known.moment is not None and not known.moment.stopped:
         raise ConfigError(f"the machine {name} is in use by another engine or store; close that "
                           "first, or create a separate object")
     if known.moment is not None:
