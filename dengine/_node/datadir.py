@@ -1,12 +1,12 @@
-"""The data directory of a node: what lies in it, and which identity it has.
+"""A node's data directory.
 
-    DIR/lock    held while a process has the directory open, see lock.py
-    DIR/meta    identity and hard state, see _core/disk/hard_state.pxd
-    DIR/log/    segments, see _core/disk/segments.pxd
+    DIR/lock        held while a process has the directory open, see _system/dirlock.py
+    DIR/meta        identity and hard state, see _core/disk/hard_state.pxd
+    DIR/log/        segments, see _core/disk/segments.pxd
     DIR/snapshot/   see _core/snapshot/file.pxd
 
-It decides what is opened in which order, and runs the thread that writes snapshots; it knows no
-bytes of the files.
+This module creates, locks and opens the directory, and runs the threads that write and load
+snapshots. The file formats belong to the core.
 """
 from __future__ import annotations
 
@@ -43,25 +43,25 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("dengine.storage")
 
-PROGRESS_S = 1.0  # between two lines about a long recovery
+PROGRESS_S = 1.0  # interval between progress lines during a long recovery
 MMAP = ("Never", "Auto", "Always")  # in the order of the core's MapMode
-FILES = 1 << 16  # open at once: connections of clients
+FILES = 1 << 16  # desired limit on open files, mostly for client connections
 _used: weakref.WeakSet[Directory] = weakref.WeakSet()
 
 
 def random_id() -> int:
-    """A random 63-bit id, never 0."""
+    """Return a random non-zero 63-bit id."""
     return secrets.randbits(63) | 1
 
 
 @dataclass(kw_only=True)
 class Setup:
-    """What the core is told when it opens a directory. Times are in the unit of their names."""
+    """The parameters with which the core opens a directory."""
 
     node: int
     members: list[tuple[int, bytes]]
     cluster: int
-    cluster_named: bool  # the id follows from the configuration, so the directory must agree
+    cluster_named: bool  # the id is derived from the configuration, so the directory must match
     strategy: int
     threshold: int
     interval_us: int
@@ -78,28 +78,31 @@ class Setup:
     waiting_reads: int
     waiting_bytes: int
     idempotency_retention_ms: int
-    mmap: int = 1  # a position in MMAP
-    first_level: int = HIGHEST_LEVEL  # of a cluster that this node forms, if all members know it
-    history_bytes: int = 0  # 0: no history is kept, and nobody can watch
-    boot_id: bytes  # 16 bytes that change whenever a page cache is lost
-    progress: Callable[[int], None] | None = None  # told bytes as recovery reads them
-    from_directory: bool = False  # identity and promise are those that lie in the directory
-    joins: bool = False  # an empty directory waits for a cluster that takes it in
-    repair: bool = False  # a node alone goes on with what is left of it
+    mmap: int = 1  # an index into MMAP
+    first_level: int = HIGHEST_LEVEL  # version of a new cluster, if all members support it
+    history_bytes: int = 0  # 0 disables the history, and therefore watches
+    boot_id: bytes  # 16 bytes that change whenever the page cache is lost
+    progress: Callable[[int], None] | None = None  # called with byte counts during recovery
+    from_directory: bool = False  # take the identity and election timeout from the directory
+    joins: bool = False  # an empty directory waits to be added to an existing cluster
+    repair: bool = False  # a single node continues with the data that is still intact
     seed: int = field(default_factory=random_id)
     incarnation: int = field(default_factory=random_id)
     nonce: int = field(default_factory=random_id)
 
 
 def cluster_id(name: str, ids: list[int]) -> int:
-    """The id of a cluster of several voters: a hash of its name and its first members."""
+    """Return the id of a multi-node cluster: a hash of its name and initial members."""
     text = f"{name}\0{sorted(ids)}".encode()
     return int.from_bytes(hashed(text, 8), "little")
 
 
 def setup_of(config: Config, *, from_directory: bool = False, to_join: int = 0) -> Setup:
-    """The Setup that a configuration asks for, or one of a directory alone (`config.single`), or of
-    an empty directory that is `to_join` the cluster of that id."""
+    """Return the Setup for a configuration.
+
+    `from_directory` is for a store opened by path only (`config.single`). `to_join` is the id of
+    the cluster that an empty directory will join.
+    """
     cluster, raft = config.cluster, config.raft
     first = [m for m in cluster.initial_cluster if m.role == FOLLOWER]
     ids = [m.id for m in first]
@@ -110,7 +113,7 @@ def setup_of(config: Config, *, from_directory: bool = False, to_join: int = 0) 
         members=[(m.id, m.address.encode()) for m in cluster.initial_cluster
                  if m in first or m.id == cluster.node_id],
         cluster=to_join or (cluster_id(cluster.name, ids) if len(ids) > 1 else random_id()),
-        cluster_named=len(ids) > 1 and not joins,  # who joins was told it by the cluster
+        cluster_named=len(ids) > 1 and not joins,  # a joining node gets the id from a peer
         strategy=0 if raft.persistence.strategy == "DiskFirst" else 1,
         threshold=batch.threshold if batch else 1,
         interval_us=batch.interval_ms * 1000 if batch else 0,
@@ -136,12 +139,12 @@ def setup_of(config: Config, *, from_directory: bool = False, to_join: int = 0) 
 
 
 def has_node(directory: str) -> bool:
-    """Was a node ever started in it?"""
+    """Return whether a node was ever started in `directory`."""
     return os.path.lexists(os.path.join(directory, "meta"))
 
 
 def kernel_boot_id() -> bytes:
-    """Of the running kernel. Where it tells none, random: each start is then after a boot."""
+    """Return the kernel's boot id. If it has none, a random id makes each start a reboot."""
     try:
         with open("/proc/sys/kernel/random/boot_id") as file:
             return uuid.UUID(file.read().strip()).bytes
@@ -150,8 +153,10 @@ def kernel_boot_id() -> bytes:
 
 
 def allow_files() -> None:
-    """For a process that is a node and nothing else: it may open FILES, or as many as its hard
-    limit says. The log of a store needs no such thing, see _core/base/files.h."""
+    """Raise the soft limit on open files to FILES, or to the hard limit if that is lower.
+
+    Only for server processes. An embedded store does not need it; see _core/base/files.h.
+    """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     most = FILES if hard == resource.RLIM_INFINITY else min(hard, FILES)
     if soft != resource.RLIM_INFINITY and soft < most:
@@ -159,7 +164,7 @@ def allow_files() -> None:
 
 
 class Directory:
-    """An open and locked data directory. Raises LockedError, StorageError."""
+    """An open and locked data directory. Opening raises LockedError or StorageError."""
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
         self.path = os.path.abspath(os.fspath(path))
@@ -174,22 +179,22 @@ class Directory:
             self._lock.acquire()
             make_durably(os.path.join(self.path, "log"))
             make_durably(os.path.join(self.path, "snapshot"))
-            with contextlib.suppress(PermissionError):  # one that may only be passed through
-                sync_directory(os.path.dirname(self.path))  # an earlier start may have died between
+            with contextlib.suppress(PermissionError):  # the parent may be execute-only
+                sync_directory(os.path.dirname(self.path))  # an earlier start may have crashed first
             sync_directory(self.path)
         except OSError as error:
             self.close()
             raise unusable(self.path, error) from None
-        except BaseException:  # of a signal: nobody has this to close it
+        except BaseException:  # from a signal handler; the caller cannot close it
             self.close()
             raise
 
-    def give_up(self) -> None:
-        """It is about to be closed: who asks for it in this process waits, and is not refused."""
-        self._lock.given_up = True
+    def mark_closing(self) -> None:
+        """Make other openers in this process wait for the lock instead of failing."""
+        self._lock.releasing = True
 
     def open_turn(self, setup: Setup) -> Turn:
-        """The recovered core of the node in this directory. Raises the errors of recovery."""
+        """Recover the node in this directory and return its driver."""
         names, snapshots = self._names()
         has_meta = os.path.lexists(os.path.join(self.path, "meta"))
         setup.progress = self._progress()
@@ -202,27 +207,27 @@ class Directory:
         turn.core.transfer.has_room = lambda size: self._free() >= size + status.spare(turn)
         return turn
 
-    def left(self, setup: Setup) -> int:
-        """The last entry that a repair would leave."""
+    def last_intact_index(self, setup: Setup) -> int:
+        """Return the last index that a repair would keep."""
         return what_is_left(os.fsencode(self.path), *self._names(), setup)
 
-    def holds(self, setup: Setup) -> dict[str, Any]:
-        """What `recover` would go on from."""
-        return restore.holds(os.fsencode(self.path), *self._names(), setup)
+    def describe(self, setup: Setup) -> dict[str, Any]:
+        """Describe the data that `recover` would use."""
+        return restore.describe(os.fsencode(self.path), *self._names(), setup)
 
     def recover(self, setup: Setup, to: Directory, fresh: Setup,
                 progress: Callable[[int], None]) -> dict[str, Any]:
-        """Makes the node of `fresh` in the empty directory `to` of all that this one holds."""
+        """Create the node `fresh` in the empty directory `to` from all data in this one."""
         return restore.recover(os.fsencode(self.path), *self._names(), setup,
                                os.fsencode(to.path), fresh, progress)
 
     def _names(self) -> tuple[list[str], list[str]]:
-        """Of the files in log/ and in snapshot/."""
+        """Return the file names in log/ and in snapshot/."""
         return (sorted(os.listdir(os.path.join(self.path, "log"))),
                 sorted(os.listdir(os.path.join(self.path, "snapshot"))))
 
     def _progress(self) -> Callable[[int], None]:
-        """Says each second how much of the files is read: a start that takes longer says why."""
+        """Return a callback that logs the progress of recovery once per second."""
         total, done, told = self._bytes(), 0, time.monotonic()
 
         def progress(n: int) -> None:
@@ -230,13 +235,13 @@ class Directory:
             done += n
             if time.monotonic() - told >= PROGRESS_S:
                 told = time.monotonic()
-                log.info("%s is recovered: %d of %d MiB are read", self._name, done >> 20,
+                log.info("recovering %s: read %d of %d MiB", self._name, done >> 20,
                          total >> 20)
 
         return progress
 
     def _begin(self, turn: Turn, work: Work) -> None:
-        """Called again, perhaps, where the handler of a signal raised in it."""
+        """Start the thread for `work`. May be called again if a signal handler interrupted it."""
         thread = self._threads.get(work)
         if thread is None:
             thread = self._threads[work] = threading.Thread(
@@ -245,7 +250,7 @@ class Directory:
             return
         try:
             thread.start()
-        except RuntimeError as error:  # no more threads, or the interpreter ends: the node goes on
+        except RuntimeError as error:  # out of threads, or the interpreter is exiting
             self._threads.pop(work, None)
             self._came_to_nothing(work, error)
             turn.snapshot_ended(work)
@@ -254,10 +259,10 @@ class Directory:
         began = time.monotonic()
         try:
             used = time.thread_time()
-            if isinstance(work, SnapshotWriter):  # the other kind is on the disk already
+            if isinstance(work, SnapshotWriter):  # a snapshot being loaded is already on disk
                 self._look_for_room(status.next_snapshot(turn))
             while not self._closing and work.step():
-                # Half of one processor at most, a step at a time: whoever serves waits for no more.
+                # Use at most half a CPU, in short slices, so that requests are barely delayed.
                 time.sleep(time.thread_time() - used)
                 used = time.thread_time()
         except (Error, OSError, MemoryError) as error:
@@ -271,65 +276,65 @@ class Directory:
                 if self._closing and not self._threads:
                     self._lock.release()
         if work.complete:
-            log.info("a snapshot of entry %d is complete: %d bytes in %.1f s", work.index,
+            log.info("snapshot at entry %d is complete: %d bytes in %.1f s", work.index,
                      work.size, time.monotonic() - began)
 
     def _came_to_nothing(self, work: Work, error: Exception) -> None:
         if times := self._seldom.due("snapshot"):
             log.warning("%s", counted(
-                f"a snapshot of entry {work.index} came to nothing: {error}", times))
+                f"snapshot at entry {work.index} failed: {error}", times))
 
     def _look_for_room(self, size: int) -> None:
-        """One that does not fit would only take, for a while, what the log needs."""
+        """Raise if the snapshot may not fit, since trying would take space that the log needs."""
         free = self._free()
         if free < size:
-            raise StorageError(f"it may need {(size >> 20) + 1} MiB, and {free >> 20} MiB are free "
-                               f"in {self.path}; make room")
+            raise StorageError(f"it may need {(size >> 20) + 1} MiB, but only {free >> 20} MiB are "
+                               f"free in {self.path}; free some disk space")
 
     def _free(self) -> int:
-        """Bytes that this disk has left."""
+        """Return the free bytes on this disk."""
         return free_bytes(os.fsencode(self.path))
 
     def _bytes(self) -> int:
-        """Of log and snapshots."""
+        """Return the total size of the log and the snapshots."""
         total = 0
         for name in ("log", "snapshot"):
             for entry in os.scandir(os.path.join(self.path, name)):
-                with contextlib.suppress(FileNotFoundError):  # it went meanwhile
+                with contextlib.suppress(FileNotFoundError):  # deleted in the meantime
                     total += entry.stat(follow_symlinks=False).st_size
         return total
 
     def newest_snapshot(self, turn: Turn) -> str:
-        """Its path; "": there is none."""
+        """Return the path of the latest snapshot, or "" if there is none."""
         index = status.report(turn)["snapshot"]
         return os.path.join(self.path, "snapshot", snapshot_name(index)) if index else ""
 
     def close(self) -> None:
-        """Ends what is written beside the log, then unlocks; may be called again."""
+        """Stop the snapshot threads and release the lock. Safe to call more than once."""
         self._closing = True
-        self.give_up()
+        self.mark_closing()
         own = threading.current_thread()
         interrupt: BaseException | None = None
         for thread in list(self._threads.values()):
-            while thread is not own and thread.is_alive():  # its next step is its last
+            while thread is not own and thread.is_alive():  # it stops after its current slice
                 try:
                     thread.join()
-                except BaseException as error:  # of a signal; nobody may open what is written to
+                except BaseException as error:  # from a signal; keep the lock until it stops
                     interrupt = error
-        if own not in self._threads.values():  # a forgotten one may be collected in its own thread
+        if own not in self._threads.values():  # garbage collection may close from a snapshot thread
             self._lock.release()
         if interrupt is not None:
             raise interrupt
 
     def forked(self) -> None:
-        """In the child: the lock and the threads are the parent's."""
+        """In a forked child, drop the parent's lock and threads."""
         self._closing = True
         self._threads.clear()
         self._lock.release()
 
 
 class Saving:
-    """A snapshot of all that is applied now, asked of a node whose turns somebody else runs."""
+    """A request for a snapshot of the applied state. The caller must keep the driver running."""
 
     def __init__(self, turn: Turn) -> None:
         self._turn = turn
@@ -340,12 +345,12 @@ class Saving:
         return int(status.report(self._turn)["counters"]["snapshots_failed"])
 
     def done(self) -> bool:
-        """To be asked after a turn. Raises StorageError where it came to nothing."""
+        """Return whether the snapshot is complete. Raise StorageError if it failed."""
         if status.report(self._turn)["snapshot"] >= self._target:
             return True
         if self._turn.core.failed is not None or self._failures() > self._failed:
-            raise StorageError("a snapshot could not be written, the log says why: nothing else "
-                               "changed; make room or mend the disk")
+            raise StorageError("the snapshot could not be written; see the log for the reason, "
+                               "then free disk space or repair the disk")
         return False
 
 
@@ -358,7 +363,7 @@ os.register_at_fork(after_in_child=_after_fork)
 
 
 def waiting_fixes(turn: Turn) -> str:
-    """Returns a warning if locks or state machines are used below cluster level 3."""
+    """Return a warning if locks or state machines are used below cluster version 3, else ""."""
     if level(turn) >= 3 or not (orders(turn).count or has_locks(turn)):
         return ""
     return (f"the data is at cluster level {level(turn)}, where ordinary writes can break a lock "

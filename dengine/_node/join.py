@@ -1,7 +1,7 @@
-"""Which cluster is an empty node to join? It asks the nodes that its file names.
+"""Discovers the id of the cluster that an empty node will join, by querying its configured peers.
 
-The id of a cluster lies in each data directory, so it has to be known before this node's own one is
-made. Whether the cluster takes the node in, its leader decides (`dengine member add`).
+The cluster id is stored in the data directory, so it must be known before the directory is created.
+Admission is separate: the leader adds the node on `dengine member add`.
 """
 from __future__ import annotations
 
@@ -23,19 +23,18 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("dengine.join")
 
-ASK_S = 2.0  # of one node
-AGAIN_S = 0.5  # until all are asked again
+ASK_S = 2.0  # timeout for querying one peer
+AGAIN_S = 0.5  # delay before querying all peers again
 
 
 async def cluster_to_join(config: Config) -> int:
-    """Its id, as soon as one of its nodes answers; 0: this node has a directory, or is to form one.
-    """
+    """Return the cluster id once a peer responds, or 0 if this node has data or is not joining."""
     cluster = config.cluster
     if cluster.me.role != LEARNER or has_node(cluster.db_root_dir):
         return 0
     seldom = Seldom()
     identity = identity_of(config)
-    while not has_node(cluster.db_root_dir):  # `dengine restore` may fill it meanwhile
+    while not has_node(cluster.db_root_dir):  # `dengine restore` may populate it meanwhile
         refused = []
         for member in cluster.peers:
             why = "it closed the connection"
@@ -48,10 +47,10 @@ async def cluster_to_join(config: Config) -> int:
             refused.append(f"node {member.id} at {member.address}: {why}")
         if times := seldom.due("waits"):
             log.warning("%s", counted(
-                "this node waits to join the cluster of the nodes in cluster.initial_cluster, and "
-                f"none of them answers ({'; '.join(refused)}); start one, or correct its address"
-                if refused else "cluster.join is set and the directory is empty: this node waits "
-                "for `dengine restore`", times))
+                "this node waits to join the cluster, but no node in cluster.initial_cluster "
+                f"responds ({'; '.join(refused)}); start one, or correct its address"
+                if refused else "cluster.join is set and the directory is empty; waiting for "
+                "`dengine restore`", times))
         await asyncio.sleep(AGAIN_S)
     return 0
 

@@ -1,7 +1,6 @@
-"""Node: the life of one node in an event loop: open, listen, dial, tick, close.
+"""Runs one node in an event loop: opens it, manages its peer connections and timers, and closes it.
 
-It decides when connections are made and given up, and in which order a node starts and stops. What
-frames and requests mean is the core's.
+The core handles the frames and requests themselves.
 """
 from __future__ import annotations
 
@@ -45,40 +44,40 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("dengine.node")
 
-TICK_S = 0.02  # elections are 20 ms apart, heartbeats 100 ms
-LOOK_S = 0.25  # between two looks at the connections
-CONNECT_S = 1.0  # time to connect and shake hands
-STRANGERS = 64  # accepted connections that have not shaken hands
-CHANGE_S = 10.0  # within which a change of the membership is committed
-LISTEN_AGAIN_S = 5.0  # after a port that could not be had
-RENEW_S = 10.0  # between two looks at the files of TLS
-NUMBER = re.compile(r"\d+")  # of an entry, a port: the same fault has another one each time
+TICK_S = 0.02  # pre-votes are staggered by 20 ms, and heartbeats are 100 ms apart
+LOOK_S = 0.25  # interval between checks of the connections
+CONNECT_S = 1.0  # timeout for connecting and for the handshake
+STRANGERS = 64  # maximum connections that have not completed the handshake
+CHANGE_S = 10.0  # timeout for committing a membership change
+LISTEN_AGAIN_S = 5.0  # retry delay after failing to bind the peer port
+RENEW_S = 10.0  # interval between checks for changed TLS files
+NUMBER = re.compile(r"\d+")  # masks indexes and ports, so that repeats of a warning match
 
 
 class Machines(Protocol):
-    """Those of the program, as far as a node knows them."""
+    """The interface of the application's state machines that a node uses."""
 
     def attach(self, turn: Turn) -> None: ...
     async def save(self) -> None: ...
 
 
 class Node:
-    """One node. `turn` is its core; `failed` completes with the error that stopped it."""
+    """One node. `turn` runs its core, and `failed` completes with the error that stops it."""
 
     def __init__(self, config: Config, loop: asyncio.AbstractEventLoop, *,
                  from_directory: bool = False, to_join: int = 0,
                  raft_port: Sequence[socket.socket] = (),
                  machines: Machines | None = None) -> None:
-        """`raft_port`: what `ports.hold` made of it, if it did already."""
+        """`raft_port` holds the sockets from `ports.hold`, if the port is already reserved."""
         self.config = config
         self._from_directory = from_directory
         self.loop = loop
         self.failed: asyncio.Future[None] = loop.create_future()
         self.on_role: list[Callable[[], None]] = []
         self.troubles = Troubles()
-        self._peers: dict[tuple[int, bool], Peer] = {}  # by id; True: the second, for snapshots
+        self._peers: dict[tuple[int, bool], Peer] = {}  # keyed by (node id, bulk)
         self._strangers: set[Peer] = set()
-        self._dialling: dict[tuple[int, bool], asyncio.Task[None]] = {}  # likewise
+        self._dialling: dict[tuple[int, bool], asyncio.Task[None]] = {}  # same keys
         self._raft_port = list(raft_port)
         self._servers: list[Door | asyncio.Server] = []
         self._listening: asyncio.Task[None] | None = None
@@ -86,11 +85,11 @@ class Node:
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._event_fd = -1
         self._closed = False
-        self._savings: list[tuple[Saving, asyncio.Future[None]]] = []  # asked for, not complete
+        self._savings: list[tuple[Saving, asyncio.Future[None]]] = []  # pending requests
         self._told = (0, 0, "")
         self._promise_s = config.raft.election.election_timeout_min_ms / 1000
-        self._lost: dict[Peer, asyncio.Event] = {}  # a dialled connection ended
-        self._refused: set[Peer] = set()  # and that was said
+        self._lost: dict[Peer, asyncio.Event] = {}  # set when a dialled connection ends
+        self._refused: set[Peer] = set()  # dialled connections whose refusal has been logged
         self.identity = identity_of(config)
         with opening(config.cluster.db_root_dir):
             self.directory = Directory(config.cluster.db_root_dir)
@@ -107,13 +106,13 @@ class Node:
         elif orders(self.turn).count:
             self.directory.close()
             raise without_machines(config.cluster.db_root_dir)
-        self._named = {m.id: m.address for m in config.cluster.initial_cluster}  # by the file
+        self._named = {m.id: m.address for m in config.cluster.initial_cluster}  # settings
         self.id: int = status.report(self.turn)["node_id"]
 
-    # ------------------------------------------------------------------------------------- life
+    # ------------------------------------------------------------------------------- life cycle
     async def start(self) -> None:
-        """Starts workers, listener, dialling and time. Raises ConfigError for a port."""
-        for note in self.turn.core.notes:  # of recovery: several may differ in a number only
+        """Start the workers, connections and timers. Raise ConfigError if the port is unusable."""
+        for note in self.turn.core.notes:  # from recovery; do not mask their numbers
             self.troubles.say(logging.WARNING, note)
         self.turn.core.notes.clear()
         if len(self.members) > 1:
@@ -130,8 +129,8 @@ class Node:
         self._look()
         if self.identity is not None:
             self._renewing = self.loop.create_task(self._renew(self.identity))
-        # else what was there before would be missing for a while
-        while not status.has_replayed(self.turn):  # noqa: ASYNC110 - each pass applies some of it
+        # Wait for the replay, or committed data would briefly appear to be missing.
+        while not status.has_replayed(self.turn):  # noqa: ASYNC110 - each pass applies entries
             await asyncio.sleep(0)
 
     async def _listen(self) -> None:
@@ -142,27 +141,27 @@ class Node:
             self._servers.append(await open_door(each, self._accept, self.identity, peers=True))
 
     async def close(self) -> None:
-        """Stops everything, syncs what was written; may be called again."""
+        """Stop the node and sync the log. Safe to call more than once."""
         for timer in self._timers.values():
             timer.cancel()
         self._hang_up()
-        if self._closed:  # or abandoned, and its loop runs again
+        if self._closed:  # possibly by abandon(), before the loop resumed
             return
         self._closed = True
         for _, ended in self._savings:
             ended.cancel()
         try:
             await asyncio.gather(*self._dialling.values(), return_exceptions=True)
-            self._hang_up()  # what was connected at that moment
+            self._hang_up()  # connections that were established meanwhile
             await asyncio.sleep(0)
-        finally:  # cancelled with its loop, too
+        finally:  # also when cancelled by loop shutdown
             if self._event_fd >= 0:
                 self.loop.remove_reader(self._event_fd)
             self._release()
         await logs.delivered()
 
     def abandon(self) -> None:
-        """Closes without the loop, which is gone or stands still: connections end with it."""
+        """Close without using the event loop, which is stopped or gone. Connections end with it."""
         if not self._closed:
             self._closed = True
             self._release()
@@ -177,7 +176,7 @@ class Node:
         log.info("closed")
 
     def detach(self) -> None:
-        """In a forked child: drops the sockets, touches nothing that is shared."""
+        """In a forked child, drop the sockets without touching any shared state."""
         ports.let_go([
             *(peer.socket() for peer in [*self._peers.values(), *self._strangers]),
             *(sock for server in self._servers for sock in server.sockets)])
@@ -195,7 +194,7 @@ class Node:
         self._look_at_savings()
 
     def _look(self) -> None:
-        """A silent connection is given up; an idle one says something. So does a bad disk."""
+        """Close silent connections, ping idle ones, and report a slow disk."""
         self._timers["look"] = self.loop.call_later(LOOK_S, self._look)
         ping_us, silent_us = int(self._promise_s * 5e5), int(self._promise_s * 3e6)
         for peer in list(self._peers.values()):
@@ -208,23 +207,23 @@ class Node:
             log.warning("%s", note)
 
     async def _renew(self, identity: Identity) -> None:
-        """Looks whether the files of TLS were changed. The disk that has them may stand still."""
+        """Reload changed TLS files periodically. Uses a thread, because their disk may hang."""
         while True:
             try:
                 await asyncio.to_thread(identity.look)
-            except Exception:  # the next look may fare better
-                log.exception("the files of TLS could not be looked at")
+            except Exception:  # the next check may succeed
+                log.exception("failed to check the TLS files")
             await asyncio.sleep(RENEW_S)
 
     def _fatal(self, error: BaseException) -> None:
         log.critical("the node has stopped: %s", error)
         if not self.failed.done():
             self.failed.set_exception(error)
-            self.failed.exception()  # it is logged: nobody needs to ask
-        self.loop.call_soon(self._hang_up)  # the turn is not over
+            self.failed.exception()  # already logged, so mark it as retrieved
+        self.loop.call_soon(self._hang_up)  # not during the current step
 
     def _hang_up(self) -> None:
-        """The others stop asking a node that has stopped, though its process may live on."""
+        """Close all connections, so that peers stop using this node even if its process lives."""
         for task in self._dialling.values():
             task.cancel()
         if self._renewing is not None:
@@ -235,7 +234,7 @@ class Node:
             peer.abort()
 
     def _role(self) -> None:
-        for listener in self.on_role:  # first: a log handler of the application may raise
+        for listener in self.on_role:  # first, since an application's log handler may raise
             listener()
         state = status.report(self.turn)
         told = (state["term"], state["leader"], state["role"])
@@ -246,17 +245,17 @@ class Node:
             if state["leader"] or before:
                 self.troubles.change(f"{state['role']}, {leader}", "leader",
                                      f"{state['role']} in term {state['term']}, {leader}")
-            else:  # elections may go on for long
+            else:  # elections may repeat for a long time
                 log.debug("%s, %s", state["role"], leader)
 
     # --------------------------------------------------------------------------------- members
     @property
     def members(self) -> dict[int, str]:
-        """The address of each, by id."""
+        """The address of each member, by id."""
         return {node: address.decode() for node, address in status.addresses(self.turn)}
 
     def _follow_members(self) -> None:
-        """Connections to those who are new are made, to others no more."""
+        """Start dialling new members, and stop dialling removed ones."""
         if self._closed or self.failed.done():
             return
         others = set(self.members) - {self.id}
@@ -271,7 +270,7 @@ class Node:
             self._listening = self.loop.create_task(self._listen_now())
 
     async def _listen_now(self) -> None:
-        """A node alone had no need to: it is one of several from now on."""
+        """Start listening when a single-node cluster gains its first peer."""
         try:
             await self._listen()
         except (ConfigError, OSError) as error:
@@ -283,12 +282,12 @@ class Node:
                 self._follow_members()
 
     def _formed(self) -> bool:
-        """Has the cluster begun, as far as this node knows?"""
+        """Return whether the cluster has been bootstrapped, as far as this node knows."""
         formed: bool = status.report(self.turn)["formed"]
         return formed
 
     def _address(self, node: int, attempt: int) -> str:
-        """By the cluster, or by this node's file: that may be newer."""
+        """Alternate between the address in the settings, which may be newer, and the cluster's."""
         candidates = [a for a in (self._named.get(node), self.members.get(node)) if a]
         return candidates[attempt % len(candidates)] if candidates else ""
 
@@ -296,28 +295,33 @@ class Node:
     def _accept(self) -> Peer:
         peer = Peer(self.turn, 0, self._event, self._up, self._gone)
         if self.identity is not None:
-            peer.doubts = self._doubts
+            peer.authenticate = self._authenticate
         self._strangers.add(peer)
         if len(self._strangers) > STRANGERS:
             min(self._strangers, key=lambda p: p.opened_us).abort()
         return peer
 
-    def _doubts(self, transport: asyncio.BaseTransport, node: int) -> str | None:
-        """Why whoever connects is not that node, by his certificate. Without one he is here only
-        while `tls.mixed` lets him."""
+    def _authenticate(self, transport: asyncio.BaseTransport, node: int) -> str | None:
+        """Return an error text if the peer's certificate does not match `node`.
+
+        A peer without a certificate only gets this far when `tls.mixed` is set.
+        """
         certificate = transport.get_extra_info("peercert")
         known = self._named.get(node), self.members.get(node)
         hosts = [split_address(address)[0] for address in dict.fromkeys(known) if address]
         if not certificate or any(is_for(certificate, host) for host in hosts):
             return None
         if not hosts and is_of_node(transport.get_extra_info("ssl_object").getpeercert(True)):
-            return None  # it joined while this node was away, which is to hear of it now
-        return (f"its certificate is for {', '.join(hosts_in(certificate)) or 'no host'}, and not "
-                f"for that of node {node}, {' or '.join(hosts) or 'whose address is not known'}")
+            return None  # it joined while this node was down, so its address is not known yet
+        return (f"its certificate is for {', '.join(hosts_in(certificate)) or 'no host'}, but node "
+                f"{node} is at {' or '.join(hosts) or 'an unknown address'}")
 
     async def _dial(self, node: int, bulk: bool) -> None:
-        """Keeps one connection to a peer, with a jittered back-off. The one with the lower id
-        dials; the other does where that does not: it may not know yet that this is a member."""
+        """Maintain one connection to a peer, with jittered backoff.
+
+        The node with the lower id dials. The other one only dials after a delay, in case the first
+        does not know yet that it is a member.
+        """
         replication = self.config.raft.replication
         low, high = replication.reconnect_min_ms / 1000, replication.reconnect_max_ms / 1000
         wait, attempt = low, 0
@@ -331,12 +335,13 @@ class Node:
                 await self._connect(peer, *split_address(address))
                 await lost.wait()
                 if not peer.was_up and peer not in self._refused:
-                    raise ConnectionError("it closes the connection: no dengine node, perhaps")
-            except (OSError, TimeoutError, ValueError) as error:  # UnicodeError: no name of a host
+                    raise ConnectionError("it closed the connection and may not be a dengine node")
+            except (OSError, TimeoutError, ValueError) as error:  # UnicodeError: invalid host name
                 self._strangers.discard(peer)
-                log.debug("node %d at %s is not reached: %s", node, address, error)
+                log.debug("node %d at %s is unreachable: %s", node, address, error)
                 if not bulk and (node, False) not in self._peers:
-                    self.troubles.failed(node, address, resolver.reason(error), formed=self._formed())
+                    self.troubles.failed(node, address, resolver.reason(error),
+                                            formed=self._formed())
             finally:
                 del self._lost[peer]
                 self._refused.discard(peer)
@@ -345,7 +350,7 @@ class Node:
             await asyncio.sleep(wait * random.uniform(0.5, 1.0))
 
     async def _missed(self, node: int, bulk: bool) -> None:
-        """Returns when the node has not been connected for two promises."""
+        """Wait until the peer has been disconnected for two minimum election timeouts."""
         since = self.loop.time()
         while self.loop.time() < since + 2 * self._promise_s:
             await asyncio.sleep(self._promise_s / 2)
@@ -353,23 +358,23 @@ class Node:
                 since = self.loop.time()
 
     def _tell(self) -> None:
-        """What the core noticed, once."""
+        """Log and clear the core's warnings."""
         while self.turn.core.notes:
             note = self.turn.core.notes.pop(0)
             self.troubles.say(logging.WARNING, note, NUMBER.sub("0", note))
 
     async def _connect(self, peer: Peer, host: str, port: int) -> None:
-        self._strangers.add(peer)  # first: its handshake may be over before this goes on
+        self._strangers.add(peer)  # first, as the handshake may finish before dial() returns
         async with asyncio.timeout(CONNECT_S):
             await dial(self.identity, host, port, lambda connection, how:
                        self.loop.create_connection(lambda: peer, sock=connection, **how))
 
     def _up(self, peer: Peer, slot: int) -> None:
-        """A handshake succeeded: the newer of two connections to one peer is kept."""
+        """Register a connection after its handshake, replacing any older one to the same peer."""
         self._strangers.discard(peer)
         old = self._peers.get((peer.node, peer.bulk))
         if old is not None:
-            old.give_up()
+            old.supersede()
         self._peers[peer.node, peer.bulk] = peer
         if not peer.bulk:
             self.troubles.reached(peer.node)
@@ -393,15 +398,16 @@ class Node:
             self.troubles.refused(peer.node, peer.address(), text)
             return
         who = f"node {peer.node}" if peer.node else "a peer connection"
-        host = peer.address().rpartition(":")[0]  # a dialler has another port each time
+        host = peer.address().rpartition(":")[0]  # the source port changes with each connection
         self.troubles.say(logging.WARNING, f"{who} ({peer.address()}) is closed: {text}",
                           ("closed", who, host, NUMBER.sub("0", text)))
 
-    # ----------------------------------------------------------------------------- handing over
+    # ---------------------------------------------------------------------- leadership transfer
     async def transfer(self, to: int = 0) -> int:
-        """Hands the lead to that voter, 0: to the one that is ahead; who leads then.
+        """Transfer leadership to voter `to` (0: the most up-to-date) and return the new leader.
 
-        Within two promises. Raises RequestError, UnavailableError: this node leads on.
+        Takes at most two minimum election timeouts. Raises RequestError or UnavailableError if the
+        transfer does not happen.
         """
         to = control.hand_over(self.turn, to)
         changed = asyncio.Event()
@@ -412,7 +418,7 @@ class Node:
                     if leads == self.id and not status.heir(self.turn):
                         break
                     changed.clear()
-                    with contextlib.suppress(TimeoutError):  # not every end changes a role
+                    with contextlib.suppress(TimeoutError):  # an abort may not change the role
                         async with asyncio.timeout(TICK_S):
                             await changed.wait()
         except TimeoutError:
@@ -420,13 +426,13 @@ class Node:
         finally:
             self.on_role.remove(changed.set)
         if leads != to:
-            now = f"node {leads} leads" if leads else "no leader is known now"
-            raise UnavailableError(f"node {to} did not take over: {now}; nothing was lost; see the "
-                                   f"log of node {to}")
+            now = f"node {leads} leads" if leads else "no leader is known"
+            raise UnavailableError(f"leadership transfer to node {to} failed: {now}; see the log "
+                                   f"of node {to}")
         return to
 
-    async def hand_over(self) -> None:
-        """Before a stop: if this node leads, another does at once, not after an election."""
+    async def resign(self) -> None:
+        """Transfer leadership, if held, before a shutdown, so that no election timeout passes."""
         if self.turn.core.failed is None and len(self.members) > 1:
             with contextlib.suppress(RequestError, UnavailableError):
                 await self.transfer()
@@ -434,20 +440,20 @@ class Node:
     # ------------------------------------------------------------------------------- membership
     async def change_members(self, what: str, node: int, address: str = "", *,
                              promote: bool = False) -> None:
-        """Adds, promotes, removes or replaces a member; returns when that is committed.
+        """Add, promote, remove or replace a member, and wait until the change is committed.
 
-        A learner becomes a voter later, when it has caught up. Raises RequestError,
-        UnavailableError: nothing was changed; OutcomeUnknownError.
+        A learner is promoted later, once it has caught up. RequestError and UnavailableError mean
+        that nothing was changed, and OutcomeUnknownError that the change may still take effect.
         """
         if what == "remove" and node == self.id and status.report(self.turn)["role"] == "leader":
             leader = await self.transfer()
-            raise UnavailableError(f"node {node} led and has handed over to node {leader}: nothing "
-                                   f"else was changed; ask node {leader} to remove it")
+            raise UnavailableError(f"node {node} was the leader and has transferred leadership to "
+                                   f"node {leader}; send the removal request to node {leader}")
         if what == "add" and self._from_directory:
-            raise RequestError("this node was opened by its directory alone, as one node of a "
-                               "cluster cannot be: nothing was changed; open it by a configuration")
+            raise RequestError("cannot add members to a node that was opened by its directory "
+                               "only; open it with a configuration")
         if what == "add" and not is_address(address):
-            raise RequestError(f"{address!r} is no address: nothing was changed; name host:port")
+            raise RequestError(f"{address!r} is not a valid address; use host:port")
         change.change(self.turn, what, node, address.encode(), promote)
         began = status.report(self.turn)["term"]
         with contextlib.suppress(TimeoutError):
@@ -458,14 +464,14 @@ class Node:
                         return
                     await asyncio.sleep(TICK_S)
         raise OutcomeUnknownError(
-            f"node {self.id} began to {what} node {node}, and could not commit that: it may be "
-            "done or undone; see `dengine member list`")
+            f"node {self.id} started to {what} node {node} but could not commit the change; it "
+            "may or may not take effect; see `dengine member list`")
 
     # -------------------------------------------------------------------------------- snapshots
     async def take_snapshot(self) -> None:
-        """Writes the state to disk now. Raises StorageError, UnavailableError."""
+        """Write a snapshot now. Raise StorageError or UnavailableError on failure."""
         if not status.report(self.turn)["formed"]:
-            raise UnavailableError("the cluster is not formed yet: there is nothing to save; start "
+            raise UnavailableError("cannot take a snapshot: the cluster is not formed yet; start "
                                    "all nodes")
         if self._machines is not None:
             await self._machines.save()
@@ -479,38 +485,38 @@ class Node:
             try:
                 if not ended.done() and not saving.done():
                     continue
-                if not ended.done():  # else nobody waits any more
+                if not ended.done():  # otherwise the caller was cancelled
                     ended.set_result(None)
             except StorageError as error:
                 ended.set_exception(error)
             self._savings.remove(each)
 
     def newest_snapshot(self) -> str:
-        """The path of its file; "": there is none."""
+        """Return the path of the latest snapshot, or "" if there is none."""
         return self.directory.newest_snapshot(self.turn)
 
     # ---------------------------------------------------------------------------------- status
     def is_primary(self) -> bool:
-        """Does this node lead under a valid lease, the no-op of its term committed?"""
+        """Return whether this node is the leader, with a valid lease and its no-op committed."""
         return status.is_primary(self.turn)
 
     def is_replica(self) -> bool:
-        """Is this a voter that follows and hears its leader?"""
+        """Return whether this is a voting follower that has heard from its leader recently."""
         return status.is_replica(self.turn)
 
     def is_ready(self) -> bool:
-        """Can this node serve its default read policy?"""
+        """Return whether this node can serve reads with its default read policy."""
         if self.config.raft.read_consistency.default_policy == "EventualRead":
             return self.turn.core.failed is None
         return self.is_primary() or self.is_replica()
 
     def status(self) -> dict[str, Any]:
-        """What /health shows."""
+        """Return the data for /health."""
         return status.report(self.turn) | {"version": VERSION, "ready": self.is_ready(),
                                            "unreached": self.troubles.unreached()}
 
     def overview(self) -> dict[str, Any]:
-        """What /admin/status shows: the state, all members and what happened last."""
+        """Return the data for /admin/status: the status, members, disk usage and recent events."""
         return self.status() | {
             "members": status.members(self.turn), "disk": status.disk(self.turn),
             "events": [{"at": at, "what": what} for at, what in self.troubles.events]}

@@ -1,7 +1,7 @@
-"""The ports that a node listens on: who else has them, and what to change where one cannot be had.
+"""Reserves a node's ports, and explains which setting to change if one is unavailable.
 
-A port is held from the start on: it refuses connections until a server listens on it, and no other
-process gets it meanwhile. It knows no requests.
+A port is reserved at startup. Until a server listens on it, connections are refused and no other
+process can bind it.
 """
 from __future__ import annotations
 
@@ -28,60 +28,59 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("dengine.ports")
 
-NAME_S = 60.0  # for a name server to know this machine: a container often starts first
-AGAIN_S = 0.5  # between two questions
-ANY = {"::": ["::", "0.0.0.0"]}  # where there is no IPv6, all addresses are those of IPv4
+NAME_S = 60.0  # how long to wait for DNS, since a container often starts before its name exists
+AGAIN_S = 0.5  # interval between lookups
+ANY = {"::": ["::", "0.0.0.0"]}  # fall back to IPv4 if IPv6 is unavailable
 HOST = re.compile("[0-9A-Za-z._-]+|[0-9A-Fa-f.]*:[0-9A-Fa-f.:]*:[0-9A-Fa-f.:]*")
 NOT_HERE = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
 
 
 class NoAddressError(ConfigError):
-    """This machine lacks an address or a name. It may get it later, so a restart can succeed."""
+    """An address or name is not available on this machine yet. A restart may succeed."""
 
 
 @dataclass(frozen=True)
 class Port:
-    """One that the configuration of a node names."""
+    """A port from a node's configuration."""
 
     node: int
     host: str
     number: int
-    key: str  # the setting that has the port, and the one that has the address; their flags
+    key: str  # the settings and flags for the port and for the host, used in error messages
     flag: str
     host_key: str
     host_flag: str
 
-    def change(self, *, host: bool = False) -> str:
-        """Where a person changes it."""
+    def setting(self, *, host: bool = False) -> str:
+        """Describe where the user can change the port, or the host if `host` is true."""
         key, flag = (self.host_key, self.host_flag) if host else (self.key, self.flag)
-        return (f"{key} of node {self.node}: in its file{flag and f', by {flag}'} or "
+        return (f"{key} of node {self.node}: in its file{flag and f', with {flag}'} or "
                 f"${variable(key)}")
 
 
 @dataclass(frozen=True)
 class Argument(Port):
-    """One that a program names when it opens an Engine."""
+    """A port passed as an argument to Engine.open."""
 
-    def change(self, *, host: bool = False) -> str:
+    def setting(self, *, host: bool = False) -> str:
         return f"{self.host_key if host else self.key} of Engine.open"
 
 
 def engine_port(config: Config, host: object, number: object) -> Port:
-    """For the health checks of an Engine. Raises ConfigError."""
+    """Return the health check port of an Engine. Raise ConfigError if it is invalid."""
     if not isinstance(number, int) or isinstance(number, bool) or not 0 < number < 1 << 16:
-        raise ConfigError(f"health_port = {number!r}: is no port: nothing was opened; give a whole "
-                          "number from 1 to 65535")
+        raise ConfigError(f"health_port = {number!r}: invalid port; use an integer from 1 to 65535")
     if not isinstance(host, str) or not HOST.fullmatch(host):
-        raise ConfigError(f"health_host = {host!r}: is no name or address: nothing was opened; "
-                          "give one without port and brackets, such as 127.0.0.1 or 0.0.0.0")
+        raise ConfigError(f"health_host = {host!r}: invalid host; use a name or address without "
+                          "port and brackets, such as 127.0.0.1 or 0.0.0.0")
     if config.cluster.peers and number == split_address(config.cluster.listen_address)[1]:
-        raise ConfigError(f"health_port = {number}: the other nodes reach this one there, by "
-                          "cluster.listen_address: nothing was opened; give another port")
+        raise ConfigError(f"health_port = {number}: already used for peers by "
+                          "cluster.listen_address; choose another port")
     return Argument(config.cluster.node_id, host, number, "health_port", "", "health_host", "")
 
 
 def http_ports(config: Config) -> list[Port]:
-    """For requests, for health checks and, if it is on, for clients of etcd."""
+    """Return the ports for clients, for health checks and, if enabled, for the etcd API."""
     http, node = config.http, config.cluster.node_id
     found = [("http.port", "--port", http.port),
              ("http.health_port", "--health-port", http.health_port)]
@@ -92,15 +91,17 @@ def http_ports(config: Config) -> list[Port]:
 
 
 def raft_port(config: Config) -> Port:
-    """For the other nodes."""
+    """Return the port for peer connections."""
     key, flag = "cluster.listen_address", "--listen-address"
     return Port(config.cluster.node_id, *split_address(config.cluster.listen_address),
                 key, flag, key, flag)
 
 
 def check(config: Config) -> None:
-    """Raises ConfigError for a port that cannot be had now. Names are left to the start, which
-    waits for them."""
+    """Raise ConfigError if a port cannot be bound now.
+
+    Host names are skipped, because startup waits for them to resolve.
+    """
     for port in [*http_ports(config), *([raft_port(config)] if config.cluster.peers else [])]:
         with suppress(socket.gaierror, UnicodeError):
             socket.getaddrinfo(port.host, None, flags=socket.AI_NUMERICHOST)
@@ -109,8 +110,10 @@ def check(config: Config) -> None:
 
 
 async def hold(port: Port, *, one: bool = False) -> list[socket.socket]:
-    """A socket for each address that this machine has by that name, or for `one` of them. Raises
-    ConfigError; a name that nobody knows may be known soon."""
+    """Reserve the port on each local address of its host, or on just one if `one` is true.
+
+    Waits up to NAME_S for the host name to resolve. Raises ConfigError on failure.
+    """
     end = time.monotonic() + NAME_S
     told = False
     while True:
@@ -121,11 +124,11 @@ async def hold(port: Port, *, one: bool = False) -> list[socket.socket]:
             why = f"{port.host_key} = {port.host}: {reason(error)}"
             if isinstance(error, UnicodeError) or time.monotonic() > end:
                 kind = ConfigError if isinstance(error, UnicodeError) else NoAddressError
-                raise kind(f"{why}: nothing was started; correct the name, or let a name server or "
-                           f"/etc/hosts know it; it is {port.change(host=True)}") from None
+                raise kind(f"{why}; correct the name, or add it to DNS or /etc/hosts; the setting "
+                           f"is {port.setting(host=True)}") from None
         if not told:
-            log.warning("%s: this node waits up to %d s for the name; if it is wrong, change %s",
-                        why, NAME_S, port.change(host=True))
+            log.warning("%s; waiting up to %d s for it to resolve; if it is wrong, change %s",
+                        why, NAME_S, port.setting(host=True))
             told = True
         await asyncio.sleep(AGAIN_S)
     if one:
@@ -134,8 +137,11 @@ async def hold(port: Port, *, one: bool = False) -> list[socket.socket]:
 
 
 def bind(port: Port, numbers: list[str], *, one: bool = False) -> list[socket.socket]:
-    """Raises ConfigError. An address that this machine does not have is left out where the name has
-    others: `localhost` is often ::1 too, without IPv6."""
+    """Reserve the port on the given addresses, or raise ConfigError.
+
+    An address that this machine lacks is skipped if another one works. For example, `localhost`
+    often resolves to ::1 even without IPv6.
+    """
     held: list[socket.socket] = []
     refused: tuple[str, OSError] | None = None
     for number in ANY.get(port.host, numbers):
@@ -161,11 +167,11 @@ def _bind(number: str, port: int) -> socket.socket:
         raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
     held = _socket(family, kind, protocol)
     try:
-        held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # old connections may be closing
+        held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # old connections may linger
         held.bind(where)
-        held.listen(1)  # raises where another one listens
-        held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)  # else two could bind it
-        held.shutdown(socket.SHUT_RD)  # it refuses connections again, and keeps the port
+        held.listen(1)  # raises if another process is listening
+        held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)  # or others could bind it too
+        held.shutdown(socket.SHUT_RD)  # stop listening, but keep the port
     except OSError:
         held.close()
         raise
@@ -175,29 +181,32 @@ def _bind(number: str, port: int) -> socket.socket:
 def _socket(family: int, kind: int = socket.SOCK_STREAM, protocol: int = 0) -> socket.socket:
     made = socket.socket(family, kind, protocol)
     if family == socket.AF_INET6:
-        with suppress(OSError):  # :: is all addresses of IPv4 too
+        with suppress(OSError):  # let :: cover IPv4 too
             made.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
     return made
 
 
 def _is_bound(family: int, where: tuple[object, ...]) -> bool:
-    """Has another process bound it, and does not listen? Old connections, which hinder nobody, look
-    alike, but for the kernel's list."""
-    for _ in range(2):  # the last of them may have ended between question and list
+    """Return whether another process has bound the port without listening.
+
+    Lingering connections also make bind() fail, but are harmless. Only the kernel's connection
+    table tells the two cases apart.
+    """
+    for _ in range(2):  # the last connection may end between bind() and reading the table
         with _socket(family) as probe:
             try:
                 probe.bind(where)
                 return False
             except OSError as error:
                 if error.errno != errno.EADDRINUSE:
-                    return False  # the true attempt says it
+                    return False  # the real bind() will report it
         if _has_connections(f":{where[1]:04X}"):
             return False
     return True
 
 
 def _has_connections(port: str) -> bool:
-    """The kernel's list shows what listens and what is connected, not what is only bound."""
+    """Return whether the port has listening or connected sockets. Bound ones are not listed."""
     for name in ("tcp", "tcp6"):
         with suppress(FileNotFoundError), open(f"/proc/net/{name}") as connections:
             if any(line.split()[1].endswith(port) for line in connections):
@@ -206,14 +215,16 @@ def _has_connections(port: str) -> bool:
 
 
 def ready(*sockets: socket.socket) -> None:
-    """They may listen now: whoever comes later is refused by that."""
+    """Prepare reserved sockets for listen(), which then keeps other processes off the port."""
     for each in sockets:
         each.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
 
 
 def let_go(sockets: Iterable[socket.socket | None]) -> None:
-    """Closes them without their loop, which stands still, or is the parent's of this process: then
-    their connections end when the parent closes them."""
+    """Drop sockets without using their event loop, which is stopped or belongs to the parent.
+
+    In a forked child, this ensures that the connections end when the parent closes them.
+    """
     null = os.open(os.devnull, os.O_RDWR)
     for each in sockets:
         if each is not None:
@@ -223,20 +234,18 @@ def let_go(sockets: Iterable[socket.socket | None]) -> None:
 
 
 def _refusal(port: Port, number: str, error: OSError) -> ConfigError:
-    """What is wrong, and the setting that mends it."""
+    """Return a ConfigError that explains a bind() failure and names the setting to change."""
     where = f"port {port.number} of {port.host}"
     if error.errno == errno.EADDRINUSE:
         return ConfigError(
-            f"{where} is already in use by another program, perhaps another dengine: nothing was "
-            f"started; stop that program (`ss -ltnp` lists them), or change {port.change()}")
+            f"{where} is already in use, perhaps by another dengine; stop that program (see "
+            f"`ss -ltnp`), or change {port.setting()}")
     if error.errno in NOT_HERE:
         return NoAddressError(
-            f"{port.host_key} = {port.host}: this machine has no address {number}: nothing was "
-            "started; use one that `ip address` shows, or 0.0.0.0 for all of them; change "
-            f"{port.change(host=True)}")
+            f"{port.host_key} = {port.host}: this machine has no address {number}; use one from "
+            f"`ip address`, or 0.0.0.0 for all of them; change {port.setting(host=True)}")
     if error.errno in (errno.EACCES, errno.EPERM):
         return ConfigError(
-            f"{where}: this user may not listen there; ports below 1024 need root or the "
-            f"capability CAP_NET_BIND_SERVICE: nothing was started; change {port.change()}")
-    return ConfigError(f"{where} cannot be used: {reason(error)}: nothing was started; change "
-                       f"{port.change()}")
+            f"{where}: permission denied; ports below 1024 require root or the capability "
+            f"CAP_NET_BIND_SERVICE; change {port.setting()}")
+    return ConfigError(f"{where} cannot be used: {reason(error)}; change {port.setting()}")

@@ -1,7 +1,7 @@
-"""The addresses behind the name of a node, and a connection to whichever of them answers.
+"""Resolves host names, and connects to the first address that responds (Happy Eyeballs).
 
-A thread of its own asks for each name, once at a time. So a DNS server that is silent holds up no
-other name and no stop, as it would in the few threads that a loop has for all its lookups.
+Each name is resolved in its own thread, one lookup at a time. An unresponsive DNS server therefore
+delays neither other names nor shutdown, as it would in the event loop's small thread pool.
 """
 from __future__ import annotations
 
@@ -10,14 +10,16 @@ import os
 import socket
 import threading
 
-NEXT_S = 0.25  # until the next address of a name is tried too (RFC 8305)
+NEXT_S = 0.25  # delay before also trying the next address (RFC 8305)
 
 _asked: dict[tuple[asyncio.AbstractEventLoop, str], asyncio.Future[list[str]]] = {}
 
 
 async def connect(host: str, port: int) -> socket.socket:
-    """A connection to the first address of this name that takes one. Raises OSError, and
-    UnicodeError for what is no name."""
+    """Return a socket connected to the first address of `host` that accepts.
+
+    Raises OSError, or UnicodeError for an invalid host name.
+    """
     left = await addresses_of(host)
     under_way: set[asyncio.Task[socket.socket]] = set()
     errors: list[BaseException] = []
@@ -36,7 +38,7 @@ async def connect(host: str, port: int) -> socket.socket:
         for task in under_way:
             task.cancel()
             task.add_done_callback(_close)
-    # what a node of this kind that is down answers, not what a machine without IPv6 says of ::1
+    # Prefer "connection refused" (the node is down) to an error about ::1 on a host without IPv6.
     raise next((e for e in errors if isinstance(e, ConnectionRefusedError)), errors[-1])
 
 
@@ -54,14 +56,16 @@ async def _connect(number: str, port: int) -> socket.socket:
 
 
 def _close(task: asyncio.Task[socket.socket]) -> None:
-    """One that came second."""
+    """Close a connection that lost the race."""
     if not task.cancelled() and not task.exception():
         task.result().close()
 
 
 async def addresses_of(host: str) -> list[str]:
-    """In the order in which the resolver names them. Raises OSError, and UnicodeError for what is
-    no name."""
+    """Return the addresses of `host` in resolver order.
+
+    Raises OSError, or UnicodeError for an invalid host name.
+    """
     try:
         socket.getaddrinfo(host, None, flags=socket.AI_NUMERICHOST)
     except socket.gaierror:
@@ -71,8 +75,8 @@ async def addresses_of(host: str) -> list[str]:
                                       daemon=True)
             try:
                 thread.start()
-            except RuntimeError as error:  # there are too many
-                raise OSError(f"{host} is not looked up: {error}") from None
+            except RuntimeError as error:  # out of threads
+                raise OSError(f"cannot resolve {host}: {error}") from None
             _asked[loop, host] = loop.create_future()
         return list(await asyncio.shield(_asked[loop, host]))
     return [host]
@@ -88,7 +92,7 @@ def _ask(loop: asyncio.AbstractEventLoop, host: str) -> None:
         failed = error
     try:
         loop.call_soon_threadsafe(_tell, (loop, host), numbers, failed)
-    except RuntimeError:  # it was closed
+    except RuntimeError:  # the loop is closed
         del _asked[loop, host]
 
 
@@ -99,17 +103,17 @@ def _tell(key: tuple[asyncio.AbstractEventLoop, str], numbers: list[str],
         answer.set_result(numbers)
     else:
         answer.set_exception(failed)
-        answer.exception()  # perhaps nobody waits any more
+        answer.exception()  # mark it as retrieved, in case all callers were cancelled
 
 
 def reason(error: BaseException) -> str:
-    """Why a node was not reached, in words that name no call."""
+    """Return a short, readable reason for a connection failure."""
     if isinstance(error, TimeoutError) and not error.errno:
-        return "no answer in time"
+        return "timed out"
     if isinstance(error, socket.gaierror):
-        return f"the name is not known here ({error.strerror})"
+        return f"host name not known ({error.strerror})"
     if isinstance(error, UnicodeError):
-        return "this is no name of a host"
+        return "invalid host name"
     if isinstance(error, OSError) and error.errno is not None and error.errno > 0:
         return os.strerror(error.errno)
     return str(error) or type(error).__name__

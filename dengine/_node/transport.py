@@ -1,8 +1,7 @@
-"""How a connection begins, on a port that listens and to another node: through TLS where that is
-spoken.
+"""Accepts and dials connections, with TLS if it is configured.
 
-Decides whether it is encrypted, how long its handshake may take, and how
-many may be under way. Without TLS the loop does all of it. It knows no requests and no frames.
+The listener detects whether a connection uses TLS, and limits the duration and the number of
+concurrent handshakes. Without TLS, the event loop's own server is used.
 """
 from __future__ import annotations
 
@@ -24,17 +23,17 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("dengine.tls")
 
-HANDSHAKE_S = 5.0  # a whole one takes some milliseconds and two round trips
-LEAVE_S = 1.0  # for whoever is refused to hear of it
-HANDSHAKES = 256  # under way at once; then the oldest one is given up
-AT_ONCE = 64  # connections that are accepted before others have their turn
-NO_FILES_S = 0.1  # until the next one is accepted, where this process may open no more
-HELLO = b"\x16"  # the first byte of TLS
+HANDSHAKE_S = 5.0  # timeout; a handshake normally takes two round trips and a few milliseconds
+LEAVE_S = 1.0  # time allowed for delivering a TLS alert to a rejected client
+HANDSHAKES = 256  # maximum concurrent handshakes; beyond that, the oldest is aborted
+AT_ONCE = 64  # connections accepted per loop iteration
+NO_FILES_S = 0.1  # delay before accepting again after running out of file descriptors
+HELLO = b"\x16"  # the first byte of a TLS handshake
 PLAIN = (b"HTTP/1.1 400 Bad Request\r\nContent-Type: application/problem+json\r\n"
          b"Connection: close\r\nContent-Length: %d\r\n\r\n%b")
 WRITE_HTTPS = (b'{"type":"urn:dengine:problem:bad_request","title":"Bad Request","status":400,'
-               b'"code":"bad_request","detail":"This port speaks TLS. Nothing was changed. Write '
-               b'https:// instead of http://."}')
+               b'"code":"bad_request","detail":"This port uses TLS. Use https:// instead of '
+               b'http://."}')
 
 Factory = Callable[[], asyncio.BaseProtocol]
 T = TypeVar("T")
@@ -42,7 +41,7 @@ T = TypeVar("T")
 
 async def open_door(port: socket.socket, factory: Factory, identity: Identity | None = None, *,
                     peers: bool = False, backlog: int = 1024) -> Door | asyncio.Server:
-    """Listens there. `peers`: other nodes come, who have to show a certificate."""
+    """Listen on `port`. If `peers` is true, it serves other nodes, which need a certificate."""
     loop = asyncio.get_running_loop()
     if identity is None:
         return await loop.create_server(factory, sock=port, backlog=backlog)
@@ -50,14 +49,14 @@ async def open_door(port: socket.socket, factory: Factory, identity: Identity | 
 
 
 class Door:
-    """A port with TLS."""
+    """Accepts connections on a TLS port."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, port: socket.socket, factory: Factory,
                  identity: Identity, peers: bool, backlog: int) -> None:
         self._loop, self._port, self._factory = loop, port, factory
         self._identity, self._peers = identity, peers
         self._seldom = Seldom()
-        # Handshakes under way, the oldest first.
+        # Handshakes in progress, oldest first.
         self._coming: dict[asyncio.Task[None], socket.socket] = {}
         port.setblocking(False)
         port.listen(backlog)
@@ -69,7 +68,7 @@ class Door:
         return tuple(each for each in held if each.fileno() >= 0)
 
     def close(self) -> None:
-        """Connections that have begun go on."""
+        """Stop accepting and abort pending handshakes. Established connections stay open."""
         if self._port.fileno() >= 0:
             self._loop.remove_reader(self._port)
             self._port.close()
@@ -102,9 +101,9 @@ class Door:
         self._coming.pop(task, None)
 
     async def _begin(self, connection: socket.socket, host: str) -> None:
-        """Its protocol is made first: that is when its patience with the client begins."""
+        """Perform the handshake. The protocol is created first, so that its timeouts start now."""
         protocol = self._factory()
-        spare = None  # the loop closes the other one at once
+        spare = None  # for sending the alert, as the loop closes the original on failure
         try:
             async with asyncio.timeout(HANDSHAKE_S):
                 connection.setblocking(False)
@@ -118,7 +117,7 @@ class Door:
                 await self._loop.connect_accepted_socket(
                     lambda: protocol, connection, ssl=context,
                     ssl_handshake_timeout=None if context is None else HANDSHAKE_S)
-        except (OSError, TimeoutError) as error:  # SSLError is one
+        except (OSError, TimeoutError) as error:  # includes SSLError
             connection.close()
             protocol.connection_lost(error)
             if isinstance(error, ssl.SSLError):
@@ -133,7 +132,7 @@ class Door:
                 spare.close()
 
     async def _tell(self, connection: socket.socket, alert: bytes) -> None:
-        """Why he is refused; what he has sent is read, else it would destroy that."""
+        """Send the TLS alert, then drain the input so that a reset does not discard the alert."""
         with suppress(OSError, TimeoutError):
             async with asyncio.timeout(LEAVE_S):
                 await self._loop.sock_sendall(connection, alert)
@@ -142,7 +141,7 @@ class Door:
                     pass
 
     async def _context(self, connection: socket.socket) -> ssl.SSLContext | None:
-        """None: it is not encrypted."""
+        """Return the TLS context for the connection, or None if it is plaintext."""
         readable = self._loop.create_future()
         self._loop.add_reader(connection, wake, readable)
         try:
@@ -157,16 +156,16 @@ class Door:
     def _refuse(self, connection: socket.socket, host: str) -> None:
         with suppress(OSError):
             if not self._peers:
-                connection.recv(1 << 16)  # else the answer may be lost
+                connection.recv(1 << 16)  # unread input would reset the connection
                 connection.send(PLAIN % (len(WRITE_HTTPS), WRITE_HTTPS))
                 connection.shutdown(socket.SHUT_WR)
         connection.close()
-        self._say(host, "it speaks no TLS")
+        self._say(host, "it does not use TLS")
 
     def _say(self, host: str, why: str) -> None:
         if times := self._seldom.due((host, why)):
             who = "a node" if self._peers else "a client"
-            log.warning("%s", counted(f"{who} at {host} is refused: {why}", times))
+            log.warning("%s", counted(f"refused {who} at {host}: {why}", times))
 
 
 def wake(waiting: asyncio.Future[None]) -> None:
@@ -175,13 +174,13 @@ def wake(waiting: asyncio.Future[None]) -> None:
 
 
 def refused(error: ssl.SSLError) -> str:
-    """Why the certificate of whoever came does not count, or why he left."""
+    """Return why the handshake of an incoming connection failed."""
     why = getattr(error, "verify_message", "")
     reason = str(error.reason or error).replace("_", " ").lower()
     if why:
-        return f"its certificate counts for nothing here, {why}"
+        return f"its certificate is not trusted: {why}"
     if "did not return a certificate" in reason:
-        return "it shows no certificate"
+        return "it sent no certificate"
     if "alert" in reason:
         return f"it does not trust the certificate of this node ({reason})"
     return meant(error)
@@ -190,8 +189,11 @@ def refused(error: ssl.SSLError) -> str:
 # ----------------------------------------------------------------------------------- other nodes
 async def dial(identity: Identity | None, host: str, port: int,
                begin: Callable[[socket.socket, dict[str, Any]], Awaitable[T]]) -> T:
-    """What `begin` makes of a connection and of the arguments by which asyncio speaks TLS on it.
-    Raises OSError, and UnicodeError for what is no name."""
+    """Connect and return `await begin(socket, tls_kwargs)`, where the kwargs are for asyncio.
+
+    With `tls.mixed`, falls back to plaintext if the peer does not use TLS. Raises OSError, or
+    UnicodeError for an invalid host name.
+    """
     if identity is None:
         return await _begun(begin, await connect(host, port), {})
     how = {"ssl": identity.now.dialling, "server_hostname": host}

@@ -1,4 +1,4 @@
-"""Runs a function when the interpreter exits, after all handlers of `atexit`."""
+"""Runs a function at interpreter exit, after all `atexit` handlers."""
 from __future__ import annotations
 
 import atexit
@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 
 class Last:
-    """`atexit` drops its handlers when it has called them all, which finalizes this one."""
+    """Runs the function from its finalizer, when `atexit` drops its handlers after calling them."""
 
     def __init__(self, function: Callable[[], object]) -> None:
         self.function = function
@@ -21,5 +21,5 @@ class Last:
 
 
 def after_exit_handlers(function: Callable[[], object]) -> None:
-    """The program's own handlers, such as that of `logging`, can still use what it closes."""
+    """Run `function` last, so that other exit handlers (`logging`) can still use what it closes."""
     atexit.register(Last(function))

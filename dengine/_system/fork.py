@@ -1,8 +1,7 @@
-"""Work on the state of this moment while the program goes on: a forked process does it.
+"""Runs a function in a forked child, on a copy-on-write snapshot of this process's memory.
 
-It has a copy of all memory, which costs no more than the pages that are written meanwhile. It runs
-nothing but that work: no thread, no loop, no exit handler. It keeps no file, port or connection of
-its parent, which may end and be started again meanwhile.
+The child runs only that function: no threads, event loop or exit handlers. It closes the files,
+ports and connections that it inherits, so the parent can exit and restart in the meantime.
 """
 from __future__ import annotations
 
@@ -14,21 +13,21 @@ import warnings
 from collections.abc import Callable
 from contextlib import suppress
 
-WITHIN_S = 600.0                # then the child hangs, and is ended
+WITHIN_S = 600.0                # a child that takes longer is killed
 CHUNK = 1 << 20
-SIZE = 8                        # bytes before the result, which say how many it has
-FILES = 4096                    # that are closed where nobody tells which are open
-FAILED = b"\xff" * SIZE          # in place of them, before a traceback
+SIZE = 8                        # bytes in the length prefix of the result
+FILES = 4096                    # descriptors to close if the open ones cannot be listed
+FAILED = b"\xff" * SIZE         # replaces the length prefix when a traceback follows
 
 Done = Callable[[bytes | None, str], object]
 
-# Newer versions of Python warn of locks that another thread held. The child takes none but those of
-# the interpreter, which are made anew in it.
+# Newer versions of Python warn about locks held by other threads. The child only takes the
+# interpreter's own locks, which are reinitialised after a fork.
 warnings.filterwarnings("ignore", "This process .* is multi-threaded", DeprecationWarning, __name__)
 
 
 class Child:
-    """A process that was begun. Its number may be another's once it was waited for."""
+    """A running child process. Once it is reaped, its pid may be reused and must not be killed."""
 
     def __init__(self, number: int) -> None:
         self.number = number
@@ -36,7 +35,7 @@ class Child:
         self.lock = threading.Lock()
 
     def end(self) -> None:
-        with self.lock, suppress(OSError):      # the program may have waited for it
+        with self.lock, suppress(OSError):      # the application may have reaped it
             if not self.over and os.waitid(os.P_PID, self.number, LOOK | os.WNOHANG) is None:
                 os.kill(self.number, signal.SIGKILL)
 
@@ -52,8 +51,10 @@ LOOK = os.WEXITED | os.WNOWAIT
 
 
 def fork(work: Callable[[], bytes], done: Done) -> Child:
-    """Calls `done` in a thread of its own with what `work` returned in the child; or with None and
-    why there is nothing. Raises OSError where there is no memory or no process left."""
+    """Run `work` in a child process, then call `done(result, error)` in a new thread.
+
+    On failure, `result` is None and `error` says why. Raises OSError if the fork itself fails.
+    """
     source, target = os.pipe()
     try:
         number = os.fork()
@@ -79,14 +80,14 @@ def run(work: Callable[[], bytes], target: int) -> None:
         be_alone(target)
         data = work()
         head = len(data).to_bytes(SIZE, "little")
-    except BaseException:                       # nobody else hears of it
+    except BaseException:                       # report it to the parent
         head, data = FAILED, traceback.format_exc().encode(errors="replace")
     write(target, head)
     write(target, data)
 
 
 def be_alone(target: int) -> None:
-    """Of all that the parent has open only `target` stays."""
+    """Reset signal handlers, and close every inherited descriptor except `target`."""
     signal.set_wakeup_fd(-1)
     for each in (signal.SIGINT, signal.SIGTERM):
         signal.signal(each, signal.SIG_DFL)
@@ -99,7 +100,7 @@ def be_alone(target: int) -> None:
         others = [*range(FILES)]
     for number in others:
         if number > 2 and number != target:
-            with suppress(OSError):             # that of the list is closed by now
+            with suppress(OSError):             # listdir's own descriptor is already closed
                 os.close(number)
 
 
@@ -111,7 +112,7 @@ def write(target: int, data: bytes) -> None:
 
 # ----------------------------------------------------------------------------------- in the parent
 def collect(child: Child, source: int, done: Done) -> None:
-    result, why = None, "its process was ended from outside, perhaps for want of memory"
+    result, why = None, "its process was killed, possibly for lack of memory"
     timer = threading.Timer(WITHIN_S, child.end)
     timer.daemon = True
     timer.start()
@@ -127,7 +128,7 @@ def collect(child: Child, source: int, done: Done) -> None:
         elif head == len(data).to_bytes(SIZE, "little"):
             result = data
     except (MemoryError, OSError) as error:
-        why = f"its result could not be read, {error!r}"
+        why = f"its result could not be read: {error!r}"
     finally:
         timer.cancel()
         child.wait()

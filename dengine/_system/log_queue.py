@@ -1,7 +1,7 @@
-"""Lines on their way to somebody who may not read: a thread of its own hands them over, in order.
+"""A bounded queue whose lines are delivered in order by a background thread.
 
-It decides who waits: never who says something, however long the other side takes. The oldest lines
-go where there are too many; their number is told. It does not know what a line is.
+Producers never block, however slow the consumer is. When the queue is full, the oldest lines are
+dropped and the consumer receives their count.
 """
 from __future__ import annotations
 
@@ -16,16 +16,18 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 T = TypeVar("T")
-MOST = 1000  # that wait; the oldest make room
-IDLE_S = 1.0  # without a line the thread ends
-FORK_S = 0.2  # for a line under way to be handed over before a fork: it may hold locks
+MOST = 1000  # maximum queued lines
+IDLE_S = 1.0  # the thread exits after this long without a line
+FORK_S = 0.2  # how long a fork waits for a delivery in progress, which may hold locks
 
 _all: weakref.WeakSet[Spool[object]] = weakref.WeakSet()
 
 
 class Spool(Generic[T]):
-    """`deliver(line, lost)` is called for one line after the other; `lost` were dropped before it.
-    It handles its own errors."""
+    """Calls `deliver(line, lost)` for each line, where `lost` lines were dropped just before it.
+
+    `deliver` must handle its own errors.
+    """
 
     def __init__(self, deliver: Callable[[T, int], None], name: str) -> None:
         self._deliver = deliver
@@ -36,14 +38,14 @@ class Spool(Generic[T]):
     def _reset(self) -> None:
         self._lines: deque[T] = deque()
         self._lost = 0
-        self._came = self._gone = 0  # lines so far; lost ones are gone
-        self.late = False  # somebody waited in vain: until all is delivered nobody else does
-        self._changed = threading.Condition()  # reentrant: a signal's handler may say something
+        self._came = self._gone = 0  # totals; dropped lines count as processed
+        self.late = False  # a wait timed out; skip further waits until the queue drains
+        self._changed = threading.Condition()  # reentrant, since a signal handler may log
         self._delivering = threading.RLock()
         self._thread: threading.Thread | None = None
 
     def put(self, line: T) -> None:
-        """Returns at once."""
+        """Queue a line without blocking."""
         with self._changed:
             self._lines.append(line)
             self._came += 1
@@ -55,18 +57,18 @@ class Spool(Generic[T]):
                 thread = threading.Thread(target=self._run, name=self._name, daemon=True)
                 try:
                     thread.start()
-                except RuntimeError:  # no more threads: the next line tries again, or `wait`
+                except RuntimeError:  # out of threads; the next put() or wait() retries
                     return
                 self._thread = thread
             self._changed.notify_all()
 
     @property
     def behind(self) -> bool:
-        """Is something not delivered yet?"""
+        """Whether any line is still undelivered."""
         return self._gone < self._came
 
     def wait(self, seconds: float) -> bool:
-        """Until all that was put is delivered. False: not in time."""
+        """Wait until all lines queued so far are delivered. Return False on timeout."""
         if threading.current_thread() is self._thread:
             return False
         with self._changed:
@@ -74,7 +76,7 @@ class Spool(Generic[T]):
             target = self._came
             if not idle and not self.late:
                 self.late = not self._changed.wait_for(lambda: self._gone >= target, seconds)
-        while idle and self._next(0):  # the interpreter ends, or has no more threads
+        while idle and self._next(0):  # no thread, so deliver the lines here
             continue
         return self._gone >= target
 
@@ -82,13 +84,13 @@ class Spool(Generic[T]):
         try:
             while self._next(IDLE_S):
                 continue
-        finally:  # of a handler that ends its thread: the next line begins another
+        finally:  # a handler may end the thread; the next line starts a new one
             with self._changed:
                 if self._thread is threading.current_thread():
                     self._thread = None
 
     def _next(self, within_s: float) -> bool:
-        """Delivers one line. False: none came, and the thread ends."""
+        """Deliver one line. Return False, which ends the thread, if none arrives in time."""
         with self._changed:
             if not self._lines:
                 self.late = False
@@ -108,11 +110,11 @@ class Spool(Generic[T]):
         return True
 
     def before_fork(self) -> None:
-        """A lock that is held now would be held in the child for ever."""
+        """Wait for the current delivery, since its locks would never be released in the child."""
         self._held = self._delivering.acquire(timeout=FORK_S)
 
     def after_fork(self, *, child: bool) -> None:
-        """The lines are the parent's."""
+        """Discard the parent's lines in the child, and resume delivery in the parent."""
         if child:
             self._reset()
         elif self._held:

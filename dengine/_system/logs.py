@@ -1,9 +1,8 @@
-"""What dengine says through Python's `logging`: nobody waits for a handler, nothing floods a log.
+"""Non-blocking, rate-limited logging on top of the standard `logging` module.
 
-The handlers of the loggers "dengine..." are called in a thread of their own: one that blocks holds
-up no node. Decides also how often the same is said, and how a line of a server looks. Knows nothing
-of the events. An application that embeds dengine sets up the logger "dengine" as it likes and calls
-nothing here.
+The handlers of the "dengine..." loggers run in a background thread, so a blocking handler cannot
+stall a node. This module also formats the server's log. An application that embeds dengine
+configures the "dengine" logger as usual and does not need to call anything here.
 """
 from __future__ import annotations
 
@@ -29,39 +28,43 @@ if TYPE_CHECKING:
 
 LEVELS = ("debug", "info", "warning", "error")
 VARIABLE = "DENGINE_LOG"
-# All loggers of dengine: a filter hears only what is said to its own.
+# Every dengine logger must be listed, because a filter only sees its own logger's records.
 LOGGERS = ("dengine", "dengine.audit", "dengine.engine", "dengine.http", "dengine.join",
            "dengine.leases", "dengine.lock", "dengine.locks", "dengine.machines", "dengine.mirror",
            "dengine.node", "dengine.ports", "dengine.server", "dengine.storage", "dengine.store",
            "dengine.tls")
-PATIENCE_S = 1.0  # of who waits for the handlers: a blocking call, a node that has closed
-PAUSE_S, LONGEST_PAUSE_S = 60.0, 3600.0  # until the same is said again, the second time and later
-KEPT = 200  # things that are remembered for that
-OFTEN = 10  # times in PAUSE_S that any line may come, whoever says it
+PATIENCE_S = 1.0  # how long a blocking call or a closing node waits for the handlers
+PAUSE_S, LONGEST_PAUSE_S = 60.0, 3600.0  # initial and maximum interval between repeats
+KEPT = 200  # maximum keys that a rate limiter remembers
+OFTEN = 10  # how often the same warning may be logged per PAUSE_S, across all loggers
 
 
-# -------------------------------------------------------------------------- how often, how a line
+# ------------------------------------------------------------------------------------ rate limiting
 @dataclass
 class _Said:
-    since: float  # when it was said last, or first of `often`
+    since: float  # start of the current interval
     often: int
     line: object
     pause: float = PAUSE_S
-    times: int = 1  # said since then
+    times: int = 1  # times logged in this interval
     unsaid: int = 0
 
 
 class Seldom:
-    """The same thing is said once, then rarely, with a count. `due` is asked each time it happens,
-    `late` now and then, so that what came last is not held back for good. No lock: a count may be
-    wrong by one where threads meet."""
+    """Logs a repeated message once, and then at increasing intervals with a count.
+
+    Call `due` on every occurrence, and `late` periodically so that the last occurrences are not
+    suppressed forever. There is no lock, so concurrent calls may miscount by one.
+    """
 
     def __init__(self) -> None:
         self._said: dict[Hashable, _Said] = {}
 
     def due(self, thing: Hashable, line: object = None, often: int = 1) -> int | None:
-        """How often it happened since it was said; None: it is not to be said now. `often`: so
-        many times at once, for changes that a reader wants to follow."""
+        """Record an occurrence. Return the count to report, or None to suppress it.
+
+        `often` is the number of occurrences that are logged before suppression starts.
+        """
         now = time.monotonic()
         said = self._said.get(thing)
         if said is None or (now >= said.since + said.pause and not said.unsaid):
@@ -78,13 +81,13 @@ class Seldom:
         return self._again(said, now) if now >= said.since + said.pause else None
 
     def late(self) -> list[tuple[Any, int]]:
-        """What was held back and is due now: its newest line, and how often it happened."""
+        """Return (latest line, count) for each suppressed message that is now due."""
         now = time.monotonic()
         return [(said.line, self._again(said, now)) for said in list(self._said.values())
                 if said.unsaid and now >= said.since + said.pause]
 
     def over(self, thing: Hashable) -> None:
-        """It happens no more: what was held back of it would mislead."""
+        """Forget a resolved problem, so that its suppressed occurrences are never logged."""
         self._said.pop(thing, None)
 
     def _again(self, said: _Said, now: float) -> int:
@@ -95,13 +98,13 @@ class Seldom:
 
 
 def counted(text: str, times: int) -> str:
-    """The line for something that `Seldom` says is due."""
-    return text if times == 1 else f"{text} ({times} times since this was said last)"
+    """Return `text`, with the repeat count appended if it is more than one."""
+    return text if times == 1 else f"{text} ({times} times since it was last logged)"
 
 
-# ------------------------------------------------------------------------- who waits for handlers
+# ------------------------------------------------------------------------------ background delivery
 class _Aside(logging.Filter):
-    """Takes a record out of the call that made it; the handlers get it in another thread."""
+    """Diverts each record to the queue, so that the handlers run in the background thread."""
 
     def filter(self, record: logging.LogRecord) -> bool:
         if getattr(_now, "record", None) is record:
@@ -118,7 +121,7 @@ class _Aside(logging.Filter):
 
 
 def _may_wait(record: logging.LogRecord) -> bool:
-    """A blocking call of the application: its lines are there when it returns."""
+    """Return whether this is a blocking application call, whose lines must precede its return."""
     try:
         asyncio.get_running_loop()
     except RuntimeError:
@@ -131,8 +134,8 @@ def _handle(said: tuple[logging.LogRecord, int, Context], lost: int) -> None:
     if lost:
         _give(logging.makeLogRecord({
             "name": "dengine", "levelno": logging.WARNING, "levelname": "WARNING", "args": (lost,),
-            "msg": "%d lines are missing here: the log was not read, or a handler was too slow"}))
-    context.run(_give, record)  # a filter may look up the request that this belongs to
+            "msg": "dropped %d log lines: the log was not being read, or a handler was too slow"}))
+    context.run(_give, record)  # filters may read context variables
     _now.term = None
 
 
@@ -140,40 +143,39 @@ def _give(record: logging.LogRecord) -> None:
     _now.record = record
     try:
         logging.getLogger(record.name).handle(record)
-    except Exception:  # of a handler of the application
+    except Exception:  # raised by an application's handler
         if logging.raiseExceptions and sys.stderr is not None:
-            with contextlib.suppress(OSError, ValueError):  # it is closed, or nobody reads
+            with contextlib.suppress(OSError, ValueError):  # stderr is closed or broken
                 traceback.print_exc()
     finally:
         _now.record = None
 
 
 def loop_fault(_: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """An event loop's handler for errors that nobody took: asyncio itself would wait for whoever
-    reads them."""
+    """An event loop exception handler. asyncio's default one would block on an unread stderr."""
     logging.getLogger("dengine").error("%s", context["message"],
                                        exc_info=context.get("exception"))
 
 
 async def delivered() -> None:
-    """Returns when the handlers had all that was said, or after PATIENCE_S."""
+    """Wait until all queued records have been handled, for at most PATIENCE_S."""
     end = time.monotonic() + PATIENCE_S
     while _spool.behind and not _spool.late:
         await asyncio.sleep(0.005)
         _spool.late = time.monotonic() > end
 
 
-_now = threading.local()  # the record that this thread gives to the handlers, and its term
+_now = threading.local()  # the record that this thread is delivering, and its term
 _lines = Seldom()
 _spool = Spool(_handle, "dengine-log")
 for _name in LOGGERS:
-    logging.getLogger(_name).filters.insert(0, _Aside())  # those of the application hear it later
+    logging.getLogger(_name).filters.insert(0, _Aside())  # before application filters
 atexit.register(_spool.wait, PATIENCE_S)
 
 
-# ------------------------------------------------------------------------------ the log of a server
+# --------------------------------------------------------------------------------- the server's log
 class Lines(logging.Formatter):
-    """One process is one node: its id and current term stand in every line."""
+    """Prefixes each line with the time, level, node id and term. A server runs only one node."""
 
     node = 0
     term = 0
@@ -190,15 +192,17 @@ class Lines(logging.Formatter):
 
 
 class Stderr(logging.Handler):
-    """Writes to what sys.stderr is now; past its buffer. One thread calls it, so it has no lock:
-    the exit of the interpreter would wait for whoever holds one, and for a reader that reads no
-    more."""
+    """Writes to the current sys.stderr, bypassing its buffer.
+
+    Only one thread calls it, so it has no lock. With one, interpreter exit would hang whenever the
+    lock's holder is blocked on an unread stderr.
+    """
 
     def createLock(self) -> None:
         self.lock = None
 
     def handle(self, record: logging.LogRecord) -> bool:
-        """From Python 3.13 on, that of `logging` needs the lock."""
+        """Handle without the lock, which the inherited method requires since Python 3.13."""
         if said := self.filter(record):
             self.emit(said if isinstance(said, logging.LogRecord) else record)
         return bool(said)
@@ -209,7 +213,7 @@ class Stderr(logging.Handler):
             if sys.stderr is not sys.__stderr__:
                 sys.stderr.write(line)
             elif sys.stderr is not None:
-                with contextlib.suppress(OSError):  # nobody reads any more
+                with contextlib.suppress(OSError):  # the reader has gone
                     write(sys.stderr.fileno(), line.encode(errors="backslashreplace"))
         except Exception:
             self.handleError(record)
@@ -221,7 +225,10 @@ HANDLER.setFormatter(LINES)
 
 
 def setup(level: str | None = None, node_id: int = 0) -> str:
-    """`level`, else $DENGINE_LOG, else info: returned. Called again when the node is known."""
+    """Configure the server's log, and return the level used: `level`, $DENGINE_LOG or "info".
+
+    Called again once the node id is known.
+    """
     origin = "--log-level" if level else f"${VARIABLE}"
     name = (level or os.environ.get(VARIABLE) or "info").lower()
     if name not in LEVELS:
@@ -229,10 +236,10 @@ def setup(level: str | None = None, node_id: int = 0) -> str:
     LINES.node = node_id
     logger = logging.getLogger("dengine")
     logger.setLevel(name.upper())
-    logger.addHandler(HANDLER)  # adding it twice is adding it once
+    logger.addHandler(HANDLER)  # idempotent
     return name
 
 
 def set_term(term: int) -> None:
-    """The term that lines show from now on."""
+    """Set the term shown in subsequent lines."""
     LINES.term = term

@@ -1,42 +1,43 @@
-"""The standard streams of this process, and the terminal that it may have.
-
-It decides nothing of what is written there.
-"""
+"""Helpers for the process's standard streams and controlling terminal."""
 from __future__ import annotations
 
 import os
 import select
 import sys
 
-STANDARD = 3  # descriptors below it are a program's standard streams
+STANDARD = 3  # descriptors below this are the standard streams
 
 
-closed: set[str] = set()  # of stdin, stdout and stderr, when this process began
+closed: set[str] = set()  # names of the standard streams that were closed at startup
 
 
 def occupy() -> None:
-    """Where a standard stream is closed (`<&-`), /dev/null takes its place. Else the next file or
-    socket gets its number, and with it whatever is printed."""
+    """Open /dev/null on each closed standard stream (`<&-`).
+
+    Otherwise the next file or socket would get that descriptor, and receive whatever is printed.
+    """
     for fd, name, mode in ((0, "stdin", "r"), (1, "stdout", "w"), (2, "stderr", "w")):
         try:
             os.fstat(fd)
         except OSError:
             closed.add(name)
-            os.set_inheritable(os.open(os.devnull, os.O_RDWR), True)  # the lowest that is free: fd
+            os.set_inheritable(os.open(os.devnull, os.O_RDWR), True)  # gets the lowest free: fd
         if getattr(sys, name) is None:
-            setattr(sys, name, open(fd, mode, closefd=False))  # noqa: SIM115 - it lives as long
+            setattr(sys, name, open(fd, mode, closefd=False))  # noqa: SIM115 - stays open
 
 
 def hold() -> None:
-    """The same for a library, which leaves `sys` alone. To be called before sockets are made:
-    nobody can say which number they get."""
+    """Fill closed standard descriptors without touching `sys`, as befits a library.
+
+    Call this before creating sockets, since their descriptors cannot be chosen.
+    """
     while (fd := os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)) < STANDARD:
         pass
     os.close(fd)
 
 
 def has_terminal() -> bool:
-    """Does the end of a terminal or of an ssh connection mean that this process is to end too?"""
+    """Return whether this process has a controlling terminal, whose hangup should end it."""
     try:
         os.close(os.open("/dev/tty", os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC))
     except OSError:
@@ -45,7 +46,7 @@ def has_terminal() -> bool:
 
 
 def write(fd: int, data: bytes) -> None:
-    """All of it, also where another process made the stream non-blocking. Raises OSError."""
+    """Write all of `data`, even if another process made `fd` non-blocking. May raise OSError."""
     while data:
         try:
             data = data[os.write(fd, data):]

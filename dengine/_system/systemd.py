@@ -1,14 +1,13 @@
-"""What systemd is told of a node: that it starts, that it serves and in which role, that its event
-loop turns, that it stops.
+"""Sends sd_notify messages: readiness, status, watchdog keep-alives and shutdown.
 
-Decides what is said and when. It knows no node, and says nothing without $NOTIFY_SOCKET.
+Nothing is sent unless $NOTIFY_SOCKET is set.
 
-The watchdog is fed by the event loop that runs the turns of the node, because that loop answers
-clients and the other nodes: if it hangs, only a new start helps. The threads that wait for the disk
-do not count. A new start would wait for the same disk, and would have to read the log from it. In
-MemFirst, though, the loop itself writes to the page cache, where the kernel may hold it up until
-the disk moves. So WatchdogSec= has to be longer than a disk stalls; `dengine init` writes five
-minutes. Nobody waits for that: the other nodes elect a new leader within about a second.
+The watchdog is fed by the node's event loop, because that loop serves clients and peers, and only a
+restart helps if it hangs. The disk threads are not monitored: a restart would wait for the same
+disk, and would also have to read the log from it. In MemFirst mode, however, the loop itself writes
+to the page cache, where the kernel may block it until the disk makes progress. WatchdogSec= must
+therefore exceed the longest disk stall; `dengine init` sets five minutes. This does not delay
+failover, since the other nodes elect a new leader within about a second.
 """
 from __future__ import annotations
 
@@ -28,19 +27,19 @@ if TYPE_CHECKING:
 log = logging.getLogger("dengine.server")
 
 VARIABLES = ("NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID")
-ALIVE_S = 10.0  # between two signs of life of a start
-AGAIN_S = 0.5  # after systemd took nothing, as while it reads its own configuration again
+ALIVE_S = 10.0  # interval between timeout extensions during startup
+AGAIN_S = 0.5  # retry delay when systemd is not accepting messages, as during a reload
 
 
 class Systemd:
-    """Of one process. Its methods are called in the loop."""
+    """The process's connection to systemd. Must be used from the event loop."""
 
     def __init__(self, environ: MutableMapping[str, str], loop: asyncio.AbstractEventLoop) -> None:
-        """Takes the variables away: a child that had them could speak for this process."""
+        """Remove the variables from `environ`, so that children cannot notify in our name."""
         where, timeout_us, process = (environ.pop(name, "") for name in VARIABLES)
         self._loop = loop
         self._socket: socket.socket | None = None
-        self._where = "\0" + where[1:] if where.startswith("@") else where  # an abstract one
+        self._where = "\0" + where[1:] if where.startswith("@") else where  # abstract socket
         self._feed_s = 0.0
         self._unsaid: dict[str, str] = {}
         self._status = ""
@@ -54,8 +53,10 @@ class Systemd:
         threading.Thread(target=self._extend, name="dengine-systemd", daemon=True).start()
 
     def _extend(self) -> None:
-        """A start may read a long log, or wait for a name or another process. To end it would only
-        make it begin anew. The loop stands still while it reads, so a thread says this."""
+        """Keep extending the start timeout, from a thread because recovery blocks the loop.
+
+        Startup may read a long log, or wait for DNS or a lock. A restart would only repeat that.
+        """
         while not self._started.wait(ALIVE_S):
             with suppress(BlockingIOError):
                 self._send(f"EXTEND_TIMEOUT_USEC={3 * ALIVE_S * 1e6:.0f}")
@@ -71,7 +72,7 @@ class Systemd:
             self._loop.call_later(self._feed_s, self._feed)
 
     def is_now(self, status: str) -> None:
-        """What `systemctl status` shows."""
+        """Set the text shown by `systemctl status`."""
         if status != self._status:
             self._status = status
             self.say(STATUS=status)
@@ -87,7 +88,7 @@ class Systemd:
             self._socket = None
 
     def say(self, **words: str) -> None:
-        """Now, or as soon as systemd listens; of each word the newest."""
+        """Send the fields now, or retry later with the latest value of each."""
         self._unsaid |= words
         if self._socket is None or not self._unsaid:
             return
@@ -99,7 +100,7 @@ class Systemd:
             self._unsaid.clear()
 
     def _send(self, text: str) -> None:
-        """Raises BlockingIOError. Any other error is said in the log, and the node goes on."""
+        """Send one datagram. Raise BlockingIOError if it must be retried; log any other error."""
         if self._socket is None:
             return
         try:
@@ -109,5 +110,5 @@ class Systemd:
         except OSError as error:
             if times := self._seldom.due("silent"):
                 log.warning("%s", counted(
-                    f"systemd is not told what this node does: $NOTIFY_SOCKET = "
+                    f"cannot notify systemd: $NOTIFY_SOCKET = "
                     f"{self._where.replace(chr(0), '@')}: {error.strerror}", times))

@@ -1,28 +1,27 @@
-"""Turns the errors of OpenSSL into messages that say what to fix."""
+"""Translates OpenSSL errors into messages that say what to fix."""
 import ssl
 
 
 def meant(error: ssl.SSLError, authority: str = "ca") -> str:
-    """What to do about a handshake that failed, for whoever knows no OpenSSL. `authority`: the
-    setting that says whom this side trusts."""
+    """Explain a failed TLS handshake. `authority` names the setting for this side's trusted CA."""
     reason = str(getattr(error, "reason", None) or error).replace("_", " ").lower()
     why = getattr(error, "verify_message", "").rstrip(".")
     if why:
         advice = next((advice for word, advice in (
-            ("has expired", "renew it, or set the clock of this machine"),
-            ("not yet valid", "set the clocks of both machines"),
+            ("has expired", "renew it, or correct this machine's clock"),
+            ("not yet valid", "check the clocks of both machines"),
             ("mismatch, certificate is not valid for",
              "use a name or address that is in the certificate, or issue one for this host"),
-            *((word, f"the file of the authority that signed it belongs to {authority}")
+            *((word, f"set {authority} to the file of the CA that signed it")
               for word in ("issuer", "self-signed", "self signed", "signature", "first cert")),
         ) if word in why), "the node needs another certificate")
-        return f"the certificate of the node is refused, {why}; {advice}"
+        return f"the node's certificate was rejected: {why}; {advice}"
     if "wrong version number" in reason or "http request" in reason or "record layer" in reason:
-        return "it speaks no TLS; write http:// instead of https://"
+        return "the server does not use TLS; use http:// instead of https://"
     if "certificate required" in reason:
-        return "it takes only clients with a certificate; name yours"
+        return "the server requires a client certificate"
     if "alert" in reason:
-        return f"it refuses the certificate of this client: {reason}"
+        return f"the server rejected this client's certificate: {reason}"
     if "eof" in reason:
-        return "it ended the TLS handshake; its log says why"
+        return "the server closed the connection during the TLS handshake; see its log"
     return f"TLS failed: {reason}"

@@ -1,4 +1,4 @@
-"""When the level of the cluster rises, and who keeps it down. See levels.pxd."""
+"""Raises the cluster version, or reports the members that block it. See cluster_version.pxd."""
 cimport cython
 from libc.stdint cimport uint32_t
 
@@ -12,7 +12,7 @@ from dengine._core.raft.wire cimport FRAME_HELD, FRAME_RISE, Outbox
 from dengine._core.store.command cimport LEVEL, encode_switch
 
 cdef enum:
-    ASK_US = 50000              # between two questions to the leader
+    ASK_US = 50000              # interval between requests to the leader
 
 
 @cython.final
@@ -40,7 +40,7 @@ cdef class Levels:
     cdef int lead(self, uint8_t level, uint64_t now_us) except -1:
         cdef Core core = self.core
         cdef list missing
-        # Before its no-op is applied it does not know whether an earlier leader did it.
+        # Until its no-op is applied, the leader cannot tell whether a predecessor already switched.
         if (not core.raft.takes_writes(now_us) or core.machine.applied < core.raft.noop
                 or (self.proposed_term == core.raft.term and self.proposed >= level)):
             return WAITING
@@ -90,7 +90,7 @@ cdef class Levels:
         cdef list missing
         if core.raft.role != LEADER or level > LEVEL:
             return 0
-        core.raft.want(slot, core.raft.last)            # it hears soon that the switch is committed
+        core.raft.want(slot, core.raft.last)            # notify it as soon as the switch commits
         if core.machine.level >= level or self.lead(level, now_us) != NOT_UPGRADED:
             return 0
         missing = self.missing(level)
@@ -112,9 +112,9 @@ cdef class Levels:
                 break
             missing.append((take_u64(&r), take_u8(&r)))
         if r.bad or r.at != r.end:
-            return "a list of missing nodes with fields that do not fit"
+            return "malformed HELD frame"
         self.core.lacking = told(missing)
-        self.ask_us = 0                         # other writes queue behind the next such one
+        self.ask_us = 0                         # retry promptly: other writes may be queued
         return None
 
 
@@ -123,6 +123,6 @@ cdef str lack_of(uint8_t why):
 
 
 cdef str told(list missing):
-    """For whoever asked for more than the cluster may do."""
+    """Return the error message for an operation that needs a higher cluster version."""
     who = ", ".join([f"node {node} {lack_of(why)}" for node, why in missing])
-    return f"the cluster takes this operation only with all of its nodes: {who}"
+    return f"this operation requires all nodes to be upgraded and connected: {who}"

@@ -1,20 +1,22 @@
-"""Starts the workers of a node that was opened, takes commands for it, and closes it."""
+"""Starts, controls and closes an opened node."""
 import asyncio
 
 from dengine._core.node.driver import Turn
 
 def start(turn: Turn, event_fd: int) -> None:
-    """Starts the workers; all tell `event_fd` (or -1: nobody)."""
+    """Start the worker threads. They signal finished jobs on `event_fd`, unless it is -1."""
 
 def attach(turn: Turn, loop: asyncio.AbstractEventLoop) -> None:
-    """`loop`, which runs in the calling thread, runs the turn from now on."""
+    """Run the driver on `loop`, which must belong to the calling thread."""
 
 def ask_snapshot(turn: Turn) -> int:
-    """A snapshot is begun in the next turn; the entry that it will hold at least."""
+    """Request a snapshot in the next step, and return the minimum index that it will include."""
 
 def hand_over(turn: Turn, to: int = 0) -> int:
-    """Begins to hand the lead over to that voter, 0: to the one that is ahead; who it is. Raises
-    RequestError, UnavailableError."""
+    """Start a leadership transfer to voter `to` (0: the most up-to-date) and return the target.
+
+    Raise RequestError or UnavailableError if the transfer cannot start.
+    """
 
 def close(turn: Turn) -> None:
-    """A clean stop: what was written is synced, the mark says so, every waiter is told."""
+    """Shut down cleanly: sync the log, update the sync watermark and complete all waiters."""

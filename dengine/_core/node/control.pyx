@@ -1,4 +1,4 @@
-"""Starts the workers of a node that was opened, takes commands for it, and closes it."""
+"""Starts, controls and closes an opened node."""
 from libc.stdint cimport uint64_t
 
 from dengine._core.disk.jobs cimport load_acquire
@@ -15,25 +15,27 @@ cdef extern from "Python.h":
     unsigned long PyThread_get_thread_ident()
 
 cdef enum:
-    WAIT_US = 100000            # for a worker, before it is looked at again
+    WAIT_US = 100000            # how long to wait for a worker before checking again
 
 
 def start(Turn turn not None, int event_fd):
-    """Starts the workers; all tell `event_fd` (or -1: nobody)."""
+    """Start the worker threads. They signal finished jobs on `event_fd`, unless it is -1."""
     turn.core.flusher.start("flusher", event_fd)
     turn.core.preparer.start("preparer", event_fd)
     turn.core.supply.maker.start("maker", event_fd)
 
 
 def attach(Turn turn not None, loop):
-    """`loop`, which runs in the calling thread, runs the turn from now on."""
+    """Run the driver on `loop`, which must belong to the calling thread."""
     turn.loop = loop
     turn.thread = PyThread_get_thread_ident()
 
 
 def ask_snapshot(Turn turn not None) -> int:
-    """A snapshot is begun in the next turn, unless one is under way or nothing is new. Returns the
-    entry that it will hold at least."""
+    """Request a snapshot in the next step, and return the minimum index that it will include.
+
+    No snapshot is started if one is in progress or nothing was applied since the last one.
+    """
     cdef Core core = turn.core
     core.checkpoint.asked = core.checkpoint.base.index != core.machine.applied
     core.checkpoint.again_us = 0
@@ -42,39 +44,40 @@ def ask_snapshot(Turn turn not None) -> int:
 
 
 def hand_over(Turn turn not None, uint64_t to=0) -> int:
-    """Begins to hand the lead over to that voter, 0: to the one that is ahead; who it is. Raises
-    RequestError, UnavailableError."""
+    """Start a leadership transfer to voter `to` (0: the most up-to-date) and return the target.
+
+    Raise RequestError or UnavailableError if the transfer cannot start.
+    """
     cdef Core core = turn.core
     cdef Raft raft = core.raft
     cdef uint64_t leader = raft.known_leader()
     if raft.role != LEADER:
         raise UnavailableError(
-            f"node {core.meta.state.node} does not lead, so nothing was changed; "
-            + (f"ask node {leader}, which does" if leader else "no leader is known now"))
-    if raft.begin:                              # its first entry is still to be written
-        raise UnavailableError(f"node {core.meta.state.node} begins to lead at this moment: "
-                               "nothing was changed; ask again")
+            f"node {core.meta.state.node} is not the leader; "
+            + (f"send the request to node {leader}" if leader else "no leader is known"))
+    if raft.begin:                              # its no-op has not been appended yet
+        raise UnavailableError(f"node {core.meta.state.node} has just become leader; try again")
     if to == 0:
         to = raft.best_heir()
     if to == 0:
-        raise UnavailableError("no other voter is connected: nothing was changed; start one")
+        raise UnavailableError("no other voter is connected; start one first")
     if to == core.meta.state.node or not stays_voter(&raft.config, to):
-        what = "the leader" if stays_voter(&raft.config, to) else "no voter"
-        raise RequestError(f"node {to} is {what}: nothing was changed; name another")
+        what = "already the leader" if stays_voter(&raft.config, to) else "not a voter"
+        raise RequestError(f"node {to} is {what}; choose another node")
     if raft.heir:
-        raise RequestError(f"the lead is being handed over to node {raft.heir}: nothing was "
-                           "changed; wait for that")
+        raise RequestError(f"a leadership transfer to node {raft.heir} is in progress; "
+                           "wait for it to finish")
     raft.hand_over(to, core.io.now_us(core.io.ctx))
     turn.schedule()
     return to
 
 
 def close(Turn turn not None):
-    """A clean stop: what was written is synced, the mark says so, every waiter is told."""
+    """Shut down cleanly: sync the log, update the sync watermark and complete all waiters."""
     cdef Core core = turn.core
     cdef bint broken = core.failed is not None
     turn.on_fatal = None
-    turn.stop(ClosedError("the node was closed; open it again to go on"))
+    turn.stop(ClosedError("the node was closed; open it again to continue"))
     try:
         if not broken:
             write_rest(turn)
@@ -89,17 +92,17 @@ def close(Turn turn not None):
         core.transfer.close()
         core.meta.close()
         turn.loop = None
-        turn.run()                              # tells who still waits
-        turn.snapshots.on_snapshot = core.transfer.has_room = None    # they hold the turn
+        turn.run()                              # completes the remaining waiters
+        turn.snapshots.on_snapshot = core.transfer.has_room = None    # break reference cycles
 
 
 cdef int write_rest(Turn turn) except -1:
-    """Everything that was appended reaches the disk."""
+    """Write and sync every appended entry."""
     cdef Core core = turn.core
     cdef Worker worker
     cdef uint64_t number, now = core.io.now_us(core.io.ctx)
     while (core.raft.version == core.raft.saved and core.log.synced < core.log.last
-           and load_acquire(&core.log.marks.stuck) == 0):        # no room: nobody was told of it
+           and load_acquire(&core.log.marks.stuck) == 0):        # disk full: not acknowledged
         core.log.write(core.flusher, core.raft.commit, now)
         core.flusher.hurry()
         worker = core.supply.awaited() or core.flusher

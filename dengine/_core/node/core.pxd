@@ -1,8 +1,7 @@
-# The parts of one node, and what several of them share: who is a member, and who is connected.
+# The components of one node and their shared state: the members and the peer connections.
 #
-# Core decides nothing but whether a read may be answered at once. What is done with the parts is
-# decided by requests, membership and snapshots, each with a state of its own, and by the turn,
-# which drives them all.
+# The only logic here is whether a read can be served immediately. Requests, Membership and
+# Snapshots operate on the components, and the Driver calls them.
 from libc.stdint cimport uint8_t, uint64_t
 
 from dengine._core.base.interfaces cimport MAX_MEMBERS, Io
@@ -21,55 +20,55 @@ from dengine._core.store.results cimport Results
 from dengine._core.store.watchers cimport Watchers
 from dengine._core.store.writes cimport Writes
 
-ctypedef struct Contact:        # another node, as its connection and its hello show it; by slot
+ctypedef struct Contact:        # a peer's connection state and handshake fields, by slot
     bint up
-    uint64_t incarnation        # as its hello said
-    uint64_t last               # its last index then: 0, an empty log
-    uint64_t start              # of its directory, as its hello said, and by which process
-    uint64_t nonce
-    uint64_t config             # index of the newest configuration that names it, by its word
-    uint64_t level              # the highest that its program knows, as its hello said
-    bint dismissed              # it was told that it is no member
-    uint64_t number             # grows with each connection
-    uint64_t bulk_number        # grows with each second connection
+    uint64_t incarnation
+    uint64_t last               # its last index at the handshake; 0: empty log
+    uint64_t start              # identifies the run of its data directory; see Hello
+    uint64_t nonce              # identifies its process
+    uint64_t config             # index of the latest configuration that it claims to be in
+    uint64_t level              # highest cluster version that it supports
+    bint dismissed              # it has been notified of its removal
+    uint64_t number             # incremented for each main connection
+    uint64_t bulk_number        # incremented for each bulk connection
 
 
 cdef class Core:
     cdef const Io *io
     cdef readonly Meta meta
     cdef Log log
-    cdef Supply supply                      # of the log: the room on its disk
+    cdef Supply supply                      # the log's preallocation and free space
     cdef Worker flusher
     cdef Worker preparer
     cdef readonly Checkpoint checkpoint
     cdef readonly Transfer transfer
     cdef readonly KV kv
     cdef readonly Raft raft
-    cdef Writes writes                      # of this process
+    cdef Writes writes                      # this process's pending writes
     cdef Machine machine
     cdef Reads reads
     cdef Results results
-    cdef readonly Watchers watchers                 # of this node
-    cdef Members members                    # as the log has them, or as the cluster will be formed
+    cdef readonly Watchers watchers                 # local watches
+    cdef Members members                    # from the log, or the bootstrap configuration
     cdef readonly bint alone                # this node is the only member
     cdef Contact contacts[MAX_MEMBERS]
     cdef list boxes                         # Outbox, by slot
     cdef list links                         # Link or None, by slot
-    cdef list bulks                         # second connections, for snapshots: the same
+    cdef list bulks                         # bulk connections for snapshots: Link or None, by slot
     cdef list bulk_boxes                    # Outbox, by slot
-    cdef readonly object failed             # the exception that stopped the node; None
+    cdef readonly object failed             # the exception that stopped the node, or None
     cdef str lacking                        # why an operation was last refused with NOT_UPGRADED
-    # Of a follower whose disk is full: the leader's commit index, since when that has stood still
-    # below the end of its log, and the bytes of the entries that were left out last.
+    # For a follower with a full disk: the leader's commit index, the time since which it has been
+    # stuck below the leader's last index, and the size of the entries most recently dropped.
     cdef uint64_t stalled_commit
     cdef uint64_t stalled_us
-    cdef size_t left_out
-    cdef readonly list notes                # for who reads the log: what was cut and why, say
+    cdef size_t dropped_bytes
+    cdef readonly list notes                # warnings to be logged, such as truncations at startup
 
-    # May a value that was just copied from kv be given out under this policy? EVENTUAL: always.
-    # LEASE: this node leads, its no-op is committed, all that is committed is applied and the
-    # lease holds now. LINEARIZABLE: only with one voter. False: submit the read.
+    # Return whether a value just read from kv satisfies the policy. If not, submit the read.
+    # EVENTUAL: always. LEASE: on a leader with a valid lease that has committed its no-op and
+    # applied all committed entries. LINEARIZABLE: likewise, but only in a single-node cluster.
     cdef bint may_read(self, uint8_t policy) noexcept
-    # What happened, where a waiter's Status does not say it exactly; else "".
-    cdef str words(self, int status)
-    cdef int slot_by_id(self, uint64_t node) noexcept           # -1: it has none
+    # Return a more specific error message than the default for `status`, or "".
+    cdef str error_detail(self, int status)
+    cdef int slot_by_id(self, uint64_t node) noexcept           # -1: not found

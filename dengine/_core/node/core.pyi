@@ -4,7 +4,7 @@ from dengine._core.store.kv import KV
 from dengine._core.store.watchers import Watchers
 
 class Core:
-    """The parts of one node."""
+    """The components of one node."""
 
     @property
     def kv(self) -> KV: ...
@@ -16,10 +16,10 @@ class Core:
     def watchers(self) -> Watchers: ...
     @property
     def alone(self) -> bool:
-        """One voter, this node."""
+        """Whether this is a single-node cluster."""
     @property
     def failed(self) -> Exception | None:
-        """What stopped the node."""
+        """The error that stopped the node, if any."""
     @property
     def notes(self) -> list[str]:
-        """What recovery cut and why, and what went wrong since, one sentence each."""
+        """Warnings to be logged, from recovery and from later problems."""

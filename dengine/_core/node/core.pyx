@@ -1,4 +1,4 @@
-"""The parts of one node: see core.pxd."""
+"""The components of one node. See core.pxd."""
 from libc.stdint cimport uint8_t, uint64_t
 from libc.string cimport memset
 
@@ -24,14 +24,14 @@ cdef class Core:
         if unlikely(self.failed is not None):
             return False
         if policy >= EVENTUAL:
-            return policy == EVENTUAL           # to renew a lease takes an entry
+            return policy == EVENTUAL           # a lease renewal needs a log entry
         if policy != LEASE and not self.alone:
             return False
         if self.machine.applied < self.raft.commit:
             return False
         return self.raft.leads(self.io.now_us(self.io.ctx))
 
-    cdef str words(self, int status):
+    cdef str error_detail(self, int status):
         if status == UNKNOWN and self.supply is not None and self.supply.full:
             return "the disk filled up before the write was confirmed"
         return self.lacking if status == NOT_UPGRADED else ""

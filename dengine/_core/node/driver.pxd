@@ -1,9 +1,8 @@
-# The one Ready loop: all inputs in, one batch out.
+# The node's main loop.
 #
-# The turn owns the core of one node and drives it: inputs (requests, frames, finished jobs, time)
-# are stepped, Ready is taken, frames are sent with one write per peer, the log is written, what is
-# committed is applied, results are told. It decides order; raft decides what, log decides where.
-# Everything here runs under the GIL.
+# The driver owns the core of one node. Each step consumes the inputs (requests, finished jobs,
+# time), takes Raft's Ready, sends frames with one write per peer, writes the log, applies committed
+# entries and delivers results. The driver only sequences this work. It all runs under the GIL.
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport Job, Waiter, Work
@@ -17,12 +16,12 @@ from dengine._core.raft.messages cimport Message
 from dengine._core.store.machine_log cimport Orders
 
 cdef enum:
-    APPLY_ENTRIES = 1000        # entries, or changes of batches, in one slice of apply
-    APPLY_US = 1000             # microseconds in one slice of apply
+    APPLY_ENTRIES = 1000        # maximum entries (or batch changes) applied per step
+    APPLY_US = 1000             # time limit for applying entries in one step
 
 cdef struct ReadBack:           # entries that are being read from disk for a peer
     int slot
-    uint64_t number             # of the connection
+    uint64_t number             # Contact.number when the read started
     uint64_t term
     uint64_t prev
     uint64_t count
@@ -34,48 +33,47 @@ cdef class Turn:
     cdef readonly Requests requests
     cdef readonly Membership membership
     cdef readonly Snapshots snapshots
-    cdef uint64_t last_us                   # when the previous turn ended, and when it began
-    cdef uint64_t began_us
-    cdef uint64_t tick_due_us               # of a node alone; any other ticks in each turn
+    cdef uint64_t last_us                   # when the previous step ended
+    cdef uint64_t began_us                  # when it began
+    cdef uint64_t tick_due_us               # single-node cluster only; others tick in every step
     cdef uint64_t saved                     # version of the hard state that is on disk
-    cdef uint64_t saved_us                  # when it was last seen to be the newest, or to go on
-    cdef uint64_t full_us                   # when the disk was last noticed to be full
-    cdef bint full_told                     # a note says so
-    cdef bint in_turn
+    cdef uint64_t saved_us                  # when the hard state was last current or made progress
+    cdef uint64_t full_us                   # when the disk last became full
+    cdef bint full_reported                 # the full disk has been logged
+    cdef bint in_step
     cdef bint scheduled
-    cdef int skip_ticks                     # after a pause: turns until the inputs were read
-    cdef public object loop                 # asyncio loop that runs the turn; None: the caller does
-    cdef unsigned long thread               # of that loop
-    cdef public object on_results           # called once after each batch of results; or None
-    cdef public object post                 # whose results these are: all gates to a node have one
-    cdef public object on_orders            # called when state machines have something to do
-    cdef Orders orders                      # which it was last called for
-    # called with the exception that stopped the node; or None
-    cdef public object on_fatal
-    cdef public object on_role              # called when role, term or leader changed; or None
-    cdef uint64_t committed                 # as far as was known at the start
+    cdef int skip_ticks                     # steps without a tick after a pause, to read input
+    cdef public object loop                 # asyncio loop that runs steps; None: the caller does
+    cdef unsigned long thread               # the loop's thread
+    cdef public object on_results           # called once after each batch of results, or None
+    cdef public object post                 # receives the results; shared by all of a node's APIs
+    cdef public object on_orders            # called when state machines have new commands
+    cdef Orders orders                      # the command log at the time of that call
+    cdef public object on_fatal             # called with the error that stopped the node, or None
+    cdef public object on_role              # called when role, term or leader changes, or None
+    cdef uint64_t committed                 # commit index at startup
     cdef uint64_t seen_term, seen_leader
     cdef uint64_t leaderless_us             # when the last leader was lost
     cdef uint32_t seen_level
     cdef uint8_t seen_role
-    cdef readonly uint64_t turns            # counters
+    cdef readonly uint64_t steps            # statistics
     cdef Stopwatch stopwatch
-    cdef Histogram applies                  # each slice of apply that had something to do
+    cdef Histogram applies                  # time spent applying, per step that applied anything
 
-    # Takes one request, from any thread under the GIL, and schedules a turn. `waiter.done` is
-    # called later, exactly once, never inside submit.
+    # Queue a request and schedule a step. May be called from any thread that holds the GIL.
+    # `waiter.done` is called exactly once, and never from within submit.
     cdef int submit(self, Waiter waiter) except -1
 
-    # What a thread that was started for a Work calls at its end, under the GIL.
+    # Called, with the GIL held, by a snapshot thread that has finished its Work.
     cpdef int snapshot_ended(self, Work work) except -1
 
-    # Returns whether this node has had no leader for so long that its data may be stale.
+    # Return whether this node has had no leader for so long that its data may be stale.
     cpdef bint is_cut_off(self) noexcept
 
     # The loop
     cpdef int run(self) except -1
-    cpdef int go_on(self) except -1         # from any thread: who held the turn up does no more
-    cpdef int wake(self) except -1          # what schedule put into the loop
+    cpdef int resume(self) except -1        # any thread: continue applying after backpressure
+    cpdef int wake(self) except -1          # the callback that schedule() registers
     cdef int schedule(self) except -1
     cdef void notice_pause(self, uint64_t now_us) noexcept
     cdef int tell(self) except -1
@@ -93,7 +91,7 @@ cdef class Turn:
     cdef bint ready(self, uint64_t now_us) except -1
     cdef int begin_term(self) except -1
     cdef int save(self) except -1
-    cdef uint64_t known(self) noexcept      # committed and on this disk up to here
+    cdef uint64_t durable_commit(self) noexcept     # highest index committed and synced locally
     cdef int serve(self, int slot) except -1
     cdef int read_back(self, int slot, const Message *m) except -1
     cdef int was_read_back(self, const Job *job) except -1

@@ -8,7 +8,7 @@ from dengine._core.node.requests import Requests
 from dengine._core.node.snapshots import Snapshots
 
 class Turn:
-    """The core of one node; `open.open_turn` makes it, `run` does what is due."""
+    """Drives the core of one node. Created by `open.open_turn`."""
 
     loop: asyncio.AbstractEventLoop | None
     on_results: Callable[[], None] | None
@@ -16,11 +16,11 @@ class Turn:
     on_fatal: Callable[[Exception], None] | None
     on_role: Callable[[], None] | None
     def snapshot_ended(self, work: Work) -> None:
-        """Whoever stepped it is done with it."""
+        """Report that a snapshot thread has finished `work`."""
     def is_cut_off(self) -> bool:
-        """Returns whether this node has had no leader for so long that its data may be stale."""
-    def go_on(self) -> None:
-        """From any thread: whoever held the turn up does so no more."""
+        """Return whether this node has had no leader for so long that its data may be stale."""
+    def resume(self) -> None:
+        """Continue applying entries after backpressure. May be called from any thread."""
     @property
     def core(self) -> Core: ...
     @property
@@ -30,6 +30,6 @@ class Turn:
     @property
     def snapshots(self) -> Snapshots: ...
     @property
-    def turns(self) -> int: ...
+    def steps(self) -> int: ...
     def run(self) -> int:
-        """One turn, in the thread that owns the core."""
+        """Run one step. Must be called from the thread that owns the core."""

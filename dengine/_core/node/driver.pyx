@@ -1,4 +1,4 @@
-"""The Ready loop of one node: see turn.pxd. What a frame changes is in inbound.pyx."""
+"""The node's main loop. See driver.pxd; incoming frames are handled in inbound.pyx."""
 cimport cython
 from libc.errno cimport EIO
 from libc.stdint cimport UINT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
@@ -37,16 +37,15 @@ cdef extern from "Python.h":
     unsigned long PyThread_get_thread_ident()
 
 cdef enum:
-    PIECES = 8                  # borrowed pieces in one append frame
-    APPLY_RUN = 64 << 10        # bytes of records between two looks at the clock
-    NOTES = 100                 # that nobody read yet
-    # turns: what one schedules may run before the loop reads its sockets
-    SKIP_TICKS = 2
-    CUT_OFF_US = 3000000        # without a leader: longer than an ordinary leader election
-    TICK_US = 1000              # a node alone owes nobody a heartbeat: it ticks so often at most
+    PIECES = 8                  # maximum borrowed buffers in one append frame
+    APPLY_RUN = 64 << 10        # bytes of records applied between clock checks
+    NOTES = 100                 # maximum unread warnings
+    SKIP_TICKS = 2              # two, as the next step may run before the loop reads its sockets
+    CUT_OFF_US = 3000000        # time without a leader; longer than a normal election
+    TICK_US = 1000              # minimum tick interval of a single node, which sends no heartbeats
 
 
-cdef object STOPPING = InvariantError("the node stops on an error: ask again, or look at its log")
+cdef object STOPPING = InvariantError("the node is stopping after an error; see its log")
 
 
 cdef class Turn:
@@ -69,7 +68,7 @@ cdef class Turn:
                 self.loop.call_soon(self.wake)
             else:
                 self.loop.call_soon_threadsafe(self.wake)
-        except RuntimeError:                    # the loop was closed: the next call hears so too
+        except RuntimeError:                    # the loop is closed; let the next call raise too
             self.scheduled = False
             raise
         return 0
@@ -78,7 +77,7 @@ cdef class Turn:
         work.ended = True
         return self.schedule()
 
-    cpdef int go_on(self) except -1:
+    cpdef int resume(self) except -1:
         return self.schedule()
 
     cpdef int wake(self) except -1:
@@ -94,12 +93,12 @@ cdef class Turn:
         if self.in_turn:
             return 0
         self.in_turn = True
-        collects = PyGC_Disable()               # a finalizer might write, and wait for this turn
-        self.turns += 1
+        collects = PyGC_Disable()               # a finalizer that writes would deadlock this step
+        self.steps += 1
         start_stopwatch(&self.stopwatch, core.io, now, core.supply.blocked_us)
         try:
             if likely(core.failed is None):
-                # a quarter of the retention: half is a request's own time
+                # Paused for a quarter of the retention? The request itself may take up half.
                 if unlikely(now - self.began_us > 250 * requests.retention_ms and self.began_us):
                     requests.wake_up(now)
                 self.began_us = now
@@ -165,7 +164,7 @@ cdef class Turn:
 
     @cython.final
     cdef int tell(self) except -1:
-        """All who wait for a result or for a change."""
+        """Deliver results, and notify state machines and watchers."""
         cdef Core core = self.core
         cdef size_t told
         FAILPOINT(b"turn.tell")
@@ -195,7 +194,7 @@ cdef class Turn:
 
     @cython.final
     cdef int reap(self, uint64_t now_us) except -1:
-        """Takes back what the workers finished."""
+        """Process the jobs that the workers have finished."""
         if has_news(self.core.flusher.ring):
             self.take_flushed(now_us)
         if unlikely(load_acquire(&self.core.flusher.ring.failed)):
@@ -257,7 +256,7 @@ cdef class Turn:
                                                               self.snapshots.segment_size()):
             core.checkpoint.thin()
             core.checkpoint.again_us = min(core.checkpoint.again_us, now_us + FULL_AGAIN_US // 4)
-        self.snapshots.needs_room(now_us)       # what the next one needs is kept from now on
+        self.snapshots.needs_room(now_us)       # reserve space for the next snapshot
         return self.snapshots.pass_over(0)
 
     @cython.final
@@ -287,33 +286,35 @@ cdef class Turn:
         return self.requests.expire(now_us)
 
     cdef int look_at_room(self, uint64_t now_us) except -1:
-        """The disk is full, or was: consensus acts on it."""
+        """Update Raft and the warnings when the disk is full or has just recovered."""
         cdef Core core = self.core
         cdef DiskRoom room = core.log.look_at_room()
         if room != ROOM_AMPLE and core.raft.room == ROOM_AMPLE:
             core.supply.fulls += 1
             self.full_us = now_us
             core.checkpoint.thin()
-            core.supply.budget.due_us = 0       # a snapshot may make room
+            core.supply.budget.due_us = 0       # a snapshot may free space
         if room == ROOM_NONE and core.alone:
             self.retract()
-        # A snapshot may make room within a moment: that is none of the operator's business.
+        # Delay the warning, because a snapshot may free space in a moment.
         if self.full_told != core.supply.full and len(core.notes) < NOTES and (
                 not core.supply.full or now_us > self.full_us + FULL_AGAIN_US):
             self.full_told = core.supply.full
             core.notes.append(
-                f"{fsdecode(core.supply.directory)}: no room "
-                f"({strerror(core.supply.why).decode()}): the log goes on in its reserve, writes "
-                "are refused where a majority has none; make room, no restart is needed"
+                f"{fsdecode(core.supply.directory)}: disk is full "
+                f"({strerror(core.supply.why).decode()}); the log is using its reserve, and writes "
+                "are refused unless a majority has free space; free some space (no restart needed)"
                 if core.supply.full else
-                f"{fsdecode(core.supply.directory)}: there is room again")
-        if core.alone and room > ROOM_RESERVE:  # it leads without room too: nobody else can
+                f"{fsdecode(core.supply.directory)}: disk space is available again")
+        if core.alone and room > ROOM_RESERVE:  # a single node must stay leader regardless
             room = ROOM_RESERVE
         return core.raft.room_changed(room)
 
     cdef int retract(self) except -1:
-        """Refuses the writes that a single node has appended and its full disk did not take. No
-        other node has seen them, so their entries can be withdrawn."""
+        """Refuse the writes that a single node appended but could not write to its full disk.
+
+        No other node has seen their entries, so they can be withdrawn.
+        """
         cdef Core core = self.core
         if (core.raft.role != LEADER or core.writes.id or self.requests.renewals.waiting
                 or core.machine.applied != core.log.written or not core.flusher.settled()
@@ -324,22 +325,22 @@ cdef class Turn:
         return core.writes.expire(UINT64_MAX, NO_SPACE, core.results)
 
     cdef int stop(self, object error) except -1:
-        """A fatal error stops the node, not the process."""
+        """Stop the node after a fatal error. The process keeps running."""
         cdef Core core = self.core
         cdef object cause = error
         if core.failed is not None:
             return 0
-        core.failed = STOPPING                  # first: what follows may let other threads read
+        core.failed = STOPPING                  # set first: the code below may release the GIL
         if isinstance(error, MemoryError) and not isinstance(error, Error):
             error = out_of_memory()
             error.__cause__ = cause
         if not isinstance(error, Error):
             try:
-                error = InvariantError("the node stopped on an error that nobody expected: "
-                                       f"{cause!r}; what was acknowledged is in the log; please "
-                                       "report it")
+                error = InvariantError(f"the node stopped on an unexpected error: {cause!r}; "
+                                       "acknowledged writes are safe in the log; please report "
+                                       "this bug")
                 error.__cause__ = cause
-            except MemoryError:                 # it may be why
+            except MemoryError:                 # possibly the original cause
                 error = STOPPING
         core.failed = error
         if type(error) is StorageError:
@@ -350,13 +351,16 @@ cdef class Turn:
         return 0
 
     cdef int distrust(self) except -1:
-        """Whatever call a disk fails, it may have lost what was acknowledged from the page cache:
-        the next start has to know. A disk without room loses nothing."""
+        """Record a disk error, so that the next start knows that it may have lost data.
+
+        Any failed call may have dropped acknowledged writes from the page cache, unless the disk
+        was merely full.
+        """
         cdef Core core = self.core
         if is_shortage(core.supply.error):
             return 0
         fail(&core.log.marks, core.io, core.supply.error or EIO)
-        if core.flusher.has_slots(1):           # else a job that waits there saves it
+        if core.flusher.has_slots(1):           # otherwise a queued job will record it
             core.flusher.slot()
             core.flusher.submit()
         return 0
@@ -382,7 +386,7 @@ cdef class Turn:
     # ------------------------------------------------------------------------------------ Ready
     @cython.final
     cdef bint ready(self, uint64_t now_us) except -1:
-        """Takes Ready once: saves, sends, writes. True: there is more to take."""
+        """Process one Ready: save, send and write. Return whether there is more to process."""
         cdef Core core = self.core
         cdef Raft raft = core.raft
         cdef Message *m
@@ -393,8 +397,8 @@ cdef class Turn:
         if raft.begin:
             self.begin_term()
         if unlikely(core.meta.state.known == 0) and not raft.save and self.known():
-            raft.save_again()                           # once: a lost log is then missed
-        # else it waits; so does what relies on it
+            raft.save_again()                           # once, so that a lost log can be detected
+        # If the save has to wait, so do the messages that depend on it.
         if raft.save and core.flusher.has_slots(2) and not stuck:
             self.save()
         for i in range(raft.grant_count):
@@ -411,12 +415,12 @@ cdef class Turn:
             for slot in range(raft.config.count):
                 self.serve(slot)
             self.flush_links()
-        # no record of a term before the term itself is saved
+        # Save a term before writing any of its records.
         if raft.version == raft.saved:
             assert core.log.last == raft.last and core.log.last_term == raft.terms.last_term(), (
-                "log and consensus end with the same entry")
+                "log and Raft disagree on the last entry")
             assert core.log.last_term <= raft.saved_term, (
-                "no record of a term is written before the term is saved")
+                "wrote a record before saving its term")
             if likely(not stuck):
                 core.log.write(core.flusher, raft.commit, now_us)
             core.log.segments.plan()
@@ -429,7 +433,7 @@ cdef class Turn:
                 or (raft.save and core.flusher.has_slots(2) and not stuck))
 
     cdef int begin_term(self) except -1:
-        """The no-op of a term; before the first, the configuration of the cluster."""
+        """Append the term's no-op, preceded by the initial configuration during bootstrap."""
         cdef Core core = self.core
         cdef bytes payload
         cdef uint64_t index, n = 1
@@ -444,7 +448,7 @@ cdef class Turn:
         return core.raft.begun(n)
 
     cdef int save(self) except -1:
-        """Slot 0, then slot 1: messages may rely on the save once slot 0 is synced."""
+        """Write both copies of the hard state. Messages may rely on it once slot 0 is synced."""
         cdef Core core = self.core
         cdef char *page
         cdef Job *job
@@ -469,9 +473,9 @@ cdef class Turn:
     cdef uint64_t known(self) noexcept:
         return min(self.core.raft.commit, self.core.log.synced)
 
-    # ------------------------------------------------------------------------ appends, for peers
+    # ------------------------------------------------------------------------------- replication
     cdef int serve(self, int slot) except -1:
-        """Appends for one peer, as many as its window takes, without copying a record."""
+        """Queue as many appends for one peer as its window allows, without copying records."""
         cdef Core core = self.core
         cdef Outbox box = <Outbox>core.boxes[slot]
         cdef const char *piece[PIECES]
@@ -499,10 +503,10 @@ cdef class Turn:
                 if not box.has_room(PIECES) or not core.preparer.has_slots(1):
                     return 0
                 self.read_back(slot, &m)
-                continue                        # what is due besides goes without entries
+                continue                        # a due heartbeat is still sent, without entries
             m.count = n
             try:
-                crc = core.log.crc_at(m.index)          # of an old entry: read from its file
+                crc = core.log.crc_at(m.index)          # reads the file if the entry is old
             except StorageError:
                 return self.lacks(slot, m.index, m.index, "cannot be read")
             box.append(&m, crc)
@@ -517,7 +521,7 @@ cdef class Turn:
         return 0
 
     cdef int read_back(self, int slot, const Message *m) except -1:
-        """Entries not in memory are read by the preparer: the peer waits, not the turn."""
+        """Read old entries from disk on a worker thread, so that the step does not block."""
         cdef Core core = self.core
         cdef ReadBack *f
         cdef Job *job
@@ -548,13 +552,13 @@ cdef class Turn:
         return 0
 
     cdef int lacks(self, int slot, uint64_t first, uint64_t last, str why) except -1:
-        """This disk does not return entries as they were: whoever needs them gets a snapshot."""
+        """Report unreadable entries, and send a snapshot to any follower that needs them."""
         cdef Core core = self.core
         if len(core.notes) < NOTES:
             core.notes.append(
-                f"{fsdecode(core.supply.directory)}: entries {first} to {last} {why}: a node that "
-                "needs them gets a snapshot; look at this disk")
-        core.raft.peers[slot].reading_back = True           # not again, before it has a snapshot
+                f"{fsdecode(core.supply.directory)}: entries {first} to {last} {why}; followers "
+                "that need them will get a snapshot; check this disk")
+        core.raft.peers[slot].reading_back = True           # no retry until it has a snapshot
         return self.snapshots.pass_over(last)
 
     cdef int was_read_back(self, const Job *job) except -1:
@@ -567,7 +571,7 @@ cdef class Turn:
                 or core.contacts[f.slot].number != f.number):
             return 0
         core.raft.peers[f.slot].reading_back = False
-        if core.raft.peers[f.slot].next != f.prev + 1:      # compacted meanwhile, it may be
+        if core.raft.peers[f.slot].next != f.prev + 1:      # possibly compacted in the meantime
             return 0
         try:
             crc = core.log.crc_at(f.prev)
@@ -609,7 +613,7 @@ cdef class Turn:
     # ------------------------------------------------------------------------------------ apply
     @cython.final
     cdef bint apply(self) except -1:
-        """One slice of what is committed. True: there is more."""
+        """Apply a bounded batch of committed entries. Return whether more remain."""
         cdef Core core = self.core
         cdef Machine machine = core.machine
         cdef uint64_t end = core.raft.commit
@@ -617,13 +621,13 @@ cdef class Turn:
         cdef uint64_t next, last, count
         cdef const char *records
         cdef int n = 0
-        if unlikely(machine.orders.waiting > ORDERS_MOST):      # who takes them calls `go_on`
+        if unlikely(machine.orders.waiting > ORDERS_MOST):      # the consumer will call resume()
             return False
-        assert end <= core.raft.commit, "only committed entries are applied"
+        assert end <= core.raft.commit, "applied an uncommitted entry"
         if machine.applied == end:
             return False
         if core.raft.role != LEADER:
-            self.flush_links()                  # an acknowledgement does not wait for the apply
+            self.flush_links()                  # send acknowledgements before applying
         if machine.applied + 1 == end:
             records = core.log.record(end)
             if is_slight(<const Record *>records):
@@ -647,6 +651,6 @@ cdef class Turn:
 
 
 cdef inline bint is_slight(const Record *r) noexcept:
-    """Is it one small change of one key? To time that takes as long as to apply it."""
+    """Return whether this is a small single-key change, which is too cheap to be worth timing."""
     return r.kind == ENTRY_COMMAND and sizeof(Record) < r.length <= PAGE and (
         (<const uint8_t *>(r + 1))[0] < BATCH)

@@ -1,28 +1,28 @@
-# What a connection or a frame from a peer changes. Frames are stepped as they arrive; the turn that
-# they schedule sends the answers, so the bytes of a frame are never kept.
+# Handles peer connection events and incoming frames. Frames are processed as they arrive and are
+# never retained. The responses go out in the step that they schedule.
 from libc.stdint cimport uint64_t
 
 from dengine._core.base.interfaces cimport Link
 from dengine._core.node.driver cimport Turn
 from dengine._core.raft.wire cimport Frame, FrameHeader, Hello
 
-# A handshake succeeded on `link`; the one before it, if any, is down already.
+# The handshake on `link` succeeded. Any previous link for the slot is already down.
 cdef int link_up(Turn turn, int slot, Link link, const Hello *hello) except -1
 cdef int link_down(Turn turn, int slot, Link link) except -1
-# One checked frame, after the handshake. None, or what is wrong with it: the connection is closed.
+# Handle one validated frame. Return None, or an error text if the connection must be closed.
 cdef object receive(Turn turn, int slot, const Frame *f)
-# More bytes of a frame have arrived that takes longer than a heartbeat interval. The heartbeats, or
-# their responses, are queued behind it, so its progress stands in for them.
+# Report progress on a frame that takes longer than a heartbeat interval to arrive. Heartbeats and
+# their responses are queued behind it, so the progress counts as contact instead.
 cdef int receiving(Turn turn, int slot, const FrameHeader *h) except -1
-cdef int hello(Turn turn, uint64_t to, Hello *out) noexcept    # what this node says of itself
-cdef int slot_for(Turn turn, const Hello *h) except -2           # of who says it; -1: a stranger
+cdef int hello(Turn turn, uint64_t to, Hello *out) noexcept     # fill in this node's handshake
+cdef int slot_for(Turn turn, const Hello *h) except -2          # -1: unknown node
 cdef bint removed(Turn turn, int slot, const Hello *h) noexcept
 cdef bint outdated(Turn turn, int slot, const Hello *h) noexcept
 cdef bint too_old(Turn turn, const Hello *h) noexcept
 cdef bint doubled(Turn turn, int slot, const Hello *h) noexcept
-# Why a peer that says BYE closes the connection; -1: one that is not known. The node stops if its
-# directory is outdated, or no member any more.
+# Handle a BYE frame and return the reason to log. `slot` is -1 for an unknown peer. Stops this node
+# if a member reports that it was removed or that its data directory is outdated.
 cdef str farewell(Turn turn, int slot, const Frame *f)
-# Likewise, the second connection to a peer, for snapshots.
+# Like link_up and link_down, for the bulk connection.
 cdef int bulk_up(Turn turn, int slot, Link link) except -1
 cdef int bulk_down(Turn turn, int slot, Link link) except -1

@@ -1,7 +1,7 @@
-"""Frames and connections: what they mean to raft, to the log and to whoever waits.
+"""Handles peer connection events and incoming frames.
 
-It decides what is refused before raft sees it: records that do not continue their chain, votes and
-acknowledgements of a data directory that the configuration does not name, commands that are none.
+Invalid input is filtered out before Raft sees it: records that break the CRC chain, votes and
+acknowledgements from an incarnation that is not in the configuration, and malformed commands.
 """
 from os import fsdecode
 
@@ -45,7 +45,7 @@ cdef int hello(Turn turn, uint64_t to, Hello *out) noexcept:
     out.node = core.meta.state.node
     out.incarnation = core.meta.state.incarnation
     out.to = to
-    out.last = max(core.log.last, core.meta.state.known)    # a log that was lost is no empty one
+    out.last = max(core.log.last, core.meta.state.known)    # a lost log must not look empty
     out.start = core.meta.start
     out.nonce = core.writes.nonce
     out.config = turn.membership.named
@@ -55,7 +55,7 @@ cdef int hello(Turn turn, uint64_t to, Hello *out) noexcept:
 
 
 cdef int slot_for(Turn turn, const Hello *h) except -2:
-    """The slot of the node that says this hello; -1: it is none that this one may speak with."""
+    """Return the slot for the sender of this handshake, or -1 if it is not allowed to connect."""
     cdef int slot = turn.core.slot_by_id(h.node)
     if h.node == turn.core.meta.state.node:
         return -1
@@ -63,8 +63,7 @@ cdef int slot_for(Turn turn, const Hello *h) except -2:
 
 
 cdef bint removed(Turn turn, int slot, const Hello *h) noexcept:
-    """Is its directory one that counts nowhere any more? It knows to have been a member, and a
-    later configuration, which is committed, does not name it."""
+    """Return whether the sender was a member, but a later committed configuration excludes it."""
     cdef Core core = turn.core
     if not 0 < h.config < core.raft.config_index <= core.raft.commit:
         return False
@@ -72,8 +71,10 @@ cdef bint removed(Turn turn, int slot, const Hello *h) noexcept:
 
 
 cdef bint outdated(Turn turn, int slot, const Hello *h) noexcept:
-    """Was its directory started again after the start that it speaks of? Then that is an older
-    copy, put back: it forgot votes and entries."""
+    """Return whether the sender runs on an old copy of its directory, missing votes and entries.
+
+    That is the case if this node has already seen a later start of the same directory.
+    """
     cdef Core core = turn.core
     cdef uint64_t start = core.contacts[slot].start
     return core.contacts[slot].incarnation == h.incarnation and (
@@ -81,12 +82,12 @@ cdef bint outdated(Turn turn, int slot, const Hello *h) noexcept:
 
 
 cdef bint too_old(Turn turn, const Hello *h) noexcept:
-    """Does its program not know what the log of this cluster may have by now?"""
+    """Return whether the sender's release does not support the current cluster version."""
     return h.level < turn.core.machine.level
 
 
 cdef bint doubled(Turn turn, int slot, const Hello *h) noexcept:
-    """Is the member of this id connected, and this is another directory?"""
+    """Return whether a member with the sender's id is connected from a different directory."""
     cdef Core core = turn.core
     cdef uint64_t named = core.members.incarnation[slot]
     return (core.contacts[slot].up and named == core.contacts[slot].incarnation != h.incarnation
@@ -99,28 +100,31 @@ cdef str farewell(Turn turn, int slot, const Frame *f):
     if f.flags & REMOVED:
         at = sizeof(config)
         if f.size < at:
-            return "a goodbye that is cut short"
+            return "truncated BYE frame"
         memcpy(&config, f.body, at)
     if slot >= 0:
         obey(turn, slot, f, config)
-    return f"it said: {f.body[at:f.size].decode('utf-8', 'replace') or 'removed'}"
+    return f"closed by the peer: {f.body[at:f.size].decode('utf-8', 'replace') or 'removed'}"
 
 
 cdef int obey(Turn turn, int slot, const Frame *f, uint64_t config) except -1:
-    """What a member knows of this node's directory; from a stranger it would be an attack. A member
-    that lags knows an older configuration than the one that names this directory."""
+    """Stop this node if a member reports that it is outdated or was removed.
+
+    Only members are trusted with this. A report based on a configuration older than the one that
+    added this node comes from a lagging member, and is ignored.
+    """
     cdef Core core = turn.core
     if f.flags & OUTDATED:
         turn.stop(CorruptionError(
-            f"{fsdecode(core.meta.path)} and what lies beside it are an older copy: node "
-            f"{core.members.id[slot]} knows of a later start; its vote is lost, nothing "
-            "acknowledged is; put the newest directory back, or move its file `meta` away and let "
-            "`dengine rejoin` ask the other nodes"))
+            f"{fsdecode(core.meta.path)} and the files next to it are an outdated copy: node "
+            f"{core.members.id[slot]} knows of a later start; this node's vote is lost, but "
+            "acknowledged writes are safe; restore the latest directory, or move the `meta` file "
+            "away and run `dengine rejoin`"))
     if f.flags & REMOVED and 0 < turn.membership.named and turn.membership.named < config:
         turn.stop(RemovedError(
-            f"node {core.meta.state.node} was removed from the cluster, or another directory has "
-            "its place: this one counts nowhere any more and may be deleted; to bring the node "
-            "back, start it with an empty directory and let `dengine member add` take it in"))
+            f"node {core.meta.state.node} was removed from the cluster or replaced; its directory "
+            "is no longer needed and can be deleted; to bring the node back, start it with an "
+            "empty directory and run `dengine member add`"))
     return 0
 
 
@@ -138,16 +142,16 @@ cdef int link_up(Turn turn, int slot, Link link, const Hello *h) except -1:
     core.contacts[slot].level = h.level
     core.contacts[slot].dismissed = False
     core.contacts[slot].number += 1
-    turn.membership.say_named(slot)             # since its hello it may have heard of another
+    turn.membership.say_named(slot)             # it may have changed since the handshake
     if turn.membership.counts(slot):
         core.raft.link_up(core.members.id[slot], now)
     elif core.raft.config_index == 0:
         form(turn, now)
         if h.last and core.log.last == core.meta.state.known == 0 and (
                 core.contacts[slot].number == 1):
-            core.notes.append(f"this directory is empty, node {core.members.id[slot]} has a log: "
-                              "this node waits until the leader takes it in; if it had data, put "
-                              "its directory back, or run `dengine member replace "
+            core.notes.append(f"this directory is empty, but node {core.members.id[slot]} has a "
+                              "log; waiting for the leader to add this node; if it had data, "
+                              "restore its directory or run `dengine member replace "
                               f"{core.meta.state.node}`")
     return turn.schedule()
 
@@ -160,7 +164,7 @@ cdef int link_down(Turn turn, int slot, Link link) except -1:
 
 
 cdef int form(Turn turn, uint64_t now) except -1:
-    """A cluster is formed once: when every initial voter has answered and all are empty."""
+    """Bootstrap the cluster if all initial voters are connected and have empty logs."""
     cdef Core core = turn.core
     cdef Config config
     cdef int i
@@ -173,7 +177,7 @@ cdef int form(Turn turn, uint64_t now) except -1:
         return 0
     for i in range(core.members.count):
         if core.members.id[i] != core.meta.state.node:
-            assert core.contacts[i].last == 0, "a cluster is formed of empty directories"
+            assert core.contacts[i].last == 0, "bootstrapped with a non-empty directory"
             core.members.incarnation[i] = core.contacts[i].incarnation
     config_from(&config, &core.members)
     core.raft.adopt(&config, 0, now)
@@ -189,25 +193,25 @@ cdef object receive(Turn turn, int slot, const Frame *f):
     if core.failed is not None:
         return "this node has stopped"
     if unlikely(turn.in_turn):
-        raise InvariantError("a frame arrived inside a turn")
+        raise InvariantError("a frame arrived during a step")
     turn.in_turn = True
     try:
         if f.kind == FRAME_APPEND:
             fault = on_append(turn, slot, f, now)
         elif FRAME_VOTE <= f.kind <= FRAME_DURABLE or f.kind == FRAME_TIMEOUT_NOW:
             if message_decode(f, core.members.id[slot], &m):
-                fault = "a consensus message with fields that do not fit its kind"
+                fault = "malformed Raft message"
             elif f.term > TERM_MAX:
-                fault = f"term {f.term}, which no cluster reaches"
+                fault = f"term {f.term} is out of range"
             elif (FRAME_HEARD <= f.kind <= FRAME_DURABLE and f.term == core.raft.term
                   and m.index > core.raft.last
-                  and core.raft.role == LEADER):        # a leader of before may have lost its tail
-                fault = f"an answer about entry {m.index}, which was never sent to it"
+                  and core.raft.role == LEADER):        # a former leader may have lost its tail
+                fault = f"response for entry {m.index}, which was never sent"
             elif turn.membership.counts(slot) or (
                     f.kind == FRAME_VOTE and turn.membership.hears(slot)):
                 assert (f.kind == FRAME_VOTE
                         or core.members.incarnation[slot] == core.contacts[slot].incarnation), (
-                    "only the directory that the configuration names is counted")
+                    "counted an incarnation that is not in the configuration")
                 core.raft.step(&m, now)
         elif f.kind == FRAME_FORWARD:
             fault = on_forward(turn, slot, f, now)
@@ -221,7 +225,7 @@ cdef object receive(Turn turn, int slot, const Frame *f):
         elif f.kind == FRAME_GRANTED:
             fault = on_granted(turn, f, now)
         elif f.kind == FRAME_HELLO:
-            fault = "a second handshake"
+            fault = "unexpected second handshake"
         elif f.kind == FRAME_BYE:
             fault = farewell(turn, slot, f)
         elif f.kind == FRAME_NAMED:
@@ -263,7 +267,7 @@ cdef int receiving(Turn turn, int slot, const FrameHeader *h) except -1:
 
 
 cdef object on_append(Turn turn, int slot, const Frame *f, uint64_t now):
-    """Checks every record against the chain before raft hears of it."""
+    """Verify the CRC chain of an append's records, then pass it to Raft."""
     cdef Core core = turn.core
     cdef Message m
     cdef Run runs[RUNS]
@@ -274,10 +278,10 @@ cdef object on_append(Turn turn, int slot, const Frame *f, uint64_t now):
     cdef uint64_t i, term
     cdef size_t left, size
     if append_decode(f, core.members.id[slot], &m, &prev_crc, &records, &left):
-        return "an append with fields that do not fit"
+        return "malformed APPEND frame"
     size = left
     if m.term > TERM_MAX or (m.index == 0) != (m.index_term == 0):
-        return "an append with impossible terms"
+        return "APPEND frame with invalid terms"
     if not turn.membership.hears(slot):
         return None
     at = records
@@ -290,10 +294,10 @@ cdef object on_append(Turn turn, int slot, const Frame *f, uint64_t now):
             return f"record {m.index + 1 + i} does not continue the chain at {m.index + i}"
         r = <const Record *>at
         if unlikely(r.length > RECORD_HEADER + LEVEL2_COMMAND) and core.contacts[slot].level < 3:
-            return f"record {r.index} is larger than the sender's own version can apply"
+            return f"record {r.index} is larger than the sender's version supports"
         if r.term != term or m.run_count == 0:
             if r.term > m.term or m.run_count == RUNS:
-                return "an append with impossible terms"
+                return "APPEND frame with invalid terms"
             runs[m.run_count].term = r.term
             runs[m.run_count].count = 0
             m.run_count += 1
@@ -303,7 +307,7 @@ cdef object on_append(Turn turn, int slot, const Frame *f, uint64_t now):
         left -= padded(r.length)
         at += padded(r.length)
     if left:
-        return "an append with bytes behind its records"
+        return "APPEND frame with trailing bytes"
     if (core.raft.terms.base <= m.index <= core.log.last
             and core.raft.terms.at(m.index) == m.index_term
             and core.log.crc_at(m.index) != prev_crc):
@@ -316,17 +320,17 @@ cdef object on_append(Turn turn, int slot, const Frame *f, uint64_t now):
 
 
 cdef int leave_out(Turn turn, Message *m, size_t size, uint64_t now) except -1:
-    """Turns an append into a heartbeat if the full disk does not take its entries."""
+    """Turn an append into a heartbeat if its entries do not fit on the full disk."""
     cdef Core core = turn.core
     cdef bint needed = unlikely(core.supply.full) and is_needed(core, m, now)
     cdef bint cut = core.raft.conflicts(m)
-    if needed and core.raft.packed and core.supply.budget.free > 2 * SMALL + core.left_out:
-        core.raft.packed = False                # the leader sends them again
+    if needed and core.raft.packed and core.supply.budget.free > 2 * SMALL + core.dropped_bytes:
+        core.raft.packed = False                # the leader will resend them
     if m.count == 0 or not (cut or m.index + m.count > core.raft.last):
         return 0
     if not core.log.takes(size, cut) and not (needed and core.log.takes_urgent(size, cut)):
         core.raft.packed = True
-        core.left_out = size
+        core.dropped_bytes = size
         core.stalled_us = now if needed else core.stalled_us
         m.count = 0
         m.run_count = 0
@@ -334,8 +338,11 @@ cdef int leave_out(Turn turn, Message *m, size_t size, uint64_t now) except -1:
 
 
 cdef bint is_needed(Core core, const Message *m, uint64_t now) noexcept:
-    """Returns whether the leader has long waited for a majority. No delete can be committed before
-    its entries, so a full follower takes them as long as its file system does."""
+    """Return whether the leader has been waiting for a quorum for too long.
+
+    No delete can commit before the pending entries do, so a full follower then accepts them for as
+    long as its file system allows.
+    """
     if m.commit >= m.last or m.commit != core.stalled_commit or core.stalled_us == 0:
         core.stalled_commit = m.commit
         core.stalled_us = now if m.commit < m.last else 0
@@ -344,24 +351,24 @@ cdef bint is_needed(Core core, const Message *m, uint64_t now) noexcept:
 
 
 cdef int keep(Turn turn, const char *records, const Message *m) except -1:
-    """What raft accepted goes into the log, byte for byte."""
+    """Write the entries that Raft accepted to the log, after truncating any conflict."""
     cdef Core core = turn.core
     cdef const char *at = records
     cdef const Record *r
     cdef uint64_t _
     if core.raft.cut_to != NO_CUT:
-        assert core.machine.applied <= core.raft.cut_to, "no applied entry is cut"
+        assert core.machine.applied <= core.raft.cut_to, "truncated an applied entry"
         core.log.cut(core.raft.cut_to)
         turn.membership.cut_configs(core.raft.cut_to)
         assert core.raft.config_index <= core.log.last or len(turn.membership.configs) == 1, (
-            "a configuration that was cut acts no more")
+            "a truncated configuration is still active")
     if core.raft.append_from == 0:
         return 0
     for _ in range(m.count):
         r = <const Record *>at
         if r.index >= core.raft.append_from:
             assert record_check(at, padded(r.length), core.log.last + 1, core.log.last_term,
-                                core.log.last_crc) == 0, "each entry continues the chain of the log"
+                                core.log.last_crc) == 0, "entry breaks the log's CRC chain"
             core.log.append_record(at)
             if unlikely(r.kind == ENTRY_CONFIG):
                 turn.membership.adopt((r.index, at[RECORD_HEADER:r.length]))
@@ -370,7 +377,7 @@ cdef int keep(Turn turn, const char *records, const Message *m) except -1:
 
 
 cdef object on_forward(Turn turn, int slot, const Frame *f, uint64_t now):
-    """Writes that a follower took. A node that does not lead says so: they were not proposed."""
+    """Propose writes forwarded by a follower, or respond that they were not proposed."""
     cdef Core core = turn.core
     cdef Reader r
     cdef Command c
@@ -386,20 +393,20 @@ cdef object on_forward(Turn turn, int slot, const Frame *f, uint64_t now):
     cdef int room = WAITING
     read_from(&r, f.body, f.size)
     n = take_u32(&r)
-    for _ in range(n):                          # all are checked before the first is appended
+    for _ in range(n):                          # validate all before appending any
         size = take_u32(&r)
         command = take_bytes(&r, size)
         if command == NULL or command_decode(command, size, &c) or (
                 level_of(&c, size) > core.contacts[slot].level) or (
                 c.op != REGISTER and (c.session == 0 or c.sequence < c.floor
                                       or c.sequence - c.floor >= PENDING)):
-            return "a forwarded write that is no command"
+            return "forwarded write is not a valid command"
         if c.op == REGISTER and c.node != core.members.id[slot]:
-            return f"a session of node {c.node}, which it is not"
+            return f"session registration for a different node ({c.node})"
         total += padded(RECORD_HEADER + size)
         deletes = deletes and only_deletes(command, size, True)
     if r.bad or r.at != r.end:
-        return "a batch of forwarded writes with bytes that do not fit"
+        return "malformed FORWARD frame"
     cdef bint registers = n == 1 and c.op == REGISTER
     if leads and turn.requests.affords(total) and core.log.takes(
             SMALL if registers else room_for(total), False):
@@ -434,8 +441,11 @@ cdef object refuse(Turn turn, int slot, uint8_t why, list sequences):
 
 
 cdef object on_refused(Turn turn, const Frame *f):
-    """These were not proposed: they are sent again; where the leader has no room for them, and none
-    before it can have proposed them, whoever asked is told."""
+    """Handle writes that the leader did not propose.
+
+    They are retried, unless the leader is out of space and no earlier leader can have proposed
+    them. In that case they fail with NO_SPACE.
+    """
     cdef Reader r
     cdef uint32_t n, _
     cdef PyObject *waiter
@@ -447,7 +457,7 @@ cdef object on_refused(Turn turn, const Frame *f):
         waiter = turn.core.writes.refused(take_u64(&r), f.flags & NO_ROOM)
         if waiter != NULL:
             turn.core.results.add(waiter, NO_SPACE, 0)
-    return "a refusal with fields that do not fit" if r.bad or r.at != r.end else None
+    return "malformed REFUSED frame" if r.bad or r.at != r.end else None
 
 
 cdef object on_read(Turn turn, int slot, const Frame *f, uint64_t now):
@@ -457,7 +467,7 @@ cdef object on_read(Turn turn, int slot, const Frame *f, uint64_t now):
     read_from(&r, f.body, f.size)
     ticket = take_u64(&r)
     if r.bad or r.at != r.end or ticket >> TICKET_BITS:
-        return "a read with fields that do not fit"
+        return "malformed READ frame"
     if core.raft.role == LEADER:
         core.raft.read(turn.requests.ticket(slot, ticket), f.flags & LEASE_READ, now)
         return None
@@ -473,7 +483,7 @@ cdef object on_renew(Turn turn, int slot, const Frame *f):
     ticket = take_u64(&r)
     n = r.end - r.at
     if r.bad or n == 0 or n % sizeof(uint64_t) or ticket >> TICKET_BITS:
-        return "a renewal of leases with fields that do not fit"
+        return "malformed RENEW frame"
     if core.raft.role == LEADER and turn.requests.renew(turn.requests.ticket(slot, ticket),
                                                         <const char *>r.at, n // sizeof(uint64_t)):
         return None
@@ -481,7 +491,7 @@ cdef object on_renew(Turn turn, int slot, const Frame *f):
 
 
 cdef object reject(Turn turn, int slot, uint64_t ticket):
-    """It has to be asked for again, of whoever leads."""
+    """Reject a read or renewal, so that the follower retries it with the current leader."""
     cdef Outbox box = <Outbox>turn.core.boxes[slot]
     box.begin(FRAME_GRANTED, REJECTED, turn.core.raft.term)
     box.put_u64(ticket)
@@ -497,7 +507,7 @@ cdef object on_granted(Turn turn, const Frame *f, uint64_t now):
     ticket = take_u64(&r)
     index = take_u64(&r)
     if r.bad or r.at != r.end:
-        return "a read index with fields that do not fit"
+        return "malformed GRANTED frame"
     if f.flags & REJECTED:
         turn.core.reads.refused(ticket)
         turn.requests.ask_again_us = now + ASK_AGAIN_US
@@ -512,7 +522,7 @@ cdef object on_named(Turn turn, int slot, const Frame *f):
     read_from(&r, f.body, f.size)
     config = take_u64(&r)
     if r.bad or r.at != r.end:
-        return "a configuration's index with bytes that do not fit"
+        return "malformed NAMED frame"
     turn.core.contacts[slot].config = config
     return None
 
@@ -533,7 +543,7 @@ cdef int bulk_down(Turn turn, int slot, Link link) except -1:
 
 
 cdef object on_offer(Turn turn, int slot, const Frame *f, uint64_t now):
-    """The leader's log does not hold what this node needs next."""
+    """Handle a snapshot offer, sent when the leader has compacted entries that this node needs."""
     cdef Core core = turn.core
     cdef Reader r
     cdef Offer offer
@@ -544,16 +554,16 @@ cdef object on_offer(Turn turn, int slot, const Frame *f, uint64_t now):
     offer.header_crc = take_u32(&r)
     offer.size = take_u64(&r)
     if r.bad or r.at != r.end or offer.index == 0 or offer.term > f.term or offer.size <= PAGE:
-        return "an offer of a snapshot with fields that do not fit"
+        return "malformed OFFER frame"
     if (f.term != core.raft.term or core.raft.leader != core.members.id[slot]
-            or core.raft.version != core.raft.saved     # no snapshot of a term before the term
+            or core.raft.version != core.raft.saved     # save the term before its snapshot
             or not turn.membership.hears(slot)
             or offer.index <= core.raft.commit):
         return None
     if core.transfer.offered(&offer, core.raft.commit, now):
         turn.snapshots.fetch_piece()
     elif core.transfer.complete() and core.transfer.loader is None and not core.transfer.writing:
-        turn.snapshots.begin_load()                       # it was here at the start already
+        turn.snapshots.begin_load()           # it was downloaded before the restart
     return None
 
 
@@ -561,8 +571,8 @@ cdef object on_fetch(Turn turn, int slot, const Frame *f, uint64_t now):
     cdef Core core = turn.core
     cdef PieceFields p
     if piece_decode(f, &p) or p.size:
-        return "a request for a snapshot with fields that do not fit"
-    if not core.raft.peers[slot].compacted:     # an offer from before it had one crossed its way
+        return "malformed FETCH frame"
+    if not core.raft.peers[slot].compacted:     # stale request: it no longer needs a snapshot
         turn.snapshots.give_piece(slot, core.contacts[slot].bulk_number, p.index, p.header_crc,
                                   p.offset, b"", 0)
         return None
@@ -573,5 +583,5 @@ cdef object on_fetch(Turn turn, int slot, const Frame *f, uint64_t now):
 cdef object on_piece(Turn turn, int slot, const Frame *f):
     cdef PieceFields p
     if piece_decode(f, &p):
-        return "a piece of a snapshot with fields that do not fit"
+        return "malformed PIECE frame"
     return turn.core.transfer.arrived(p.index, p.header_crc, p.offset, p.bytes, p.size)

@@ -1,8 +1,8 @@
-# Which configuration acts on this node, who sits in which slot, and how a leader goes on with a
-# change that was begun.
+# Tracks the active configuration and the slot of each peer, and drives membership changes to
+# completion on the leader.
 #
-# What a configuration means is members.pxd, what its quorums decide is raft's. A configuration acts
-# from its append, and the one before it again where that entry is cut.
+# A configuration takes effect when it is appended. If its entry is truncated, the previous one
+# takes effect again. See raft/members.pxd for the format and raft/quorum.pxd for quorums.
 from libc.stdint cimport uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport MAX_MEMBERS
@@ -13,43 +13,43 @@ from dengine._core.raft.members cimport Members
 cdef class Membership:
     cdef Core core
     cdef uint32_t promise_ms
-    cdef bytes address                      # of this node, by its file; None: it has none
-    # (index, payload) of the newest configurations in the log, ascending; the last one acts
+    cdef bytes address                      # this node's address from its settings, or None
+    # (index, payload) of the latest configurations in the log, ascending. The last one is active.
     cdef list configs
-    cdef uint64_t named                     # the newest of them that names this directory; 0: none
-    cdef bint under_way                     # a leader goes on with the change by itself
-    cdef bint visited                       # there is a connection to a node that is no member
-    cdef uint64_t rise_term                 # of what follows, by slot: learners that are to vote
-    cdef uint64_t rise_to[MAX_MEMBERS]      # this round of catching up ends there (D 4.2.1)
-    cdef uint64_t rise_us[MAX_MEMBERS]      # and began then
-    # called when it is known to other nodes who is a member; or None
-    cdef public object on_members
+    cdef uint64_t named                     # index of the latest that includes this node; 0: none
+    cdef bint in_progress                   # a change has further steps for the leader to take
+    cdef bint has_guests                    # a non-member peer occupies a slot
+    # Catch-up rounds of learners awaiting promotion (D 4.2.1), by slot.
+    cdef uint64_t catch_up_term             # the term in which the rounds are valid
+    cdef uint64_t catch_up_to[MAX_MEMBERS]  # index at which the current round ends
+    cdef uint64_t catch_up_us[MAX_MEMBERS]  # when it began
+    cdef public object on_members           # called when the members change, or None
 
-    # The (index, payload) of a configuration in the log or in a snapshot: it acts from now on.
+    # Activate a configuration, given as (index, payload) from the log or from a snapshot.
     cdef int adopt(self, tuple config) except -1
-    cdef tuple newest(self)                 # configuration that is known
-    cdef int cut_configs(self, uint64_t to) except -1           # the log ends at `to` now
-    # Votes and acknowledgements count only from the directory that the configuration names.
+    cdef tuple newest(self)                 # the latest known configuration
+    cdef int cut_configs(self, uint64_t to) except -1           # the log was truncated to `to`
+    # Return whether the peer's votes and acknowledgements count: its incarnation must be the one
+    # in the configuration.
     cdef bint counts(self, int slot) noexcept
-    # Requests are also taken from one that a configuration names which this node has not seen yet.
+    # Return whether to process the peer's requests. It may be in a configuration not yet seen here.
     cdef bint hears(self, int slot) noexcept
-    # To a peer, where it is connected: the configuration that names this directory.
+    # Send `named` to the peer if it is connected.
     cdef int say_named(self, int slot) except -1
-    # Its connections are gone; whoever holds them is not told.
+    # Forget the peer's connection without closing it.
     cdef int unlink(self, int slot) except -1
     cdef int unlink_bulk(self, int slot) except -1
-    cdef int hang_up(self, int slot) except -1          # both, and closes them
-    # A slot for a node that is no member here, and knows a newer configuration; -1: none.
+    cdef int disconnect(self, int slot) except -1       # forget and close both connections
+    # Allocate a slot for a non-member that reports a newer configuration. Return -1 if refused.
     cdef int admit(self, uint64_t node, uint64_t incarnation, uint64_t config) except? -1
-    # Connections of nodes that do not know the level of the cluster are closed: they hear why when
-    # they come again.
+    # Disconnect peers that do not support the cluster version. They get the reason on reconnect.
     cdef int leave_behind(self) except -1
     cdef int announce_links(self, uint64_t now_us) except -1
-    # Leading: the next configuration may be appended.
+    # Return whether this node is a leader that may append the next configuration.
     cdef bint may_change(self) noexcept
     cdef int change(self, Members *next) except -1
     cdef int steer(self, uint64_t now_us) except -1
-    cdef int dismiss(self, uint64_t now_us) except -1       # who is no member, once that is sure
+    cdef int dismiss(self, uint64_t now_us) except -1
 
     # private
     cdef int make_room(self, const Members *next) except -1

@@ -1,4 +1,4 @@
-"""Which configuration acts, who sits where, how a change goes on. See membership.pxd.
+"""Tracks the active configuration and drives membership changes. See membership.pxd.
 
 D is Ongaro's dissertation, chapter 4.
 """
@@ -19,11 +19,11 @@ from dengine._core.raft.wire cimport FRAME_BYE, FRAME_NAMED, REMOVED, Outbox
 from dengine.errors import ConfigError, InvariantError
 
 cdef enum:
-    CONFIG_ROOM = 8192          # bytes that a configuration may need
+    CONFIG_ROOM = 8192          # upper bound on the size of a configuration entry
 
 
 cdef bint same_voters(const Members *a, const Members *b) noexcept:
-    """For an assertion."""
+    """Return whether both configurations have the same voters. Used in an assertion."""
     cdef int i
     for i in range(MAX_MEMBERS):
         if ((i < a.count and a.flags[i] & VOTER != 0) != (i < b.count and b.flags[i] & VOTER != 0)):
@@ -46,10 +46,10 @@ cdef class Membership:
         cdef Core core = self.core
         return (self.counts(slot) or core.raft.config_index == 0
                 or core.contacts[slot].config > core.raft.config_index
-                # the newest configuration may be cut
+                # the latest configuration may still be truncated
                 or (core.contacts[slot].config and core.raft.config_index > core.raft.commit))
 
-    # ------------------------------------------------------------------------- what acts
+    # ------------------------------------------------------------------------- active configuration
     cdef tuple newest(self):
         return <tuple>self.configs[len(self.configs) - 1]
 
@@ -61,24 +61,23 @@ cdef class Membership:
         cdef Members m
         memset(&m, 0, sizeof(m))
         if members_decode(payload, len(payload), &m):
-            raise InvariantError("an entry of the log holds no configuration of this version")
+            raise InvariantError("the log contains a configuration that this version cannot decode")
         if m.promise_ms != self.promise_ms:
             raise ConfigError(
                 f"raft.election.election_timeout_min_ms is {self.promise_ms} here, but the cluster "
-                f"was formed with {m.promise_ms}: nothing was lost; set it to {m.promise_ms} and "
-                "restart")
+                f"was formed with {m.promise_ms}; set it to {m.promise_ms} and restart")
         self.configs.append(config)
         while len(self.configs) > 1 and self.configs[1][0] <= core.raft.commit:
-            del self.configs[0]                 # no cut goes behind what is committed
+            del self.configs[0]                 # committed entries are never truncated
         core.log.shared = not is_sole_voter(&m, core.meta.state.node,
                                             core.meta.state.incarnation)
         self.make_room(&m)
         changed = seat(&core.members, &m, core.meta.state.node, core.meta.state.incarnation)
-        assert core.members.promise_ms == self.promise_ms, "all members keep the same promise"
+        assert core.members.promise_ms == self.promise_ms, "election timeouts differ"
         self.seated(changed, config[0])
         if core.members.flags[slot_in(&core.members, core.meta.state.node)]:
             self.named = config[0]
-        elif self.named > <uint64_t>config[0]:          # that one was cut
+        elif self.named > <uint64_t>config[0]:          # that entry was truncated
             self.named = 0
         core.raft.left_out = 0 < self.named < <uint64_t>config[0]
         for i in range(core.members.count):
@@ -86,7 +85,7 @@ cdef class Membership:
         return 0
 
     cdef int say_named(self, int slot) except -1:
-        """A peer that lags hears this node by its word, until its own log says so."""
+        """A lagging peer relies on this claim until the configuration reaches its own log."""
         cdef Core core = self.core
         cdef Outbox box = <Outbox>core.boxes[slot]
         if not core.contacts[slot].up:
@@ -96,7 +95,7 @@ cdef class Membership:
         return box.end()
 
     cdef int seated(self, uint64_t changed, uint64_t index) except -1:
-        """Members have changed: consensus, connections and the session follow."""
+        """Update Raft, the connections and the session after the members changed."""
         cdef Core core = self.core
         cdef uint64_t now = core.io.now_us(core.io.ctx)
         cdef uint64_t own = core.meta.state.node
@@ -106,7 +105,7 @@ cdef class Membership:
         for i in range(core.members.count):
             others += core.members.flags[i] and core.members.id[i] != own
             self.visited |= core.members.flags[i] == 0 and core.members.id[i] not in (0, own)
-        if index or core.raft.config.count:     # else no cluster is formed yet
+        if index or core.raft.config.count:     # otherwise the cluster is not bootstrapped yet
             config_from(&config, &core.members)
             core.raft.adopt(&config, index, now)
         for i in range(MAX_MEMBERS):
@@ -115,7 +114,7 @@ cdef class Membership:
             if core.contacts[i].up and not core.raft.peers[i].up and self.counts(i):
                 core.raft.link_up(core.members.id[i], now)
         self.under_way = is_under_way(&core.members)
-        if core.alone and others:               # from now on its writes need a session
+        if core.alone and others:               # writes now need a registered session
             core.alone = False
             core.writes.ready = False
         if self.on_members is not None:
@@ -127,7 +126,7 @@ cdef class Membership:
             return 0
         while len(self.configs) > 1 and self.newest()[0] > to:
             self.configs.pop()
-        return self.adopt(self.configs.pop())   # where all are cut, the one that forms the cluster
+        return self.adopt(self.configs.pop())   # at worst, the bootstrap configuration
 
     cdef int announce_links(self, uint64_t now_us) except -1:
         cdef Core core = self.core
@@ -137,10 +136,10 @@ cdef class Membership:
                 core.raft.link_up(core.members.id[i], now_us)
         return 0
 
-    # ------------------------------------------------------------------------- who is no member
+    # ---------------------------------------------------------------------------------- non-members
     cdef int admit(self, uint64_t node, uint64_t incarnation, uint64_t config) except? -1:
-        """A member that this node has not heard of yet may lead, and so may one that only an
-        uncommitted configuration leaves out: it is heard, it counts nowhere."""
+        """The leader may be a member not yet known here, or one whose removal is uncommitted.
+        Such a peer gets a slot so that its messages are processed, but is in no quorum."""
         cdef Core core = self.core
         cdef int slot
         if config == 0 or config <= core.raft.config_index <= core.raft.commit or (
@@ -151,7 +150,7 @@ cdef class Membership:
         return slot
 
     cdef int make_room(self, const Members *next) except -1:
-        """A member needs no visitor's leave: who is none hangs up where the slots are too few."""
+        """Disconnect non-members until there are enough slots for the members of `next`."""
         cdef Core core = self.core
         cdef uint64_t own = core.meta.state.node, node
         cdef int i, short = core.members.count - MAX_MEMBERS
@@ -202,7 +201,7 @@ cdef class Membership:
         return 0
 
     cdef int dismiss(self, uint64_t now_us) except -1:
-        """Whoever is told that it was removed hangs up; its slot is free when it has."""
+        """Notify peers whose removal is committed, and free their slots once they disconnect."""
         cdef Core core = self.core
         cdef uint64_t own = core.meta.state.node
         cdef Outbox box
@@ -223,10 +222,9 @@ cdef class Membership:
                 box.end()
         return self.seated(0, core.raft.config_index) if left else 0
 
-    # ------------------------------------------------------------------------- how a change goes on
+    # --------------------------------------------------------------------------- membership changes
     cdef bint may_change(self) noexcept:
-        """One at a time, and none before this term has committed anything (D 4.1, and its
-        erratum)."""
+        """Allow one change at a time, and only after a commit in this term (D 4.1 and erratum)."""
         cdef Core core = self.core
         return (core.raft.role == LEADER and core.raft.heir == 0
                 and core.raft.config_index <= core.raft.commit
@@ -237,23 +235,23 @@ cdef class Membership:
         cdef int own = slot_in(next, core.meta.state.node)
         cdef bytes payload
         cdef uint64_t index
-        if self.address is not None:            # it may have moved, or have had none
+        if self.address is not None:            # the address may be new or changed
             fill_member(next, own, next.id[own], next.incarnation[own], next.flags[own],
                         self.address)
-        assert core.raft.config_index <= core.raft.commit, "members change one step at a time"
-        assert 0 < core.raft.noop <= core.raft.commit, "a leader first commits its no-op"
+        assert core.raft.config_index <= core.raft.commit, "overlapping membership changes"
+        assert 0 < core.raft.noop <= core.raft.commit, "membership change before the no-op commit"
         assert is_joint(next) or is_joint(&core.members) or same_voters(next, &core.members), (
-            "voters change by way of a joint configuration")
+            "voters changed without a joint configuration")
         payload = encode_members(next)
         if slot_in(&core.members, OTHER_SELF) >= 0:
-            raise InvariantError("another directory of this node is a member, and this one leads")
+            raise InvariantError("this node leads, but another incarnation of it is a member")
         index = core.log.append(core.raft.term, ENTRY_CONFIG, payload, len(payload))
         core.raft.propose(1)
         return self.adopt((index, payload))
 
     cdef int steer(self, uint64_t now_us) except -1:
-        """A joint configuration is settled, the directory that came is named, a learner that has
-        caught up becomes a voter."""
+        """Take the next step of a change: leave the joint configuration, record a new learner's
+        incarnation, or promote a learner that has caught up."""
         cdef Core core = self.core
         cdef Members m
         cdef int i
@@ -268,13 +266,13 @@ cdef class Membership:
                 m.incarnation[i] = core.contacts[i].incarnation
                 return self.change(&m)
             if m.flags[i] & RISING and m.incarnation[i] and self.has_caught_up(i, now_us):
-                assert core.raft.peers[i].match, "a learner that becomes a voter has the log"
+                assert core.raft.peers[i].match, "promoted a learner with an empty log"
                 make_voter(&m, i)
                 return self.change(&m)
         return 0
 
     cdef bint has_caught_up(self, int slot, uint64_t now_us) noexcept:
-        """Its last round took less than an election: as a voter it would hold nobody up."""
+        """Return whether the learner's last catch-up round took less than an election timeout."""
         cdef Core core = self.core
         cdef uint64_t match = core.raft.peers[slot].match
         if self.rise_term != core.raft.term:

@@ -1,10 +1,10 @@
-"""Opens the core of one node from its directory."""
+"""Opens the core of one node from its data directory."""
 from dengine._core.node.driver import Turn
 
 def open_turn(directory: bytes, has_meta: bool, names: list[str], snapshots: list[str],
               setup: object) -> Turn:
-    """The core of the node in `directory`, recovered; its workers are not started yet."""
+    """Recover the node in `directory` and return its driver. The workers are not started."""
 
 def what_is_left(directory: bytes, names: list[str], snapshots: list[str],
                  setup: object) -> int:
-    """The last entry that a start with `setup.repair` would go on from. It changes no entry."""
+    """Return the last index that a start with `setup.repair` would keep. Changes no entries."""

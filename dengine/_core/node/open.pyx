@@ -1,7 +1,7 @@
-"""Opens the core of one node from its directory.
+"""Opens the core of one node from its data directory.
 
-It decides the order of recovery: identity, snapshot, log, configuration, consensus, session. It
-knows no sockets and starts no thread.
+Recovery proceeds in this order: identity, snapshot, log, configuration, Raft, session. No sockets
+are opened and no threads are started.
 """
 from libc.stdint cimport uint64_t
 from libc.string cimport memset
@@ -31,7 +31,7 @@ from os import fsdecode
 from dengine.errors import CorruptionError, FormatError, InvariantError
 
 cdef enum:
-    IDLE_US = 10000             # after which a mark is brought up to date
+    IDLE_US = 10000             # idle time after which the sync watermark is updated
 
 
 cdef int open_meta(Meta meta, const Io *io, bytes directory, bint exists, list names,
@@ -39,16 +39,15 @@ cdef int open_meta(Meta meta, const Io *io, bytes directory, bint exists, list n
     if not exists:
         if any(n.endswith(".seg") or ".snap" in n for n in names):
             raise CorruptionError(
-                f"{fsdecode(directory)}: there is a log or a snapshot but no file `meta`, so this "
-                "node's vote is lost; nothing was changed; put the file back, or let it be made "
-                "again: by `dengine repair` for a node alone, by `dengine rejoin` for one of a "
-                "cluster")
+                f"{fsdecode(directory)}: found a log or snapshot but no `meta` file, so this "
+                "node's vote is lost; nothing was changed; restore the file, or recreate it with "
+                "`dengine repair` (single-node cluster) or `dengine rejoin` (otherwise)")
         return meta.create(io, directory, setup.cluster, setup.node, setup.incarnation,
                            setup.boot_id, setup.strategy == MEM_FIRST)
     meta.open(io, directory)
     if meta.state.node != setup.node and not setup.from_directory:
         raise FormatError(f"{fsdecode(directory)} belongs to node {meta.state.node}, not to node "
-                          f"{setup.node}: nothing was changed; name the directory of this node")
+                          f"{setup.node}; use this node's own directory")
     return 0
 
 
@@ -62,7 +61,7 @@ cdef Turn open_with(const Io *io, bytes directory, bint has_meta, list names, li
     try:
         open_meta(core.meta, io, directory, has_meta, names + snapshots, setup)
         open_log(turn, directory, names, snapshots, setup)
-    except BaseException:                       # a directory that is refused is left closed
+    except BaseException:                       # leave no files open on failure
         core.log.close()
         core.meta.close()
         raise
@@ -71,14 +70,14 @@ cdef Turn open_with(const Io *io, bytes directory, bint has_meta, list names, li
 
 cdef int open_log(Turn turn, bytes directory, list names, list snapshots,
                   object setup) except -1:
-    """Snapshot and log, and all that is made from them: configuration, consensus, session."""
+    """Load the snapshot and log, and build the configuration, Raft and the session from them."""
     cdef Core core = turn.core
     cdef list notes = []
     cdef Found found = read_log(turn, directory, names, snapshots, setup, notes)
-    identify(turn, found, directory, setup)         # may refuse: nothing is changed yet
+    identify(turn, found, directory, setup)         # may raise; nothing has been modified yet
     core.checkpoint.settle()
     if found.corrupt:
-        if setup.repair:                        # what is gone is not missed again
+        if setup.repair:                        # do not report the lost entries again
             core.meta.state.known = min(core.meta.state.known, core.log.last)
         core.meta.doubt()
     core.log.make_ready(found)
@@ -86,15 +85,15 @@ cdef int open_log(Turn turn, bytes directory, list names, list snapshots,
     core.log.segments.begin_mapping(setup.mmap)
     core.supply.keep_reserve()
     core.checkpoint.tidy(core.log.first())
-    # all it found is synced now
+    # Everything that recovery found is now synced.
     core.meta.begin(setup.boot_id, setup.strategy == MEM_FIRST, core.alone)
     core.notes = notes + found.notes
     if core.meta.state.doubt:
         core.notes.append(
-            "this node may have forgotten what it acknowledged"
-            + (f" ({core.meta.why}): " if core.meta.why else ": ")
-            + ("the revision jumps" if core.alone else
-               "its vote does not count for a majority until it has caught up"))
+            "this node may have lost acknowledged writes"
+            + (f" ({core.meta.why}); " if core.meta.why else "; ")
+            + ("the revision jumps ahead" if core.alone else
+               "its vote does not count towards a majority until it has caught up"))
     core.transfer = Transfer()
     core.transfer.open(core.io, directory + b"/snapshot", snapshots, core.meta.state.cluster,
                        core.preparer)
@@ -117,7 +116,7 @@ cdef Found read_log(Turn turn, bytes directory, list names, list snapshots, obje
     core.flusher = Worker()
     core.preparer = Worker()
     turn.membership.promise_ms = setup.promise_ms
-    core.alone = len(setup.members) == 1        # the log, if there is one, knows better
+    core.alone = len(setup.members) == 1        # overridden by the log's configuration
     core.checkpoint = Checkpoint()
     core.checkpoint.place = 159 * (setup.node - 1) % 256    # 0, 0.62, 0.24, 0.86, 0.48, ...
     core.kv = core.checkpoint.open(core.io, directory + b"/snapshot", snapshots,
@@ -140,22 +139,22 @@ cdef Found read_log(Turn turn, bytes directory, list names, list snapshots, obje
 
 
 cdef int identify(Turn turn, Found found, bytes directory, object setup) except -1:
-    """Who this node is: its configurations, its session. Refuses a directory of somebody else."""
+    """Load the node's configurations and session. Raise if the directory does not fit `setup`."""
     cdef Core core = turn.core
     cdef const Record *r
     cdef uint64_t index
     if core.log.last_term > core.meta.state.term and setup.repair:
-        core.meta.state.term = core.log.last_term       # a lone voter asks nobody for a vote
+        core.meta.state.term = core.log.last_term       # safe, as a sole voter needs no other votes
         core.meta.state.vote = 0
         found.corrupt = True
     elif core.log.last_term > core.meta.state.term:
         raise CorruptionError(
-            f"{fsdecode(directory)}: the log holds term {core.log.last_term}, the file `meta` only "
-            f"{core.meta.state.term}, so this node's vote is lost; nothing was changed; put the "
-            "newer `meta` back, or let it be made again: by `dengine repair` for a node alone, by "
-            "`dengine rejoin` for one of a cluster")
-    # Session 0 of a lone voter goes on over its starts; a cluster's are told apart by their
-    # ids, and new entries may have indexes that this log had at its start, before a cut.
+            f"{fsdecode(directory)}: the log has term {core.log.last_term} but the `meta` file "
+            f"only has term {core.meta.state.term}, so this node's vote is lost; nothing was "
+            "changed; restore the newer `meta`, or recreate it with `dengine repair` (single-node "
+            "cluster) or `dengine rejoin` (otherwise)")
+    # A single node reuses session 0 across restarts, so it tells old writes from new by index. In a
+    # cluster, sessions have distinct ids, and a truncation may reuse indexes seen at startup.
     core.writes = Writes(core.meta.state.node, core.meta.state.incarnation, setup.nonce,
                          core.log.last if core.alone else 0, core.alone)
     core.machine = core.watchers.machine = Machine(core.kv, core.writes)
@@ -173,32 +172,32 @@ cdef int identify(Turn turn, Found found, bytes directory, object setup) except 
     if ((core.alone or not turn.membership.configs) and setup.cluster_named
             and core.meta.state.cluster != setup.cluster):
         raise FormatError(
-            f"{fsdecode(directory)} belongs to another cluster{', of this node alone' * core.alone}"
-            ": nothing was changed; check cluster.name and the ids in cluster.initial_cluster, "
-            "which names a node alone by itself; after a restore the others join with role = 4")
+            f"{fsdecode(directory)} belongs to another cluster{' (single-node)' * core.alone}; "
+            "check cluster.name and the ids in cluster.initial_cluster, which must list only this "
+            "node for a single-node cluster; after a restore, other nodes join with role = 4")
     if found.fault is not None:
         go_on_without(turn, found, setup)
     if not turn.membership.configs and setup.repair:
-        raise CorruptionError(f"{fsdecode(directory)}: nothing is left that a node could go on "
-                              "with; nothing was changed; restore a backup into a new directory")
+        raise CorruptionError(f"{fsdecode(directory)}: nothing is left to recover from; nothing "
+                              "was changed; restore a backup into a new directory")
     return 0
 
 
 cdef int go_on_without(Turn turn, Found found, object setup) except -1:
-    """Proven entries are lost here. Other voters have them, if there are any."""
+    """Handle lost synced entries. Raise if no other voter has them, unless repairing."""
     cdef Core core = turn.core
     cdef bint sole = not core.log.shared if turn.membership.configs else core.alone
-    cdef bint reads = setup.repair and not setup.from_directory         # and starts no node
+    cdef bint reads = setup.repair and not setup.from_directory   # inspecting; no node is started
     if sole and found.mark.shared and not reads:
         raise CorruptionError(
-            f"{found.fault}; the entry that named the other voters is lost too: nothing was "
-            "changed; start this node with an empty directory, then `dengine member replace` it")
+            f"{found.fault}; the entry that lists the other voters is lost too; nothing was "
+            "changed; start this node with an empty directory and run `dengine member replace`")
     if sole and not setup.repair:
         raise CorruptionError(
-            f"{found.fault}; nothing was changed; restore the directory from a backup, or let "
-            f"`dengine {'repair' if core.alone else 'recover'}` go on with what is left")
-    found.notes.append(f"{found.fault}; the log is good up to entry {core.log.last}" + (
-        "" if setup.repair else ", the rest comes from the leader again"))
+            f"{found.fault}; nothing was changed; restore the directory from a backup, or run "
+            f"`dengine {'repair' if core.alone else 'recover'}` to continue with the intact data")
+    found.notes.append(f"{found.fault}; the log is intact up to entry {core.log.last}" + (
+        "" if setup.repair else ", and the rest will be fetched from the leader"))
     return 0
 
 
@@ -224,7 +223,7 @@ cdef int open_state(Turn turn, Found found, object setup) except -1:
 
 
 cdef uint64_t named_in(Turn turn) except? 0:
-    """The newest configuration that names this directory; 0: none that is known."""
+    """Return the index of the latest known configuration that includes this node, or 0."""
     cdef uint64_t named = 0
     cdef Members m
     cdef int slot
@@ -238,14 +237,14 @@ cdef uint64_t named_in(Turn turn) except? 0:
 
 
 cdef bint is_alone(Turn turn, bytes directory, bint from_directory) except -1:
-    """Is this directory the only member? Who asks by a directory alone gets no other."""
+    """Return whether this node is the only member. With `from_directory`, raise if it is not."""
     cdef Core core = turn.core
     cdef Members m
     cdef bint one
     cdef bytes payload = turn.membership.newest()[1]
     memset(&m, 0, sizeof(m))
     if members_decode(payload, len(payload), &m):
-        raise InvariantError("an entry of the log holds no configuration of this version")
+        raise InvariantError("the log contains a configuration that this version cannot decode")
     one = m.count == 1 and m.incarnation[0] == core.meta.state.incarnation
     core.log.shared = not is_sole_voter(&m, core.meta.state.node, core.meta.state.incarnation)
     if not from_directory:
@@ -254,9 +253,9 @@ cdef bint is_alone(Turn turn, bytes directory, bint from_directory) except -1:
         raise FormatError(
             f"{fsdecode(directory)} belongs to node {core.meta.state.node} of cluster "
             f"{core.meta.state.cluster:016x}, which has the voters "
-            f"{', '.join([str(m.id[i]) for i in range(m.count)])}: its data is untouched; open it "
-            "with Engine or dengine serve, and the configuration of that node")
-    turn.membership.promise_ms = m.promise_ms   # of the cluster, whatever the default is today
+            f"{', '.join([str(m.id[i]) for i in range(m.count)])}; its data is untouched; open it "
+            "with Engine or dengine serve, using that node's configuration")
+    turn.membership.promise_ms = m.promise_ms   # the default may have changed
     return True
 
 
@@ -276,7 +275,7 @@ cdef int open_raft(Turn turn, Found found, object setup, uint64_t now) except -1
 
 
 cdef int name_members(Turn turn, object setup) except -1:
-    """The members as the configuration names them; the log's own entry replaces them."""
+    """Set the initial members from the settings. A configuration in the log overrides them."""
     cdef Core core = turn.core
     cdef uint64_t own = core.meta.state.node
     cdef int i = 0
@@ -296,13 +295,13 @@ cdef int name_members(Turn turn, object setup) except -1:
 # ------------------------------------------------------------------------------- for Python
 def open_turn(bytes directory not None, bint has_meta, list names not None,
               list snapshots not None, setup) -> Turn:
-    """The core of the node in `directory`, recovered; its workers are not started yet."""
+    """Recover the node in `directory` and return its driver. The workers are not started."""
     return open_with(kernel(), directory, has_meta, names, snapshots, setup)
 
 
 def what_is_left(bytes directory not None, list names not None, list snapshots not None,
                  setup) -> int:
-    """The last entry that a start with `setup.repair` would go on from. It changes no entry."""
+    """Return the last index that a start with `setup.repair` would keep. Changes no entries."""
     cdef Turn turn = Turn()
     cdef Core core = turn.core
     core.io = kernel()

@@ -5,10 +5,10 @@ from collections.abc import Callable
 from dengine._core.node.driver import Turn
 
 class Peer(asyncio.Protocol):
-    """One connection to a peer; `node` is the one that was dialled, 0 for an accepted one."""
+    """One peer connection. `node` is the id of the dialled peer, or 0 for an accepted one."""
 
-    doubts: Callable[[asyncio.BaseTransport, int], str | None] | None
-    """Why whoever connects is not the node that it says to be; None: it is."""
+    authenticate: Callable[[asyncio.BaseTransport, int], str | None] | None
+    """Returns an error text if an incoming peer is not the node that it claims to be."""
 
     def __init__(
         self,
@@ -21,36 +21,36 @@ class Peer(asyncio.Protocol):
     ) -> None: ...
     @property
     def slot(self) -> int:
-        """Of the peer; -1: not known before its hello."""
+        """The peer's slot, or -1 if unknown before the handshake."""
     @property
     def node(self) -> int:
-        """Its id; 0: not known before its hello."""
+        """The peer's id, or 0 if unknown before the handshake."""
     @property
     def dialled(self) -> bool: ...
     @property
     def bulk(self) -> bool:
-        """The second connection, for snapshots."""
+        """Whether this is the bulk connection, used for snapshots."""
     @property
     def up(self) -> bool:
-        """After the handshake."""
+        """Whether the handshake succeeded and the connection is in use."""
     @property
     def was_up(self) -> bool:
-        """Did the handshake succeed?"""
+        """Whether the handshake ever succeeded."""
     @property
     def opened_us(self) -> int: ...
     def abort(self) -> None:
-        """Closes at once, without a word."""
-    def give_up(self) -> None:
-        """A newer connection to the same peer replaces this one: the core hears of it first."""
+        """Close immediately, without sending a BYE frame."""
+    def supersede(self) -> None:
+        """Notify the core and close, because a newer connection replaces this one."""
     def socket(self) -> socket.socket | None:
-        """The socket, or None."""
+        """Return the socket, or None if not connected."""
     def address(self) -> str:
-        """Where the other side is, as text."""
-    def look(self, ping_us: int, silent_us: int) -> None:
-        """By the node's timer: a silent connection is given up, an idle one says something."""
+        """Return the remote address as text."""
+    def keep_alive(self, ping_us: int, silent_us: int) -> None:
+        """Close if nothing was received for `silent_us`; ping if nothing was sent for `ping_us`."""
 
-def question(node: int, to: int) -> bytes:
-    """What an empty node asks the node `to`: which cluster is this?"""
+def encode_discovery(node: int, to: int) -> bytes:
+    """Return the handshake with which an empty node requests the cluster id from node `to`."""
 
-def answered(data: bytes) -> int | None:
-    """The cluster that the answer names; None: it is not complete. ValueError: it is none."""
+def decode_discovery(data: bytes) -> int | None:
+    """Return the cluster id in a response, or None if incomplete. Raise ValueError if invalid."""

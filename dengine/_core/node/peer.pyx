@@ -1,6 +1,6 @@
-"""Peer connections: bytes to frames and back, the handshake, and when a connection is given up.
+"""Peer connections: framing, the handshake and keep-alive.
 
-It decides whether the other side is the node it should be. What frames mean is inbound.pyx.
+The handshake verifies the identity of the other side. inbound.pyx handles all other frames.
 """
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
@@ -18,29 +18,29 @@ from dengine._core.store.command cimport LEVEL
 import socket
 
 cdef enum:
-    KEEP = 64 << 10             # bytes of buffer kept between frames
+    KEEP = 64 << 10             # largest receive buffer that is kept between frames
 
 FAULTS = {
-    FRAME_LENGTH: "a length that no dengine frame has: not a dengine peer",
-    FRAME_CRC: "a frame whose checksum is wrong",
-    FRAME_UNKNOWN: "a frame of a kind that this version does not know",
+    FRAME_LENGTH: "invalid frame length: not a dengine peer",
+    FRAME_CRC: "frame checksum mismatch",
+    FRAME_UNKNOWN: "frame kind is not supported by this version",
 }
 METHODS = (b"GET ", b"PUT ", b"POST ", b"HEAD ", b"DELETE ", b"OPTIONS ", b"PRI * ")
 
 
 cdef str stranger(bytes first, int fault):
-    """What connects here by a common mistake: a client, a health check."""
+    """Explain an invalid first frame, recognising HTTP and TLS sent to this port by mistake."""
     if first.startswith(METHODS):
-        return ("an HTTP request, so not a dengine peer: this port is for the other nodes; clients "
-                "belong to http.port, health checks to http.health_port")
+        return ("received an HTTP request: not a dengine peer; this port is for other nodes; use "
+                "http.port for clients and http.health_port for health checks")
     if first.startswith(b"\x16\x03"):
-        return ("a TLS handshake, and this node speaks no TLS: give it the section [tls] too, and "
-                "all of them tls.mixed = true until each one has it")
+        return ("received a TLS handshake, but this node does not use TLS; add a [tls] section, "
+                "and set tls.mixed = true on all nodes until every node has one")
     return FAULTS[fault]
 
 
 cdef class Peer(Link):
-    """An asyncio protocol; `node` is the peer that was dialled, 0 for an accepted one."""
+    """An asyncio protocol. `node` is the id of the dialled peer, or 0 for an accepted one."""
 
     def __init__(self, Turn turn not None, uint64_t node, on_event, on_up, on_lost,
                  bint bulk=False):
@@ -63,7 +63,7 @@ cdef class Peer(Link):
     # ------------------------------------------------------------------------ asyncio's protocol
     def connection_made(self, transport):
         self.transport = transport
-        if self.closed:                         # given up before there was a transport
+        if self.closed:                         # closed before the transport existed
             transport.abort()
             return
         transport.set_write_buffer_limits(high=QUEUE_BYTES)
@@ -71,7 +71,7 @@ cdef class Peer(Link):
         if sock is not None and sock.family in (socket.AF_INET, socket.AF_INET6):
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if self.dialled:
-            self.say_hello()
+            self.send_hello(self.node)
 
     def data_received(self, bytes data not None):
         if self.closed:
@@ -83,7 +83,7 @@ cdef class Peer(Link):
         return False
 
     def pause_writing(self):
-        self.refuse("it does not read what it is sent: it hangs, or the network is too slow")
+        self.refuse("send buffer is full: the peer is not reading, or the network is too slow")
 
     def resume_writing(self):
         pass
@@ -122,7 +122,7 @@ cdef class Peer(Link):
         return 0
 
     cdef int report_progress(self) except -1:
-        """Tells the node once per heartbeat interval that an incomplete frame is growing."""
+        """Report that an incomplete frame is growing, at most once per heartbeat interval."""
         if (self.bulk or self.rest_size < sizeof(FrameHeader)
                 or self.heard_us < self.progress_us + self.core.raft.opt.heartbeat_us):
             return 0
@@ -136,7 +136,7 @@ cdef class Peer(Link):
         return 0
 
     cdef ssize_t frames(self, const char *p, size_t n) except -1:
-        """Takes every whole frame; returns the bytes used."""
+        """Process all complete frames, and return the number of bytes consumed."""
         cdef Frame f
         cdef size_t at = 0, used
         cdef int fault
@@ -151,23 +151,20 @@ cdef class Peer(Link):
                 why = FAULTS[fault] if self.up else stranger(p[at:min(n, at + 8)], fault)
             elif (self.up and f.kind != FRAME_PING and f.kind != FRAME_BYE
                   and self.bulk != (f.kind == FRAME_FETCH or f.kind == FRAME_PIECE)):
-                why = f"a frame of kind {f.kind} on the wrong one of two connections"
+                why = f"frame of kind {f.kind} on the wrong connection"
             elif self.up:
                 why = inbound.receive(self.turn, self.slot, &f)
             else:
                 why = self.handshake(&f)
             if why is not None:
-                self.refuse(why)
+                # Do not answer a BYE, or the peer would log its own reason quoted back.
+                self.refuse(why, 0, fault != FRAME_OK or f.kind != FRAME_BYE)
                 break
             at += used
         return at
 
     # --------------------------------------------------------------------------------- handshake
-    cdef int say_hello(self) except -1:
-        return self.introduce(self.node)
-
-    cdef int introduce(self, uint64_t to) except -1:
-        """Who this node is, said to the node of that id."""
+    cdef int send_hello(self, uint64_t to) except -1:
         cdef Hello h
         cdef Outbox box = Outbox()
         inbound.hello(self.turn, to, &h)
@@ -177,7 +174,7 @@ cdef class Peer(Link):
         return 0
 
     cdef object handshake(self, const Frame *f):
-        """Is the other side the node that it should be? None, or why not."""
+        """Verify the peer's handshake. Return None, or an error text if it must be refused."""
         cdef Hello h
         cdef int slot
         if f.kind == FRAME_BYE:
@@ -185,52 +182,53 @@ cdef class Peer(Link):
         if f.kind != FRAME_HELLO or hello_decode(f, &h):
             return "no handshake: not a dengine peer"
         if h.protocol != PROTOCOL:
-            return (f"protocol version {h.protocol}, this node speaks {PROTOCOL}: let both run the "
-                    "same version of dengine")
-        if h.cluster == 0 and h.last == 0 and not self.dialled:     # it asks which one it may join
-            self.introduce(h.node)
+            return (f"peer uses protocol version {h.protocol}, but this node uses {PROTOCOL}; run "
+                    "the same version of dengine on both")
+        if h.cluster == 0 and h.last == 0 and not self.dialled:     # cluster id discovery
+            self.send_hello(h.node)
             self.closed = True
             self.transport.close()
             return None
         if h.cluster != self.core.meta.state.cluster:
-            return "another cluster: check cluster.name and the ids in initial_cluster of both"
+            return ("peer belongs to another cluster; check cluster.name and the ids in "
+                    "initial_cluster on both nodes")
         if h.node == self.core.meta.state.node:
-            return (f"node id {h.node}, which is this node's own: two files have the same node_id, "
-                    "or an address in initial_cluster leads a node to itself")
+            return (f"peer has this node's own id {h.node}; either two nodes have the same "
+                    "node_id, or an address in initial_cluster points a node at itself")
         slot = inbound.slot_for(self.turn, &h)
         if inbound.removed(self.turn, slot, &h):
-            self.refuse(f"node {h.node} is no member of this cluster any more", REMOVED)
+            self.refuse(f"node {h.node} is no longer a member of this cluster", REMOVED)
             return None
         if slot < 0:
-            return (f"node id {h.node}, which is no member of this cluster: let `dengine member "
-                    "add` take it in, or correct its node_id")
+            return (f"node id {h.node} is not a member of this cluster; run `dengine member add`, "
+                    "or correct its node_id")
         if inbound.too_old(self.turn, &h):
-            return (f"node {h.node} runs an older version of dengine, which cannot read what this "
-                    "cluster writes by now: nothing was lost; install the version of the other "
-                    "nodes there and start it again")
+            return (f"node {h.node} runs an older version of dengine that cannot read this "
+                    "cluster's data; upgrade it to the version of the other nodes and restart it")
         if h.to != self.core.meta.state.node:
-            return (f"node {h.node} looks for node {h.to} here, but this is node "
-                    f"{self.core.meta.state.node}: check the addresses in initial_cluster")
+            return (f"node {h.node} expected node {h.to} at this address, but this is node "
+                    f"{self.core.meta.state.node}; check the addresses in initial_cluster")
         if self.dialled and h.node != self.node:
-            return f"node {h.node} answers at the address of node {self.node}"
+            return f"node {h.node} responded at the address of node {self.node}"
         if self.dialled and h.bulk != self.bulk:
-            return "a handshake of another kind of connection"
-        if self.doubts is not None and (why := self.doubts(self.transport, h.node)) is not None:
+            return "handshake is for the wrong connection type"
+        if self.authenticate is not None and (
+                why := self.authenticate(self.transport, h.node)) is not None:
             return why
         if inbound.doubled(self.turn, slot, &h):
-            return (f"another node {h.node} is connected: two processes have the same node_id; "
-                    "stop the one that the cluster does not need")
+            return (f"node {h.node} is already connected, so two processes have the same node_id; "
+                    "stop the extra one")
         self.slot = slot
         self.node = h.node
         self.bulk = h.bulk
         if inbound.outdated(self.turn, slot, &h):
-            self.refuse(f"the directory of node {h.node} is an older copy of one that was started "
-                        "since: its vote is lost; see its log", OUTDATED)
+            self.refuse(f"node {h.node} runs on an outdated copy of its directory, so its vote is "
+                        "lost; see its log", OUTDATED)
             return None
         if not self.dialled:
-            self.say_hello()
+            self.send_hello(self.node)
         self.up = True
-        self.shaken = True
+        self.was_up = True
         self.on_up(self, slot)
         if self.bulk:
             inbound.bulk_up(self.turn, slot, self)
@@ -272,8 +270,8 @@ cdef class Peer(Link):
             self.transport.abort()
         return 0
 
-    cdef int refuse(self, str why, uint8_t flags=0) except -1:
-        """One line in the log, one to the other side, and the connection is closed."""
+    cdef int refuse(self, str why, uint8_t flags=0, bint send_bye=True) except -1:
+        """Log the reason, send it to the peer in a BYE frame, and close the connection."""
         cdef Outbox box = Outbox()
         cdef bytes text = why.encode()[:HANDSHAKE_BYTES // 2]
         if self.closed:
@@ -286,44 +284,40 @@ cdef class Peer(Link):
         box.put(PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
         box.end()
         if self.transport is not None:
-            self.transport.write(PyBytes_FromStringAndSize(box.data, box.size))
+            if send_bye:
+                self.transport.write(PyBytes_FromStringAndSize(box.data, box.size))
             self.transport.close()
         return 0
 
     def abort(self):
-        """Closes at once, without a word."""
+        """Close immediately, without sending a BYE frame."""
         self.close()
 
-    def give_up(self):
-        """A newer connection to the same peer replaces this one: the core hears of it first."""
+    def supersede(self):
+        """Notify the core and close, because a newer connection replaces this one."""
         self.hang_up()
         self.close()
 
-    @property
-    def was_up(self):
-        """Did the handshake succeed?"""
-        return self.shaken
-
     def socket(self):
-        """The socket, or None."""
+        """Return the socket, or None if not connected."""
         return None if self.transport is None else self.transport.get_extra_info("socket")
 
     def address(self):
-        """Where the other side is, as text."""
+        """Return the remote address as text."""
         peer = None if self.transport is None else self.transport.get_extra_info("peername")
         if peer is None:
             return "an unknown address"
-        host = peer[0].removeprefix("::ffff:")          # IPv4, on a socket for both
+        host = peer[0].removeprefix("::ffff:")          # IPv4 on a dual-stack socket
         return f"[{host}]:{peer[1]}" if ":" in host else f"{host}:{peer[1]}"
 
-    def look(self, uint64_t ping_us, uint64_t silent_us):
-        """By the node's timer: a silent connection is given up, an idle one says something."""
+    def keep_alive(self, uint64_t ping_us, uint64_t silent_us):
+        """Close if nothing was received for `silent_us`; ping if nothing was sent for `ping_us`."""
         cdef uint64_t now = self.core.io.now_us(self.core.io.ctx)
         cdef Outbox box
         if self.closed:
             return
         if now > self.heard_us + silent_us:
-            self.on_event(self, f"nothing heard for {silent_us // 1000} ms")
+            self.on_event(self, f"nothing received for {silent_us // 1000} ms")
             self.close()
         elif self.up and now > self.sent_us + ping_us:
             box = Outbox()
@@ -333,9 +327,9 @@ cdef class Peer(Link):
             self.transport.write(PyBytes_FromStringAndSize(box.data, box.size))
 
 
-# ------------------------------------------------------------------- for a node without a cluster
-def question(uint64_t node, uint64_t to):
-    """What an empty node asks the node `to`: which cluster is this?"""
+# --------------------------------------------------------------------------- cluster id discovery
+def encode_discovery(uint64_t node, uint64_t to):
+    """Return the handshake with which an empty node requests the cluster id from node `to`."""
     cdef Hello h
     cdef Outbox box = Outbox()
     memset(&h, 0, sizeof(h))
@@ -347,8 +341,8 @@ def question(uint64_t node, uint64_t to):
     return PyBytes_FromStringAndSize(box.data, box.size)
 
 
-def answered(bytes data not None):
-    """The cluster that the answer names; None: it is not complete. ValueError: it is none."""
+def decode_discovery(bytes data not None):
+    """Return the cluster id in a response, or None if incomplete. Raise ValueError if invalid."""
     cdef Frame f
     cdef Hello h
     cdef size_t used
@@ -356,5 +350,5 @@ def answered(bytes data not None):
     if fault == FRAME_PART and len(data) <= HANDSHAKE_BYTES:
         return None
     if fault != FRAME_OK or f.kind != FRAME_HELLO or hello_decode(&f, &h):
-        raise ValueError("no dengine peer")
+        raise ValueError("not a dengine peer")
     return h.cluster

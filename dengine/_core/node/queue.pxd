@@ -1,5 +1,5 @@
-# Waiters in the order of their arrival. Unlike a list, a queue keeps its memory while it is empty,
-# and none of its calls runs Python: so under the GIL any thread may add to it at any time.
+# A FIFO queue of waiters. Unlike a list, it keeps its memory when empty. None of its operations
+# runs Python code, so any thread that holds the GIL may push at any time.
 from cpython.ref cimport Py_DECREF, Py_INCREF, PyObject
 from libc.stdlib cimport free
 from libc.string cimport memmove
@@ -7,8 +7,8 @@ from libc.string cimport memmove
 from dengine._core.base.interfaces cimport Waiter, unlikely
 from dengine._core.base.memory cimport grown
 
-ctypedef struct Queue:          # all zeros: empty
-    PyObject **waiters          # one reference each, `count` of them from `first`
+ctypedef struct Queue:          # zero-initialised means empty
+    PyObject **waiters          # `count` owned references, starting at `first`
     size_t first
     size_t count
     size_t capacity
@@ -29,7 +29,7 @@ cdef inline int push(Queue *q, Waiter waiter) except -1:
 
 
 cdef inline PyObject *front(const Queue *q) noexcept:
-    """The oldest, borrowed."""
+    """Return a borrowed reference to the oldest waiter."""
     return q.waiters[q.first]
 
 
@@ -42,7 +42,7 @@ cdef inline Waiter newest(const Queue *q):
 
 
 cdef inline Waiter pop(Queue *q):
-    """The oldest, of a queue that is not empty."""
+    """Remove and return the oldest waiter. The queue must not be empty."""
     cdef Waiter waiter = oldest(q)
     Py_DECREF(waiter)
     q.count -= 1

@@ -1,9 +1,9 @@
-# Reads that wait: for a leader, for a read index, for the state to reach it. Then each is told that
-# it may read, and reads for itself. Those of one policy that come before a leader is asked share a
-# ticket, so their cost does not grow with their number.
+# Pending reads. A read waits for a leader, then for a read index, then for that index to be
+# applied. Its caller then reads the store directly. Reads with the same policy that arrive before
+# the request to the leader is sent share one ticket, so a group costs the same as a single read.
 #
-# A renewal of leases waits in the same way, for the entry that has it. Where no lease is known here
-# there is nothing to renew, and it waits for a read index, which says whether that is so.
+# A lease renewal waits in the same way for the entry that records it. If this node knows of no
+# leases, the renewal only waits for a read index, to confirm that there is nothing to renew.
 from libc.stdint cimport uint8_t, uint64_t
 
 from cpython.ref cimport PyObject
@@ -13,18 +13,18 @@ from dengine._core.store.results cimport Results
 
 cdef enum:
     TICKET_BITS = 40
-    RENEWED_BYTES = 1 << 20     # of ids in one group, so that they fit a frame
+    RENEWED_BYTES = 1 << 20     # maximum bytes of lease ids per group, so that they fit in a frame
 
-ctypedef struct Group:          # of reads that wait together
+ctypedef struct Group:          # reads that share a ticket
     uint64_t ticket
-    uint64_t index              # must be applied before they are answered; 0: not granted yet
-    uint64_t asked_term         # whom it was asked of; 0: nobody
-    uint64_t asked_leader
-    uint64_t asked_link         # the connection's number then: another one means ask again
+    uint64_t index              # the read index; 0: not granted yet
+    uint64_t sent_term          # term and leader that the request was sent to; 0: not sent
+    uint64_t sent_leader
+    uint64_t sent_link          # Contact.number at that time; resend if it changes
     uint8_t policy
-    bint renews                 # of a RENEWAL: it was asked for an entry
-    size_t bytes                # of its ids
-    PyObject **waiters          # one reference each
+    bint renews                 # RENEWAL only: a log entry was requested, not just a read index
+    size_t bytes                # size of its lease ids
+    PyObject **waiters          # owned references
     size_t count
     size_t capacity
 
@@ -34,15 +34,16 @@ cdef class Reads:
     cdef size_t count
     cdef size_t capacity
     cdef size_t waiting                     # reads in all groups
-    cdef size_t bytes                       # of ids of leases
+    cdef size_t bytes                       # size of the lease ids in all groups
     cdef uint64_t ticket
-    cdef Group *open_group[3]   # not asked yet: of LINEARIZABLE, LEASE, RENEWAL
+    cdef Group *open_group[3]   # not yet sent, for LINEARIZABLE, LEASE and RENEWAL
 
     cdef int add(self, Waiter waiter) except -1
-    cdef void close_groups(self) noexcept                      # the next add starts new ones
+    cdef void close_groups(self) noexcept                      # later reads start new groups
     cdef void granted(self, uint64_t ticket, uint64_t index) noexcept
-    cdef void refused(self, uint64_t ticket) noexcept           # ask again
-    # `leases`: there are some. True: renewals have to be asked for, which only waited to read.
+    cdef void refused(self, uint64_t ticket) noexcept           # mark for retry
+    # `leases` is whether any lease exists. Return whether some renewals must be resent because
+    # they had only requested a read index.
     cdef bint admit(self, uint64_t applied, bint leases, Results to) except -1
     cdef int expire(self, uint64_t now_us, int status, Results to) except -1
     cdef Group *new_group(self) except NULL

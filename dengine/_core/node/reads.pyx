@@ -1,4 +1,4 @@
-"""Waiting reads, in groups. It knows tickets and indexes; raft decides when one is granted."""
+"""Groups of reads that wait for a read index. See reads.pxd."""
 from cpython.ref cimport Py_DECREF, Py_INCREF
 from libc.stdlib cimport calloc, free
 
@@ -75,14 +75,14 @@ cdef class Reads:
             g.asked_term = 0
 
     cdef bint admit(self, uint64_t applied, bint leases, Results to) except -1:
-        """Every granted group whose index is applied may read the state as it is now."""
+        """Complete every group whose read index has been applied."""
         cdef size_t i, j, kept = 0
         cdef Group *g
         cdef bint again = False
         for i in range(self.count):
             g = self.groups[i]
             if g.index and g.index <= applied and g.policy == RENEWAL and leases and not g.renews:
-                g.index = g.asked_term = 0      # the first lease came meanwhile
+                g.index = g.asked_term = 0      # the first lease was created in the meantime
                 again = True
             if g.index == 0 or g.index > applied:
                 self.groups[kept] = g
@@ -97,7 +97,7 @@ cdef class Reads:
         return again
 
     cdef int expire(self, uint64_t now_us, int status, Results to) except -1:
-        """Waiters past their deadline are told; now_us = UINT64_MAX tells all."""
+        """Fail waiters past their deadline with `status`. Pass UINT64_MAX to fail them all."""
         cdef size_t i, j, left, kept = 0
         cdef Group *g
         for i in range(self.count):
@@ -118,7 +118,7 @@ cdef class Reads:
                 self.groups[kept] = g
                 kept += 1
                 continue
-            for j in range(3):                  # nobody is left to ask for
+            for j in range(3):                  # the group is now empty
                 if self.open_group[j] == g:
                     self.open_group[j] = NULL
             group_free(g)

@@ -1,17 +1,17 @@
-# Leases that a leader was asked to renew, until its next tick carries them, and who is told then.
+# Lease renewals that the leader has received and will record in its next tick entry.
 #
-# Whoever asked is told once the entry is applied here: what is only appended may be lost with the
-# lead, and a lease that counts as renewed would end.
+# A renewal is acknowledged only after that entry is applied. An entry that is merely appended can
+# be lost in a leader change, and the lease would then expire although its holder had renewed it.
 from libc.stdint cimport uint64_t
 
 from dengine._core.disk.log cimport Log
 
 cdef enum:
-    MOST_WAITING = 1 << 22      # ids, of all who ask: 32 MiB
+    MOST_WAITING = 1 << 22      # maximum pending lease ids in total (32 MiB)
 
 ctypedef struct Asked:
-    uint64_t ticket             # as of a read: see requests.pxd
-    uint64_t index              # of the entry that has them; 0: none has
+    uint64_t ticket             # same format as for reads; see requests.pxd
+    uint64_t index              # the entry that records the renewal; 0: not appended yet
 
 
 cdef class Renewals:
@@ -21,13 +21,13 @@ cdef class Renewals:
     cdef Asked *asked           # oldest first
     cdef size_t waiting
     cdef size_t asked_capacity
-    cdef uint64_t term          # in which they were asked for
+    cdef uint64_t term          # the term in which the requests arrived
 
-    # Whoever asks now is given this ticket; the ids follow.
+    # Start a request with this ticket. Its lease ids follow through add().
     cdef int begin(self, uint64_t term, uint64_t ticket) except -1
     cdef int add(self, const char *ids, size_t count) except -1
-    # Appends what waits behind the bytes of a tick, in as many entries as it takes: how many.
+    # Append the pending ids, prefixed with `tick`, in as many entries as needed. Return how many.
     cdef int append(self, Log log, bytes tick) except -1
-    # The oldest whose entry is applied, and forgets it. False: there is none.
+    # Pop the oldest request if its entry is applied. Return False otherwise.
     cdef bint take(self, uint64_t applied, Asked *out) noexcept
     cdef void clear(self) noexcept

@@ -1,4 +1,4 @@
-"""Which renewals the next tick carries, and who waits for that. See renewals.pxd."""
+"""Lease renewals waiting for the leader's next tick entry. See renewals.pxd."""
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memmove

@@ -1,8 +1,7 @@
-# What is asked of a node, until a leader has it: writes that wait to be proposed or forwarded,
-# reads that wait for an index, the session that writes need.
+# Queues client requests until a leader accepts them: writes to propose or forward, and reads that
+# need a read index. Also registers the session that writes require.
 #
-# Who leads is decided by raft, which write is whose by the session, which read may be answered by
-# reads.
+# store/writes.pxd tracks writes after they are sent, and reads.pxd tracks pending reads.
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport Waiter
@@ -14,60 +13,60 @@ from dengine._core.node.renewals cimport Renewals
 from dengine._core.raft.raft cimport Grant
 
 cdef enum:
-    ASK_AGAIN_US = 10000        # after a refusal; a leader that is gone is not asked in a loop
+    ASK_AGAIN_US = 10000        # delay before retrying after the leader refused a request
 
-# a ticket of raft's: u8 slot, u16 number of the connection, u40 the asker's own
+# Layout of a ticket passed to Raft: u8 slot, u16 connection number, u40 the requester's ticket.
 cdef enum:
     NUMBER_MASK = 0xFFFF
     SLOT_SHIFT = 56
-    LOCAL_SLOT = 0xFF           # asked on this node
+    LOCAL_SLOT = 0xFF           # the request originated on this node
 
 
 cdef class Requests:
     cdef Core core
-    cdef Queue inbox                        # any thread adds to it
-    # Writes that wait for a leader, a session, room or a higher cluster level, in their order.
+    cdef Queue inbox                        # any thread may push
+    # Writes that wait for a leader, a session, free space or a higher cluster version, in order.
     cdef Queue backlog
     cdef readonly Levels levels
-    cdef size_t backlog_bytes               # of its commands
-    cdef public size_t value_bytes          # limit: the largest value that a write may have
-    cdef uint64_t looked_bytes              # log.bytes_written at the last look at the memory
-    # What would need more is refused. True until the first look, which is the first turn's.
+    cdef size_t backlog_bytes               # total size of the commands in the backlog
+    cdef public size_t value_bytes          # maximum value size
+    cdef uint64_t checked_bytes             # log.bytes_written at the last memory check
+    # Writes that need more memory are refused. True until the first step has checked.
     cdef readonly bint short_of_memory
-    cdef size_t waiting_writes              # limits: of the backlog, its bytes, and waiting reads
+    cdef size_t waiting_writes              # limits: backlog length, backlog bytes, pending reads
     cdef size_t waiting_bytes
     cdef size_t waiting_reads
     cdef uint64_t register_due_us
     cdef uint64_t sent_term                 # the leader that the session's writes were sent to
     cdef uint64_t sent_leader
     cdef uint64_t sent_link
-    cdef uint64_t retention_ms              # of results under an Idempotency-Key
-    cdef Renewals renewals                  # that this leader was asked for
-    cdef uint64_t stamped                   # index of the newest entry that this leader gave a time
-    cdef uint64_t ask_again_us              # the leader refused: it is not asked before
+    cdef uint64_t retention_ms              # how long results are kept under an Idempotency-Key
+    cdef Renewals renewals                  # leader only
+    cdef uint64_t stamped                   # index of the last entry that this leader timestamped
+    cdef uint64_t ask_again_us              # earliest retry after a refusal by the leader
     cdef uint64_t expire_due_us
-    cdef uint64_t stale_us                  # what arrives before may be as old as a pause was long
+    cdef uint64_t stale_us                  # requests read before this time may predate a pause
     cdef readonly uint64_t forwarded        # counter
 
-    # For the turn
+    # Called by the driver
     cdef int take_inbox(self, uint64_t now_us) except -1
-    cdef bint has_work(self, uint64_t now_us) noexcept          # may the backlog be proposed now?
-    cdef int expire(self, uint64_t now_us) except -1            # whose deadline has passed is told
-    cdef int wake_up(self, uint64_t now_us) except -1           # after a pause
+    cdef bint has_work(self, uint64_t now_us) noexcept          # the backlog can be proposed now
+    cdef int expire(self, uint64_t now_us) except -1            # fail requests past their deadline
+    cdef int after_pause(self, uint64_t now_us) except -1
     cdef int tell_time(self, uint64_t now_us) except -1
-    # A command into the log of this leader, which says when, where that matters.
+    # Append a command to the leader's log, with a timestamp if the command needs one.
     cdef int append(self, const char *command, size_t n) except -1
-    # Likewise, what another node was asked to renew. False: too much waits.
+    # Queue renewals forwarded by a follower. Return False if too many are pending.
     cdef bint renew(self, uint64_t ticket, const char *ids, size_t count) except -1
-    cdef int tell_renewed(self) except -1                       # whose entries are applied
-    cdef int drain(self, int status) except -1                  # whoever waits is told
-    # Refuses the writes in the backlog that need this cluster level or a higher one.
+    cdef int tell_renewed(self) except -1                       # those whose entries are applied
+    cdef int drain(self, int status) except -1                  # fail all pending requests
+    # Refuse the writes in the backlog that need this cluster version or a higher one.
     cdef int refuse_level(self, uint8_t level, int status) except -1
-    # Returns whether the disks allow a leader to append this command, whatever its size.
+    # Return whether the members' disks allow a leader to append this command, ignoring its size.
     cdef bint has_space_for(self, const char *command, size_t n) noexcept
-    # Returns OK, WAITING or NO_SPACE for deletes of n bytes that the full log has no file for.
+    # Return OK, WAITING or NO_SPACE for n bytes of deletes when the full log has no segment left.
     cdef int room_for_deletes(self, size_t n) except -1
-    cdef bint affords(self, size_t n) noexcept                  # commands of n bytes; see Supply
+    cdef bint affords(self, size_t n) noexcept                  # n bytes fit in the disk budget
     cdef bint may_propose(self, uint64_t now_us) noexcept
     cdef uint64_t ticket(self, int slot, uint64_t own) noexcept
     cdef int give_grant(self, const Grant *g) except -1
@@ -75,7 +74,7 @@ cdef class Requests:
     # private
     cdef int take_write(self, Waiter waiter, uint64_t now_us) except -1
     cdef int propose_backlog(self, uint64_t now_us) except -1
-    cdef int leader_slot(self, uint64_t now_us) noexcept        # of a leader that is connected; -1
+    cdef int leader_slot(self, uint64_t now_us) noexcept        # -1: no connected leader
     cdef int admit(self, Waiter waiter) noexcept
     cdef bint has_next(self) noexcept
     cdef int propose_own(self) except -1

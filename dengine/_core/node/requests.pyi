@@ -1,3 +1,3 @@
 class Requests:
     value_bytes: int
-    """The largest value that a write may have."""
+    """The maximum size of a value in a write."""

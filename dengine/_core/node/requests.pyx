@@ -1,13 +1,14 @@
-"""What is asked of a node, until a leader has it. See requests.pxd."""
+"""Queues client requests until a leader accepts them. See requests.pxd."""
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from cpython.ref cimport PyObject
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
-from dengine._core.base.interfaces cimport (LEASE, LEVEL2_COMMAND, MALFORMED, MAX_COMMAND, MAX_VALUE,
-                                         NOT_PROPOSED, NO_MEMORY, NO_SPACE, OK, OVERLOADED, RENEWAL,
-                                         TOO_LARGE, UNAVAILABLE, UNKNOWN, likely, unlikely)
+from dengine._core.base.interfaces cimport (LEASE, LEVEL2_COMMAND, MALFORMED, MAX_COMMAND,
+                                            MAX_VALUE, NOT_PROPOSED, NO_MEMORY, NO_SPACE, OK,
+                                            OVERLOADED, RENEWAL, TOO_LARGE, UNAVAILABLE, UNKNOWN,
+                                            likely, unlikely)
 from dengine._core.base.memory cimport BESIDE, has_more, has_reserve
 from dengine._core.disk.log cimport SMALL, goes_on, has_file_for, room_for
 from dengine._core.disk.record cimport ENTRY_COMMAND, ENTRY_TICK
@@ -26,12 +27,12 @@ from dengine._core.store.command cimport (GET, KEYED, LEVEL, ORDER, RISE, TOKEN,
 from dengine._core.store.tree cimport bytes_unused
 
 cdef enum:
-    EXPIRE_US = 50000           # deadlines are looked at this often
-    REGISTER_US = 500000        # a registration that was not applied is sent again
-    READ_US = 1000000           # after a pause: all that lay in the sockets was read
-    LOOK_BYTES = 1 << 20        # of the log between two looks at the memory
-    COPIES = 4                  # of a large command in memory: the log, the item, frames to peers
-    FULL_TICK_US = 10000000     # between two ticks on a full disk, while nothing expires
+    EXPIRE_US = 50000           # interval between deadline checks
+    REGISTER_US = 500000        # retry interval for session registration
+    READ_US = 1000000           # time allowed for draining the sockets after a pause
+    LOOK_BYTES = 1 << 20        # log bytes written between memory checks
+    COPIES = 4                  # in-memory copies of a large command: log, item, frames to peers
+    FULL_TICK_US = 10000000     # tick interval on a full disk while nothing expires
 
 cdef uint64_t FOREVER = 0xFFFFFFFFFFFFFFFF
 cdef uint64_t LOCAL = <uint64_t>LOCAL_SLOT << SLOT_SHIFT
@@ -68,7 +69,7 @@ cdef class Requests:
             elif core.reads.waiting < self.waiting_reads and core.reads.bytes < self.waiting_bytes:
                 core.reads.add(waiter)
             elif (waiter.policy == RENEWAL and core.reads.waiting // 2 < self.waiting_reads
-                  and core.reads.bytes // 2 < self.waiting_bytes):      # or a lease might be lost
+                  and core.reads.bytes // 2 < self.waiting_bytes):  # so that leases do not expire
                 core.reads.add(waiter)
             else:
                 core.results.tell(waiter, OVERLOADED)
@@ -91,7 +92,7 @@ cdef class Requests:
             return self.core.results.tell(waiter, NOT_PROPOSED)
         if unlikely(self.backlog.count >= self.waiting_writes
                     or self.backlog_bytes >= self.waiting_bytes
-                    or (n > LEVEL2_COMMAND and self.backlog_bytes      # small ones keep their room
+                    or (n > LEVEL2_COMMAND and self.backlog_bytes      # keep space for small ones
                         and self.backlog_bytes + n >= self.waiting_bytes - LEVEL2_COMMAND)):
             return self.core.results.tell(waiter, OVERLOADED)
         push(&self.backlog, waiter)
@@ -99,10 +100,10 @@ cdef class Requests:
         return 0
 
     cdef int admit(self, Waiter waiter) noexcept:
-        """Returns OK and notes the level that the write needs, or the Status that refuses it.
+        """Validate a write and set the cluster version that it needs. Return OK or an error Status.
 
-        Every write passes here in its final bytes, and is checked by the decoder that apply and
-        the leader use. So no entry is appended that a node would refuse later.
+        Every write passes through here in its final encoding, and is checked with the same decoder
+        that the leader and the state machine use. So no node can later refuse an appended entry.
         """
         cdef size_t n = PyBytes_GET_SIZE(waiter.command)
         cdef Command c
@@ -116,7 +117,7 @@ cdef class Requests:
         return OK
 
     cdef int ask_for_level(self, uint64_t now_us) except -1:
-        """The oldest write needs a higher level. Later ones wait behind it and keep their order."""
+        """Request the cluster version that the oldest write needs. Later writes wait behind it."""
         cdef uint8_t level = oldest(&self.backlog).level
         cdef int status = self.levels.look(level, self.leader_slot(now_us), now_us)
         return 0 if status == WAITING else self.refuse_level(level, status)
@@ -133,12 +134,12 @@ cdef class Requests:
         return 0
 
     cdef int refuse(self, Waiter waiter, int status) except -1:
-        """Refuses a write that was taken out of the backlog."""
+        """Refuse a write that was removed from the backlog."""
         self.backlog_bytes -= PyBytes_GET_SIZE(waiter.command)
         return self.core.results.tell(waiter, status)
 
     cdef bint has_next(self) noexcept:
-        """Returns whether the oldest write of the backlog may be sent to a leader."""
+        """Return whether the oldest write in the backlog may be sent to a leader."""
         return (self.backlog.count != 0 and self.core.writes.has_room()
                 and (<Waiter>front(&self.backlog)).level <= self.core.machine.level)
 
@@ -167,15 +168,17 @@ cdef class Requests:
         return 0
 
     cdef int wake_up(self, uint64_t now_us) except -1:
-        """What lies in the sockets may be older than the nodes remember: a write under a key, sent
-        again through another node meanwhile, would be applied twice, over newer ones.
+        """Refuse writes with an idempotency key for a while after the process was paused.
+
+        A write still in a socket buffer may be older than the retention period. If the client has
+        retried it through another node, it would be applied twice and overwrite newer writes.
         """
         self.stale_us = now_us + READ_US
         self.expire_due_us = 0
         return self.expire(now_us)
 
     cdef int drain(self, int status) except -1:
-        """The node has stopped: whoever waits is told."""
+        """Fail all pending requests because the node has stopped."""
         cdef Core core = self.core
         self.refuse_level(0, status)
         while self.inbox.count:
@@ -184,7 +187,7 @@ cdef class Requests:
         return core.reads.expire(FOREVER, status, core.results)
 
     cdef int tell_time(self, uint64_t now_us) except -1:
-        """A leader tells how long it has led, while there is anything whose time ends."""
+        """On the leader, advance the replicated clock while anything can expire."""
         cdef Core core = self.core
         cdef Clock clock = core.machine.clock
         cdef bint ends = (core.machine.idempotency.count() != 0 or core.machine.leases.count != 0
@@ -203,15 +206,17 @@ cdef class Requests:
         return self.append_tick(now_us)
 
     cdef bint may_skip_tick(self, uint64_t now_us) noexcept:
-        """A full disk keeps its remaining room for deletes, and for ticks that expire something."""
+        """On a full disk, save the remaining space for deletes and ticks that expire a lease."""
         cdef Core core = self.core
         return (unlikely(core.supply.full) and self.renewals.count == 0
                 and now_us < core.machine.clock.ticked_us + FULL_TICK_US
                 and core.machine.leases.due(core.machine.clock.tell(now_us)) == NULL)
 
     cdef int append_tick(self, uint64_t now_us) except -1:
-        """With all that is to be renewed. A disk that has no room for that holds time back: else
-        leases would end that somebody renews."""
+        """Append a tick entry with all pending renewals.
+
+        If they do not fit on the disk, the clock is held back so that renewed leases do not expire.
+        """
         cdef Core core = self.core
         cdef uint64_t now_ms = core.machine.clock.tell(now_us)
         cdef bytes tick = encode_tick(now_ms, max(now_ms, self.retention_ms) - self.retention_ms)
@@ -254,7 +259,7 @@ cdef class Requests:
         return slot if slot >= 0 and core.contacts[slot].up else -1
 
     cdef int propose_backlog(self, uint64_t now_us) except -1:
-        """What the leader of now has not been sent goes to it: first what one before it was."""
+        """Send pending writes to the current leader, starting with those sent to an earlier one."""
         cdef Core core = self.core
         cdef int slot
         if not self.may_propose(now_us):
@@ -262,7 +267,7 @@ cdef class Requests:
         if unlikely(self.short_of_memory):
             self.refuse_growth()
         if core.raft.role == LEADER:
-            if core.writes.id:                  # else this node's own log keeps all
+            if core.writes.id:                  # session 0 never needs to resend
                 self.send_again(0)
             return self.propose_own()
         slot = self.leader_slot(now_us)
@@ -272,13 +277,13 @@ cdef class Requests:
         return 0
 
     cdef int propose_own(self) except -1:
-        """Appends the writes of this leader in their order; refuses those that find no space."""
+        """Append the leader's own writes in order, and refuse those that have no disk space."""
         cdef Core core = self.core
         cdef uint64_t proposed = 0
         cdef int status
         while unlikely(core.writes.unsent != core.writes.next) and core.writes.has_unsent():
             if not self.fits((<Waiter>core.writes.waiting(core.writes.unsent)).command):
-                break                           # an earlier leader may have it: it is not refused
+                break                           # cannot refuse: an earlier leader may have it
             self.propose(core.writes.next_unsent())
             proposed += 1
         while self.has_next():
@@ -293,14 +298,14 @@ cdef class Requests:
         return core.raft.propose(proposed) if proposed else 0
 
     cdef bint is_plain(self) noexcept:
-        """Returns whether no disk is full and the next write fits into the active segment."""
+        """Return whether no disk is full and the next write fits in the active segment."""
         cdef PyObject *next = front(&self.backlog)
         return (not self.core.supply.full and self.core.raft.full_slots == 0
                 and self.core.writes.unsent == self.core.writes.next
                 and goes_on(self.core.log, room_for(PyBytes_GET_SIZE((<Waiter>next).command))))
 
     cdef int verdict(self) except -1:
-        """Returns OK, WAITING or NO_SPACE for the next write."""
+        """Return OK, WAITING or NO_SPACE for the next write."""
         cdef Core core = self.core
         cdef bytes command = oldest(&self.backlog).command
         if not self.affords(PyBytes_GET_SIZE(command)):
@@ -323,7 +328,7 @@ cdef class Requests:
         cdef Core core = self.core
         if (core.checkpoint.writer is not None or not core.preparer.idle()
                 or not core.supply.maker.settled()):
-            return WAITING                      # space is about to come back
+            return WAITING                      # space is about to be freed
         return OK if core.log.takes_urgent(room_for(n), False) else NO_SPACE
 
     cdef bint fits(self, bytes command) except -1:
@@ -332,7 +337,7 @@ cdef class Requests:
                 and self.core.log.takes(room_for(n), False))
 
     cdef bint has_space_for(self, const char *command, size_t n) noexcept:
-        """Full disks still take deletes, for only these give space back."""
+        """Deletes are accepted even on full disks, because only they can free space."""
         cdef Core core = self.core
         if likely(not core.supply.full and core.raft.full_slots == 0):
             return True
@@ -344,8 +349,7 @@ cdef class Requests:
         return 0
 
     cdef int refuse_growth(self) except -1:
-        """Out of memory in the middle of a turn would end the node. So what would need more of it
-        is refused before it is proposed; what deletes gives some back."""
+        """Refuse all writes except deletes. Running out of memory in a step would stop the node."""
         cdef Waiter waiter
         cdef size_t _
         for _ in range(self.backlog.count):
@@ -357,7 +361,7 @@ cdef class Requests:
         return 0
 
     cdef int send_again(self, uint64_t link) except -1:
-        """Another leader, or another connection to it: what is not answered was lost, it may be."""
+        """Resend unacknowledged writes if the leader or the connection to it has changed."""
         cdef Core core = self.core
         if (core.raft.term != self.sent_term or core.raft.leader != self.sent_leader
                 or link != self.sent_link):
@@ -368,7 +372,7 @@ cdef class Requests:
         return 0
 
     cdef Waiter number(self):
-        """The oldest write leaves the backlog."""
+        """Pop the oldest write from the backlog and assign its sequence number."""
         cdef Waiter waiter = pop(&self.backlog)
         self.backlog_bytes -= PyBytes_GET_SIZE(waiter.command)
         self.core.writes.assign(waiter)
@@ -378,7 +382,7 @@ cdef class Requests:
         return self.append(PyBytes_AS_STRING(waiter.command), PyBytes_GET_SIZE(waiter.command))
 
     cdef int forward_some(self, int slot) except -1:
-        """One FORWARD frame of what the leader has not been sent."""
+        """Queue one FORWARD frame of writes that the leader has not been sent."""
         cdef Core core = self.core
         cdef Outbox box = <Outbox>core.boxes[slot]
         cdef Waiter waiter
@@ -398,12 +402,12 @@ cdef class Requests:
             box.put(PyBytes_AS_STRING(waiter.command), PyBytes_GET_SIZE(waiter.command))
             size += sizeof(uint32_t) + PyBytes_GET_SIZE(waiter.command)
             count += 1
-        memcpy(box.data + at, &count, sizeof(count))        # at no multiple of 4
+        memcpy(box.data + at, &count, sizeof(count))        # may be unaligned
         self.forwarded += count
         return box.end()
 
     cdef int register(self, uint64_t now_us) except -1:
-        """This node's session: asked for until its entry is applied. Repeats change nothing."""
+        """Register this node's session, retrying until it is applied. Duplicates are harmless."""
         cdef Core core = self.core
         cdef int slot = self.leader_slot(now_us)
         cdef Outbox box
@@ -428,7 +432,7 @@ cdef class Requests:
 
     # ------------------------------------------------------------------------------------ reads
     cdef int ask_reads(self, uint64_t now_us) except -1:
-        """Every group without an index is asked for, once of each leader and connection."""
+        """Request a read index for each group that lacks one, once per leader and connection."""
         cdef Core core = self.core
         cdef int slot = self.leader_slot(now_us)
         cdef uint64_t link = 0 if slot < 0 else core.contacts[slot].number
@@ -455,7 +459,7 @@ cdef class Requests:
                 box.begin(FRAME_READ, LEASE_READ if g.policy == LEASE else 0, core.raft.term)
                 box.put_u64(g.ticket)
                 box.end()
-        core.reads.close_groups()               # until now they took what came
+        core.reads.close_groups()               # later reads need a new read index
         return 0
 
     cdef int ask_renewals(self, const Group *g, int slot) except -1:
@@ -489,7 +493,7 @@ cdef class Requests:
         cdef Asked asked
         cdef Grant grant
         if core.raft.role != LEADER or core.raft.term != self.renewals.term:
-            self.renewals.clear()               # they are asked for again, of the next leader
+            self.renewals.clear()               # they are retried with the next leader
         while self.renewals.take(core.machine.applied, &asked):
             grant.ticket = asked.ticket
             grant.index = asked.index
@@ -501,7 +505,7 @@ cdef class Requests:
                 | (self.core.contacts[slot].number & NUMBER_MASK) << TICKET_BITS | own)
 
     cdef int give_grant(self, const Grant *g) except -1:
-        """Only to the connection that asked: a newer process may use the same ticket."""
+        """Deliver a grant, but only on the requesting connection: a restart may reuse tickets."""
         cdef Core core = self.core
         cdef int slot = <int>(g.ticket >> SLOT_SHIFT)
         cdef Outbox box

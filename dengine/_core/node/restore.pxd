@@ -1,4 +1,4 @@
-"""A data directory made from a snapshot, or only its `meta`. See restore.pyx."""
+"""Recreates a node's `meta` file. See restore.pyx."""
 from libc.stdint cimport uint64_t
 
 from dengine._core.base.interfaces cimport Io

@@ -1,7 +1,7 @@
-"""A data directory made from a snapshot, or from what another one holds: one node alone, of a new
-cluster. Or only its `meta`.
+"""Creates a data directory from a snapshot or another directory, or recreates its `meta` file.
 
-It knows the order: what is in the directory counts only once the file `meta` is there.
+A new directory holds a new single-node cluster. `meta` is written last, because a directory is only
+valid once that file exists.
 """
 from libc.stdint cimport uint64_t
 from libc.string cimport memset
@@ -23,12 +23,14 @@ from dengine._core.store.machine cimport JUMP, Machine
 from dengine._core.store.writes cimport Writes
 
 cdef enum:
-    UNHEARD = 1 << 20           # saves that no other node has heard of, at most
+    UNHEARD = 1 << 20           # upper bound on hard state saves that no peer has seen
 
 
 def restore(bytes file not None, bytes directory not None, setup, progress) -> dict:
-    """Makes the node of `setup` in an empty `directory` from the snapshot `file`. The revision
-    jumps by 10^9: no watcher resumes past what was written after the backup."""
+    """Create the node of `setup` in the empty `directory` from the snapshot `file`.
+
+    The revision jumps by 10^9, so that no watcher can resume across the writes that were lost.
+    """
     cdef const Io *io = kernel()
     cdef SnapshotReader reader = SnapshotReader()
     cdef SnapshotHeader h
@@ -50,8 +52,10 @@ def restore(bytes file not None, bytes directory not None, setup, progress) -> d
 
 
 cdef dict make_alone(const Io *io, bytes directory, object setup, Machine old, SnapshotHeader *h):
-    """A node alone, of a new cluster, that begins behind entry `h.index` with the store, the level,
-    the leases and the time of `old`, and without its sessions."""
+    """Create a new single-node cluster that starts after entry `h.index`.
+
+    It keeps the store, cluster version, leases and clock of `old`, but not its sessions.
+    """
     cdef SnapshotWriter writer = SnapshotWriter()
     cdef KV kv = old.kv
     cdef Machine machine = Machine(kv, Writes(setup.node, setup.incarnation, setup.nonce, 0, True))
@@ -79,7 +83,7 @@ cdef dict make_alone(const Io *io, bytes directory, object setup, Machine old, S
     while writer.step():
         pass
     meta.state.term = h.term
-    meta.state.known = h.index                  # so that a loss of the snapshot is noticed
+    meta.state.known = h.index                  # so that a lost snapshot is detected
     meta.create(io, directory, setup.cluster, setup.node, setup.incarnation, setup.boot_id, False)
     meta.close()
     return {"index": h.index, "term": h.term, "keys": kv.count, "revision": kv.revision,
@@ -88,8 +92,8 @@ cdef dict make_alone(const Io *io, bytes directory, object setup, Machine old, S
 
 def recover(bytes directory not None, list names not None, list snapshots not None, setup,
             bytes to not None, fresh, progress) -> dict:
-    """Makes the node alone of `fresh` in the empty directory `to`, from all that the directory of
-    `setup` holds, committed or not. The revision jumps by 10^9."""
+    """Create the single-node cluster `fresh` in the empty directory `to` from all entries in
+    `directory`, committed or not. The revision jumps by 10^9."""
     cdef Turn turn = Turn()
     cdef Core core = turn.core
     cdef Machine machine
@@ -98,7 +102,7 @@ def recover(bytes directory not None, list names not None, list snapshots not No
         read(turn, directory, names, snapshots, setup)
         machine = core.machine
         machine.applied = core.checkpoint.base.index
-        machine.runs = True                     # the program does, once it has the new node
+        machine.runs = True                     # the application runs the state machines later
         while machine.applied < core.log.last:
             machine.apply(core.log.record(machine.applied + 1), core.results)
             progress(1)
@@ -113,7 +117,7 @@ def recover(bytes directory not None, list names not None, list snapshots not No
 
 
 def holds(bytes directory not None, list names not None, list snapshots not None, setup) -> dict:
-    """What `recover` would go on from: entries, how far they are known to be committed, whose."""
+    """Describe what `recover` would use: the node, its last entry, commit index and voters."""
     cdef Turn turn = Turn()
     cdef Core core = turn.core
     cdef Found found
@@ -130,7 +134,7 @@ def holds(bytes directory not None, list names not None, list snapshots not None
 
 
 cdef Found read(Turn turn, bytes directory, list names, list snapshots, object setup):
-    """Snapshot and log, as far as they are good: nothing is changed."""
+    """Load the snapshot and the intact part of the log without modifying them."""
     cdef Core core = turn.core
     cdef Found found
     core.notes = []
@@ -154,8 +158,9 @@ cdef list voters_of(bytes payload):
 
 
 def rejoin(bytes directory not None, setup, uint64_t term, uint64_t start) -> None:
-    """A new file `meta` for the node of `setup`: its vote in `term` is its own, and it is in doubt.
-    `start` is the newest start that another node knows of. What was there is kept as `meta.lost`.
+    """Write a new `meta` file for a recovering node that has voted for itself in `term`.
+
+    `start` is the latest start that a peer knows of. The old file is kept as `meta.lost`.
     """
     renew(kernel(), directory, setup, term, start)
 

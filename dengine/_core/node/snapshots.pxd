@@ -1,5 +1,5 @@
-# When a snapshot is taken, offered to a follower or installed, and how much of the log goes behind
-# it. What the files hold is decided by the room snapshot.
+# Decides when to take, offer and install snapshots, and how far to compact the log. The file format
+# and the transfer itself are in the snapshot package.
 from libc.stdint cimport uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport Job, Work
@@ -10,18 +10,18 @@ from dengine._core.node.membership cimport Membership
 cdef class Snapshots:
     cdef Core core
     cdef Membership membership
-    cdef uint64_t keep_bytes                # of the log that is in snapshots, for peers that lag
-    cdef uint64_t unreadable                # the last entry of the log that came back damaged
-    cdef uint64_t renew_us                  # no snapshot is renewed before
-    cdef uint64_t relieve_us                # likewise, for a follower whose disk is full
-    # called with a Work: a thread is to step it, then to call snapshot_ended with it; or None.
-    # After the turn that began it: to start a thread waits for it, and lets others run meanwhile.
+    cdef uint64_t keep_bytes                # log bytes kept beyond snapshots for lagging peers
+    cdef uint64_t unreadable                # last log entry that could not be read back
+    cdef uint64_t renew_us                  # earliest time to retake a snapshot that was unusable
+    cdef uint64_t relieve_us                # earliest time to take one for a full follower
+    # Called with a Work (or None). The callback starts a thread that steps the Work and then calls
+    # snapshot_ended. It runs after the step, because starting a thread blocks and releases the GIL.
     cdef public object on_snapshot
-    cdef list begun                         # Works that on_snapshot has not been called with
+    cdef list begun                         # Works not yet passed to on_snapshot
 
-    cdef uint64_t next_snapshot(self) noexcept      # bytes that one of now has at most
-    cdef uint64_t segment_size(self) noexcept       # bytes, of the largest that is due here
-    # Is a snapshot due because the disk is filling up? Asks the file system.
+    cdef uint64_t next_snapshot(self) noexcept      # estimated maximum size of a snapshot taken now
+    cdef uint64_t segment_size(self) noexcept       # size of the largest segment to expect
+    # Return whether a snapshot is due because the disk is filling up. Queries the file system.
     cdef bint needs_room(self, uint64_t now_us) except -1
     cdef bint frees_room(self, uint64_t next) except -1
     cdef int begin_snapshot(self) except -1

@@ -1,4 +1,4 @@
-"""When a snapshot is taken, offered or installed: see snapshots.pxd."""
+"""Decides when to take, offer and install snapshots. See snapshots.pxd."""
 cimport cython
 from os import fsdecode
 
@@ -26,17 +26,17 @@ from dengine.errors import StorageError
 
 
 cdef enum:
-    SLOTS = 5                   # jobs of an install: the store, its leases, two snapshots
-    AWAY_US = 60000000          # since it asked for a piece: then a transfer is not waited for
-    RENEW_US = 600000000        # between two snapshots because a follower could not use one
-    RELIEVE_US = 10000000       # between two snapshots for a follower whose disk is full
-    IN_FLIGHT = 32 << 20        # bytes that a leader may append before it hears of a full disk
-    NEW_FILE = 1 << 20          # bytes that a file system may want free before it creates a file
-    LEASE_SIZE = 2 * TERM_BYTES  # in a snapshot, about: some have a key
-    FIXED_SIZE = 16 << 10       # of a snapshot: its header, the configuration, rounding
-    USEFUL = 8                  # a snapshot frees at least this part of its own size, for room
-    FULL_ASK_US = 50000         # between two looks at a full disk
-    SURE = 1 << 20              # bytes of a snapshot that say how small lz4 makes the next one
+    SLOTS = 5                   # worker jobs for an install: the store, its leases, two snapshots
+    AWAY_US = 60000000          # abandon a transfer this long after the last chunk request
+    RENEW_US = 600000000        # minimum interval between retakes of an unusable snapshot
+    RELIEVE_US = 10000000       # minimum interval between snapshots for a full follower
+    IN_FLIGHT = 32 << 20        # bytes that a leader may append before it learns of a full disk
+    NEW_FILE = 1 << 20          # free bytes that a file system may need to create a file
+    LEASE_SIZE = 2 * TERM_BYTES  # approximate size of a lease in a snapshot; some have a key
+    FIXED_SIZE = 16 << 10       # snapshot overhead: header, configuration and padding
+    USEFUL = 8                  # a snapshot taken for space must free 1/USEFUL of its own size
+    FULL_ASK_US = 50000         # interval between free space checks on a full disk
+    SURE = 1 << 20              # minimum snapshot size for a reliable compression ratio
 
 
 @cython.final
@@ -47,7 +47,7 @@ cdef class Snapshots:
         self.begun = []
 
     cdef uint64_t next_snapshot(self) noexcept:
-        """lz4 makes as much of it as of the newest one, and a bit more to be sure."""
+        """Assume the compression ratio of the latest snapshot, plus a safety margin."""
         cdef Core core = self.core
         cdef uint64_t raw = (
             core.kv.bytes + ITEM_HEADER * core.kv.count
@@ -73,11 +73,11 @@ cdef class Snapshots:
         budget.floor = 0 if core.alone else <uint64_t>IN_FLIGHT
         budget.keep(next - there, segment + core.log.segments.bytes_behind(core.machine.applied),
                     core.checkpoint.writer is None and core.preparer.idle(),
-                    core.log.bytes_written, now_us)     # what is not applied yet will be data too
+                    core.log.bytes_written, now_us)     # unapplied entries will become data too
         if core.supply.full:
             budget.due_us = now_us + FULL_ASK_US
             if budget.free > was_free and not core.supply.spent:
-                core.supply.again_us = 0        # space has come back: the log need not wait
+                core.supply.again_us = 0        # space was freed, so the log can retry now
         if (core.checkpoint.writer is not None or now_us < core.checkpoint.again_us
                 or core.machine.applied <= core.checkpoint.base.index
                 or core.machine.applied < min(core.checkpoint.replayed, core.log.last)):
@@ -89,8 +89,10 @@ cdef class Snapshots:
                 and budget.is_short(next, segment) and budget.free >= next)
 
     cdef bint frees_room(self, uint64_t next) except -1:
-        """Returns whether a snapshot of `next` bytes fits on the full disk and replaces more than
-        that. If only the reserve stands in its way, that is given up for it."""
+        """Return whether a snapshot of `next` bytes fits on the full disk and frees more than that.
+
+        If it would only fit without the reserve, release the reserve.
+        """
         cdef Core core = self.core
         cdef const Segment *reserve = core.supply.reserve
         cdef uint64_t free = core.supply.budget.free, replaced = core.checkpoint.size
@@ -108,28 +110,28 @@ cdef class Snapshots:
         return free >= next
 
     cdef int begin_snapshot(self) except -1:
-        """Of what is applied now. The store is pinned: a thread writes while the node serves."""
+        """Pin the applied state, so that a thread can write it while the node keeps serving."""
         cdef Core core = self.core
         cdef SnapshotHeader h
         cdef uint64_t index = core.machine.applied
         if self.on_snapshot is None or index < core.raft.config_index or (
                 core.raft.config_index == 0 or core.transfer.loader is not None):
-            return 0                            # nor two files of one name at once
+            return 0                            # a download might have the same file name
         if core.raft.version != core.raft.saved:
-            return 0                            # no snapshot of a term before the term is saved
+            return 0                            # save the term before its snapshot
         if not core.preparer.idle() and self.next_snapshot() + NEW_FILE > core.supply.budget.ask():
-            return 0                            # what the one before made useless is being removed
+            return 0                            # obsolete files are still being deleted
         memset(&h, 0, sizeof(h))
         h.format = format_of(core.machine)
         h.cluster = core.meta.state.cluster
         h.incarnation = core.meta.state.incarnation
         h.index = index
         h.term = core.raft.terms.at(index)
-        assert index <= core.raft.commit, "a snapshot holds only what is committed"
-        assert h.term <= core.raft.saved_term, "a snapshot has no term that is not saved"
+        assert index <= core.raft.commit, "snapshot includes uncommitted entries"
+        assert h.term <= core.raft.saved_term, "snapshot has an unsaved term"
         try:
             h.last_crc = core.log.crc_at(index)
-        except StorageError:                    # it lies in a bad place: a later entry's is known
+        except StorageError:                    # bad block; retry at a later entry
             return 0
         core.checkpoint.begin(&h, core.kv, engine_encode(self.membership.newest(), core.machine),
                               core.machine.idempotency.pin(), core.log.bytes_written)
@@ -143,19 +145,20 @@ cdef class Snapshots:
         cdef Work work
         while self.begun:
             work = self.begun.pop(0)
-            if work.ended or self.on_snapshot is None:      # closed meanwhile
+            if work.ended or self.on_snapshot is None:      # closed in the meantime
                 continue
             try:
                 self.on_snapshot(work)
-            except BaseException:               # of a signal's handler: it may not have begun
+            except BaseException:               # from a signal handler; it may not have started
                 self.begun.append(work)
                 raise
         return 0
 
     cdef int compact(self, uint64_t now_us) except -1:
-        """What the snapshots cover goes, segment by segment; a leader waits for those who lag. One
-        that fetches a snapshot needs the log behind it, as much as the snapshot has at most:
-        whoever is slower than that is slower than the writes.
+        """Delete the log segments that the snapshots cover, except those a lagging follower needs.
+
+        A follower that is fetching a snapshot needs the entries after it. At most the snapshot's
+        size is kept for that, since a follower that needs more cannot keep up with the writes.
         """
         cdef Core core = self.core
         cdef uint64_t needed = <uint64_t>-1 if core.alone else 0
@@ -180,22 +183,24 @@ cdef class Snapshots:
         if core.log.compact(core.checkpoint.keep, needed, 0 if core.supply.full else spare):
             core.raft.compact(core.log.first() - 1)
             assert core.log.first() <= core.checkpoint.keep + 1, (
-                "an entry stays in the log until both snapshots have it")
+                "compacted an entry that is not in both snapshots")
         return 0
 
     cdef int pass_over(self, uint64_t to) except -1:
-        """Entries up to `to` cannot be read back: once a snapshot holds them, that is sent."""
+        """Stop replicating entries up to `to`, and send a snapshot once one covers them."""
         cdef Core core = self.core
         self.unreadable = max(self.unreadable, to)
         if self.unreadable <= core.raft.terms.base:
             return 0
-        if core.checkpoint.base.index <= self.unreadable:   # the chain goes on from a sound one
+        if core.checkpoint.base.index <= self.unreadable:   # the CRC chain needs an intact entry
             return self.ask_for_newer()
         return core.raft.compact(core.checkpoint.base.index)
 
     cdef int relieve(self, uint64_t now_us) except -1:
-        """A full follower cannot reach the deletes behind the entries that it left out. It gets a
-        new snapshot instead, once that is less than half of what it lacks."""
+        """Send a new snapshot to a follower with a full disk, if it is under half of its backlog.
+
+        Such a follower cannot reach the deletes that come after the entries that it dropped.
+        """
         cdef Core core = self.core
         cdef uint64_t lacks, match
         cdef int i
@@ -213,8 +218,10 @@ cdef class Snapshots:
         return 0
 
     cdef int renew(self, uint64_t now_us) except -1:
-        """The newest snapshot does not reach a follower whole, as this disk returns it. Or as the
-        follower's does: so it is not done again at once."""
+        """Retake the latest snapshot because it reaches a follower corrupted.
+
+        The follower's disk may be at fault instead of this one, so retakes are rate-limited.
+        """
         cdef Core core = self.core
         cdef bint newest = (core.transfer.useless.index == core.checkpoint.base.index
                             and core.transfer.useless.header_crc == core.checkpoint.header_crc)
@@ -223,13 +230,13 @@ cdef class Snapshots:
             return 0
         self.renew_us = now_us + RENEW_US
         core.notes.append(
-            f"{fsdecode(core.checkpoint.directory)}: the snapshot of entry "
-            f"{core.checkpoint.base.index} does not reach a follower whole: another is taken; look "
-            "at the disks of both")
+            f"{fsdecode(core.checkpoint.directory)}: the snapshot at entry "
+            f"{core.checkpoint.base.index} reaches a follower corrupted; taking a new one; check "
+            "the disks of both nodes")
         return self.ask_for_newer()
 
     cdef int ask_for_newer(self) except -1:
-        """Where nothing was written since the newest snapshot, an entry is that says nothing."""
+        """Request a new snapshot, appending a no-op if nothing was written since the last one."""
         cdef Core core = self.core
         core.checkpoint.asked = True
         if (core.log.last == core.checkpoint.base.index and core.log.takes(SMALL, False)
@@ -239,8 +246,10 @@ cdef class Snapshots:
         return 0
 
     cdef bint fetches(self, int slot, uint64_t now_us) noexcept:
-        """Does it still lag behind the newest snapshot, and has not been away for long? A full disk
-        needs the room of files that have no name any more."""
+        """Return whether the peer still needs the snapshot and was connected recently.
+
+        Always False on a full disk, which needs the space of deleted files that are still open.
+        """
         cdef Core core = self.core
         return (core.raft.role == LEADER and not core.supply.full and slot < core.raft.config.count
                 and core.members.flags[slot] != 0
@@ -263,7 +272,7 @@ cdef class Snapshots:
         return box.end()
 
     cdef int fetch_piece(self) except -1:
-        """Asks the leader for the next piece of the snapshot that it offers."""
+        """Request the next chunk of the offered snapshot from the leader."""
         cdef Core core = self.core
         cdef int slot = core.slot_by_id(core.raft.leader)
         cdef Outbox box
@@ -306,16 +315,16 @@ cdef class Snapshots:
         return box.end()
 
     cdef int begin_load(self) except -1:
-        """All of the snapshot is here: a thread verifies it and makes a store of it."""
+        """Verify and load the fully downloaded snapshot in a thread."""
         cdef Core core = self.core
         if core.transfer.offer.index <= core.raft.commit:
-            return core.transfer.needless()     # the log brought it all meanwhile
+            return core.transfer.needless()     # the log has caught up in the meantime
         if self.on_snapshot is not None:
             self.begun.append(core.transfer.load())
         return 0
 
     cdef int install(self, uint64_t now_us) except -1:
-        """The store of the leader's snapshot takes the place of this one, and of the log."""
+        """Replace the store and the log with the leader's snapshot."""
         cdef Core core = self.core
         cdef Loader loader = core.transfer.loader
         cdef Offer *o = &core.transfer.offer
@@ -324,13 +333,13 @@ cdef class Snapshots:
         cdef Leases leases
         if (loader.complete and core.raft.role != LEADER and o.index > core.raft.commit
                 and core.raft.terms.at(o.index) != o.term):
-            # What the flusher writes is of the log that goes; to free a store takes long.
+            # Wait for writes to the old log, and for worker slots to free the old store.
             if not core.flusher.settled() or not core.preparer.has_slots(SLOTS):
                 core.flusher.hurry()
                 return 0
             leases = core.machine.leases
             config = engine_decode(loader.reader, core.machine)
-            assert o.index > core.raft.commit, "what is committed stays"
+            assert o.index > core.raft.commit, "snapshot is older than the commit index"
             FAILPOINT(b"install.log")
             core.log.restart(o.index, o.term, o.last_crc)
             core.checkpoint.replace(o, core.log.bytes_written)
@@ -350,7 +359,7 @@ cdef class Snapshots:
             FAILPOINT(b"install.done")
         else:
             if loader.complete:
-                core.checkpoint.discard(o.index)        # the log brought it all meanwhile
+                core.checkpoint.discard(o.index)        # the log has caught up in the meantime
             if loader.kv is not None and core.preparer.has_slots(1):
                 core.preparer.release(loader.kv.give_up(), remains_free)
         return core.transfer.ended(loader.complete, now_us)

@@ -1,4 +1,4 @@
-"""What a node says of itself, and of the others in its cluster. Nothing here changes anything."""
+"""Read-only status of a node and its cluster."""
 from typing import Any
 
 from dengine._core.node.driver import Turn
@@ -6,41 +6,41 @@ from dengine._core.node.driver import Turn
 HIGHEST_LEVEL: int
 
 def report(turn: Turn) -> dict[str, Any]:
-    """What `/health`, `/metrics` and `dengine status` show."""
+    """Return the status shown by `/health`, `/metrics` and `dengine status`."""
 
 def found(turn: Turn) -> str:
-    """What the start found, in one line; what it cut and why is in `turn.core.notes`."""
+    """Return a one-line summary of the data found at startup. Warnings are in `core.notes`."""
 
 def level(turn: Turn) -> int: ...
 def has_replayed(turn: Turn) -> bool:
-    """Is all applied that was known to be committed at the start? Alone: all of its log."""
+    """Return whether all entries known to be committed at startup have been applied."""
 
 def is_primary(turn: Turn) -> bool:
-    """Does this node lead under a valid lease, its no-op committed?"""
+    """Return whether this node is the leader, with a valid lease and its no-op committed."""
 
 def is_replica(turn: Turn) -> bool:
-    """Is this a voter that follows and heard its leader within the promise?"""
+    """Return whether this is a voting follower that has heard from its leader recently."""
 
 def disk_busy_us(turn: Turn) -> int:
-    """How long the disk has owed a sync, of the log or of a vote, beyond the pause between two."""
+    """Return how long a sync of the log or the hard state has been overdue."""
 
 def disk(turn: Turn) -> dict[str, Any]:
-    """What the files of this node take on its disk, and what is free there."""
+    """Return the disk usage of this node and the free space on its disk."""
 
 def spare(turn: Turn) -> int:
-    """Bytes that the log may need on its disk while something else is written there."""
+    """Return the bytes to leave free for the log while writing another file."""
 
 def next_snapshot(turn: Turn) -> int:
-    """Bytes that a snapshot of now has at most, about."""
+    """Return the estimated maximum size of a snapshot taken now."""
 
 def heir(turn: Turn) -> int:
-    """Who is to lead next; 0: nobody, the lead is not being handed over."""
+    """Return the target of the leadership transfer in progress, or 0."""
 
 def addresses(turn: Turn) -> list[tuple[int, bytes]]:
-    """(id, address) of every member."""
+    """Return (id, address) for every member."""
 
 def members(turn: Turn) -> list[dict[str, object]]:
-    """Every member, by id: its address, role, whether it is connected, what it has of the log."""
+    """Return the address, role, connection state and match index of each member, sorted by id."""
 
 def settled(turn: Turn) -> bool:
-    """Is the configuration that acts committed, and no change of voters under way?"""
+    """Return whether the active configuration is committed and not joint."""

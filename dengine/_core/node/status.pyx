@@ -1,4 +1,4 @@
-"""What a node says of itself, and of the others in its cluster. Nothing here changes anything."""
+"""Read-only status of a node and its cluster."""
 from libc.stdint cimport int64_t, uint64_t
 
 from dengine._core.base.interfaces cimport MEM_FIRST
@@ -18,7 +18,7 @@ HIGHEST_LEVEL = LEVEL
 
 # --------------------------------------------------------------------------------------- the node
 def report(Turn turn not None) -> dict:
-    """What `/health`, `/metrics` and `dengine status` show."""
+    """Return the status shown by `/health`, `/metrics` and `dengine status`."""
     cdef Core core = turn.core
     cdef uint64_t now = core.io.now_us(core.io.ctx)
     cdef uint64_t until = core.raft.lease_until_us
@@ -27,7 +27,7 @@ def report(Turn turn not None) -> dict:
         "node_id": core.meta.state.node,
         "cluster_id": f"{core.meta.state.cluster:016x}",
         "role": ROLES[core.raft.role],
-        "term": core.raft.saved_term,           # one that is not may go back at the next start
+        "term": core.raft.saved_term,           # an unsaved term could be lost in a restart
         "leader": core.raft.known_leader(),
         "commit": core.raft.commit,
         "applied": core.machine.applied,
@@ -56,7 +56,7 @@ def report(Turn turn not None) -> dict:
 
 
 cdef dict latency(Turn turn):
-    """How many requests, syncs and slices of apply took how long, since the start."""
+    """Return the latency histograms of writes, reads, syncs and applies since startup."""
     cdef Core core = turn.core
     cdef Histogram syncs
     copy_acquire(&syncs, &core.log.marks.took, sizeof(Histogram))
@@ -67,7 +67,7 @@ cdef dict latency(Turn turn):
 cdef dict counters(Turn turn):
     cdef Core core = turn.core
     return {
-        "turns": turn.turns,
+        "turns": turn.steps,
         "turns_blocked": turn.stopwatch.blocked,
         "longest_turn_us": turn.stopwatch.longest_us,
         "longest_turn_wall_us": turn.stopwatch.longest_wall_us,
@@ -101,7 +101,7 @@ cdef dict counters(Turn turn):
 
 
 def found(Turn turn not None) -> str:
-    """What the start found, in one line; what it cut and why is in `turn.core.notes`."""
+    """Return a one-line summary of the data found at startup. Warnings are in `core.notes`."""
     cdef Core core = turn.core
     cdef uint64_t first = core.log.first(), last = core.log.last
     out = [f"{core.log.segments.count} segments",
@@ -113,25 +113,31 @@ def found(Turn turn not None) -> str:
 
 
 def level(Turn turn not None) -> int:
-    """Returns the cluster level, as far as this node has applied the log."""
+    """Return the cluster version according to the entries applied on this node."""
     return turn.core.machine.level
 
 
 def has_replayed(Turn turn not None) -> bool:
-    """Is all applied that was known to be committed at the start? Alone: all of its log."""
+    """Return whether all entries known to be committed at startup have been applied.
+
+    In a single-node cluster, that is the whole log.
+    """
     cdef Core core = turn.core
     return core.failed is not None or core.machine.applied >= (
         core.checkpoint.replayed if core.alone else turn.committed)
 
 
 def is_primary(Turn turn not None) -> bool:
-    """Does this node lead under a valid lease, its no-op committed?"""
+    """Return whether this node is the leader, with a valid lease and its no-op committed."""
     cdef Core core = turn.core
     return core.failed is None and core.raft.leads(core.io.now_us(core.io.ctx))
 
 
 def is_replica(Turn turn not None) -> bool:
-    """Is this a voter that follows and heard its leader within the promise?"""
+    """Return whether this is a voting follower that has heard from its leader recently.
+
+    Recently means within the minimum election timeout.
+    """
     cdef Core core = turn.core
     return (core.failed is None and core.raft.role == FOLLOWER and core.raft.leader != 0
             and core.io.now_us(core.io.ctx) < core.raft.promise_until_us
@@ -140,7 +146,7 @@ def is_replica(Turn turn not None) -> bool:
 
 
 def disk_busy_us(Turn turn not None) -> int:
-    """How long the disk has owed a sync, of the log or of a vote, beyond the pause between two."""
+    """Return how long a sync of the log or the hard state has been overdue."""
     cdef Core core = turn.core
     cdef uint64_t now = core.io.now_us(core.io.ctx)
     cdef uint64_t since = min(turn.saved_us or now, core.supply.stalled_us or now)
@@ -150,7 +156,7 @@ def disk_busy_us(Turn turn not None) -> int:
 
 
 def disk(Turn turn not None) -> dict:
-    """What the files of this node take on its disk, and what is free there."""
+    """Return the disk usage of this node and the free space on its disk."""
     cdef Core core = turn.core
     cdef uint64_t log_bytes = 0
     cdef int64_t free = core.io.room(core.io.ctx, core.supply.budget.directory)
@@ -159,30 +165,30 @@ def disk(Turn turn not None) -> dict:
         log_bytes += core.log.segments.live[i].size
     return {
         "log_bytes": log_bytes,
-        "snapshot_bytes": core.checkpoint.size,         # of the newest
-        "free_bytes": free if free >= 0 else None,      # some file systems cannot say it
+        "snapshot_bytes": core.checkpoint.size,         # the latest snapshot
+        "free_bytes": free if free >= 0 else None,      # some file systems do not report it
         "busy_s": disk_busy_us(turn) / 1e6,
     }
 
 
 def spare(Turn turn not None) -> int:
-    """Bytes that the log may need on its disk while something else is written there."""
+    """Return the bytes to leave free for the log while writing another file."""
     return 2 * turn.core.supply.budget.segment(turn.core.supply.segment_bytes)
 
 
 def next_snapshot(Turn turn not None) -> int:
-    """Bytes that a snapshot of now has at most, about."""
+    """Return the estimated maximum size of a snapshot taken now."""
     return turn.snapshots.next_snapshot()
 
 
 # ------------------------------------------------------------------------------------ the cluster
 def heir(Turn turn not None) -> int:
-    """Who is to lead next; 0: nobody, the lead is not being handed over."""
+    """Return the target of the leadership transfer in progress, or 0."""
     return turn.core.raft.heir
 
 
 def addresses(Turn turn not None) -> list:
-    """(id, address) of every member."""
+    """Return (id, address) for every member."""
     cdef Core core = turn.core
     return [(core.members.id[i], core.members.address[i][:core.members.address_size[i]])
             for i in range(core.members.count)
@@ -190,7 +196,7 @@ def addresses(Turn turn not None) -> list:
 
 
 def members(Turn turn not None) -> list:
-    """Every member, by id: its address, role, whether it is connected, what it has of the log."""
+    """Return the address, role, connection state and match index of each member, sorted by id."""
     cdef Core core = turn.core
     cdef const Members *m = &core.members
     cdef bint leads = core.raft.role == LEADER
@@ -215,6 +221,6 @@ cdef str vote_of(int flags):
 
 
 def settled(Turn turn not None) -> bool:
-    """Is the configuration that acts committed, and no change of voters under way?"""
+    """Return whether the active configuration is committed and not joint."""
     cdef Core core = turn.core
     return not is_joint(&core.members) and core.raft.config_index <= core.raft.commit

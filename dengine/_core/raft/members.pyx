@@ -1,6 +1,6 @@
-"""Who is in the cluster, and the steps by which that changes (Ongaro's dissertation, chapter 4).
+"""Cluster configurations and membership changes (Ongaro's dissertation, chapter 4).
 
-It decides what a configuration means and what the next one is. It knows no log and no roles.
+This module only computes configurations. It does not depend on the log or on Raft roles.
 """
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.string cimport memcpy
@@ -13,10 +13,10 @@ from dengine.errors import InvariantError
 
 cdef enum:
     CONFIG_VERSION = 1
-    MEMBER_BYTES = 19           # before its address
+    MEMBER_BYTES = 19           # encoded size, excluding the address
 
 
-# ------------------------------------------------------------------------------------------ bytes
+# --------------------------------------------------------------------------------------- encoding
 cdef bytes encode_members(const Members *m):
     cdef size_t n = 8
     cdef int i, members = 0
@@ -45,7 +45,7 @@ cdef bytes encode_members(const Members *m):
 
 
 cdef int next_member(const Members *m, uint64_t above) noexcept nogil:
-    """The slot of the member with the lowest id above this one; -1: none."""
+    """Return the slot of the member with the lowest id greater than `above`, or -1."""
     cdef int i, best = -1
     for i in range(m.count):
         if m.flags[i] and m.id[i] > above and (best < 0 or m.id[i] < m.id[best]):
@@ -81,7 +81,7 @@ cdef int members_decode(const char *p, size_t n, Members *out) noexcept nogil:
 
 
 cdef inline bint known_flags(uint8_t flags) noexcept nogil:
-    """A voter of one half or both, or a learner, who may be a voter of the outgoing half."""
+    """Return whether the flags are a valid combination. A learner may be an outgoing voter."""
     if flags & RISING and not flags & LEARNER:
         return False
     flags &= ~RISING
@@ -91,7 +91,7 @@ cdef inline bint known_flags(uint8_t flags) noexcept nogil:
 cdef int fill_member(Members *m, int slot, uint64_t node, uint64_t incarnation, uint8_t flags,
                      bytes address) except -1:
     if not 0 <= slot < MAX_MEMBERS or PyBytes_GET_SIZE(address) > 255:
-        raise ValueError("too many members, or an address of more than 255 bytes")
+        raise ValueError("too many members, or an address longer than 255 bytes")
     m.id[slot] = node
     m.incarnation[slot] = incarnation
     m.flags[slot] = flags
@@ -106,7 +106,7 @@ cdef int seat_new(Members *m, uint64_t node, uint64_t incarnation) except -1:
     if slot < 0:
         slot = m.count
         if slot == MAX_MEMBERS:
-            raise InvariantError(f"node {node} is one too many: {MAX_MEMBERS} have a slot here")
+            raise InvariantError(f"no slot for node {node}: all {MAX_MEMBERS} are in use")
         m.count += 1
     return fill_member(m, slot, node, incarnation, 0, b"") or slot
 
@@ -121,7 +121,7 @@ cdef int64_t seat(Members *now, const Members *next, uint64_t own,
         now.flags[i] = 0
     if slot_in(now, own) < 0:
         seat_new(now, own, incarnation)
-    for i in range(next.count):                 # first who was here: their slots are not free
+    for i in range(next.count):                 # existing members first, so they keep their slots
         slot = slot_in(now, id_here(next, i, own, incarnation))
         if slot >= 0:
             take_seat(now, slot, next, i)
@@ -185,10 +185,10 @@ cdef bint is_under_way(const Members *m) noexcept:
 
 
 cdef int joint(Members *m, int slot, uint8_t flags) except -1:
-    """Every voter is one of both halves, but for the one that changes (D 4.3)."""
+    """Enter a joint configuration whose halves differ only in `slot` (dissertation 4.3)."""
     cdef int i
     if is_joint(m):
-        raise InvariantError("a change of voters before the one before it was settled")
+        raise InvariantError("cannot change voters during a joint configuration")
     for i in range(m.count):
         if m.flags[i] & VOTER:
             m.flags[i] |= VOTER_OLD
@@ -218,6 +218,6 @@ cdef int settle(Members *m) except -1:
     cdef int i
     for i in range(m.count):
         if m.flags[i] & VOTER_OLD and m.flags[i] & LEARNER:
-            m.incarnation[i] = 0                # its directory is gone
+            m.incarnation[i] = 0                # being replaced: its data directory is gone
         m.flags[i] &= ~VOTER_OLD
     return 0

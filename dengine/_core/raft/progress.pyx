@@ -1,7 +1,7 @@
-"""What a leader knows of one peer, and how much may be on its way there. See progress.pxd."""
+"""Per-follower replication progress and flow control. See progress.pxd."""
 
 cdef enum:
-    WINDOW_BYTES = 4 << 20      # bytes in flight to one peer
+    WINDOW_BYTES = 4 << 20      # maximum bytes in flight to one peer
 
 
 cdef void begin_term(Progress *p, uint64_t next) noexcept:

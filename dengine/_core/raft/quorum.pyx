@@ -1,7 +1,4 @@
-"""Quorums of simple and joint configurations (Ongaro's dissertation, 4.3).
-
-It counts; it knows no roles, terms or logs.
-"""
+"""Quorums of simple and joint configurations (Ongaro's dissertation, 4.3)."""
 from libc.string cimport memset
 
 from dengine._core.raft.members cimport VOTER, VOTER_OLD, place_of
@@ -50,10 +47,10 @@ cdef bint sole_voter(const Config *c, uint64_t node) noexcept nogil:
 
 
 cdef uint64_t half_value(uint32_t half, int count, const uint64_t *value) noexcept nogil:
-    """The largest value that a majority of `half` reaches: the median from above."""
+    """Return the largest value that a majority of the slots in `half` has reached."""
     cdef uint64_t sorted[MAX_MEMBERS]
     cdef int n = 0, i, j
-    if half == 1:                               # a node alone
+    if half == 1:                               # fast path for a single-node cluster
         return value[0]
     for i in range(count):
         if half >> i & 1:

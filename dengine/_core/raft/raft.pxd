@@ -1,8 +1,8 @@
-# Consensus as a function of its inputs: messages and time in, Ready out.
+# Raft as a deterministic state machine: messages and time go in, and a Ready batch comes out.
 #
-# raft knows indexes, terms, sizes, configurations and the time it is told; it knows no bytes of
-# entries, no clock, no I/O and no logging; randomness comes from the seed it is given. The same
-# class runs in production and in the simulator.
+# It works with indexes, terms, sizes and configurations. It never sees entry data, reads a clock,
+# performs I/O or logs, and its randomness comes from a seed. The same class runs in production and
+# in the simulator.
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport MAX_MEMBERS, DiskRoom
@@ -12,23 +12,22 @@ from dengine._core.raft.quorum cimport Config
 from dengine._core.raft.terms cimport Terms
 
 cdef enum:
-    RANK_US = 20000             # between two pre-votes of neighbouring ranks after a lost leader
-    # rounds whose sending time is remembered; older ones extend no lease
-    ROUNDS = 4096
+    RANK_US = 20000             # pre-votes are staggered by this per rank after losing the leader
+    ROUNDS = 4096               # rounds whose send time is kept; older ones do not extend the lease
 
 cdef enum:
     NO_CUT = 0xFFFFFFFFFFFFFFFF
 
-ctypedef struct Grant:          # a read that may be answered once `index` is applied
+ctypedef struct Grant:          # a read that may be served once `index` is applied
     uint64_t ticket
     uint64_t index
 
-ctypedef struct Waiting:        # a read that waits for `round`; 0: for the no-op of the term
+ctypedef struct Waiting:        # a read waiting for `round`; 0: for the term's no-op to commit
     uint64_t ticket
     uint64_t index
     uint64_t round
 
-ctypedef struct Deferred:       # a message that waits until `version` of the hard state is saved
+ctypedef struct Deferred:       # a message held back until `version` of the hard state is saved
     Message message
     uint64_t version
 
@@ -41,51 +40,49 @@ cdef class Raft:
     cdef readonly uint64_t leader           # 0: unknown
     cdef readonly uint64_t last             # last index accepted
     cdef readonly uint64_t commit
-    cdef uint64_t durable                   # own log, as far as it counts
-    cdef uint64_t verified                  # following: log matches the leader's up to here
-    cdef Terms terms                        # of the whole log
-    # the newest in the log, or the one that forms the cluster
-    cdef Config config
-    cdef uint64_t config_index              # of the configuration in the log; 0: not formed
-    # another crc at an equal (index, term): acknowledges nothing, does not lead
+    cdef uint64_t durable                   # last local index that counts as persisted
+    cdef uint64_t verified                  # follower: the log matches the leader's up to here
+    cdef Terms terms
+    cdef Config config                      # the latest in the log, or the bootstrap configuration
+    cdef uint64_t config_index              # log index of `config`; 0: not bootstrapped yet
+    # The log has a different CRC at the same (index, term). The node neither acknowledges entries
+    # nor leads.
     cdef readonly bint diverged
-    cdef readonly bint doubt                # it may have forgotten: its votes are marked
-    cdef public bint stalled                # the disk does not keep up: neither lead nor campaign
-    cdef bint left_out                      # the newest configuration does not name this directory
-    cdef DiskRoom room                      # of this node's disk
-    # ... does not take the entries of an append, which were left out: the leader is told
-    cdef bint packed
-    cdef uint32_t full_slots                # members that said so, this node among them
+    cdef readonly bint recovering           # may have lost acknowledged entries; votes are flagged
+    cdef public bint stalled                # the disk is too slow: do not lead or campaign
+    cdef bint excluded                      # the latest configuration removes this node
+    cdef DiskRoom room                      # free space on the local disk
+    cdef bint dropping                      # entries were dropped for lack of space; sets DROPPED
+    cdef uint32_t full_slots                # members with a full disk, including this node
 
-    # The hard state (term, vote, doubt) is on the disk when `saved` is `version`.
+    # The hard state (term, vote, recovering) is on disk when `saved` equals `version`.
     cdef uint64_t version
-    cdef uint64_t saved                     # newest version on disk
-    cdef uint64_t saved_term                # its term: this node never says a lower one again
+    cdef uint64_t saved                     # latest version on disk
+    cdef uint64_t saved_term                # its term; this node never reports a lower one
 
-    # Leading
+    # Leader state
     cdef uint64_t noop                      # index of this term's no-op
-    cdef uint64_t lease_until_us            # LeaseRead is answered before this time
-    cdef readonly uint64_t round            # newest round sent
-    cdef readonly uint64_t confirmed        # newest round that a quorum echoed
-    cdef uint64_t confirmed_us              # when that one was sent
+    cdef uint64_t lease_until_us            # lease reads are served until this time
+    cdef readonly uint64_t round            # latest heartbeat round sent
+    cdef readonly uint64_t confirmed        # latest round acknowledged by a quorum
+    cdef uint64_t confirmed_us              # when that round was sent
     cdef uint64_t heartbeat_due_us
     cdef bint round_due                     # the next Ready starts a round
     cdef uint64_t round_us[ROUNDS]
     cdef Progress peers[MAX_MEMBERS]        # by slot of config
-    cdef Waiting *waiting                   # ascending rounds
+    cdef Waiting *waiting                   # in ascending order of round
     cdef size_t waiting_count
     cdef size_t waiting_capacity
-    cdef readonly uint64_t heir             # who is to lead next: nothing is proposed; 0: no one
-    cdef uint64_t heir_until_us             # then the heir has not taken over
-    # its lease is given up for the rest of the term: no confirmed round brings it back
-    cdef readonly bint lease_given_up
-    cdef readonly bint by_all               # it was elected with the marked votes of all
+    cdef readonly uint64_t transfer_target  # nothing is proposed while this is set; 0: none
+    cdef uint64_t transfer_deadline_us      # when the leadership transfer is aborted
+    cdef readonly bint lease_given_up       # for the rest of the term; no round restores it
+    cdef readonly bint elected_by_all       # won only because all voted, some while recovering
 
-    # Following
-    cdef uint64_t promise_until_us          # no other candidate gets a vote before this time
-    cdef uint64_t announced                 # durable index last told
-    cdef uint64_t start_term                # at the start of a node in doubt
-    # in doubt: what the leader of this term had when it was first heard; 0: not heard
+    # Follower state
+    cdef uint64_t no_vote_until_us          # last leader contact + minimum election timeout
+    cdef uint64_t announced                 # durable index last reported to the leader
+    cdef uint64_t start_term                # term at startup; used while recovering
+    # The leader's last index in its first append of this term (0: none yet). Recovery ends there.
     cdef uint64_t target
     cdef Deferred *deferred
     cdef size_t deferred_count
@@ -94,32 +91,32 @@ cdef class Raft:
     # Elections
     cdef uint64_t random
     cdef uint64_t election_due_us
-    cdef uint64_t vote_version              # candidate: its own vote counts when this is saved
-    cdef uint32_t votes                     # slots that granted
-    cdef uint32_t marked                    # of these, the nodes in doubt
-    cdef uint64_t leader_lost               # the leader whose connection was reset, else 0
+    cdef uint64_t vote_version              # a candidate's own vote counts once this is saved
+    cdef uint32_t votes                     # slots that granted their vote
+    cdef uint32_t marked                    # the subset of `votes` from recovering nodes
+    cdef uint64_t leader_lost               # the leader whose connection was reset, or 0
     cdef uint64_t elections                 # counters
     cdef uint64_t steps_down
 
-    # Ready: what the turn must do. `taken` clears the messages and the grants.
-    cdef bint save                          # write (version, term, vote); the turn clears it
-    cdef bint begin                         # append the no-op of the term, then call begun()
+    # Ready: work for the driver. `clear_ready` drops the messages and the grants.
+    cdef bint save                          # save (version, term, vote); the driver clears this
+    cdef bint begin                         # append the term's no-op, then call term_begun()
     cdef Message *out
     cdef size_t out_count
     cdef size_t out_capacity
     cdef Grant *grants
     cdef size_t grant_count
     cdef size_t grant_capacity
-    # Step of an append, acted on by the turn at once, before the next step:
-    cdef uint64_t cut_to                    # keep entries up to here; NO_CUT
+    # The result of stepping an append. The driver must act on it before stepping another message.
+    cdef uint64_t cut_to                    # truncate the log after this index; NO_CUT: do not
     cdef uint64_t append_from               # first index of the message to append; 0: none
 
-    # Life
+    # Life cycle
     cdef int open(self, const Options *opt, Terms terms, uint64_t term, uint64_t vote,
                   uint64_t commit, uint64_t now_us) except -1
-    # Entry `index` is the configuration from now on; 0: it would form the cluster.
+    # Switch to the configuration in entry `index`, or to the bootstrap configuration if it is 0.
     cdef int adopt(self, const Config *config, uint64_t index, uint64_t now_us) except -1
-    # A snapshot took the place of the log, which is empty behind `index` now.
+    # Reset the log after installing a snapshot that ends at `index`.
     cdef int restart(self, uint64_t index, uint64_t term) except -1
 
     # Inputs
@@ -129,40 +126,42 @@ cdef class Raft:
                        uint64_t now_us) except -1
     cdef int link_up(self, uint64_t peer, uint64_t now_us) except -1
     cdef int link_down(self, uint64_t peer, uint64_t now_us) except -1
-    # A long transfer to or from this member is making progress. That defers an election and the
-    # leader's step-down; it extends no lease.
+    # Record that a large frame to or from this member is making progress. This postpones an
+    # election or the leader's step-down, but does not extend the lease.
     cdef void in_contact(self, int slot, uint64_t now_us) noexcept
-    cdef int compact(self, uint64_t to) except -1           # entries up to `to` left the log
-    cdef int room_changed(self, DiskRoom room) except -1    # of this node's disk
+    cdef int compact(self, uint64_t to) except -1           # entries up to `to` were compacted
+    cdef int room_changed(self, DiskRoom room) except -1    # free space on the local disk
     cdef int save_again(self) except -1
-    cdef void forget(self, int slot) noexcept               # another directory may answer there
+    cdef void forget(self, int slot) noexcept               # the slot may have a new incarnation
 
-    # Inputs of a leader
-    cdef int propose(self, uint64_t n) except -1            # n entries of this term
-    cdef int retract(self, uint64_t to) except -1           # entries above `to`, which nobody saw
-    cdef int begun(self, uint64_t n) except -1              # n entries, the last is the no-op
+    # Leader inputs
+    cdef int propose(self, uint64_t n) except -1            # n entries were appended in this term
+    cdef int retract(self, uint64_t to) except -1           # drop unreplicated entries above `to`
+    cdef int term_begun(self, uint64_t n) except -1         # n entries, ending with the no-op
     cdef int read(self, uint64_t ticket, bint lease, uint64_t now_us) except -1
+    # Notify the peer as soon as `index` is committed.
     cdef void want(self, int slot, uint64_t index) noexcept
-    # Hands the lead to that voter, its heir, within a promise.
+    # Transfer leadership to voter `to`. The transfer is aborted after the minimum election timeout.
     cdef int hand_over(self, uint64_t to, uint64_t now_us) except -1
 
     # Outputs, besides Ready
     cdef void taken(self) noexcept
     cdef uint64_t known_leader(self) noexcept               # in saved_term; 0: unknown
-    # once per Ready, before the appends are taken
+    # Call once per Ready, before next_append.
     cdef int start_round(self, uint64_t now_us) noexcept
-    # The next append for a peer: False when nothing is due. count: entries there are after prev.
+    # Fill in the next append for a peer, or return False if none is due. m.count is the number of
+    # entries available after prev.
     cdef bint next_append(self, int slot, Message *m) noexcept
     cdef void sent(self, int slot, uint64_t count, uint64_t size) noexcept
-    cdef bint leads(self, uint64_t now_us) noexcept         # under a lease, its no-op committed
-    # Its no-op committed, in contact with a quorum, and the lead is not being handed over.
+    cdef bint leads(self, uint64_t now_us) noexcept  # leader with a lease and committed no-op
+    # Return whether the no-op is committed, a quorum is in contact and no transfer is in progress.
     cdef bint takes_writes(self, uint64_t now_us) noexcept
-    # The disks of a majority, or this one, have no room: nothing new is proposed.
+    # Return whether this disk is full, or too many others are for a quorum. Proposals then stop.
     cdef bint no_space(self) noexcept
-    cdef uint64_t best_heir(self) noexcept          # who had best lead next; 0: none
-    cdef bint is_out(self) noexcept         # leading: it was removed, and that is committed
-    cdef bint conflicts(self, const Message *m) noexcept    # this log ends otherwise than m's
-    cdef bint surely_votes(self) noexcept                   # by a configuration that is committed
+    cdef uint64_t best_heir(self) noexcept                  # 0: none
+    cdef bint is_out(self) noexcept                         # this node's removal is committed
+    cdef bint conflicts(self, const Message *m) noexcept    # accepting m would truncate the log
+    cdef bint surely_votes(self) noexcept
 
     # private: elections
     cdef uint64_t draw(self, uint64_t below) noexcept
@@ -177,29 +176,29 @@ cdef class Raft:
     cdef int take_back(self, uint64_t now_us) except -1
     cdef int tell_heir(self) except -1
 
-    # private: leading
-    cdef void reseat(self, const Config *config) noexcept       # it acts from now on
+    # private: leader
+    cdef void reseat(self, const Config *config) noexcept
     cdef void start_leading(self, uint64_t now_us) noexcept
     cdef void stop_leading(self) noexcept
-    # `diverged` afterwards: a majority says that this log is the odd one
+    # Sets `diverged` if a quorum reports that its log differs from this one.
     cdef int on_heard(self, const Message *m, int slot, uint64_t now_us) except -1
     cdef int on_durable(self, const Message *m, int slot, uint64_t now_us) except -1
     cdef int advance(self, uint64_t now_us) except -1
     cdef void mark_due(self) noexcept
     cdef void rewind(self, Progress *p) noexcept
-    cdef bint heir_is_ready(self) noexcept                      # it has everything
+    cdef bint heir_is_ready(self) noexcept
     cdef int confirm(self, uint64_t now_us) except -1
     cdef bint awaits_transfer(self, uint64_t now_us) noexcept
     cdef bint outdoes(self, int a, int b) noexcept
     cdef void on_diverged(self, Progress *p) noexcept
     cdef void note_room(self, const Message *m, int slot) noexcept
-    cdef bint roomy(self) noexcept          # a voter that has everything has room
+    cdef bint roomy(self) noexcept
     cdef bint sendable(self, int slot) noexcept
     cdef int open_reads(self) except -1
     cdef int grant(self, uint64_t ticket, uint64_t index) except -1
     cdef int wait(self, uint64_t ticket, uint64_t index, uint64_t round) except -1
 
-    # private: following
+    # private: follower
     cdef int on_append(self, const Message *m, uint64_t now_us) except -1
     cdef int accept(self, const Message *m) except -1
     cdef int matches(self, const Message *m, Message *reply) except -1

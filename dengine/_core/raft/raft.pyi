@@ -1,5 +1,5 @@
 class Raft:
-    """Consensus as one node sees it; see raft.pxd."""
+    """One node's Raft state machine. See raft.pxd."""
 
     @property
     def term(self) -> int: ...
@@ -7,7 +7,7 @@ class Raft:
     def vote(self) -> int: ...
     @property
     def leader(self) -> int:
-        """0: none is known."""
+        """The leader's id, or 0 if unknown."""
     @property
     def last(self) -> int: ...
     @property

@@ -1,4 +1,4 @@
-"""Consensus: elections, what a leader sends and commits, what a follower takes. See raft.pxd.
+"""Raft leader election, log replication and reads. See raft.pxd.
 
 References: R is the Raft paper (Ongaro and Ousterhout 2014), D Ongaro's dissertation.
 """
@@ -25,7 +25,7 @@ cdef extern from * nogil:
     int popcount "__builtin_popcount"(unsigned int)
 
 cdef enum:
-    FIRST = 16                  # elements that an array starts with
+    FIRST = 16                  # initial capacity of the growable arrays
 
 
 @cython.final
@@ -45,44 +45,45 @@ cdef class Raft:
         free(self.out)
         free(self.deferred)
 
-    # ------------------------------------------------------------------------------------- life
+    # ------------------------------------------------------------------------------- life cycle
     cdef int open(self, const Options *opt, Terms terms, uint64_t term, uint64_t vote,
                   uint64_t commit, uint64_t now_us) except -1:
-        assert opt.lease_us <= opt.promise_us, "a lease ends before the promises it relies on"
+        assert opt.lease_us <= opt.promise_us, "lease exceeds the minimum election timeout"
         self.opt = opt[0]
         self.random = opt.seed | 1
         self.terms = terms
         self.term = self.saved_term = term
         self.vote = vote
         self.last = terms.last
-        self.durable = terms.last               # recovery has synced what it accepted
+        self.durable = terms.last               # recovery has synced every entry it kept
         self.commit = commit if commit < self.last else self.last
         self.cut_to = NO_CUT
         self.doubt = opt.doubt
         self.start_term = term
-        if term:                                # the start rule: it may have heard a leader
+        if term:                                # a leader's lease may predate the restart
             self.promise_until_us = now_us + opt.promise_us
         if terms.last_term() > term:
-            raise InvariantError(f"the log holds term {terms.last_term()}, the hard state {term}")
+            raise InvariantError(f"the log has term {terms.last_term()}, but the hard state only "
+                                 f"has term {term}")
         return 0
 
     cdef int adopt(self, const Config *config, uint64_t index, uint64_t now_us) except -1:
-        """A configuration acts from its append, or is the one that would form the cluster."""
+        """Switch configuration. As in D 4.1, it takes effect when appended, not when committed."""
         cdef bint first = self.config.count == 0
         cdef bint formed = index != 0
         if self.role == LEADER and sole_voter(&self.config, self.opt.id):
-            self.confirmed_us = now_us          # nobody else was to be asked until now
+            self.confirmed_us = now_us          # a sole voter has had no rounds to confirm
             self.lease_until_us = 0 if self.lease_given_up else now_us + self.opt.lease_us
         self.reseat(config)
         self.config_index = index
         if not is_voter(config, self.opt.id):
-            self.lease_until_us = 0             # who is alone from now on leads at once
+            self.lease_until_us = 0             # a remaining sole voter may lead immediately
         if sole_voter(config, self.opt.id) and self.role == LEADER and 0 < self.noop <= self.commit:
-            self.open_reads()                   # those that wait for an echo of who is out
+            self.open_reads()                   # these reads were waiting for removed voters
         if not first:
             return 0
         if sole_voter(config, self.opt.id):
-            self.election_due_us = now_us       # a single node leads at once
+            self.election_due_us = now_us       # a sole voter campaigns immediately
             return 0
         self.reset_election(now_us)
         if not formed:
@@ -133,10 +134,10 @@ cdef class Raft:
             return self.on_voted(m, now_us)
         if m.term < self.term or self.role != LEADER:
             return 0
-        assert m.term == self.term, "a leader counts answers of its own term"
+        assert m.term == self.term, "leader counted a response from another term"
         if m.kind == MSG_HEARD:
             self.on_heard(m, slot, now_us)
-            if unlikely(self.diverged):         # its own log is the odd one: for good
+            if unlikely(self.diverged):         # the leader's own log has diverged
                 return self.follow(self.term, 0, now_us)
             return 0
         if m.kind == MSG_DURABLE:
@@ -156,7 +157,7 @@ cdef class Raft:
         if index > self.durable and self.terms.at(index) == term:
             self.durable = index
             if self.role == LEADER:
-                if self.doubt and 0 < self.noop <= index:   # else the jump in it might be lost
+                if self.doubt and 0 < self.noop <= index:   # any earlier, its jump could be lost
                     self.end_doubt()
                 self.advance(now_us)
             else:
@@ -167,14 +168,14 @@ cdef class Raft:
         cdef int slot = slot_of(&self.config, peer)
         if slot < 0:
             return 0
-        self.peers[slot].match = 0              # it may have restarted with less
+        self.peers[slot].match = 0              # it may have restarted with a shorter log
         self.rewind(&self.peers[slot])
         self.peers[slot].packed = False
         self.peers[slot].up = True
         if self.role == LEADER:
             self.peers[slot].due = True
             self.round_due = True
-        if peer == self.leader_lost:            # its next append puts the election off
+        if peer == self.leader_lost:            # its next append will postpone the election
             self.leader_lost = 0
         return 0
 
@@ -186,7 +187,7 @@ cdef class Raft:
         self.peers[slot].up = False
         self.rewind(&self.peers[slot])
         if peer == self.leader and self.role != LEADER:
-            self.leader_lost = peer             # the promise stands, the election need not wait
+            self.leader_lost = peer             # campaign right after the minimum election timeout
             due = now_us if now_us > self.promise_until_us else self.promise_until_us
             self.election_due_us = due + voters_below(&self.config, self.opt.id) * RANK_US
         return 0
@@ -208,11 +209,15 @@ cdef class Raft:
     cdef void reset_election(self, uint64_t now_us) noexcept:
         self.election_due_us = now_us + self.opt.promise_us + (
             self.draw(self.opt.timeout_us - self.opt.promise_us))
-        if self.room != ROOM_AMPLE:             # one that has room goes first
+        if self.room != ROOM_AMPLE:             # let nodes with free space campaign first
             self.election_due_us += self.opt.timeout_us
 
     cdef bint may_lead(self) noexcept:
-        """One that is being left out may have the longest log, and then finishes it (D 4.2.2)."""
+        """Return whether this node may campaign.
+
+        A node whose removal is uncommitted may have the longest log, so it may have to lead in
+        order to commit that removal (D 4.2.2).
+        """
         return is_voter(&self.config, self.opt.id) or (
             self.left_out and self.config_index > self.commit)
 
@@ -221,9 +226,9 @@ cdef class Raft:
             self.config_index != 0)
 
     cdef int follow(self, uint64_t term, uint64_t leader, uint64_t now_us) except -1:
-        assert term >= self.term, "a term never goes back"
+        assert term >= self.term, "term decreased"
         assert term > self.term or 0 in (leader, self.leader) or leader == self.leader, (
-            "a term has one leader")
+            "two leaders in one term")
         if term > self.term:
             self.term = term
             self.vote = 0
@@ -245,7 +250,7 @@ cdef class Raft:
         return 0
 
     cdef int campaign(self, uint8_t how, uint64_t now_us) except -1:
-        """A pre-vote asks whether an election would be won; only then is the term raised (9.6)."""
+        """Request votes. A pre-vote (D 9.6) does not increment the term."""
         cdef int i, self_slot = slot_of(&self.config, self.opt.id)
         cdef bint pre = how == PRE
         cdef Message m
@@ -259,7 +264,7 @@ cdef class Raft:
             self.elections += 1
             self.term += 1
             self.vote = self.opt.id
-            self.votes = 0                      # its own counts once it is durable
+            self.votes = 0                      # its own vote counts once it is saved
             self.marked = <uint32_t>self.doubt << self_slot
             self.target = 0
             self.version += 1
@@ -271,7 +276,7 @@ cdef class Raft:
             self.election_due_us = now_us + RANK_US
         else:
             self.reset_election(now_us)
-            if self.config_index == 0:          # everyone is here: no need to be patient
+            if self.config_index == 0:          # bootstrap: all nodes are connected, so retry soon
                 self.election_due_us = now_us + self.opt.heartbeat_us + self.draw(
                     self.opt.heartbeat_us)
         for i in range(self.config.count):
@@ -285,23 +290,23 @@ cdef class Raft:
         return 0
 
     cdef int count_votes(self, uint64_t now_us) except -1:
-        """Won by a majority that forgot nothing, or by all: then the best log of all wins."""
+        """Win with a quorum of non-recovering voters, or with all voters (the best log wins)."""
         cdef uint32_t sure
         if self.role == CANDIDATE and self.saved >= self.vote_version:
             self.votes |= <uint32_t>1 << slot_of(&self.config, self.opt.id)
         sure = self.votes & ~self.marked
-        # The first election of a cluster needs every vote: two halves cannot form two clusters.
+        # The first election needs every vote, so that a partition cannot bootstrap two clusters.
         if not (all_have(&self.config, self.votes)
                 or (quorum_has(&self.config, sure) and self.last)):
             return 0
-        assert all_have(&self.config, self.votes) or self.last, "all first members form a cluster"
+        assert all_have(&self.config, self.votes) or self.last, "first election was not unanimous"
         assert (all_have(&self.config, self.votes)
                 or is_majority(&self.config, self.votes & ~self.marked)), (
-            "a majority that forgot nothing elects, or all together")
+            "elected without a non-recovering quorum or a unanimous vote")
         if self.role == PRECANDIDATE:
             return self.campaign(0, now_us)
         assert self.vote == self.opt.id and self.vote_version <= self.saved, (
-            "a leader has saved the vote for itself")
+            "became leader before saving its own vote")
         self.by_all = not quorum_has(&self.config, sure)
         self.leader = self.opt.id
         self.leader_lost = 0
@@ -331,20 +336,20 @@ cdef class Raft:
                 self.save = True
             if granted:
                 self.reset_election(now_us)
-        assert not granted or pre or self.vote == m.peer, "a node votes once in a term"
-        assert not granted or m.index >= self.commit, "a leader has all that is committed"
+        assert not granted or pre or self.vote == m.peer, "voted twice in one term"
+        assert not granted or m.index >= self.commit, "candidate lacks committed entries"
         assert not granted or m.flags & FORCED or now_us >= self.promise_until_us, (
-            "a promise to a leader binds until it ends")
+            "voted within the minimum election timeout")
         message(&reply, MSG_VOTED, m.peer, m.term if granted else self.term)
         reply.flags = ((PRE if pre else 0) | (GRANTED if granted else 0)
                        | (MARKED if self.doubt else 0))
         return self.send(&reply, not pre)
 
     cdef int on_timeout_now(self, const Message *m, uint64_t now_us) except -1:
-        """Its leader wants this node to lead: then and there, and with this log (D 3.10)."""
-        cdef bint meant = (m.term == self.term and m.index == self.last
-                           and m.index_term == self.terms.last_term())
-        if (not meant or self.role == LEADER or not is_voter(&self.config, self.opt.id)
+        """Campaign immediately if the leader's request matches this term and log (D 3.10)."""
+        cdef bint current = (m.term == self.term and m.index == self.last
+                             and m.index_term == self.terms.last_term())
+        if (not current or self.role == LEADER or not is_voter(&self.config, self.opt.id)
                 or self.stalled or self.diverged or self.room >= ROOM_SPENT):
             return 0
         return self.campaign(FORCED, now_us)
@@ -355,7 +360,7 @@ cdef class Raft:
         return self.tell_heir()
 
     cdef int tell_heir(self) except -1:
-        """Who has everything is told to campaign; no lease holds in this term any more (D 3.10)."""
+        """If the target has caught up, give up the lease and send it TimeoutNow (D 3.10)."""
         cdef Message m
         if not self.heir_is_ready():
             return 0
@@ -367,7 +372,7 @@ cdef class Raft:
         return self.send(&m, False)
 
     cdef int take_back(self, uint64_t now_us) except -1:
-        """The heir has not taken over. Without a lease, the lead goes on in a term of its own."""
+        """Abort a timed-out transfer. If the lease was given up, campaign for a new term."""
         cdef bint given = self.lease_given_up
         self.heir = 0
         if not given:
@@ -383,7 +388,7 @@ cdef class Raft:
             counts = True
         if not counts or not m.flags & GRANTED:
             return 0
-        assert m.term == self.term + pre, "a vote counts in the term that it was asked for"
+        assert m.term == self.term + pre, "counted a vote from another term"
         self.votes |= slot
         if m.flags & MARKED:
             self.marked |= slot
@@ -391,7 +396,7 @@ cdef class Raft:
             self.marked &= ~slot
         return self.count_votes(now_us)
 
-    # ----------------------------------------------------------------------- the follower's side
+    # ---------------------------------------------------------------------------------- appends
     cdef int on_append(self, const Message *m, uint64_t now_us) except -1:
         cdef Message reply
         message(&reply, MSG_HEARD, m.peer, self.term)
@@ -426,8 +431,7 @@ cdef class Raft:
     cdef uint64_t known_leader(self) noexcept:
         return self.leader if self.term == self.saved_term else 0
 
-    # ===================================================================================== leading
-    # ------------------------------------------------------------------------------------- life
+    # ====================================================================================== leader
     cdef void start_leading(self, uint64_t now_us) noexcept:
         cdef int i
         self.role = LEADER
@@ -448,7 +452,7 @@ cdef class Raft:
             self.full_slots = <uint32_t>1 << slot_of(&self.config, self.opt.id)
 
     cdef void reseat(self, const Config *config) noexcept:
-        """What was known of a slot's member is forgotten where another takes it."""
+        """Set the configuration, and reset the progress of each slot whose member changed."""
         cdef int i
         for i in range(MAX_MEMBERS):
             if i >= config.count or i >= self.config.count or config.id[i] != self.config.id[i]:
@@ -463,7 +467,7 @@ cdef class Raft:
         self.full_slots &= ~(<uint32_t>1 << slot)
 
     cdef void stop_leading(self) noexcept:
-        self.waiting_count = 0                  # their askers ask the next leader
+        self.waiting_count = 0                  # these reads are retried with the next leader
         self.lease_until_us = 0
         self.noop = 0
         self.begin = False
@@ -474,13 +478,13 @@ cdef class Raft:
         if self.role != LEADER or self.noop == 0 or self.commit < self.noop:
             return False
         assert self.lease_until_us == 0 or not self.lease_given_up, (
-            "a lease that was given up does not come back")
+            "lease is active after it was given up")
         assert self.lease_until_us == 0 or is_voter(&self.config, self.opt.id), (
-            "only a voter has a lease")
+            "a non-voter holds a lease")
         return now_us < self.lease_until_us or sole_voter(&self.config, self.opt.id)
 
     cdef bint takes_writes(self, uint64_t now_us) noexcept:
-        """One that is cut off could not say what became of them."""
+        """An isolated leader refuses writes, because their outcome would be unknown."""
         if self.role != LEADER or self.noop == 0 or self.commit < self.noop or self.heir:
             return False
         return (now_us < self.confirmed_us + self.opt.lease_us
@@ -488,14 +492,14 @@ cdef class Raft:
 
     cdef int propose(self, uint64_t n) except -1:
         if unlikely(self.role != LEADER):
-            raise InvariantError("a proposal on a node that does not lead")
-        assert self.heir == 0, "nothing is proposed while the lead is handed over"
+            raise InvariantError("proposal on a node that is not the leader")
+        assert self.heir == 0, "proposal during a leadership transfer"
         self.terms.append(self.term, n)
         self.last += n
         return 0
 
     cdef int retract(self, uint64_t to) except -1:
-        assert self.config.count == 1 and self.durable <= to, "nobody has seen what is retracted"
+        assert self.config.count == 1 and self.durable <= to, "retracted a visible entry"
         self.last = to
         return self.terms.cut(to)
 
@@ -506,7 +510,7 @@ cdef class Raft:
         self.mark_due()
         return 0
 
-    # -------------------------------------------------------------------------- what peers answer
+    # ------------------------------------------------------------------------- follower responses
     cdef int on_heard(self, const Message *m, int slot, uint64_t now_us) except -1:
         cdef Progress *p = &self.peers[slot]
         cdef uint64_t next
@@ -528,7 +532,7 @@ cdef class Raft:
                 self.rewind(p)
                 p.next = next
                 p.backoff = self.round + 1
-                if not offered:                 # else with the next heartbeat
+                if not offered:                 # otherwise wait for the next heartbeat
                     p.due = True
                     self.round_due = True
             return 0
@@ -549,7 +553,7 @@ cdef class Raft:
             self.diverged = True
 
     cdef void note_room(self, const Message *m, int slot) noexcept:
-        """What a follower says of its disk. One that took no entries gets heartbeats only."""
+        """Record a follower's disk state. While it drops entries, it only gets heartbeats."""
         cdef Progress *p = &self.peers[slot]
         if m.flags & FULL:
             self.full_slots |= <uint32_t>1 << slot
@@ -577,6 +581,7 @@ cdef class Raft:
             self.room != ROOM_AMPLE or not quorum_has(&self.config, ~self.full_slots))
 
     cdef bint roomy(self) noexcept:
+        """Return whether another voter is fully caught up and has free disk space."""
         cdef int i
         for i in range(self.config.count):
             if (self.config.id[i] != self.opt.id and self.peers[i].up and self.peers[i].heard
@@ -588,12 +593,13 @@ cdef class Raft:
     cdef int on_durable(self, const Message *m, int slot, uint64_t now_us) except -1:
         cdef Progress *p = &self.peers[slot]
         if m.index > self.last:
-            raise InvariantError(f"node {m.peer} has {m.index}, the leader only {self.last}")
+            raise InvariantError(f"node {m.peer} acknowledged entry {m.index}, but the leader's "
+                                 f"log ends at {self.last}")
         acknowledged(p, m.index)
         return self.advance(now_us)
 
     cdef int advance(self, uint64_t now_us) except -1:
-        """Commits what a quorum has durable, if it is of this term (R 5.4.2)."""
+        """Commit the highest index that is durable on a quorum, if it is of this term (R 5.4.2)."""
         cdef uint64_t match[MAX_MEMBERS]
         cdef uint64_t index
         cdef int i
@@ -603,9 +609,9 @@ cdef class Raft:
         if index <= self.commit or self.terms.at(index) != self.term:
             return 0
         cdef bint ready = self.commit < self.noop <= index
-        assert self.terms.at(index) == self.term, "a leader counts copies of its own entries only"
+        assert self.terms.at(index) == self.term, "counted replicas of an earlier term's entry"
         assert is_majority(&self.config, holders(self, index)), (
-            "a majority has each committed entry")
+            "committed an entry without a quorum")
         self.commit = index
         if ready:
             self.open_reads()
@@ -616,18 +622,18 @@ cdef class Raft:
 
     # ------------------------------------------------------------------------------------ reads
     cdef int read(self, uint64_t ticket, bint lease, uint64_t now_us) except -1:
-        """Grants `ticket` with the index that must be applied before it is answered (D 6.4)."""
+        """Obtain a read index for `ticket`, from the lease or a heartbeat round (D 6.4)."""
         if unlikely(self.role != LEADER):
-            raise InvariantError("a read index asked of a node that does not lead")
+            raise InvariantError("read index request on a node that is not the leader")
         if self.commit < self.noop or self.noop == 0:
             return self.wait(ticket, 0, 0)
         if (lease and now_us < self.lease_until_us) or sole_voter(&self.config, self.opt.id):
             return self.grant(ticket, self.commit)
-        self.mark_due()                         # all reads of this turn share the next round
+        self.mark_due()                         # all reads in this step share the next round
         return self.wait(ticket, self.commit, self.round + 1)
 
     cdef int confirm(self, uint64_t now_us) except -1:
-        """A quorum echoed a newer round: the lease moves on, waiting reads are granted."""
+        """If a quorum acknowledged a newer round, extend the lease and grant waiting reads."""
         cdef uint64_t heard[MAX_MEMBERS]
         cdef uint64_t round
         cdef int i
@@ -643,9 +649,9 @@ cdef class Raft:
             if not self.lease_given_up and is_voter(&self.config, self.opt.id):
                 self.lease_until_us = self.confirmed_us + self.opt.lease_us
                 assert self.lease_until_us <= self.round_us[round % ROUNDS] + self.opt.lease_us, (
-                    "a lease counts from the moment when its round was sent")
+                    "lease must be measured from the send time of its round")
         while n < self.waiting_count and 0 < self.waiting[n].round <= round:
-            assert 0 < self.noop <= self.waiting[n].index, "a read sees the no-op of the term"
+            assert 0 < self.noop <= self.waiting[n].index, "read index precedes the term's no-op"
             self.grant(self.waiting[n].ticket, self.waiting[n].index)
             n += 1
         if n:
@@ -654,7 +660,7 @@ cdef class Raft:
         return 0
 
     cdef bint awaits_transfer(self, uint64_t now_us) noexcept:
-        """Returns whether a quorum is in contact if members in a long transfer are counted."""
+        """Return whether a quorum is active, counting members that are busy with a large frame."""
         cdef const Progress *p
         cdef uint64_t last_us
         cdef uint32_t slots = 0
@@ -670,8 +676,8 @@ cdef class Raft:
         return quorum_has(&self.config, slots)
 
     cdef int open_reads(self) except -1:
-        """The no-op is committed: earlier reads get their index and a round to wait for."""
-        cdef bint alone = sole_voter(&self.config, self.opt.id)     # nobody echoes its rounds
+        """Assign a read index and a round to the reads that waited for the no-op to commit."""
+        cdef bint alone = sole_voter(&self.config, self.opt.id)     # no round is needed
         cdef size_t i
         for i in range(self.waiting_count):
             if alone:
@@ -685,7 +691,7 @@ cdef class Raft:
         return 0
 
     cdef int wait(self, uint64_t ticket, uint64_t index, uint64_t round) except -1:
-        assert round == 0 or round > self.round, "a read waits for a round that begins after it"
+        assert round == 0 or round > self.round, "read waits for a round that already started"
         self.waiting = <Waiting *>grown(self.waiting, self.waiting_count + 1,
                                         &self.waiting_capacity, sizeof(Waiting), FIRST)
         self.waiting[self.waiting_count].ticket = ticket
@@ -702,9 +708,9 @@ cdef class Raft:
         self.grant_count += 1
         return 0
 
-    # ----------------------------------------------------------------------------- handing over
+    # ---------------------------------------------------------------------- leadership transfer
     cdef uint64_t best_heir(self) noexcept:
-        """The connected voter that has most, one with room on its disk before others; 0: none."""
+        """Return the connected voter with the longest log, preferring free disk space, or 0."""
         cdef int i, best = -1
         for i in range(self.config.count):
             if (self.config.id[i] == self.opt.id or not self.peers[i].up
@@ -720,14 +726,14 @@ cdef class Raft:
         return room or (not none and self.peers[a].match > self.peers[b].match)
 
     cdef bint heir_is_ready(self) noexcept:
-        """Has the heir everything, the no-op of this term too? It is told once."""
+        """Return whether the target has the whole log and has not been sent TimeoutNow yet."""
         cdef int slot = slot_of(&self.config, self.heir)
         return (not self.lease_given_up and 0 < self.noop <= self.commit and slot >= 0
                 and self.peers[slot].up and self.peers[slot].match >= self.last)
 
-    # ---------------------------------------------------------------------- what is sent to whom
+    # -------------------------------------------------------------------------------- replication
     cdef void mark_due(self) noexcept:
-        """Every voter and learner is sent something in this Ready, under a new round."""
+        """Start a new round in this Ready, and send an append to every voter and learner."""
         cdef int i
         for i in range(self.config.count):
             self.peers[i].due = True
@@ -744,17 +750,17 @@ cdef class Raft:
                 to_all &= self.peers[i].due
         if not (entries or self.round_due):
             return 0
-        # so many are not answered: one more would overwrite when the oldest of them began
+        # With too many unconfirmed rounds, another would overwrite the oldest one's send time.
         if self.round - self.confirmed < ROUNDS - 1 or now_us >= self.heartbeat_due_us:
             self.round += 1
             self.round_us[self.round % ROUNDS] = now_us
-        if to_all:                              # a peer that comes and goes holds up no other's
+        if to_all:                              # a flapping peer must not delay others' heartbeats
             self.heartbeat_due_us = now_us + self.opt.heartbeat_us
         self.round_due = False
         return 1
 
     cdef bint sendable(self, int slot) noexcept:
-        """Entries wait for this peer and its window has room."""
+        """Return whether there are entries for this peer and its window is not full."""
         return self.peers[slot].next <= self.last and has_window(&self.peers[slot])
 
     cdef bint next_append(self, int slot, Message *m) noexcept:
@@ -765,7 +771,7 @@ cdef class Raft:
         entries = self.sendable(slot)
         if not entries and not p.due:
             return False
-        assert p.next > self.terms.base, "a leader sends what is in its log"
+        assert p.next > self.terms.base, "next entry was compacted"
         memset(m, 0, sizeof(Message))
         m.kind = MSG_APPEND
         m.peer = self.config.id[slot]
@@ -786,11 +792,11 @@ cdef class Raft:
             in_flight(p, count, size)
 
     cdef void rewind(self, Progress *p) noexcept:
-        """What was in flight is lost: go on from what is known to match, carefully."""
+        """Treat in-flight appends as lost, and probe again from the last known match."""
         lost_flight(p)
         if self.role == LEADER:
             p.next = self.last + 1
-            if p.match:                         # what lies below the base cannot be sent
+            if p.match:                         # compacted entries cannot be sent
                 p.next = max(p.match, self.terms.base) + 1
 
     cdef void want(self, int slot, uint64_t index) noexcept:
@@ -802,7 +808,7 @@ cdef class Raft:
     cdef bint conflicts(self, const Message *m) noexcept:
         cdef uint64_t index = m.index, end = min(m.index + m.count, self.last)
         cdef uint32_t run = 0
-        while index < end:                      # to the run of the last entry that both have
+        while index < end:                      # find the run of the last overlapping entry
             index += m.runs[run].count
             run += 1
         return run > 0 and end > self.terms.base and self.terms.at(end) != m.runs[run - 1].term
@@ -820,12 +826,11 @@ cdef class Raft:
                 p.compacted = p.match < to
         return 0
 
-    # =================================================================================== following
-    # --------------------------------------------------------------------------------- the log
+    # ==================================================================================== follower
     cdef int matches(self, const Message *m, Message *reply) except -1:
-        """Does prev lie in this log? If not, where the two logs may still agree (R 5.3)."""
+        """Return whether this log contains prev. If not, put a hint in `reply` (R 5.3)."""
         if m.index < self.terms.base:
-            return True                         # compacted, so committed, so equal
+            return True                         # compacted entries are committed, so they match
         if self.terms.at(m.index) == m.index_term and m.index <= self.last:
             return True
         if unlikely(m.index <= self.commit):
@@ -835,13 +840,13 @@ cdef class Raft:
         return False
 
     cdef int accept(self, const Message *m) except -1:
-        """Entries after a prev that matches: skip those here, cut what conflicts (R 5.3)."""
+        """Accept the entries after a matching prev: skip duplicates, truncate conflicts (R 5.3)."""
         cdef uint64_t index = m.index, end = m.index + m.count, left
         cdef uint32_t run = 0
         assert m.index < self.terms.base or self.terms.at(m.index) == m.index_term, (
-            "new entries follow one that both logs have")
+            "appended after a mismatched entry")
         left = m.runs[0].count if m.run_count else 0
-        while index < end and index < self.last:        # entries that may be here already
+        while index < end and index < self.last:        # entries that may be duplicates
             while left == 0:
                 run += 1
                 left = m.runs[run].count
@@ -853,8 +858,8 @@ cdef class Raft:
                 self.last = index
                 if self.durable > index:
                     self.durable = index
-                assert self.commit <= index, "no committed entry is cut"
-                assert self.durable <= index, "an entry that was cut is not on disk any more"
+                assert self.commit <= index, "truncated a committed entry"
+                assert self.durable <= index, "a truncated entry still counts as durable"
                 break
             index += 1
             left -= 1
@@ -872,7 +877,7 @@ cdef class Raft:
             self.verified = end
         index = m.commit if m.commit < end else end     # only what this message verified
         if index > self.commit:
-            assert index <= self.verified, "a follower commits entries that its leader has"
+            assert index <= self.verified, "committed an unverified entry"
             self.commit = index
         return 0
 
@@ -880,33 +885,36 @@ cdef class Raft:
         return is_voter(&self.config, self.opt.id) and self.config_index <= self.commit
 
     cdef int overruled(self, uint64_t index) except -1:
-        """The leader has another entry than the committed one here: its voters have forgotten it.
-        They elect, all together, whom of them it can; a learner is not asked."""
+        """Raise because the leader's log conflicts with a locally committed entry.
+
+        A learner can see this legitimately: if all voters lose the entry, they elect the best of
+        their own logs without consulting learners.
+        """
         if self.surely_votes():
             raise InvariantError(f"the leader would overwrite committed entry {index}, which has "
                                  f"term {self.terms.at(index)} here")
         raise CorruptionError(
-            f"the voters of the cluster have forgotten entry {index}, which was committed and is "
-            "here: they may have lost power, all of them, in MemFirst; this learner stops, its "
-            "directory is untouched; copy from it what is missed, then start it with an empty one "
-            "and let `dengine member replace` take it in")
+            f"the voters have lost committed entry {index}, which this learner still has (all of "
+            "them may have lost power in MemFirst mode); the learner has stopped and its data is "
+            "untouched; copy the missing data from it, then restart it with an empty directory "
+            "and run `dengine member replace`")
 
     cdef int restart(self, uint64_t index, uint64_t term) except -1:
-        assert index > self.commit, "a snapshot never takes back what is committed"
+        assert index > self.commit, "snapshot is older than the commit index"
         self.terms = Terms(index, term)
         self.last = self.durable = self.commit = self.verified = index
         self.announced = 0
-        self.diverged = False                   # that was of the log that is gone
+        self.diverged = False                   # the diverged log was discarded
         return self.announce(True)
 
     cdef int announce(self, bint again) except -1:
-        """Tells the leader how much of what matches its log is durable here."""
+        """Report the highest verified and durable index to the leader."""
         cdef uint64_t index = self.durable
         if self.verified < index:
             index = self.verified
         cdef Message m
-        assert index <= self.durable, "a follower acknowledges entries that are on its disk"
-        assert index <= self.verified, "a follower acknowledges entries that its leader has"
+        assert index <= self.durable, "acknowledged an entry that is not durable"
+        assert index <= self.verified, "acknowledged an unverified entry"
         if self.doubt and index:
             self.remember(index)
         if (self.leader == 0 or self.leader == self.opt.id or index == 0 or self.diverged
@@ -918,18 +926,18 @@ cdef class Raft:
         return self.send(&m, True)
 
     cdef int remember(self, uint64_t index) except -1:
-        """Has a node in doubt, which holds its leader's log up to `index`, got all back?"""
+        """End recovery if the leader's log up to `index` covers all that may have been lost."""
         assert index <= self.durable and index <= self.verified, (
-            "doubt ends by entries that are on disk, and that the leader has too")
+            "recovery ended on an entry that is not durable and verified")
         if self.term > self.start_term and self.terms.at(index) == self.term:
-            return self.end_doubt()             # the no-op of a later term and all before it
+            return self.end_doubt()             # it has a later term's no-op and all before it
         if self.target and index >= self.target:
             return self.end_doubt()
         return 0
 
     cdef int end_doubt(self) except -1:
         assert self.role < CANDIDATE or 0 < self.noop <= self.durable, (
-            "a leader doubts until its no-op is on disk")
+            "leader ended recovery before its no-op was durable")
         self.doubt = False
         return self.save_again()
 
@@ -938,16 +946,19 @@ cdef class Raft:
         self.save = True
         return 0
 
-    # ---------------------------------------------------------------------------- what is said
+    # ------------------------------------------------------------------------ outbound messages
     cdef void taken(self) noexcept:
         self.out_count = 0
         self.grant_count = 0
 
     cdef int send(self, const Message *m, bint after_save) except -1:
-        """Into Ready; or kept until the hard state that it relies on is saved: the newest of its
-        kind, which says what the older ones said."""
+        """Add a message to Ready, or defer it until the hard state is saved.
+
+        A deferred message supersedes an earlier one of the same kind to the same peer.
+        """
         cdef size_t i = 0
-        assert m.kind != MSG_VOTED or m.flags & MARKED or not self.doubt, "a node in doubt says so"
+        assert m.kind != MSG_VOTED or m.flags & MARKED or not self.doubt, (
+            "vote from a recovering node is not flagged")
         if after_save and self.version > self.saved:
             while i < self.deferred_count and (self.deferred[i].message.peer != m.peer
                                                or self.deferred[i].message.kind != m.kind):
@@ -960,7 +971,7 @@ cdef class Raft:
             self.deferred[i].version = self.version
             return 0
         assert self.version == self.saved or self.role == LEADER or m.flags & PRE, (
-            "nobody hears of a term or a vote that is not saved")
+            "sent a term or vote that is not saved")
         return self.put_out(m)
 
     cdef int put_out(self, const Message *m) except -1:
@@ -985,13 +996,13 @@ cdef class Raft:
 
 # --------------------------------------------------------------------------------- for assertions
 cdef bint is_majority(const Config *c, uint32_t slots) noexcept:
-    """Are these a majority, of each half of a joint configuration? It repeats quorum.pyx."""
+    """Return whether `slots` is a quorum. Deliberately independent of quorum.pyx."""
     return 2 * popcount(c.voters & slots) > popcount(c.voters) and (
         c.outgoing == 0 or 2 * popcount(c.outgoing & slots) > popcount(c.outgoing))
 
 
 cdef uint32_t holders(Raft raft, uint64_t index) noexcept:
-    """The slots of the members that are known to have the entry, as durably as it counts."""
+    """Return a bit mask of the members known to have persisted entry `index`."""
     cdef uint32_t slots = 0
     cdef int i
     for i in range(raft.config.count):

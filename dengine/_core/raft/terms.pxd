@@ -1,5 +1,5 @@
-# The term of every index of the log, as runs: terms never fall, so a log of millions needs a
-# handful.
+# The term of every log index, run-length encoded. Terms never decrease, so a few runs cover
+# millions of entries.
 from libc.stdint cimport uint64_t
 
 
@@ -12,15 +12,15 @@ cdef class Terms:
     cdef size_t count
     cdef size_t capacity
 
-    cdef int append(self, uint64_t term, uint64_t n) except -1      # n entries of `term` after last
-    # Entries up to `to` are compacted.
+    cdef int append(self, uint64_t term, uint64_t n) except -1      # append n entries of `term`
+    # Drop the entries up to and including `to` after compaction.
     cdef int forget(self, uint64_t to) except -1
-    cdef int cut(self, uint64_t to) except -1                       # forgets every index above `to`
-    # 0: not in the log (base has its term)
+    cdef int cut(self, uint64_t to) except -1                       # truncate entries above `to`
+    # Return the term of `index`, or 0 if it is outside [base, last].
     cdef uint64_t at(self, uint64_t index) noexcept
     cdef uint64_t last_term(self) noexcept
-    # The largest index <= `index` whose term is <= `term`: where two logs can still agree.
+    # Return the largest index <= `index` whose term is <= `term`: the last possible match.
     cdef uint64_t agree(self, uint64_t index, uint64_t term) noexcept
-    # The last index of `runs` runs, the first of which holds `index`.
+    # Return the last index of `runs` consecutive runs, starting with the one that contains `index`.
     cdef uint64_t runs_end(self, uint64_t index, size_t runs) noexcept
     cdef size_t find(self, uint64_t index) noexcept

@@ -1,7 +1,4 @@
-"""The term map: which term each index of the log belongs to.
-
-It knows indexes and terms only. It is filled by recovery and changed by raft, in step with the log.
-"""
+"""Maps log indexes to terms. Recovery fills the map, and Raft keeps it in sync with the log."""
 from libc.stdlib cimport free
 
 from dengine._core.base.memory cimport grown
@@ -44,7 +41,8 @@ cdef class Terms:
 
     cdef int cut(self, uint64_t to) except -1:
         if to < self.base:
-            raise InvariantError(f"cut to {to}, below the start of the log at {self.base}")
+            raise InvariantError(f"cannot truncate to {to}, below the start of the log at "
+                                 f"{self.base}")
         while self.count and self.start[self.count - 1] > to:
             self.count -= 1
         if to < self.last:
@@ -56,11 +54,11 @@ cdef class Terms:
         if to <= self.base:
             return 0
         if to > self.last:
-            raise InvariantError(f"terms up to {to} forgotten of a log that ends at {self.last}")
+            raise InvariantError(f"cannot compact to {to}: the log ends at {self.last}")
         run = self.find(to)
         self.base_term = self.term[run]
         self.base = to
-        if run + 1 == self.count or self.start[run + 1] > to + 1:       # its rest stays
+        if run + 1 == self.count or self.start[run + 1] > to + 1:       # keep the rest of the run
             self.start[run] = to + 1
         else:
             run += 1
@@ -73,7 +71,7 @@ cdef class Terms:
         return 0
 
     cdef size_t find(self, uint64_t index) noexcept:
-        """The run that holds `index`, which lies in (base, last]."""
+        """Return the run that contains `index`, which must be in (base, last]."""
         cdef size_t low = 0, high = self.count - 1, middle
         if self.start[high] <= index:
             return high
@@ -86,7 +84,7 @@ cdef class Terms:
         return low
 
     cdef uint64_t at(self, uint64_t index) noexcept:
-        if self.count and self.start[self.count - 1] <= index <= self.last:     # as most are
+        if self.count and self.start[self.count - 1] <= index <= self.last:     # common case
             return self.term[self.count - 1]
         if index == self.base:
             return self.base_term

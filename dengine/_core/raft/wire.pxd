@@ -1,50 +1,52 @@
-# Frames <-> bytes, with checked access: this file is the specification of the peer protocol,
-# version 1.
+# Frame encoding and bounds-checked decoding. This file specifies version 1 of the peer protocol.
 #
-# Frame (little-endian): u32 length of what follows · u32 crc (CRC-32C of what follows it) ·
-# u8 kind · u8 flags · u16 0 · u64 term · then by kind:
-#    HELLO     (its `term` is the level of the program, which version 0.1 sends as 0)
+# Frame (little-endian): u32 length of the rest, u32 CRC-32C of everything after the CRC, u8 kind,
+# u8 flags, u16 zero, u64 term, then a body that depends on the kind:
+#    HELLO     handshake. `term` holds the highest cluster version that the sender supports
+#              (release 0.1 sends 0).
 #              u16 protocol, u64 cluster, u64 node, u64 incarnation, u64 to,
-#              u64 last index (0: an empty log), u64 start, u64 nonce,
-#              u64 index of the newest configuration that names its directory, 0: none
+#              u64 last index (0: empty log), u64 start, u64 nonce,
+#              u64 index of the latest configuration that includes the sender (0: none)
 #                                                                                flags BULK
-#    VOTE      u64 last index, u64 last term                                     flags PRE FORCED
-#    VOTED     (no fields)                                     flags PRE GRANTED MARKED
+#    VOTE      vote request: u64 last index, u64 last term                       flags PRE FORCED
+#    VOTED     vote response: no body                              flags PRE GRANTED RECOVERING
 #    APPEND    u64 prev index, u64 prev term, u32 prev crc, u64 commit, u64 round,
-#              u64 last index, u32 count, records as in the log
-#    HEARD     u64 round, u64 index, u64 index term            flags REJECTED DIVERGED
-#    DURABLE   u64 index
-#    FORWARD   u32 count, then per command u32 + bytes, session fields stamped
-#    REFUSED   u32 count, then u64 sequences: these were not proposed            flags NO_ROOM
-#    READ      u64 ticket                                                        flags LEASE_READ
-#    GRANTED   u64 ticket, u64 index                                             flags REJECTED
-#    PING      with RECEIVING: an append of the leader of `term` is still arriving
-#    BYE       text: why the connection is closed                        flags OUTDATED REMOVED
-#    OFFER     u64 index, u64 index term, u32 last crc, u32 header crc, u64 bytes: a snapshot
-#    FETCH     u64 index, u32 header crc, u64 offset
-#    PIECE     u64 index, u32 header crc, u64 offset, bytes of the snapshot; none: the file is gone
-#    TIMEOUT_NOW  u64 last index, u64 last term: campaign, I gave up my lease
-#    NAMED     u64 index of the configuration that names its directory now, as in HELLO
-#    RENEW     u64 ticket, then u64 ids of leases; the answer is GRANTED
-#    RISE      writes wait here for the level in `flags` (0: level 2)
-#    HELD      (`flags` likewise) u32 count, then per member that prevents it u64 node, u8 why
+#              u64 last index, u32 count, records in log format
+#    HEARD     append response: u64 round, u64 index, u64 index term
+#                                                          flags REJECTED DIVERGED FULL DROPPED
+#    DURABLE   u64 index up to which the follower's log is durable
+#    FORWARD   u32 count, then for each command u32 length + bytes, with session fields set
+#    REFUSED   u32 count, then u64 sequence of each write that was not proposed  flags NO_ROOM
+#    READ      read index request: u64 ticket                                    flags LEASE_READ
+#    GRANTED   read index response: u64 ticket, u64 index                        flags REJECTED
+#    PING      with RECEIVING: an append from the leader of `term` is still arriving
+#    BYE       reason for closing, as text. With REMOVED, a u64 configuration index comes first.
+#                                                                        flags OUTDATED REMOVED
+#    OFFER     snapshot offer: u64 index, u64 index term, u32 last crc, u32 header crc, u64 size
+#    FETCH     snapshot chunk request: u64 index, u32 header crc, u64 offset
+#    PIECE     snapshot chunk: u64 index, u32 header crc, u64 offset, data (empty: file is gone)
+#    TIMEOUT_NOW  u64 last index, u64 last term. The leader gave up its lease: campaign now.
+#    NAMED     u64 updated value of the configuration index in HELLO
+#    RENEW     u64 ticket, then u64 lease ids. The response is GRANTED.
+#    RISE      request to raise the cluster version to `flags` (0 means 2)
+#    HELD      RISE refused (same `flags`): u32 count, then u64 node, u8 reason for each blocker
 #
-# Two connections between two nodes: FETCH and PIECE go over the second one (BULK in its HELLO), all
-# else over the first.
+# Each pair of nodes has two connections. FETCH and PIECE use the bulk connection (BULK in its
+# HELLO), and all other frames use the main one.
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport MAX_RECORD, iovec
 from dengine._core.raft.messages cimport Message, Run
 
 cdef enum:
-    FRAME_ENTRIES = 1 << 20     # bytes of entries in one append frame, or one entry
+    FRAME_ENTRIES = 1 << 20     # limit on entry bytes per append, unless it has only one entry
     FRAME_MAX = FRAME_ENTRIES + MAX_RECORD + 4096   # bytes after the length field
-    PIECE = 256 << 10           # bytes of a snapshot in one frame: no turn reads or sends more
+    PIECE = 256 << 10           # snapshot bytes per frame; bounds the work of one step
 
 cdef enum:
     PROTOCOL = 1
     FRAME_HEADER = 20
-    PARTS = 64                  # pieces of one write to one peer
+    PARTS = 64                  # maximum borrowed buffers in one write to a peer
 
 cdef enum FrameKind:            # 2 to 6, and 16, are raft's MessageKind
     FRAME_HELLO = 1
@@ -64,18 +66,18 @@ cdef enum FrameKind:            # 2 to 6, and 16, are raft's MessageKind
     FRAME_PIECE = 15
     FRAME_TIMEOUT_NOW = 16
     FRAME_NAMED = 17
-    # these only to a node that said a level of 2 or more
+    # Only sent to peers that support cluster version 2 or higher.
     FRAME_RENEW = 18
     FRAME_RISE = 19
     FRAME_HELD = 20
 
 cdef enum:
     LEASE_READ = 1              # flag of FRAME_READ
-    NO_ROOM = 1                 # flag of FRAME_REFUSED: for want of space, not of a leader
+    NO_ROOM = 1                 # flag of FRAME_REFUSED: no disk space (default: not the leader)
     RECEIVING = 1               # flag of FRAME_PING
     BULK = 1                    # flag of FRAME_HELLO
-    OUTDATED = 1                # flag of FRAME_BYE: the directory was started again after this one
-    REMOVED = 2                 # flag of FRAME_BYE: no member, by the configuration that it names
+    OUTDATED = 1                # flag of FRAME_BYE: the recipient runs on a stale copy of its data
+    REMOVED = 2                 # flag of FRAME_BYE: the recipient is no longer a member
 
 cdef packed struct FrameHeader:
     uint32_t length
@@ -85,14 +87,14 @@ cdef packed struct FrameHeader:
     uint16_t zero
     uint64_t term
 
-ctypedef struct Frame:          # a checked frame, borrowed
+ctypedef struct Frame:          # a validated frame; borrows its body
     uint8_t kind
     uint8_t flags
     uint64_t term
     const char *body            # after the header
     size_t size
 
-ctypedef struct PieceFields:    # of FETCH, and of PIECE with its bytes, borrowed
+ctypedef struct PieceFields:    # body of FETCH or PIECE; `bytes` is borrowed
     uint64_t index
     uint32_t header_crc
     uint64_t offset
@@ -106,10 +108,10 @@ ctypedef struct Hello:
     uint64_t incarnation
     uint64_t to
     uint64_t last
-    uint64_t start              # of the directory: the sequence of the save that began this run
-    uint64_t nonce              # of the process
-    uint64_t config             # index of the newest configuration that names it; 0: none
-    uint64_t level              # the highest that its program knows
+    uint64_t start              # sequence number of the hard state save that began this run
+    uint64_t nonce              # identifies the process
+    uint64_t config             # index of the latest configuration that includes it; 0: none
+    uint64_t level              # highest cluster version that the sender supports
     bint bulk
 
 cdef enum FrameFault:
@@ -119,20 +121,21 @@ cdef enum FrameFault:
     FRAME_CRC = 3
     FRAME_UNKNOWN = 4           # a kind or field of another version
 
-# The first frame of n bytes at p; *used is its whole size, also (if known) for FRAME_PART.
+# Validate the first frame in the n bytes at p and return a FrameFault. Set *used to the size of the
+# whole frame, even for FRAME_PART if the size is known.
 cdef int frame_check(const char *p, size_t n, Frame *out, size_t *used) noexcept nogil
 
 
 cdef class Outbox:
-    # The frames of one turn for one peer: own bytes with borrowed pieces (records in the log)
-    # between them. Borrowed pieces must stay until the box is gathered.
+    # The frames for one peer from one step: an owned buffer, interleaved with borrowed buffers
+    # (log records). Borrowed buffers must stay valid until the outbox has been sent.
     cdef char *data
     cdef size_t size
     cdef size_t capacity
-    cdef size_t opened                      # where the open frame starts
-    cdef uint64_t total                     # bytes, with the pieces
+    cdef size_t opened                      # offset of the open frame
+    cdef uint64_t total                     # bytes, including borrowed buffers
     cdef int splices
-    cdef size_t splice_at[PARTS]            # in data
+    cdef size_t splice_at[PARTS]            # offsets into data
     cdef const char *splice[PARTS]
     cdef size_t splice_size[PARTS]
     cdef size_t spliced                     # bytes borrowed by the open frame
@@ -149,17 +152,17 @@ cdef class Outbox:
     cdef bint has_room(self, int pieces) noexcept
     cdef int borrow(self, const char *p, size_t n) noexcept
     cdef int message(self, const Message *m) except -1          # every kind but APPEND
-    # opens; pieces and end() follow
+    # Open an APPEND frame. The caller adds the records and calls end().
     cdef int append(self, const Message *m, uint32_t prev_crc) except -1
     cdef int hello(self, const Hello *h) except -1
-    cdef int gather(self) noexcept                               # fills parts, returns how many
+    cdef int gather(self) noexcept                               # fill parts; return the count
     cdef void clear(self) noexcept
     cdef int reserve(self, size_t n) except -1
 
-# Fields of a checked frame. -1: it does not hold what its kind says.
+# Decode the body of a validated frame. Return -1 if it is malformed.
 cdef int hello_decode(const Frame *f, Hello *out) noexcept nogil
 cdef int piece_decode(const Frame *f, PieceFields *out) noexcept nogil
 cdef int message_decode(const Frame *f, uint64_t peer, Message *out) noexcept nogil
-# An append: *records points at its records; count and fields in `out`.
+# Point *records at the records, and store their count and the other fields in `out`.
 cdef int append_decode(const Frame *f, uint64_t peer, Message *out, uint32_t *prev_crc,
                        const char **records, size_t *size) noexcept nogil

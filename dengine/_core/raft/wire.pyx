@@ -1,4 +1,4 @@
-"""Frames of the peer protocol. It knows their fields; it knows no connections and no meaning."""
+"""Encodes and decodes the frames of the peer protocol. See wire.pxd."""
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memset
 
@@ -8,9 +8,9 @@ from dengine._core.base.memory cimport grown
 from dengine._core.raft.messages cimport MSG_DURABLE, MSG_HEARD, MSG_TIMEOUT_NOW, MSG_VOTE
 
 cdef enum:
-    LENGTH = 4                  # bytes of the length field, not counted in it
-    KEEP = 4 << 20              # bytes of an outbox's buffer that outlive a turn
-    CRC_FROM = 8                # the crc covers what follows it
+    LENGTH = 4                  # size of the length field, which the length excludes
+    KEEP = 4 << 20              # largest outbox buffer that is kept between steps
+    CRC_FROM = 8                # offset of the first byte that the CRC covers
 
 
 cdef packed struct AppendFields:
@@ -103,7 +103,7 @@ cdef class Outbox:
         return self.put(&h, FRAME_HEADER)
 
     cdef int end(self) except -1:
-        """Fills in length and crc of the open frame, over own and borrowed pieces in order."""
+        """Fill in the length and CRC of the open frame, including its borrowed buffers."""
         cdef uint32_t length = <uint32_t>(self.size - self.opened + self.spliced - LENGTH)
         cdef size_t at = self.opened + CRC_FROM
         cdef uint32_t crc = 0
