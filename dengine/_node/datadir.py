@@ -26,11 +26,11 @@ from dengine._core.base.digest import hashed
 from dengine._core.base.kernel import free_bytes
 from dengine._core.calls.machines import has_locks, level, orders
 from dengine._core.node import control, restore, status
-from dengine._core.node.open import open_turn, what_is_left
+from dengine._core.node.open import last_intact_index, open_driver
 from dengine._core.node.status import HIGHEST_LEVEL
 from dengine._core.snapshot.file import SnapshotWriter, snapshot_name
-from dengine._system.dirlock import Lock, make_durably, shown, sync_directory, unusable
-from dengine._system.logs import Seldom, counted
+from dengine._system.dirlock import Lock, make_dirs_durably, printable, sync_directory, unusable
+from dengine._system.logs import LogRateLimiter, with_count
 from dengine.config._schema import FOLLOWER
 from dengine.errors import Error, StorageError, out_of_memory
 
@@ -38,15 +38,15 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from dengine._core.base.interfaces import Work
-    from dengine._core.node.driver import Turn
+    from dengine._core.node.driver import Driver
     from dengine.config import Config
 
 log = logging.getLogger("dengine.storage")
 
 PROGRESS_S = 1.0  # interval between progress lines during a long recovery
 MMAP = ("Never", "Auto", "Always")  # in the order of the core's MapMode
-FILES = 1 << 16  # desired limit on open files, mostly for client connections
-_used: weakref.WeakSet[Directory] = weakref.WeakSet()
+MAX_FILES = 1 << 16  # desired limit on open files, mostly for client connections
+_instances: weakref.WeakSet[Directory] = weakref.WeakSet()
 
 
 def random_id() -> int:
@@ -70,7 +70,7 @@ class Setup:
     snapshot_entries: int
     snapshot_bytes: int
     snapshot_keep_bytes: int
-    promise_ms: int
+    min_timeout_ms: int
     timeout_ms: int
     heartbeat_ms: int
     lease_ms: int
@@ -122,7 +122,7 @@ def setup_of(config: Config, *, from_directory: bool = False, to_join: int = 0) 
         snapshot_entries=raft.snapshot.entries,
         snapshot_bytes=raft.snapshot.bytes,
         snapshot_keep_bytes=raft.snapshot.keep_bytes,
-        promise_ms=raft.election.election_timeout_min_ms,
+        min_timeout_ms=raft.election.election_timeout_min_ms,
         timeout_ms=raft.election.election_timeout_max_ms,
         heartbeat_ms=raft.replication.heartbeat_ms,
         lease_ms=raft.read_consistency.lease_duration_ms,
@@ -152,15 +152,15 @@ def kernel_boot_id() -> bytes:
         return secrets.token_bytes(16)
 
 
-def allow_files() -> None:
+def raise_file_limit() -> None:
     """Raise the soft limit on open files to FILES, or to the hard limit if that is lower.
 
     Only for server processes. An embedded store does not need it; see _core/base/files.h.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    most = FILES if hard == resource.RLIM_INFINITY else min(hard, FILES)
-    if soft != resource.RLIM_INFINITY and soft < most:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (most, hard))
+    limit = MAX_FILES if hard == resource.RLIM_INFINITY else min(hard, MAX_FILES)
+    if soft != resource.RLIM_INFINITY and soft < limit:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
 
 
 class Directory:
@@ -168,19 +168,19 @@ class Directory:
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
         self.path = os.path.abspath(os.fspath(path))
-        self._name = shown(self.path)
+        self._name = printable(self.path)
         self._lock = Lock(self.path)
         self._closing = False
-        self._seldom = Seldom()
+        self._limiter = LogRateLimiter()
         self._threads: dict[Work, threading.Thread] = {}
-        _used.add(self)
+        _instances.add(self)
         try:
-            make_durably(self.path)
+            make_dirs_durably(self.path)
             self._lock.acquire()
-            make_durably(os.path.join(self.path, "log"))
-            make_durably(os.path.join(self.path, "snapshot"))
+            make_dirs_durably(os.path.join(self.path, "log"))
+            make_dirs_durably(os.path.join(self.path, "snapshot"))
             with contextlib.suppress(PermissionError):  # the parent may be execute-only
-                sync_directory(os.path.dirname(self.path))  # an earlier start may have crashed first
+                sync_directory(os.path.dirname(self.path))  # an earlier start may have skipped it
             sync_directory(self.path)
         except OSError as error:
             self.close()
@@ -193,23 +193,24 @@ class Directory:
         """Make other openers in this process wait for the lock instead of failing."""
         self._lock.releasing = True
 
-    def open_turn(self, setup: Setup) -> Turn:
+    def open_driver(self, setup: Setup) -> Driver:
         """Recover the node in this directory and return its driver."""
         names, snapshots = self._names()
         has_meta = os.path.lexists(os.path.join(self.path, "meta"))
         setup.progress = self._progress()
         try:
-            turn = open_turn(os.fsencode(self.path), has_meta, names, snapshots, setup)
+            driver = open_driver(os.fsencode(self.path), has_meta, names, snapshots, setup)
         except MemoryError as error:
             raise out_of_memory() from error
-        log.info("%s: %s", self._name, status.found(turn))
-        turn.snapshots.on_snapshot = lambda work: self._begin(turn, work)
-        turn.core.transfer.has_room = lambda size: self._free() >= size + status.spare(turn)
-        return turn
+        log.info("%s: %s", self._name, status.startup_summary(driver))
+        driver.snapshots.on_snapshot = lambda work: self._start_work(driver, work)
+        driver.core.transfer.has_room = lambda size: (
+            self._free_bytes() >= size + status.log_headroom(driver))
+        return driver
 
     def last_intact_index(self, setup: Setup) -> int:
         """Return the last index that a repair would keep."""
-        return what_is_left(os.fsencode(self.path), *self._names(), setup)
+        return last_intact_index(os.fsencode(self.path), *self._names(), setup)
 
     def describe(self, setup: Setup) -> dict[str, Any]:
         """Describe the data that `recover` would use."""
@@ -228,49 +229,49 @@ class Directory:
 
     def _progress(self) -> Callable[[int], None]:
         """Return a callback that logs the progress of recovery once per second."""
-        total, done, told = self._bytes(), 0, time.monotonic()
+        total, done, logged_at = self._total_bytes(), 0, time.monotonic()
 
         def progress(n: int) -> None:
-            nonlocal done, told
+            nonlocal done, logged_at
             done += n
-            if time.monotonic() - told >= PROGRESS_S:
-                told = time.monotonic()
+            if time.monotonic() - logged_at >= PROGRESS_S:
+                logged_at = time.monotonic()
                 log.info("recovering %s: read %d of %d MiB", self._name, done >> 20,
                          total >> 20)
 
         return progress
 
-    def _begin(self, turn: Turn, work: Work) -> None:
+    def _start_work(self, driver: Driver, work: Work) -> None:
         """Start the thread for `work`. May be called again if a signal handler interrupted it."""
         thread = self._threads.get(work)
         if thread is None:
             thread = self._threads[work] = threading.Thread(
-                target=self._do, args=(turn, work), daemon=True, name="dengine-snapshot")
+                target=self._run_work, args=(driver, work), daemon=True, name="dengine-snapshot")
         if thread.ident is not None:
             return
         try:
             thread.start()
         except RuntimeError as error:  # out of threads, or the interpreter is exiting
             self._threads.pop(work, None)
-            self._came_to_nothing(work, error)
-            turn.snapshot_ended(work)
+            self._log_failure(work, error)
+            driver.snapshot_ended(work)
 
-    def _do(self, turn: Turn, work: Work) -> None:
+    def _run_work(self, driver: Driver, work: Work) -> None:
         began = time.monotonic()
         try:
             used = time.thread_time()
             if isinstance(work, SnapshotWriter):  # a snapshot being loaded is already on disk
-                self._look_for_room(status.next_snapshot(turn))
+                self._require_space(status.next_snapshot(driver))
             while not self._closing and work.step():
                 # Use at most half a CPU, in short slices, so that requests are barely delayed.
                 time.sleep(time.thread_time() - used)
                 used = time.thread_time()
         except (Error, OSError, MemoryError) as error:
-            self._came_to_nothing(work, error)
+            self._log_failure(work, error)
         finally:
             work.close()
             try:
-                turn.snapshot_ended(work)
+                driver.snapshot_ended(work)
             finally:
                 self._threads.pop(work, None)
                 if self._closing and not self._threads:
@@ -279,23 +280,23 @@ class Directory:
             log.info("snapshot at entry %d is complete: %d bytes in %.1f s", work.index,
                      work.size, time.monotonic() - began)
 
-    def _came_to_nothing(self, work: Work, error: Exception) -> None:
-        if times := self._seldom.due("snapshot"):
-            log.warning("%s", counted(
+    def _log_failure(self, work: Work, error: Exception) -> None:
+        if times := self._limiter.due("snapshot"):
+            log.warning("%s", with_count(
                 f"snapshot at entry {work.index} failed: {error}", times))
 
-    def _look_for_room(self, size: int) -> None:
+    def _require_space(self, size: int) -> None:
         """Raise if the snapshot may not fit, since trying would take space that the log needs."""
-        free = self._free()
+        free = self._free_bytes()
         if free < size:
             raise StorageError(f"it may need {(size >> 20) + 1} MiB, but only {free >> 20} MiB are "
                                f"free in {self.path}; free some disk space")
 
-    def _free(self) -> int:
+    def _free_bytes(self) -> int:
         """Return the free bytes on this disk."""
         return free_bytes(os.fsencode(self.path))
 
-    def _bytes(self) -> int:
+    def _total_bytes(self) -> int:
         """Return the total size of the log and the snapshots."""
         total = 0
         for name in ("log", "snapshot"):
@@ -304,9 +305,9 @@ class Directory:
                     total += entry.stat(follow_symlinks=False).st_size
         return total
 
-    def newest_snapshot(self, turn: Turn) -> str:
+    def newest_snapshot(self, driver: Driver) -> str:
         """Return the path of the latest snapshot, or "" if there is none."""
-        index = status.report(turn)["snapshot"]
+        index = status.report(driver)["snapshot"]
         return os.path.join(self.path, "snapshot", snapshot_name(index)) if index else ""
 
     def close(self) -> None:
@@ -333,39 +334,39 @@ class Directory:
         self._lock.release()
 
 
-class Saving:
+class SnapshotRequest:
     """A request for a snapshot of the applied state. The caller must keep the driver running."""
 
-    def __init__(self, turn: Turn) -> None:
-        self._turn = turn
+    def __init__(self, driver: Driver) -> None:
+        self._driver = driver
         self._failed = self._failures()
-        self._target = control.ask_snapshot(turn)
+        self._target = control.request_snapshot(driver)
 
     def _failures(self) -> int:
-        return int(status.report(self._turn)["counters"]["snapshots_failed"])
+        return int(status.report(self._driver)["counters"]["snapshots_failed"])
 
     def done(self) -> bool:
         """Return whether the snapshot is complete. Raise StorageError if it failed."""
-        if status.report(self._turn)["snapshot"] >= self._target:
+        if status.report(self._driver)["snapshot"] >= self._target:
             return True
-        if self._turn.core.failed is not None or self._failures() > self._failed:
+        if self._driver.core.failed is not None or self._failures() > self._failed:
             raise StorageError("the snapshot could not be written; see the log for the reason, "
                                "then free disk space or repair the disk")
         return False
 
 
 def _after_fork() -> None:
-    for directory in list(_used):
+    for directory in list(_instances):
         directory.forked()
 
 
 os.register_at_fork(after_in_child=_after_fork)
 
 
-def waiting_fixes(turn: Turn) -> str:
+def upgrade_warning(driver: Driver) -> str:
     """Return a warning if locks or state machines are used below cluster version 3, else ""."""
-    if level(turn) >= 3 or not (orders(turn).count or has_locks(turn)):
+    if level(driver) >= 3 or not (orders(driver).count or has_locks(driver)):
         return ""
-    return (f"the data is at cluster level {level(turn)}, where ordinary writes can break a lock "
+    return (f"the data is at cluster level {level(driver)}, where ordinary writes can break a lock "
             "and a failed command of a state machine can be replayed as a success; run `dengine "
             "upgrade` once every node has this version")

@@ -9,12 +9,12 @@ import asyncio
 import logging
 from typing import TYPE_CHECKING
 
-from dengine._core.node.peer import answered, question
+from dengine._core.node.peer import decode_discovery, encode_discovery
 from dengine._node.datadir import has_node
 from dengine._node.resolver import reason
 from dengine._node.transport import dial
 from dengine._security.tls import identity_of
-from dengine._system.logs import Seldom, counted
+from dengine._system.logs import LogRateLimiter, with_count
 from dengine.config._schema import LEARNER, split_address
 
 if TYPE_CHECKING:
@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("dengine.join")
 
-ASK_S = 2.0  # timeout for querying one peer
-AGAIN_S = 0.5  # delay before querying all peers again
+QUERY_S = 2.0  # timeout for querying one peer
+RETRY_S = 0.5  # delay before querying all peers again
 
 
 async def cluster_to_join(config: Config) -> int:
@@ -32,37 +32,37 @@ async def cluster_to_join(config: Config) -> int:
     cluster = config.cluster
     if cluster.me.role != LEARNER or has_node(cluster.db_root_dir):
         return 0
-    seldom = Seldom()
+    limiter = LogRateLimiter()
     identity = identity_of(config)
     while not has_node(cluster.db_root_dir):  # `dengine restore` may populate it meanwhile
         refused = []
         for member in cluster.peers:
             why = "it closed the connection"
             try:
-                async with asyncio.timeout(ASK_S):
-                    if found := await _ask(identity, cluster.node_id, member.id, member.address):
+                async with asyncio.timeout(QUERY_S):
+                    if found := await _query(identity, cluster.node_id, member.id, member.address):
                         return found
             except (OSError, TimeoutError, ValueError) as error:
                 why = reason(error)
             refused.append(f"node {member.id} at {member.address}: {why}")
-        if times := seldom.due("waits"):
-            log.warning("%s", counted(
+        if times := limiter.due("waits"):
+            log.warning("%s", with_count(
                 "this node waits to join the cluster, but no node in cluster.initial_cluster "
                 f"responds ({'; '.join(refused)}); start one, or correct its address"
                 if refused else "cluster.join is set and the directory is empty; waiting for "
                 "`dengine restore`", times))
-        await asyncio.sleep(AGAIN_S)
+        await asyncio.sleep(RETRY_S)
     return 0
 
 
-async def _ask(identity: Identity | None, own: int, node: int, address: str) -> int:
+async def _query(identity: Identity | None, own: int, node: int, address: str) -> int:
     host, port = split_address(address)
-    reader, writer = await dial(identity, host, port, lambda connection, how:
-                                asyncio.open_connection(sock=connection, **how))
+    reader, writer = await dial(identity, host, port, lambda connection, tls:
+                                asyncio.open_connection(sock=connection, **tls))
     try:
-        writer.write(question(own, node))
+        writer.write(encode_discovery(own, node))
         data = b""
-        while (found := answered(data)) is None:
+        while (found := decode_discovery(data)) is None:
             more = await reader.read(4096)
             if not more:
                 return 0

@@ -16,12 +16,12 @@ from dengine._core.calls.machines import orders
 from dengine._core.node import change, control, status
 from dengine._core.node.peer import Peer
 from dengine._node import ports, resolver
-from dengine._node.datadir import Directory, Saving, setup_of, waiting_fixes
-from dengine._node.diagnostics import Troubles, opening
-from dengine._node.transport import dial, open_door
+from dengine._node.datadir import Directory, SnapshotRequest, setup_of, upgrade_warning
+from dengine._node.diagnostics import Diagnostics, opening
+from dengine._node.transport import dial, listen
 from dengine._security.tls import hosts_in, identity_of, is_for, is_of_node
 from dengine._system import logs
-from dengine._system.dirlock import beyond_streams
+from dengine._system.dirlock import above_stdio
 from dengine.config._schema import is_address, split_address
 from dengine.errors import (
     ConfigError,
@@ -37,32 +37,32 @@ if TYPE_CHECKING:
     import socket
     from collections.abc import Callable, Sequence
 
-    from dengine._core.node.driver import Turn
-    from dengine._node.transport import Door
+    from dengine._core.node.driver import Driver
+    from dengine._node.transport import Listener
     from dengine._security.tls import Identity
     from dengine.config import Config
 
 log = logging.getLogger("dengine.node")
 
 TICK_S = 0.02  # pre-votes are staggered by 20 ms, and heartbeats are 100 ms apart
-LOOK_S = 0.25  # interval between checks of the connections
+CHECK_S = 0.25  # interval between checks of the connections
 CONNECT_S = 1.0  # timeout for connecting and for the handshake
-STRANGERS = 64  # maximum connections that have not completed the handshake
+MAX_PENDING = 64  # maximum connections that have not completed the handshake
 CHANGE_S = 10.0  # timeout for committing a membership change
-LISTEN_AGAIN_S = 5.0  # retry delay after failing to bind the peer port
-RENEW_S = 10.0  # interval between checks for changed TLS files
+LISTEN_RETRY_S = 5.0  # retry delay after failing to bind the peer port
+TLS_RELOAD_S = 10.0  # interval between checks for changed TLS files
 NUMBER = re.compile(r"\d+")  # masks indexes and ports, so that repeats of a warning match
 
 
 class Machines(Protocol):
     """The interface of the application's state machines that a node uses."""
 
-    def attach(self, turn: Turn) -> None: ...
+    def attach(self, driver: Driver) -> None: ...
     async def save(self) -> None: ...
 
 
 class Node:
-    """One node. `turn` runs its core, and `failed` completes with the error that stops it."""
+    """One node. `driver` runs its core, and `failed` completes with the error that stops it."""
 
     def __init__(self, config: Config, loop: asyncio.AbstractEventLoop, *,
                  from_directory: bool = False, to_join: int = 0,
@@ -74,27 +74,27 @@ class Node:
         self.loop = loop
         self.failed: asyncio.Future[None] = loop.create_future()
         self.on_role: list[Callable[[], None]] = []
-        self.troubles = Troubles()
+        self.diagnostics = Diagnostics()
         self._peers: dict[tuple[int, bool], Peer] = {}  # keyed by (node id, bulk)
-        self._strangers: set[Peer] = set()
+        self._pending: set[Peer] = set()
         self._dialling: dict[tuple[int, bool], asyncio.Task[None]] = {}  # same keys
         self._raft_port = list(raft_port)
-        self._servers: list[Door | asyncio.Server] = []
+        self._servers: list[Listener | asyncio.Server] = []
         self._listening: asyncio.Task[None] | None = None
-        self._renewing: asyncio.Task[None] | None = None
+        self._reloading: asyncio.Task[None] | None = None
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._event_fd = -1
         self._closed = False
-        self._savings: list[tuple[Saving, asyncio.Future[None]]] = []  # pending requests
-        self._told = (0, 0, "")
-        self._promise_s = config.raft.election.election_timeout_min_ms / 1000
+        self._snapshot_requests: list[tuple[SnapshotRequest, asyncio.Future[None]]] = []
+        self._last_role = (0, 0, "")
+        self._min_timeout_s = config.raft.election.election_timeout_min_ms / 1000
         self._lost: dict[Peer, asyncio.Event] = {}  # set when a dialled connection ends
         self._refused: set[Peer] = set()  # dialled connections whose refusal has been logged
         self.identity = identity_of(config)
         with opening(config.cluster.db_root_dir):
             self.directory = Directory(config.cluster.db_root_dir)
             try:
-                self.turn = self.directory.open_turn(
+                self.driver = self.directory.open_driver(
                     setup_of(config, from_directory=from_directory, to_join=to_join))
             except BaseException:
                 self.directory.close()
@@ -102,35 +102,35 @@ class Node:
         self._machines = machines
         self._warned_of_level = False
         if machines is not None:
-            machines.attach(self.turn)
-        elif orders(self.turn).count:
+            machines.attach(self.driver)
+        elif orders(self.driver).count:
             self.directory.close()
             raise without_machines(config.cluster.db_root_dir)
-        self._named = {m.id: m.address for m in config.cluster.initial_cluster}  # settings
-        self.id: int = status.report(self.turn)["node_id"]
+        self._configured = {m.id: m.address for m in config.cluster.initial_cluster}  # settings
+        self.id: int = status.report(self.driver)["node_id"]
 
     # ------------------------------------------------------------------------------- life cycle
     async def start(self) -> None:
         """Start the workers, connections and timers. Raise ConfigError if the port is unusable."""
-        for note in self.turn.core.notes:  # from recovery; do not mask their numbers
-            self.troubles.say(logging.WARNING, note)
-        self.turn.core.notes.clear()
+        for note in self.driver.core.notes:  # from recovery; do not mask their numbers
+            self.diagnostics.report(logging.WARNING, note)
+        self.driver.core.notes.clear()
         if len(self.members) > 1:
             await self._listen()
-        self.turn.membership.on_members = lambda: self.loop.call_soon(self._follow_members)
-        self._event_fd = beyond_streams(os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK))
-        self.turn.on_fatal = self._fatal
-        self.turn.on_role = self._role
-        control.attach(self.turn, self.loop)
-        control.start(self.turn, self._event_fd)
+        self.driver.membership.on_members = lambda: self.loop.call_soon(self._follow_members)
+        self._event_fd = above_stdio(os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK))
+        self.driver.on_fatal = self._on_fatal
+        self.driver.on_role = self._on_role_change
+        control.attach(self.driver, self.loop)
+        control.start(self.driver, self._event_fd)
         self.loop.add_reader(self._event_fd, self._job_finished)
         self._follow_members()
         self._tick()
-        self._look()
+        self._check()
         if self.identity is not None:
-            self._renewing = self.loop.create_task(self._renew(self.identity))
+            self._reloading = self.loop.create_task(self._reload_tls(self.identity))
         # Wait for the replay, or committed data would briefly appear to be missing.
-        while not status.has_replayed(self.turn):  # noqa: ASYNC110 - each pass applies entries
+        while not status.has_replayed(self.driver):  # noqa: ASYNC110 - each pass applies entries
             await asyncio.sleep(0)
 
     async def _listen(self) -> None:
@@ -138,21 +138,21 @@ class Node:
         self._raft_port = []
         ports.ready(*held)
         for each in held:
-            self._servers.append(await open_door(each, self._accept, self.identity, peers=True))
+            self._servers.append(await listen(each, self._accept, self.identity, peers=True))
 
     async def close(self) -> None:
         """Stop the node and sync the log. Safe to call more than once."""
         for timer in self._timers.values():
             timer.cancel()
-        self._hang_up()
+        self._close_connections()
         if self._closed:  # possibly by abandon(), before the loop resumed
             return
         self._closed = True
-        for _, ended in self._savings:
+        for _, ended in self._snapshot_requests:
             ended.cancel()
         try:
             await asyncio.gather(*self._dialling.values(), return_exceptions=True)
-            self._hang_up()  # connections that were established meanwhile
+            self._close_connections()  # connections that were established meanwhile
             await asyncio.sleep(0)
         finally:  # also when cancelled by loop shutdown
             if self._event_fd >= 0:
@@ -168,7 +168,7 @@ class Node:
 
     def _release(self) -> None:
         try:
-            control.close(self.turn)
+            control.close(self.driver)
         finally:
             if self._event_fd >= 0:
                 os.close(self._event_fd)
@@ -177,74 +177,74 @@ class Node:
 
     def detach(self) -> None:
         """In a forked child, drop the sockets without touching any shared state."""
-        ports.let_go([
-            *(peer.socket() for peer in [*self._peers.values(), *self._strangers]),
+        ports.drop_sockets([
+            *(peer.socket() for peer in [*self._peers.values(), *self._pending]),
             *(sock for server in self._servers for sock in server.sockets)])
 
     # ------------------------------------------------------------------------- time and workers
     def _job_finished(self) -> None:
         with contextlib.suppress(BlockingIOError):
             os.eventfd_read(self._event_fd)
-        self.turn.run()
+        self.driver.run()
 
     def _tick(self) -> None:
         self._timers["tick"] = self.loop.call_later(TICK_S, self._tick)
-        self.turn.run()
-        self._tell()
-        self._look_at_savings()
+        self.driver.run()
+        self._log_warnings()
+        self._check_snapshot_requests()
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         """Close silent connections, ping idle ones, and report a slow disk."""
-        self._timers["look"] = self.loop.call_later(LOOK_S, self._look)
-        ping_us, silent_us = int(self._promise_s * 5e5), int(self._promise_s * 3e6)
+        self._timers["check"] = self.loop.call_later(CHECK_S, self._check)
+        ping_us, silent_us = int(self._min_timeout_s * 5e5), int(self._min_timeout_s * 3e6)
         for peer in list(self._peers.values()):
-            peer.look(ping_us, silent_us)
-        for peer in list(self._strangers):
-            peer.look(ping_us, int(CONNECT_S * 1e6))
-        self.troubles.look(LOOK_S, status.disk_busy_us(self.turn) / 1e6, self.directory.path)
-        if not self._warned_of_level and self.is_ready() and (note := waiting_fixes(self.turn)):
+            peer.keep_alive(ping_us, silent_us)
+        for peer in list(self._pending):
+            peer.keep_alive(ping_us, int(CONNECT_S * 1e6))
+        self.diagnostics.check(CHECK_S, status.disk_busy_us(self.driver) / 1e6, self.directory.path)
+        if not self._warned_of_level and self.is_ready() and (note := upgrade_warning(self.driver)):
             self._warned_of_level = True
             log.warning("%s", note)
 
-    async def _renew(self, identity: Identity) -> None:
+    async def _reload_tls(self, identity: Identity) -> None:
         """Reload changed TLS files periodically. Uses a thread, because their disk may hang."""
         while True:
             try:
                 await asyncio.to_thread(identity.look)
             except Exception:  # the next check may succeed
                 log.exception("failed to check the TLS files")
-            await asyncio.sleep(RENEW_S)
+            await asyncio.sleep(TLS_RELOAD_S)
 
-    def _fatal(self, error: BaseException) -> None:
+    def _on_fatal(self, error: BaseException) -> None:
         log.critical("the node has stopped: %s", error)
         if not self.failed.done():
             self.failed.set_exception(error)
             self.failed.exception()  # already logged, so mark it as retrieved
-        self.loop.call_soon(self._hang_up)  # not during the current step
+        self.loop.call_soon(self._close_connections)  # not during the current step
 
-    def _hang_up(self) -> None:
+    def _close_connections(self) -> None:
         """Close all connections, so that peers stop using this node even if its process lives."""
         for task in self._dialling.values():
             task.cancel()
-        if self._renewing is not None:
-            self._renewing.cancel()
+        if self._reloading is not None:
+            self._reloading.cancel()
         for server in self._servers:
             server.close()
-        for peer in [*self._peers.values(), *self._strangers]:
+        for peer in [*self._peers.values(), *self._pending]:
             peer.abort()
 
-    def _role(self) -> None:
+    def _on_role_change(self) -> None:
         for listener in self.on_role:  # first, since an application's log handler may raise
             listener()
-        state = status.report(self.turn)
-        told = (state["term"], state["leader"], state["role"])
+        state = status.report(self.driver)
+        current = (state["term"], state["leader"], state["role"])
         logs.set_term(state["term"])
-        if told != self._told:
-            before, self._told = self._told[1], told
+        if current != self._last_role:
+            before, self._last_role = self._last_role[1], current
             leader = f"node {state['leader']} leads" if state["leader"] else "no leader known"
             if state["leader"] or before:
-                self.troubles.change(f"{state['role']}, {leader}", "leader",
-                                     f"{state['role']} in term {state['term']}, {leader}")
+                self.diagnostics.change(f"{state['role']}, {leader}", "leader",
+                                        f"{state['role']} in term {state['term']}, {leader}")
             else:  # elections may repeat for a long time
                 log.debug("%s, %s", state["role"], leader)
 
@@ -252,7 +252,7 @@ class Node:
     @property
     def members(self) -> dict[int, str]:
         """The address of each member, by id."""
-        return {node: address.decode() for node, address in status.addresses(self.turn)}
+        return {node: address.decode() for node, address in status.addresses(self.driver)}
 
     def _follow_members(self) -> None:
         """Start dialling new members, and stop dialling removed ones."""
@@ -265,7 +265,7 @@ class Node:
                     self._dialling[node, bulk] = self.loop.create_task(self._dial(node, bulk))
         for key in [key for key in self._dialling if key[0] not in others]:
             self._dialling.pop(key).cancel()
-            self.troubles.reached(key[0])
+            self.diagnostics.reached(key[0])
         if others and not self._servers and self._listening is None:
             self._listening = self.loop.create_task(self._listen_now())
 
@@ -274,31 +274,31 @@ class Node:
         try:
             await self._listen()
         except (ConfigError, OSError) as error:
-            self.troubles.say(logging.ERROR, f"no other node can reach this one: {error}")
-            await asyncio.sleep(LISTEN_AGAIN_S)
+            self.diagnostics.report(logging.ERROR, f"no other node can reach this one: {error}")
+            await asyncio.sleep(LISTEN_RETRY_S)
         finally:
             self._listening = None
             if not self._servers:
                 self._follow_members()
 
-    def _formed(self) -> bool:
+    def _is_formed(self) -> bool:
         """Return whether the cluster has been bootstrapped, as far as this node knows."""
-        formed: bool = status.report(self.turn)["formed"]
+        formed: bool = status.report(self.driver)["formed"]
         return formed
 
     def _address(self, node: int, attempt: int) -> str:
         """Alternate between the address in the settings, which may be newer, and the cluster's."""
-        candidates = [a for a in (self._named.get(node), self.members.get(node)) if a]
+        candidates = [a for a in (self._configured.get(node), self.members.get(node)) if a]
         return candidates[attempt % len(candidates)] if candidates else ""
 
     # ----------------------------------------------------------------------------- connections
     def _accept(self) -> Peer:
-        peer = Peer(self.turn, 0, self._event, self._up, self._gone)
+        peer = Peer(self.driver, 0, self._on_event, self._on_up, self._on_lost)
         if self.identity is not None:
             peer.authenticate = self._authenticate
-        self._strangers.add(peer)
-        if len(self._strangers) > STRANGERS:
-            min(self._strangers, key=lambda p: p.opened_us).abort()
+        self._pending.add(peer)
+        if len(self._pending) > MAX_PENDING:
+            min(self._pending, key=lambda p: p.opened_us).abort()
         return peer
 
     def _authenticate(self, transport: asyncio.BaseTransport, node: int) -> str | None:
@@ -307,7 +307,7 @@ class Node:
         A peer without a certificate only gets this far when `tls.mixed` is set.
         """
         certificate = transport.get_extra_info("peercert")
-        known = self._named.get(node), self.members.get(node)
+        known = self._configured.get(node), self.members.get(node)
         hosts = [split_address(address)[0] for address in dict.fromkeys(known) if address]
         if not certificate or any(is_for(certificate, host) for host in hosts):
             return None
@@ -327,9 +327,9 @@ class Node:
         wait, attempt = low, 0
         while True:
             if node < self.id:
-                await self._missed(node, bulk)
+                await self._wait_disconnected(node, bulk)
             address = self._address(node, attempt)
-            peer = Peer(self.turn, node, self._event, self._up, self._gone, bulk)
+            peer = Peer(self.driver, node, self._on_event, self._on_up, self._on_lost, bulk)
             lost = self._lost[peer] = asyncio.Event()
             try:
                 await self._connect(peer, *split_address(address))
@@ -337,11 +337,11 @@ class Node:
                 if not peer.was_up and peer not in self._refused:
                     raise ConnectionError("it closed the connection and may not be a dengine node")
             except (OSError, TimeoutError, ValueError) as error:  # UnicodeError: invalid host name
-                self._strangers.discard(peer)
+                self._pending.discard(peer)
                 log.debug("node %d at %s is unreachable: %s", node, address, error)
                 if not bulk and (node, False) not in self._peers:
-                    self.troubles.failed(node, address, resolver.reason(error),
-                                            formed=self._formed())
+                    self.diagnostics.failed(node, address, resolver.reason(error),
+                                            formed=self._is_formed())
             finally:
                 del self._lost[peer]
                 self._refused.discard(peer)
@@ -349,58 +349,58 @@ class Node:
             attempt = 0 if peer.was_up else attempt + 1
             await asyncio.sleep(wait * random.uniform(0.5, 1.0))
 
-    async def _missed(self, node: int, bulk: bool) -> None:
+    async def _wait_disconnected(self, node: int, bulk: bool) -> None:
         """Wait until the peer has been disconnected for two minimum election timeouts."""
         since = self.loop.time()
-        while self.loop.time() < since + 2 * self._promise_s:
-            await asyncio.sleep(self._promise_s / 2)
+        while self.loop.time() < since + 2 * self._min_timeout_s:
+            await asyncio.sleep(self._min_timeout_s / 2)
             if (node, bulk) in self._peers:
                 since = self.loop.time()
 
-    def _tell(self) -> None:
+    def _log_warnings(self) -> None:
         """Log and clear the core's warnings."""
-        while self.turn.core.notes:
-            note = self.turn.core.notes.pop(0)
-            self.troubles.say(logging.WARNING, note, NUMBER.sub("0", note))
+        while self.driver.core.notes:
+            note = self.driver.core.notes.pop(0)
+            self.diagnostics.report(logging.WARNING, note, NUMBER.sub("0", note))
 
     async def _connect(self, peer: Peer, host: str, port: int) -> None:
-        self._strangers.add(peer)  # first, as the handshake may finish before dial() returns
+        self._pending.add(peer)  # first, as the handshake may finish before dial() returns
         async with asyncio.timeout(CONNECT_S):
-            await dial(self.identity, host, port, lambda connection, how:
-                       self.loop.create_connection(lambda: peer, sock=connection, **how))
+            await dial(self.identity, host, port, lambda connection, tls:
+                       self.loop.create_connection(lambda: peer, sock=connection, **tls))
 
-    def _up(self, peer: Peer, slot: int) -> None:
+    def _on_up(self, peer: Peer, slot: int) -> None:
         """Register a connection after its handshake, replacing any older one to the same peer."""
-        self._strangers.discard(peer)
+        self._pending.discard(peer)
         old = self._peers.get((peer.node, peer.bulk))
         if old is not None:
             old.supersede()
         self._peers[peer.node, peer.bulk] = peer
         if not peer.bulk:
-            self.troubles.reached(peer.node)
-            self.troubles.change(f"connected to node {peer.node}", ("link", peer.node))
+            self.diagnostics.reached(peer.node)
+            self.diagnostics.change(f"connected to node {peer.node}", ("link", peer.node))
 
-    def _gone(self, peer: Peer) -> None:
-        self._strangers.discard(peer)
+    def _on_lost(self, peer: Peer) -> None:
+        self._pending.discard(peer)
         key = peer.node, peer.bulk
         if self._peers.get(key) is peer:
             del self._peers[key]
             if not peer.bulk:
-                self.troubles.lost(peer.node, self._address(peer.node, 0))
-                self.troubles.change(f"lost the connection to node {peer.node}",
-                                     ("link", peer.node))
+                self.diagnostics.lost(peer.node, self._address(peer.node, 0))
+                self.diagnostics.change(f"lost the connection to node {peer.node}",
+                                        ("link", peer.node))
         if peer in self._lost:
             self._lost[peer].set()
 
-    def _event(self, peer: Peer, text: str) -> None:
+    def _on_event(self, peer: Peer, text: str) -> None:
         if peer.dialled and not peer.was_up:
             self._refused.add(peer)
-            self.troubles.refused(peer.node, peer.address(), text)
+            self.diagnostics.refused(peer.node, peer.address(), text)
             return
         who = f"node {peer.node}" if peer.node else "a peer connection"
         host = peer.address().rpartition(":")[0]  # the source port changes with each connection
-        self.troubles.say(logging.WARNING, f"{who} ({peer.address()}) is closed: {text}",
-                          ("closed", who, host, NUMBER.sub("0", text)))
+        self.diagnostics.report(logging.WARNING, f"{who} ({peer.address()}) is closed: {text}",
+                                ("closed", who, host, NUMBER.sub("0", text)))
 
     # ---------------------------------------------------------------------- leadership transfer
     async def transfer(self, to: int = 0) -> int:
@@ -409,13 +409,13 @@ class Node:
         Takes at most two minimum election timeouts. Raises RequestError or UnavailableError if the
         transfer does not happen.
         """
-        to = control.hand_over(self.turn, to)
+        to = control.transfer_leadership(self.driver, to)
         changed = asyncio.Event()
         self.on_role.append(changed.set)
         try:
-            async with asyncio.timeout(2 * self._promise_s):
-                while (leads := status.report(self.turn)["leader"]) != to:
-                    if leads == self.id and not status.heir(self.turn):
+            async with asyncio.timeout(2 * self._min_timeout_s):
+                while (leads := status.report(self.driver)["leader"]) != to:
+                    if leads == self.id and not status.transfer_target(self.driver):
                         break
                     changed.clear()
                     with contextlib.suppress(TimeoutError):  # an abort may not change the role
@@ -433,7 +433,7 @@ class Node:
 
     async def resign(self) -> None:
         """Transfer leadership, if held, before a shutdown, so that no election timeout passes."""
-        if self.turn.core.failed is None and len(self.members) > 1:
+        if self.driver.core.failed is None and len(self.members) > 1:
             with contextlib.suppress(RequestError, UnavailableError):
                 await self.transfer()
 
@@ -445,7 +445,7 @@ class Node:
         A learner is promoted later, once it has caught up. RequestError and UnavailableError mean
         that nothing was changed, and OutcomeUnknownError that the change may still take effect.
         """
-        if what == "remove" and node == self.id and status.report(self.turn)["role"] == "leader":
+        if what == "remove" and node == self.id and status.report(self.driver)["role"] == "leader":
             leader = await self.transfer()
             raise UnavailableError(f"node {node} was the leader and has transferred leadership to "
                                    f"node {leader}; send the removal request to node {leader}")
@@ -454,13 +454,13 @@ class Node:
                                "only; open it with a configuration")
         if what == "add" and not is_address(address):
             raise RequestError(f"{address!r} is not a valid address; use host:port")
-        change.change(self.turn, what, node, address.encode(), promote)
-        began = status.report(self.turn)["term"]
+        change.change(self.driver, what, node, address.encode(), promote)
+        began = status.report(self.driver)["term"]
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(CHANGE_S):
-                while status.report(self.turn)["role"] == "leader" and (
-                        status.report(self.turn)["term"] == began):
-                    if status.settled(self.turn):
+                while status.report(self.driver)["role"] == "leader" and (
+                        status.report(self.driver)["term"] == began):
+                    if status.is_settled(self.driver):
                         return
                     await asyncio.sleep(TICK_S)
         raise OutcomeUnknownError(
@@ -470,54 +470,54 @@ class Node:
     # -------------------------------------------------------------------------------- snapshots
     async def take_snapshot(self) -> None:
         """Write a snapshot now. Raise StorageError or UnavailableError on failure."""
-        if not status.report(self.turn)["formed"]:
+        if not status.report(self.driver)["formed"]:
             raise UnavailableError("cannot take a snapshot: the cluster is not formed yet; start "
                                    "all nodes")
         if self._machines is not None:
             await self._machines.save()
         ended: asyncio.Future[None] = self.loop.create_future()
-        self._savings.append((Saving(self.turn), ended))
+        self._snapshot_requests.append((SnapshotRequest(self.driver), ended))
         await ended
 
-    def _look_at_savings(self) -> None:
-        for each in list(self._savings):
-            saving, ended = each
+    def _check_snapshot_requests(self) -> None:
+        for each in list(self._snapshot_requests):
+            request, ended = each
             try:
-                if not ended.done() and not saving.done():
+                if not ended.done() and not request.done():
                     continue
                 if not ended.done():  # otherwise the caller was cancelled
                     ended.set_result(None)
             except StorageError as error:
                 ended.set_exception(error)
-            self._savings.remove(each)
+            self._snapshot_requests.remove(each)
 
     def newest_snapshot(self) -> str:
         """Return the path of the latest snapshot, or "" if there is none."""
-        return self.directory.newest_snapshot(self.turn)
+        return self.directory.newest_snapshot(self.driver)
 
     # ---------------------------------------------------------------------------------- status
     def is_primary(self) -> bool:
         """Return whether this node is the leader, with a valid lease and its no-op committed."""
-        return status.is_primary(self.turn)
+        return status.is_primary(self.driver)
 
     def is_replica(self) -> bool:
         """Return whether this is a voting follower that has heard from its leader recently."""
-        return status.is_replica(self.turn)
+        return status.is_replica(self.driver)
 
     def is_ready(self) -> bool:
         """Return whether this node can serve reads with its default read policy."""
         if self.config.raft.read_consistency.default_policy == "EventualRead":
-            return self.turn.core.failed is None
+            return self.driver.core.failed is None
         return self.is_primary() or self.is_replica()
 
     def status(self) -> dict[str, Any]:
         """Return the data for /health."""
-        return status.report(self.turn) | {"version": VERSION, "ready": self.is_ready(),
-                                           "unreached": self.troubles.unreached()}
+        return status.report(self.driver) | {"version": VERSION, "ready": self.is_ready(),
+                                             "unreached": self.diagnostics.unreachable()}
 
     def overview(self) -> dict[str, Any]:
         """Return the data for /admin/status: the status, members, disk usage and recent events."""
         return self.status() | {
-            "members": status.members(self.turn), "disk": status.disk(self.turn),
-            "events": [{"at": at, "what": what} for at, what in self.troubles.events]}
+            "members": status.members(self.driver), "disk": status.disk(self.driver),
+            "events": [{"at": at, "what": what} for at, what in self.diagnostics.events]}
 

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("dengine.ports")
 
 NAME_S = 60.0  # how long to wait for DNS, since a container often starts before its name exists
-AGAIN_S = 0.5  # interval between lookups
+RETRY_S = 0.5  # interval between lookups
 ANY = {"::": ["::", "0.0.0.0"]}  # fall back to IPv4 if IPv6 is unavailable
 HOST = re.compile("[0-9A-Za-z._-]+|[0-9A-Fa-f.]*:[0-9A-Fa-f.:]*:[0-9A-Fa-f.:]*")
 NOT_HERE = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
@@ -115,10 +115,10 @@ async def hold(port: Port, *, one: bool = False) -> list[socket.socket]:
     Waits up to NAME_S for the host name to resolve. Raises ConfigError on failure.
     """
     end = time.monotonic() + NAME_S
-    told = False
+    warned = False
     while True:
         try:
-            numbers = await addresses_of(port.host)
+            addresses = await addresses_of(port.host)
             break
         except (OSError, UnicodeError) as error:
             why = f"{port.host_key} = {port.host}: {reason(error)}"
@@ -126,17 +126,17 @@ async def hold(port: Port, *, one: bool = False) -> list[socket.socket]:
                 kind = ConfigError if isinstance(error, UnicodeError) else NoAddressError
                 raise kind(f"{why}; correct the name, or add it to DNS or /etc/hosts; the setting "
                            f"is {port.setting(host=True)}") from None
-        if not told:
+        if not warned:
             log.warning("%s; waiting up to %d s for it to resolve; if it is wrong, change %s",
                         why, NAME_S, port.setting(host=True))
-            told = True
-        await asyncio.sleep(AGAIN_S)
+            warned = True
+        await asyncio.sleep(RETRY_S)
     if one:
-        numbers.sort(key=lambda number: ":" in number)
-    return bind(port, numbers, one=one)
+        addresses.sort(key=lambda number: ":" in number)
+    return bind(port, addresses, one=one)
 
 
-def bind(port: Port, numbers: list[str], *, one: bool = False) -> list[socket.socket]:
+def bind(port: Port, addresses: list[str], *, one: bool = False) -> list[socket.socket]:
     """Reserve the port on the given addresses, or raise ConfigError.
 
     An address that this machine lacks is skipped if another one works. For example, `localhost`
@@ -144,7 +144,7 @@ def bind(port: Port, numbers: list[str], *, one: bool = False) -> list[socket.so
     """
     held: list[socket.socket] = []
     refused: tuple[str, OSError] | None = None
-    for number in ANY.get(port.host, numbers):
+    for number in ANY.get(port.host, addresses):
         try:
             held.append(_bind(number, port.number))
         except OSError as error:
@@ -156,7 +156,7 @@ def bind(port: Port, numbers: list[str], *, one: bool = False) -> list[socket.so
     if refused and (not held or refused[1].errno not in NOT_HERE):
         for each in held:
             each.close()
-        raise _refusal(port, *refused)
+        raise _bind_error(port, *refused)
     return held
 
 
@@ -179,11 +179,11 @@ def _bind(number: str, port: int) -> socket.socket:
 
 
 def _socket(family: int, kind: int = socket.SOCK_STREAM, protocol: int = 0) -> socket.socket:
-    made = socket.socket(family, kind, protocol)
+    sock = socket.socket(family, kind, protocol)
     if family == socket.AF_INET6:
         with suppress(OSError):  # let :: cover IPv4 too
-            made.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-    return made
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+    return sock
 
 
 def _is_bound(family: int, where: tuple[object, ...]) -> bool:
@@ -220,7 +220,7 @@ def ready(*sockets: socket.socket) -> None:
         each.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
 
 
-def let_go(sockets: Iterable[socket.socket | None]) -> None:
+def drop_sockets(sockets: Iterable[socket.socket | None]) -> None:
     """Drop sockets without using their event loop, which is stopped or belongs to the parent.
 
     In a forked child, this ensures that the connections end when the parent closes them.
@@ -233,7 +233,7 @@ def let_go(sockets: Iterable[socket.socket | None]) -> None:
     os.close(null)
 
 
-def _refusal(port: Port, number: str, error: OSError) -> ConfigError:
+def _bind_error(port: Port, number: str, error: OSError) -> ConfigError:
     """Return a ConfigError that explains a bind() failure and names the setting to change."""
     where = f"port {port.number} of {port.host}"
     if error.errno == errno.EADDRINUSE:

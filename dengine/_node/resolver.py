@@ -12,7 +12,7 @@ import threading
 
 NEXT_S = 0.25  # delay before also trying the next address (RFC 8305)
 
-_asked: dict[tuple[asyncio.AbstractEventLoop, str], asyncio.Future[list[str]]] = {}
+_lookups: dict[tuple[asyncio.AbstractEventLoop, str], asyncio.Future[list[str]]] = {}
 
 
 async def connect(host: str, port: int) -> socket.socket:
@@ -20,31 +20,32 @@ async def connect(host: str, port: int) -> socket.socket:
 
     Raises OSError, or UnicodeError for an invalid host name.
     """
-    left = await addresses_of(host)
-    under_way: set[asyncio.Task[socket.socket]] = set()
+    remaining = await addresses_of(host)
+    attempts: set[asyncio.Task[socket.socket]] = set()
     errors: list[BaseException] = []
     try:
-        while left or under_way:
-            if left:
-                under_way.add(asyncio.create_task(_connect(left.pop(0), port)))
-            ended, under_way = await asyncio.wait(
-                under_way, timeout=NEXT_S if left else None, return_when=asyncio.FIRST_COMPLETED)
+        while remaining or attempts:
+            if remaining:
+                attempts.add(asyncio.create_task(_connect(remaining.pop(0), port)))
+            ended, attempts = await asyncio.wait(
+                attempts, timeout=NEXT_S if remaining else None,
+                return_when=asyncio.FIRST_COMPLETED)
             good = [task for task in ended if not task.exception()]
-            under_way |= set(good[1:])
+            attempts |= set(good[1:])
             if good:
                 return good[0].result()
             errors += [error for task in ended if (error := task.exception())]
     finally:
-        for task in under_way:
+        for task in attempts:
             task.cancel()
             task.add_done_callback(_close)
     # Prefer "connection refused" (the node is down) to an error about ::1 on a host without IPv6.
     raise next((e for e in errors if isinstance(e, ConnectionRefusedError)), errors[-1])
 
 
-async def _connect(number: str, port: int) -> socket.socket:
+async def _connect(address: str, port: int) -> socket.socket:
     family, kind, protocol, _, where = socket.getaddrinfo(
-        number, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)[0]
+        address, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)[0]
     connection = socket.socket(family, kind, protocol)
     try:
         connection.setblocking(False)
@@ -70,40 +71,40 @@ async def addresses_of(host: str) -> list[str]:
         socket.getaddrinfo(host, None, flags=socket.AI_NUMERICHOST)
     except socket.gaierror:
         loop = asyncio.get_running_loop()
-        if (loop, host) not in _asked:
-            thread = threading.Thread(target=_ask, args=(loop, host), name="dengine-name",
+        if (loop, host) not in _lookups:
+            thread = threading.Thread(target=_resolve, args=(loop, host), name="dengine-name",
                                       daemon=True)
             try:
                 thread.start()
             except RuntimeError as error:  # out of threads
                 raise OSError(f"cannot resolve {host}: {error}") from None
-            _asked[loop, host] = loop.create_future()
-        return list(await asyncio.shield(_asked[loop, host]))
+            _lookups[loop, host] = loop.create_future()
+        return list(await asyncio.shield(_lookups[loop, host]))
     return [host]
 
 
-def _ask(loop: asyncio.AbstractEventLoop, host: str) -> None:
-    numbers: list[str] = []
+def _resolve(loop: asyncio.AbstractEventLoop, host: str) -> None:
+    addresses: list[str] = []
     failed = None
     try:
         found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-        numbers = list(dict.fromkeys(str(a[4][0]) for a in found))
+        addresses = list(dict.fromkeys(str(a[4][0]) for a in found))
     except OSError as error:
         failed = error
     try:
-        loop.call_soon_threadsafe(_tell, (loop, host), numbers, failed)
+        loop.call_soon_threadsafe(_deliver, (loop, host), addresses, failed)
     except RuntimeError:  # the loop is closed
-        del _asked[loop, host]
+        del _lookups[loop, host]
 
 
-def _tell(key: tuple[asyncio.AbstractEventLoop, str], numbers: list[str],
-          failed: OSError | None) -> None:
-    answer = _asked.pop(key)
+def _deliver(key: tuple[asyncio.AbstractEventLoop, str], addresses: list[str],
+             failed: OSError | None) -> None:
+    future = _lookups.pop(key)
     if failed is None:
-        answer.set_result(numbers)
+        future.set_result(addresses)
     else:
-        answer.set_exception(failed)
-        answer.exception()  # mark it as retrieved, in case all callers were cancelled
+        future.set_exception(failed)
+        future.exception()  # mark it as retrieved, in case all callers were cancelled
 
 
 def reason(error: BaseException) -> str:

@@ -15,8 +15,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from dengine._node.resolver import connect
-from dengine._system.logs import Seldom, counted
-from dengine._system.tls_errors import meant
+from dengine._system.logs import LogRateLimiter, with_count
+from dengine._system.tls_errors import explain_tls_error
 
 if TYPE_CHECKING:
     from dengine._security.tls import Identity
@@ -24,47 +24,47 @@ if TYPE_CHECKING:
 log = logging.getLogger("dengine.tls")
 
 HANDSHAKE_S = 5.0  # timeout; a handshake normally takes two round trips and a few milliseconds
-LEAVE_S = 1.0  # time allowed for delivering a TLS alert to a rejected client
-HANDSHAKES = 256  # maximum concurrent handshakes; beyond that, the oldest is aborted
-AT_ONCE = 64  # connections accepted per loop iteration
+ALERT_S = 1.0  # time allowed for delivering a TLS alert to a rejected client
+MAX_HANDSHAKES = 256  # maximum concurrent handshakes; beyond that, the oldest is aborted
+ACCEPT_BATCH = 64  # connections accepted per loop iteration
 NO_FILES_S = 0.1  # delay before accepting again after running out of file descriptors
 HELLO = b"\x16"  # the first byte of a TLS handshake
 PLAIN = (b"HTTP/1.1 400 Bad Request\r\nContent-Type: application/problem+json\r\n"
          b"Connection: close\r\nContent-Length: %d\r\n\r\n%b")
-WRITE_HTTPS = (b'{"type":"urn:dengine:problem:bad_request","title":"Bad Request","status":400,'
-               b'"code":"bad_request","detail":"This port uses TLS. Use https:// instead of '
-               b'http://."}')
+USE_HTTPS = (b'{"type":"urn:dengine:problem:bad_request","title":"Bad Request","status":400,'
+             b'"code":"bad_request","detail":"This port uses TLS. Use https:// instead of '
+             b'http://."}')
 
 Factory = Callable[[], asyncio.BaseProtocol]
 T = TypeVar("T")
 
 
-async def open_door(port: socket.socket, factory: Factory, identity: Identity | None = None, *,
-                    peers: bool = False, backlog: int = 1024) -> Door | asyncio.Server:
+async def listen(port: socket.socket, factory: Factory, identity: Identity | None = None, *,
+                 peers: bool = False, backlog: int = 1024) -> Listener | asyncio.Server:
     """Listen on `port`. If `peers` is true, it serves other nodes, which need a certificate."""
     loop = asyncio.get_running_loop()
     if identity is None:
         return await loop.create_server(factory, sock=port, backlog=backlog)
-    return Door(loop, port, factory, identity, peers, backlog)
+    return Listener(loop, port, factory, identity, peers, backlog)
 
 
-class Door:
+class Listener:
     """Accepts connections on a TLS port."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, port: socket.socket, factory: Factory,
                  identity: Identity, peers: bool, backlog: int) -> None:
         self._loop, self._port, self._factory = loop, port, factory
         self._identity, self._peers = identity, peers
-        self._seldom = Seldom()
+        self._limiter = LogRateLimiter()
         # Handshakes in progress, oldest first.
-        self._coming: dict[asyncio.Task[None], socket.socket] = {}
+        self._handshakes: dict[asyncio.Task[None], socket.socket] = {}
         port.setblocking(False)
         port.listen(backlog)
         loop.add_reader(port, self._accept)
 
     @property
     def sockets(self) -> tuple[socket.socket, ...]:
-        held = (self._port, *self._coming.values())
+        held = (self._port, *self._handshakes.values())
         return tuple(each for each in held if each.fileno() >= 0)
 
     def close(self) -> None:
@@ -72,11 +72,11 @@ class Door:
         if self._port.fileno() >= 0:
             self._loop.remove_reader(self._port)
             self._port.close()
-        for task in list(self._coming):
+        for task in list(self._handshakes):
             task.cancel()
 
     def _accept(self) -> None:
-        for _ in range(AT_ONCE):
+        for _ in range(ACCEPT_BATCH):
             try:
                 connection, address = self._port.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
@@ -85,22 +85,22 @@ class Door:
                 if error.errno not in (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM):
                     raise
                 self._loop.remove_reader(self._port)
-                self._loop.call_later(NO_FILES_S, self._go_on)
+                self._loop.call_later(NO_FILES_S, self._resume_accepting)
                 return
-            task = self._loop.create_task(self._begin(connection, str(address[0])))
-            self._coming[task] = connection
-            task.add_done_callback(self._begun)
-            if len(self._coming) > HANDSHAKES:
-                next(iter(self._coming)).cancel()
+            task = self._loop.create_task(self._handshake(connection, str(address[0])))
+            self._handshakes[task] = connection
+            task.add_done_callback(self._on_handshake_done)
+            if len(self._handshakes) > MAX_HANDSHAKES:
+                next(iter(self._handshakes)).cancel()
 
-    def _go_on(self) -> None:
+    def _resume_accepting(self) -> None:
         if self._port.fileno() >= 0:
             self._loop.add_reader(self._port, self._accept)
 
-    def _begun(self, task: asyncio.Task[None]) -> None:
-        self._coming.pop(task, None)
+    def _on_handshake_done(self, task: asyncio.Task[None]) -> None:
+        self._handshakes.pop(task, None)
 
-    async def _begin(self, connection: socket.socket, host: str) -> None:
+    async def _handshake(self, connection: socket.socket, host: str) -> None:
         """Perform the handshake. The protocol is created first, so that its timeouts start now."""
         protocol = self._factory()
         spare = None  # for sending the alert, as the loop closes the original on failure
@@ -121,9 +121,9 @@ class Door:
             connection.close()
             protocol.connection_lost(error)
             if isinstance(error, ssl.SSLError):
-                self._say(host, refused(error))
+                self._log_refusal(host, explain_refusal(error))
                 if spare is not None:
-                    await self._tell(spare, getattr(error, "alert", b""))
+                    await self._send_alert(spare, getattr(error, "alert", b""))
         except asyncio.CancelledError:
             connection.close()
             protocol.connection_lost(None)
@@ -131,10 +131,10 @@ class Door:
             if spare is not None:
                 spare.close()
 
-    async def _tell(self, connection: socket.socket, alert: bytes) -> None:
+    async def _send_alert(self, connection: socket.socket, alert: bytes) -> None:
         """Send the TLS alert, then drain the input so that a reset does not discard the alert."""
         with suppress(OSError, TimeoutError):
-            async with asyncio.timeout(LEAVE_S):
+            async with asyncio.timeout(ALERT_S):
                 await self._loop.sock_sendall(connection, alert)
                 connection.shutdown(socket.SHUT_WR)
                 while await self._loop.sock_recv(connection, 1 << 16):
@@ -157,15 +157,15 @@ class Door:
         with suppress(OSError):
             if not self._peers:
                 connection.recv(1 << 16)  # unread input would reset the connection
-                connection.send(PLAIN % (len(WRITE_HTTPS), WRITE_HTTPS))
+                connection.send(PLAIN % (len(USE_HTTPS), USE_HTTPS))
                 connection.shutdown(socket.SHUT_WR)
         connection.close()
-        self._say(host, "it does not use TLS")
+        self._log_refusal(host, "it does not use TLS")
 
-    def _say(self, host: str, why: str) -> None:
-        if times := self._seldom.due((host, why)):
+    def _log_refusal(self, host: str, why: str) -> None:
+        if times := self._limiter.due((host, why)):
             who = "a node" if self._peers else "a client"
-            log.warning("%s", counted(f"refused {who} at {host}: {why}", times))
+            log.warning("%s", with_count(f"refused {who} at {host}: {why}", times))
 
 
 def wake(waiting: asyncio.Future[None]) -> None:
@@ -173,7 +173,7 @@ def wake(waiting: asyncio.Future[None]) -> None:
         waiting.set_result(None)
 
 
-def refused(error: ssl.SSLError) -> str:
+def explain_refusal(error: ssl.SSLError) -> str:
     """Return why the handshake of an incoming connection failed."""
     why = getattr(error, "verify_message", "")
     reason = str(error.reason or error).replace("_", " ").lower()
@@ -183,7 +183,7 @@ def refused(error: ssl.SSLError) -> str:
         return "it sent no certificate"
     if "alert" in reason:
         return f"it does not trust the certificate of this node ({reason})"
-    return meant(error)
+    return explain_tls_error(error)
 
 
 # ----------------------------------------------------------------------------------- other nodes
@@ -195,23 +195,23 @@ async def dial(identity: Identity | None, host: str, port: int,
     UnicodeError for an invalid host name.
     """
     if identity is None:
-        return await _begun(begin, await connect(host, port), {})
-    how = {"ssl": identity.now.dialling, "server_hostname": host}
+        return await _begin_or_close(begin, await connect(host, port), {})
+    tls = {"ssl": identity.now.dialling, "server_hostname": host}
     try:
-        return await _begun(begin, await connect(host, port), how)
+        return await _begin_or_close(begin, await connect(host, port), tls)
     except ssl.SSLError as error:
         if not identity.mixed or isinstance(error, ssl.SSLCertVerificationError):
-            raise ConnectionError(meant(error, "tls.authority")) from None
+            raise ConnectionError(explain_tls_error(error, "tls.authority")) from None
     except ConnectionResetError:
         if not identity.mixed:
             raise
-    return await _begun(begin, await connect(host, port), {})
+    return await _begin_or_close(begin, await connect(host, port), {})
 
 
-async def _begun(begin: Callable[[socket.socket, dict[str, Any]], Awaitable[T]],
-                 connection: socket.socket, how: dict[str, Any]) -> T:
+async def _begin_or_close(begin: Callable[[socket.socket, dict[str, Any]], Awaitable[T]],
+                          connection: socket.socket, tls: dict[str, Any]) -> T:
     try:
-        return await begin(connection, how)
+        return await begin(connection, tls)
     except BaseException:
         connection.close()
         raise

@@ -18,8 +18,8 @@ log = logging.getLogger("dengine.lock")
 
 DIRECTORY_MODE = 0o700
 FILE_MODE = 0o600
-AGAIN_S = 0.05  # interval between attempts to acquire a lock
-LONGEST_S = 1_000_000
+RETRY_S = 0.05  # interval between attempts to acquire a lock
+MAX_TIMEOUT_S = 1_000_000
 NO_LOCKS = (errno.ENOLCK, errno.EOPNOTSUPP, errno.ENOSYS)
 _held: set[Lock] = set()  # by this process
 
@@ -36,24 +36,24 @@ class Lock:
     def acquire(self) -> None:
         """Acquire the lock without waiting. Raise LockedError, StorageError or OSError."""
         flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
-        self._fd.append(beyond_streams(os.open(os.path.join(self.path, "lock"), flags, FILE_MODE)))
+        self._fd.append(above_stdio(os.open(os.path.join(self.path, "lock"), flags, FILE_MODE)))
         fd = self._fd[0]
         file = os.fstat(fd)
         self._file = file.st_dev, file.st_ino
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            refusal = self._refusal(fd)
+            locked = self._locked_error(fd)
             self.release()
-            raise refusal from None
+            raise locked from None
         except OSError as error:
             self.release()
             if error.errno not in NO_LOCKS:
                 raise
             raise StorageError(
-                f"the file system of {shown(self.path)} does not support locks ({error.strerror}), "
-                "so two programs could write to the store at once; use a directory on a local "
-                "disk") from None
+                f"the file system of {printable(self.path)} does not support locks "
+                f"({error.strerror}), so two programs could write to the store at once; use a "
+                "directory on a local disk") from None
         self._lock_directory()
         _held.add(self)
         with contextlib.suppress(OSError):  # the pid is informational, and the disk may be full
@@ -61,12 +61,12 @@ class Lock:
 
     def _lock_directory(self) -> None:
         """Lock the directory itself too, because the lock file can be deleted while it is held."""
-        self._fd.append(beyond_streams(os.open(self.path, os.O_RDONLY | os.O_CLOEXEC)))
+        self._fd.append(above_stdio(os.open(self.path, os.O_RDONLY | os.O_CLOEXEC)))
         try:
             fcntl.flock(self._fd[-1], fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             self.release()
-            raise LockedError(f"{shown(self.path)} is open elsewhere, and its lock file was "
+            raise LockedError(f"{printable(self.path)} is open elsewhere, and its lock file was "
                               "deleted; close it there first") from None
         except OSError:  # some network file systems can only lock files
             pass
@@ -78,12 +78,12 @@ class Lock:
             while True:
                 os.close(self._fd.pop())
 
-    def _refusal(self, fd: int) -> LockedError:
+    def _locked_error(self, fd: int) -> LockedError:
         """Return an error that identifies the holder. A pid is only valid in its own namespace.
 
         Each message is the problem, one "; " and the advice; LockTimeout splits it there.
         """
-        name, own = shown(self.path), os.getpid()
+        name, own = printable(self.path), os.getpid()
         here = [lock for lock in list(_held) if lock._file == self._file]
         if here:
             return LockedError(
@@ -126,20 +126,20 @@ def locker(file: tuple[int, int], written: str) -> int | None:
     return 0
 
 
-class Patience:
+class LockTimeout:
     """Limits the wait for a directory that another process has open.
 
     Waiting helps when a reloading server starts its new worker before the old one has exited.
     """
 
     def __init__(self, seconds: float) -> None:
-        if not 0 <= seconds <= LONGEST_S:
-            raise ValueError(f"lock_timeout must be a number of seconds from 0 to {LONGEST_S}, or "
-                             f"None, not {seconds!r}")
+        if not 0 <= seconds <= MAX_TIMEOUT_S:
+            raise ValueError("lock_timeout must be a number of seconds from 0 to "
+                             f"{MAX_TIMEOUT_S}, or None, not {seconds!r}")
         self._seconds = seconds
         self._until = 0.0  # set by the first failed attempt
 
-    def again(self, error: LockedError) -> float:
+    def next_delay(self, error: LockedError) -> float:
         """Return the seconds until the next attempt, or raise the error if there will be none."""
         if error.here or self._seconds <= 0:
             raise error
@@ -149,14 +149,14 @@ class Patience:
             log.info("%s; waiting up to %g s", str(error).rpartition("; ")[0], self._seconds)
         if now >= self._until:
             raise LockedError(f"{error} (gave up after {self._seconds:g} s)") from None
-        return AGAIN_S
+        return RETRY_S
 
 
 # ------------------------------------------------------------------------------------- directories
-def make_durably(path: str) -> None:
+def make_dirs_durably(path: str) -> None:
     """Create a directory and its parents, and sync their directory entries."""
     if not os.path.isdir(path):
-        make_durably(os.path.dirname(path))
+        make_dirs_durably(os.path.dirname(path))
         try:
             os.mkdir(path, DIRECTORY_MODE)
         except FileExistsError:
@@ -181,11 +181,11 @@ def sync_directory(path: str) -> None:
 
 def unusable(path: str, error: OSError) -> StorageError:
     """Return an error that explains why `path` cannot be a data directory, and how to fix it."""
-    at = shown(os.fsdecode(error.filename)) if error.filename else shown(path)
+    at = printable(os.fsdecode(error.filename)) if error.filename else printable(path)
     file = next((p for p in ancestors(path) if os.path.lexists(p) and not os.path.isdir(p)), "")
     if error.errno in (errno.EEXIST, errno.ENOTDIR) and file:
         kind = "a broken symbolic link" if os.path.islink(file) else "a file"
-        why, fix = f"{shown(file)} is {kind}, not a directory", "use another path"
+        why, fix = f"{printable(file)} is {kind}, not a directory", "use another path"
     elif error.errno in (errno.EACCES, errno.EPERM):
         action = "write to" if os.path.lexists(error.filename or path) else "create"
         why = f"user {os.geteuid()} may not {action} {at}"
@@ -196,7 +196,7 @@ def unusable(path: str, error: OSError) -> StorageError:
         why, fix = f"no space for {at} ({error.strerror})", "free some space, or use another path"
     else:
         why, fix = f"{error.strerror or error} ({at})", "correct that, or use another path"
-    return StorageError(f"{shown(path)} cannot be used as a data directory: {why}; {fix}")
+    return StorageError(f"{printable(path)} cannot be used as a data directory: {why}; {fix}")
 
 
 def ancestors(path: str) -> list[str]:
@@ -207,12 +207,12 @@ def ancestors(path: str) -> list[str]:
     return found
 
 
-def shown(path: str) -> str:
+def printable(path: str) -> str:
     """Return the path with undecodable bytes escaped, so that it can be logged."""
     return os.fsencode(path).decode(errors="backslashreplace")
 
 
-def beyond_streams(fd: int) -> int:
+def above_stdio(fd: int) -> int:
     """Move `fd` above 2, so that `print` cannot write to it if a standard stream was closed."""
     if fd >= STANDARD:
         return fd

@@ -13,7 +13,7 @@ import warnings
 from collections.abc import Callable
 from contextlib import suppress
 
-WITHIN_S = 600.0                # a child that takes longer is killed
+TIMEOUT_S = 600.0               # a child that takes longer is killed
 CHUNK = 1 << 20
 SIZE = 8                        # bytes in the length prefix of the result
 FILES = 4096                    # descriptors to close if the open ones cannot be listed
@@ -29,25 +29,25 @@ warnings.filterwarnings("ignore", "This process .* is multi-threaded", Deprecati
 class Child:
     """A running child process. Once it is reaped, its pid may be reused and must not be killed."""
 
-    def __init__(self, number: int) -> None:
-        self.number = number
-        self.over = False
+    def __init__(self, pid: int) -> None:
+        self.pid = pid
+        self.reaped = False
         self.lock = threading.Lock()
 
     def end(self) -> None:
         with self.lock, suppress(OSError):      # the application may have reaped it
-            if not self.over and os.waitid(os.P_PID, self.number, LOOK | os.WNOHANG) is None:
-                os.kill(self.number, signal.SIGKILL)
+            if not self.reaped and os.waitid(os.P_PID, self.pid, WAIT_NO_REAP | os.WNOHANG) is None:
+                os.kill(self.pid, signal.SIGKILL)
 
     def wait(self) -> None:
         with suppress(OSError):
-            os.waitid(os.P_PID, self.number, LOOK)
+            os.waitid(os.P_PID, self.pid, WAIT_NO_REAP)
         with self.lock, suppress(OSError):
-            self.over = True
-            os.waitpid(self.number, 0)
+            self.reaped = True
+            os.waitpid(self.pid, 0)
 
 
-LOOK = os.WEXITED | os.WNOWAIT
+WAIT_NO_REAP = os.WEXITED | os.WNOWAIT
 
 
 def fork(work: Callable[[], bytes], done: Done) -> Child:
@@ -57,18 +57,18 @@ def fork(work: Callable[[], bytes], done: Done) -> Child:
     """
     source, target = os.pipe()
     try:
-        number = os.fork()
+        pid = os.fork()
     except OSError:
         os.close(source)
         os.close(target)
         raise
-    if number == 0:
+    if pid == 0:
         try:
             run(work, target)
         finally:
             os._exit(0)
     os.close(target)
-    child = Child(number)
+    child = Child(pid)
     threading.Thread(target=collect, args=(child, source, done), daemon=True,
                      name="dengine-child").start()
     return child
@@ -77,7 +77,7 @@ def fork(work: Callable[[], bytes], done: Done) -> Child:
 # ------------------------------------------------------------------------------------ in the child
 def run(work: Callable[[], bytes], target: int) -> None:
     try:
-        be_alone(target)
+        isolate(target)
         data = work()
         head = len(data).to_bytes(SIZE, "little")
     except BaseException:                       # report it to the parent
@@ -86,22 +86,22 @@ def run(work: Callable[[], bytes], target: int) -> None:
     write(target, data)
 
 
-def be_alone(target: int) -> None:
+def isolate(target: int) -> None:
     """Reset signal handlers, and close every inherited descriptor except `target`."""
     signal.set_wakeup_fd(-1)
     for each in (signal.SIGINT, signal.SIGTERM):
         signal.signal(each, signal.SIG_DFL)
-    nothing = os.open(os.devnull, os.O_RDWR)
-    for number in range(3):
-        os.dup2(nothing, number)
+    devnull = os.open(os.devnull, os.O_RDWR)
+    for fd in range(3):
+        os.dup2(devnull, fd)
     try:
         others = [int(name) for name in os.listdir("/proc/self/fd")]
     except OSError:                             # a container may have no /proc
         others = [*range(FILES)]
-    for number in others:
-        if number > 2 and number != target:
+    for fd in others:
+        if fd > 2 and fd != target:
             with suppress(OSError):             # listdir's own descriptor is already closed
-                os.close(number)
+                os.close(fd)
 
 
 def write(target: int, data: bytes) -> None:
@@ -113,7 +113,7 @@ def write(target: int, data: bytes) -> None:
 # ----------------------------------------------------------------------------------- in the parent
 def collect(child: Child, source: int, done: Done) -> None:
     result, why = None, "its process was killed, possibly for lack of memory"
-    timer = threading.Timer(WITHIN_S, child.end)
+    timer = threading.Timer(TIMEOUT_S, child.end)
     timer.daemon = True
     timer.start()
     try:

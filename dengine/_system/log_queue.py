@@ -16,14 +16,14 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 T = TypeVar("T")
-MOST = 1000  # maximum queued lines
+MAX_LINES = 1000  # maximum queued lines
 IDLE_S = 1.0  # the thread exits after this long without a line
 FORK_S = 0.2  # how long a fork waits for a delivery in progress, which may hold locks
 
-_all: weakref.WeakSet[Spool[object]] = weakref.WeakSet()
+_all: weakref.WeakSet[LogQueue[object]] = weakref.WeakSet()
 
 
-class Spool(Generic[T]):
+class LogQueue(Generic[T]):
     """Calls `deliver(line, lost)` for each line, where `lost` lines were dropped just before it.
 
     `deliver` must handle its own errors.
@@ -38,7 +38,7 @@ class Spool(Generic[T]):
     def _reset(self) -> None:
         self._lines: deque[T] = deque()
         self._lost = 0
-        self._came = self._gone = 0  # totals; dropped lines count as processed
+        self._queued = self._processed = 0  # totals; dropped lines count as processed
         self.late = False  # a wait timed out; skip further waits until the queue drains
         self._changed = threading.Condition()  # reentrant, since a signal handler may log
         self._delivering = threading.RLock()
@@ -48,11 +48,11 @@ class Spool(Generic[T]):
         """Queue a line without blocking."""
         with self._changed:
             self._lines.append(line)
-            self._came += 1
-            if len(self._lines) > MOST:
+            self._queued += 1
+            if len(self._lines) > MAX_LINES:
                 self._lines.popleft()
                 self._lost += 1
-                self._gone += 1
+                self._processed += 1
             if self._thread is None:
                 thread = threading.Thread(target=self._run, name=self._name, daemon=True)
                 try:
@@ -65,7 +65,7 @@ class Spool(Generic[T]):
     @property
     def behind(self) -> bool:
         """Whether any line is still undelivered."""
-        return self._gone < self._came
+        return self._processed < self._queued
 
     def wait(self, seconds: float) -> bool:
         """Wait until all lines queued so far are delivered. Return False on timeout."""
@@ -73,12 +73,12 @@ class Spool(Generic[T]):
             return False
         with self._changed:
             idle = self._thread is None
-            target = self._came
+            target = self._queued
             if not idle and not self.late:
-                self.late = not self._changed.wait_for(lambda: self._gone >= target, seconds)
+                self.late = not self._changed.wait_for(lambda: self._processed >= target, seconds)
         while idle and self._next(0):  # no thread, so deliver the lines here
             continue
-        return self._gone >= target
+        return self._processed >= target
 
     def _run(self) -> None:
         try:
@@ -105,7 +105,7 @@ class Spool(Generic[T]):
                 self._deliver(line, lost)
         finally:
             with self._changed:
-                self._gone += 1
+                self._processed += 1
                 self._changed.notify_all()
         return True
 
@@ -122,13 +122,13 @@ class Spool(Generic[T]):
 
 
 def _before_fork() -> None:
-    for spool in list(_all):
-        spool.before_fork()
+    for queue in list(_all):
+        queue.before_fork()
 
 
 def _after_fork(*, child: bool) -> None:
-    for spool in list(_all):
-        spool.after_fork(child=child)
+    for queue in list(_all):
+        queue.after_fork(child=child)
 
 
 os.register_at_fork(before=_before_fork, after_in_parent=partial(_after_fork, child=False),

@@ -19,7 +19,7 @@ from contextvars import Context, copy_context
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from dengine._system.log_queue import Spool
+from dengine._system.log_queue import LogQueue
 from dengine._system.stdio import write
 from dengine.errors import ConfigError
 
@@ -33,90 +33,91 @@ LOGGERS = ("dengine", "dengine.audit", "dengine.engine", "dengine.http", "dengin
            "dengine.leases", "dengine.lock", "dengine.locks", "dengine.machines", "dengine.mirror",
            "dengine.node", "dengine.ports", "dengine.server", "dengine.storage", "dengine.store",
            "dengine.tls")
-PATIENCE_S = 1.0  # how long a blocking call or a closing node waits for the handlers
+FLUSH_TIMEOUT_S = 1.0  # how long a blocking call or a closing node waits for the handlers
 PAUSE_S, LONGEST_PAUSE_S = 60.0, 3600.0  # initial and maximum interval between repeats
-KEPT = 200  # maximum keys that a rate limiter remembers
-OFTEN = 10  # how often the same warning may be logged per PAUSE_S, across all loggers
+MAX_KEYS = 200  # maximum keys that a rate limiter remembers
+BURST = 10  # how often the same warning may be logged per PAUSE_S, across all loggers
 
 
 # ------------------------------------------------------------------------------------ rate limiting
 @dataclass
-class _Said:
+class _Entry:
     since: float  # start of the current interval
-    often: int
+    burst: int
     line: object
     pause: float = PAUSE_S
     times: int = 1  # times logged in this interval
-    unsaid: int = 0
+    suppressed: int = 0
 
 
-class Seldom:
+class LogRateLimiter:
     """Logs a repeated message once, and then at increasing intervals with a count.
 
-    Call `due` on every occurrence, and `late` periodically so that the last occurrences are not
+    Call `due` on every occurrence, and `overdue` periodically so that the last occurrences are not
     suppressed forever. There is no lock, so concurrent calls may miscount by one.
     """
 
     def __init__(self) -> None:
-        self._said: dict[Hashable, _Said] = {}
+        self._entries: dict[Hashable, _Entry] = {}
 
-    def due(self, thing: Hashable, line: object = None, often: int = 1) -> int | None:
+    def due(self, key: Hashable, line: object = None, burst: int = 1) -> int | None:
         """Record an occurrence. Return the count to report, or None to suppress it.
 
-        `often` is the number of occurrences that are logged before suppression starts.
+        `burst` is the number of occurrences that are logged before suppression starts.
         """
         now = time.monotonic()
-        said = self._said.get(thing)
-        if said is None or (now >= said.since + said.pause and not said.unsaid):
-            for oldest in list(self._said)[:1 + len(self._said) - KEPT]:
-                self._said.pop(oldest, None)
-            self._said.pop(thing, None)
-            self._said[thing] = _Said(now, often, line)
+        entry = self._entries.get(key)
+        if entry is None or (now >= entry.since + entry.pause and not entry.suppressed):
+            for oldest in list(self._entries)[:1 + len(self._entries) - MAX_KEYS]:
+                self._entries.pop(oldest, None)
+            self._entries.pop(key, None)
+            self._entries[key] = _Entry(now, burst, line)
             return 1
-        said.line = line
-        if said.times < often:
-            said.times += 1
+        entry.line = line
+        if entry.times < burst:
+            entry.times += 1
             return 1
-        said.unsaid += 1
-        return self._again(said, now) if now >= said.since + said.pause else None
+        entry.suppressed += 1
+        return self._next_interval(entry, now) if now >= entry.since + entry.pause else None
 
-    def late(self) -> list[tuple[Any, int]]:
+    def overdue(self) -> list[tuple[Any, int]]:
         """Return (latest line, count) for each suppressed message that is now due."""
         now = time.monotonic()
-        return [(said.line, self._again(said, now)) for said in list(self._said.values())
-                if said.unsaid and now >= said.since + said.pause]
+        return [(entry.line, self._next_interval(entry, now))
+                for entry in list(self._entries.values())
+                if entry.suppressed and now >= entry.since + entry.pause]
 
-    def over(self, thing: Hashable) -> None:
+    def forget(self, key: Hashable) -> None:
         """Forget a resolved problem, so that its suppressed occurrences are never logged."""
-        self._said.pop(thing, None)
+        self._entries.pop(key, None)
 
-    def _again(self, said: _Said, now: float) -> int:
-        times, said.unsaid, said.times, said.since = said.unsaid, 0, said.often, now
-        if said.often == 1:
-            said.pause = min(2 * said.pause, LONGEST_PAUSE_S)
+    def _next_interval(self, entry: _Entry, now: float) -> int:
+        times, entry.suppressed, entry.times, entry.since = entry.suppressed, 0, entry.burst, now
+        if entry.burst == 1:
+            entry.pause = min(2 * entry.pause, LONGEST_PAUSE_S)
         return times
 
 
-def counted(text: str, times: int) -> str:
+def with_count(text: str, times: int) -> str:
     """Return `text`, with the repeat count appended if it is more than one."""
     return text if times == 1 else f"{text} ({times} times since it was last logged)"
 
 
 # ------------------------------------------------------------------------------ background delivery
-class _Aside(logging.Filter):
+class _QueueFilter(logging.Filter):
     """Diverts each record to the queue, so that the handlers run in the background thread."""
 
     def filter(self, record: logging.LogRecord) -> bool:
-        if getattr(_now, "record", None) is record:
+        if getattr(_current, "record", None) is record:
             return True
         text = record.getMessage()
-        times = 1 if record.levelno < logging.WARNING else _lines.due(text, often=OFTEN)
+        times = 1 if record.levelno < logging.WARNING else _limiter.due(text, burst=BURST)
         if times is not None:
             if times > 1:
-                record.msg, record.args = "%s", (counted(text, times),)
-            _spool.put((record, LINES.term, copy_context()))
+                record.msg, record.args = "%s", (with_count(text, times),)
+            _queue.put((record, FORMATTER.term, copy_context()))
             if _may_wait(record):
-                _spool.wait(PATIENCE_S)
+                _queue.wait(FLUSH_TIMEOUT_S)
         return False
 
 
@@ -129,18 +130,18 @@ def _may_wait(record: logging.LogRecord) -> bool:
     return False
 
 
-def _handle(said: tuple[logging.LogRecord, int, Context], lost: int) -> None:
-    record, _now.term, context = said
+def _handle(entry: tuple[logging.LogRecord, int, Context], lost: int) -> None:
+    record, _current.term, context = entry
     if lost:
-        _give(logging.makeLogRecord({
+        _dispatch(logging.makeLogRecord({
             "name": "dengine", "levelno": logging.WARNING, "levelname": "WARNING", "args": (lost,),
             "msg": "dropped %d log lines: the log was not being read, or a handler was too slow"}))
-    context.run(_give, record)  # filters may read context variables
-    _now.term = None
+    context.run(_dispatch, record)  # filters may read context variables
+    _current.term = None
 
 
-def _give(record: logging.LogRecord) -> None:
-    _now.record = record
+def _dispatch(record: logging.LogRecord) -> None:
+    _current.record = record
     try:
         logging.getLogger(record.name).handle(record)
     except Exception:  # raised by an application's handler
@@ -148,10 +149,10 @@ def _give(record: logging.LogRecord) -> None:
             with contextlib.suppress(OSError, ValueError):  # stderr is closed or broken
                 traceback.print_exc()
     finally:
-        _now.record = None
+        _current.record = None
 
 
-def loop_fault(_: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+def log_loop_error(_: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
     """An event loop exception handler. asyncio's default one would block on an unread stderr."""
     logging.getLogger("dengine").error("%s", context["message"],
                                        exc_info=context.get("exception"))
@@ -159,22 +160,22 @@ def loop_fault(_: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
 
 async def delivered() -> None:
     """Wait until all queued records have been handled, for at most PATIENCE_S."""
-    end = time.monotonic() + PATIENCE_S
-    while _spool.behind and not _spool.late:
+    end = time.monotonic() + FLUSH_TIMEOUT_S
+    while _queue.behind and not _queue.late:
         await asyncio.sleep(0.005)
-        _spool.late = time.monotonic() > end
+        _queue.late = time.monotonic() > end
 
 
-_now = threading.local()  # the record that this thread is delivering, and its term
-_lines = Seldom()
-_spool = Spool(_handle, "dengine-log")
+_current = threading.local()  # the record that this thread is delivering, and its term
+_limiter = LogRateLimiter()
+_queue = LogQueue(_handle, "dengine-log")
 for _name in LOGGERS:
-    logging.getLogger(_name).filters.insert(0, _Aside())  # before application filters
-atexit.register(_spool.wait, PATIENCE_S)
+    logging.getLogger(_name).filters.insert(0, _QueueFilter())  # before application filters
+atexit.register(_queue.wait, FLUSH_TIMEOUT_S)
 
 
 # --------------------------------------------------------------------------------- the server's log
-class Lines(logging.Formatter):
+class LineFormatter(logging.Formatter):
     """Prefixes each line with the time, level, node id and term. A server runs only one node."""
 
     node = 0
@@ -186,12 +187,12 @@ class Lines(logging.Formatter):
         text = record.getMessage()
         if record.exc_info:
             text += "\n" + self.formatException(record.exc_info)
-        term = getattr(_now, "term", None)
+        term = getattr(_current, "term", None)
         term = self.term if term is None else term
         return f"{head}node={self.node} term={term} " + text.replace("\n", "\\n")
 
 
-class Stderr(logging.Handler):
+class StderrHandler(logging.Handler):
     """Writes to the current sys.stderr, bypassing its buffer.
 
     Only one thread calls it, so it has no lock. With one, interpreter exit would hang whenever the
@@ -203,9 +204,9 @@ class Stderr(logging.Handler):
 
     def handle(self, record: logging.LogRecord) -> bool:
         """Handle without the lock, which the inherited method requires since Python 3.13."""
-        if said := self.filter(record):
-            self.emit(said if isinstance(said, logging.LogRecord) else record)
-        return bool(said)
+        if entry := self.filter(record):
+            self.emit(entry if isinstance(entry, logging.LogRecord) else record)
+        return bool(entry)
 
     def emit(self, record: logging.LogRecord) -> None:
         try:
@@ -219,9 +220,9 @@ class Stderr(logging.Handler):
             self.handleError(record)
 
 
-LINES = Lines()
-HANDLER = Stderr()
-HANDLER.setFormatter(LINES)
+FORMATTER = LineFormatter()
+HANDLER = StderrHandler()
+HANDLER.setFormatter(FORMATTER)
 
 
 def setup(level: str | None = None, node_id: int = 0) -> str:
@@ -233,7 +234,7 @@ def setup(level: str | None = None, node_id: int = 0) -> str:
     name = (level or os.environ.get(VARIABLE) or "info").lower()
     if name not in LEVELS:
         raise ConfigError(f"{origin}: log level = {name!r}: unknown; use {', '.join(LEVELS)}")
-    LINES.node = node_id
+    FORMATTER.node = node_id
     logger = logging.getLogger("dengine")
     logger.setLevel(name.upper())
     logger.addHandler(HANDLER)  # idempotent
@@ -242,4 +243,4 @@ def setup(level: str | None = None, node_id: int = 0) -> str:
 
 def set_term(term: int) -> None:
     """Set the term shown in subsequent lines."""
-    LINES.term = term
+    FORMATTER.term = term

@@ -6,7 +6,7 @@ import os
 from dengine.errors import ConfigError
 
 
-def typed(path: str | bytes | os.PathLike[str] | os.PathLike[bytes], what: str) -> str:
+def user_path(path: str | bytes | os.PathLike[str] | os.PathLike[bytes], what: str) -> str:
     """Return the path as text with ~ expanded, or raise ConfigError. `what` names it in errors.
 
     An existing file or directory literally named ~ is not expanded, because earlier releases

@@ -18,7 +18,7 @@ import threading
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from dengine._system.logs import Seldom, counted
+from dengine._system.logs import LogRateLimiter, with_count
 
 if TYPE_CHECKING:
     import asyncio
@@ -27,8 +27,8 @@ if TYPE_CHECKING:
 log = logging.getLogger("dengine.server")
 
 VARIABLES = ("NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID")
-ALIVE_S = 10.0  # interval between timeout extensions during startup
-AGAIN_S = 0.5  # retry delay when systemd is not accepting messages, as during a reload
+EXTEND_S = 10.0  # interval between timeout extensions during startup
+RETRY_S = 0.5  # retry delay when systemd is not accepting messages, as during a reload
 
 
 class Systemd:
@@ -36,16 +36,17 @@ class Systemd:
 
     def __init__(self, environ: MutableMapping[str, str], loop: asyncio.AbstractEventLoop) -> None:
         """Remove the variables from `environ`, so that children cannot notify in our name."""
-        where, timeout_us, process = (environ.pop(name, "") for name in VARIABLES)
+        address, timeout_us, process = (environ.pop(name, "") for name in VARIABLES)
         self._loop = loop
         self._socket: socket.socket | None = None
-        self._where = "\0" + where[1:] if where.startswith("@") else where  # abstract socket
+        # A leading @ denotes an abstract socket.
+        self._address = "\0" + address[1:] if address.startswith("@") else address
         self._feed_s = 0.0
-        self._unsaid: dict[str, str] = {}
+        self._pending: dict[str, str] = {}
         self._status = ""
-        self._seldom = Seldom()
+        self._limiter = LogRateLimiter()
         self._started = threading.Event()
-        if where[:1] not in ("/", "@"):
+        if address[:1] not in ("/", "@"):
             return
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         if timeout_us.isdecimal() and process in ("", str(os.getpid())):
@@ -57,29 +58,29 @@ class Systemd:
 
         Startup may read a long log, or wait for DNS or a lock. A restart would only repeat that.
         """
-        while not self._started.wait(ALIVE_S):
+        while not self._started.wait(EXTEND_S):
             with suppress(BlockingIOError):
-                self._send(f"EXTEND_TIMEOUT_USEC={3 * ALIVE_S * 1e6:.0f}")
+                self._send(f"EXTEND_TIMEOUT_USEC={3 * EXTEND_S * 1e6:.0f}")
 
-    def serves(self) -> None:
+    def notify_ready(self) -> None:
         self._started.set()
-        self.say(READY="1")
+        self.notify(READY="1")
         self._feed()
 
     def _feed(self) -> None:
         if self._feed_s:
-            self.say(WATCHDOG="1")
+            self.notify(WATCHDOG="1")
             self._loop.call_later(self._feed_s, self._feed)
 
-    def is_now(self, status: str) -> None:
+    def set_status(self, status: str) -> None:
         """Set the text shown by `systemctl status`."""
         if status != self._status:
             self._status = status
-            self.say(STATUS=status)
+            self.notify(STATUS=status)
 
-    def stops(self) -> None:
+    def notify_stopping(self) -> None:
         self._started.set()
-        self.say(STOPPING="1")
+        self.notify(STOPPING="1")
 
     def close(self) -> None:
         self._started.set()
@@ -87,28 +88,28 @@ class Systemd:
             self._socket.close()
             self._socket = None
 
-    def say(self, **words: str) -> None:
+    def notify(self, **fields: str) -> None:
         """Send the fields now, or retry later with the latest value of each."""
-        self._unsaid |= words
-        if self._socket is None or not self._unsaid:
+        self._pending |= fields
+        if self._socket is None or not self._pending:
             return
         try:
-            self._send("\n".join(f"{word}={value}" for word, value in self._unsaid.items()))
+            self._send("\n".join(f"{name}={value}" for name, value in self._pending.items()))
         except BlockingIOError:
-            self._loop.call_later(AGAIN_S, self.say)
+            self._loop.call_later(RETRY_S, self.notify)
         else:
-            self._unsaid.clear()
+            self._pending.clear()
 
     def _send(self, text: str) -> None:
         """Send one datagram. Raise BlockingIOError if it must be retried; log any other error."""
         if self._socket is None:
             return
         try:
-            self._socket.sendto(text.encode(), socket.MSG_NOSIGNAL, self._where)
+            self._socket.sendto(text.encode(), socket.MSG_NOSIGNAL, self._address)
         except BlockingIOError:
             raise
         except OSError as error:
-            if times := self._seldom.due("silent"):
-                log.warning("%s", counted(
+            if times := self._limiter.due("silent"):
+                log.warning("%s", with_count(
                     f"cannot notify systemd: $NOTIFY_SOCKET = "
-                    f"{self._where.replace(chr(0), '@')}: {error.strerror}", times))
+                    f"{self._address.replace(chr(0), '@')}: {error.strerror}", times))

@@ -2,7 +2,7 @@
 import ssl
 
 
-def meant(error: ssl.SSLError, authority: str = "ca") -> str:
+def explain_tls_error(error: ssl.SSLError, authority: str = "ca") -> str:
     """Explain a failed TLS handshake. `authority` names the setting for this side's trusted CA."""
     reason = str(getattr(error, "reason", None) or error).replace("_", " ").lower()
     why = getattr(error, "verify_message", "").rstrip(".")

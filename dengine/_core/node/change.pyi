@@ -1,6 +1,7 @@
-from dengine._core.node.driver import Turn
+from dengine._core.node.driver import Driver
 
-def change(turn: Turn, what: str, node: int, address: bytes = b"", promote: bool = False) -> None:
+def change(driver: Driver, what: str, node: int, address: bytes = b"",
+           promote: bool = False) -> None:
     """Start a membership change. `what` is "add", "promote", "remove" or "replace".
 
     The leader completes the remaining steps. RequestError and UnavailableError mean that nothing

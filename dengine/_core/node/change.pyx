@@ -6,9 +6,10 @@ from libc.stdint cimport uint64_t
 
 from dengine._core.base.interfaces cimport MAX_MEMBERS
 from dengine._core.node.core cimport Core
-from dengine._core.node.driver cimport Turn
-from dengine._core.raft.members cimport (LEARNER, RISING, VOTER, Members, fill_member, is_joint,
-                                         remove_member, replace_member, seat_new, slot_in)
+from dengine._core.node.driver cimport Driver
+from dengine._core.raft.members cimport (LEARNER, PROMOTING, VOTER, Members, allocate_slot,
+                                         fill_member, is_joint, remove_member, replace_member,
+                                         slot_in)
 from dengine._core.raft.messages cimport LEADER
 
 from dengine.errors import RequestError, UnavailableError
@@ -18,57 +19,57 @@ cdef enum:
     MEMBERS = MAX_MEMBERS - 2
 
 
-def change(Turn turn not None, str what not None, uint64_t node, bytes address not None=b"",
+def change(Driver driver not None, str what not None, uint64_t node, bytes address not None=b"",
            bint promote=False):
     """Start a membership change. `what` is "add", "promote", "remove" or "replace"."""
-    cdef Members m = turn.core.members
+    cdef Members m = driver.core.members
     cdef int slot = slot_in(&m, node)
     cdef bint member = slot >= 0 and m.flags[slot] != 0
-    require_lead(turn)
+    require_leader(driver)
     if what == "add":
         if member:
             raise RequestError(f"node {node} is already a member; see `dengine member list`")
-        add(turn, &m, node, address, promote)
+        add(driver, &m, node, address, promote)
         if slot >= 0:
-            turn.membership.hang_up(slot)       # the connection is to a removed incarnation
+            driver.membership.disconnect(slot)  # the connection is to a removed incarnation
     elif not member:
         raise RequestError(f"node {node} is not a member; see `dengine member list`")
     elif what == "promote":
         if not m.flags[slot] & LEARNER:
             raise RequestError(f"node {node} is already a voter; see `dengine member list`")
-        m.flags[slot] |= RISING
+        m.flags[slot] |= PROMOTING
     elif what == "remove":
-        require_majority(turn, &m, slot)
+        require_majority(driver, &m, slot)
         remove_member(&m, slot)
     elif what == "replace":
-        require_majority(turn, &m, slot)
-        require_empty(turn, slot)
+        require_majority(driver, &m, slot)
+        require_empty(driver, slot)
         replace_member(&m, slot)
     else:
         raise RequestError(f"unknown membership change {what!r}; use add, promote, remove or "
                            "replace")
-    turn.membership.change(&m)
-    turn.schedule()
+    driver.membership.change(&m)
+    driver.schedule()
 
 
-cdef int require_lead(Turn turn) except -1:
+cdef int require_leader(Driver driver) except -1:
     """Require a leader that has committed in its term and has no change pending (D 4.1)."""
-    cdef Core core = turn.core
+    cdef Core core = driver.core
     cdef uint64_t leader = core.raft.known_leader()
     if core.raft.role != LEADER:
         raise UnavailableError(f"node {core.meta.state.node} is not the leader; " + (
             f"send the request to node {leader}" if leader else "no leader is known"))
-    if core.raft.is_out():
+    if core.raft.is_removed():
         raise UnavailableError("this node has just left the cluster; retry on the next leader")
     if is_joint(&core.members) or core.raft.config_index > core.raft.commit:
         raise UnavailableError("another membership change is in progress; retry when it is done")
-    if not turn.membership.may_change():
+    if not driver.membership.may_change():
         raise UnavailableError("this node has just become leader or is transferring leadership; "
                                "try again")
     return 0
 
 
-cdef int add(Turn turn, Members *m, uint64_t node, bytes address, bint promote) except -1:
+cdef int add(Driver driver, Members *m, uint64_t node, bytes address, bint promote) except -1:
     cdef int i, slot, members = 0
     if not 0 < node < 65536:
         raise RequestError(f"invalid node id {node}; use a number from 1 to 65535")
@@ -84,13 +85,13 @@ cdef int add(Turn turn, Members *m, uint64_t node, bytes address, bint promote) 
     for i in range(m.count):
         if m.flags[i] == 0:
             m.id[i] = 0                         # reclaim the slots of non-members
-    slot = seat_new(m, node, 0)
-    return fill_member(m, slot, node, 0, LEARNER | (RISING if promote else 0), address)
+    slot = allocate_slot(m, node, 0)
+    return fill_member(m, slot, node, 0, LEARNER | (PROMOTING if promote else 0), address)
 
 
-cdef int require_majority(Turn turn, const Members *m, int slot) except -1:
+cdef int require_majority(Driver driver, const Members *m, int slot) except -1:
     """Require that a majority of the remaining voters is connected, or commits would stop."""
-    cdef Core core = turn.core
+    cdef Core core = driver.core
     cdef int i, voters = 0, connected = 0
     if m.flags[slot] & LEARNER:
         return 0
@@ -100,17 +101,17 @@ cdef int require_majority(Turn turn, const Members *m, int slot) except -1:
         if m.flags[i] & VOTER and i != slot:
             voters += 1
             connected += m.id[i] == core.meta.state.node or (
-                core.contacts[i].up and turn.membership.counts(i))
+                core.contacts[i].up and driver.membership.counts(i))
     if 2 * connected <= voters:
         raise UnavailableError(f"no majority: only {connected} of the {voters} remaining voters "
                                "are connected; start the others first")
     return 0
 
 
-cdef int require_empty(Turn turn, int slot) except -1:
+cdef int require_empty(Driver driver, int slot) except -1:
     """Require that the node to replace is connected with a new, empty data directory."""
-    cdef Core core = turn.core
-    if core.contacts[slot].up and turn.membership.counts(slot):
+    cdef Core core = driver.core
+    if core.contacts[slot].up and driver.membership.counts(slot):
         raise RequestError(f"node {core.members.id[slot]} is running with its original directory; "
                            "restart it with an empty one")
     if not core.contacts[slot].up:

@@ -18,7 +18,7 @@ cdef enum Blocker:              # why a member blocks a higher cluster version
     OLDER = 2                   # it runs a release that does not support the version
 
 
-cdef class Levels:
+cdef class ClusterVersion:
     cdef Core core
     cdef uint8_t first                      # version to use when this node bootstraps a cluster
     cdef uint64_t proposed_term             # term in which this leader last appended a switch, or 0
@@ -47,7 +47,7 @@ cdef class Levels:
 cdef enum:
     WAITING = 255               # distinct from every Status
 
-cdef str lack_of(uint8_t why)
+cdef str describe_blocker(uint8_t why)
 
 cdef inline uint8_t level_in(const Frame *f) noexcept:
     """Return the cluster version in a RISE or HELD frame. Release 0.2 sends 0 for version 2."""

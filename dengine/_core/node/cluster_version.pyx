@@ -12,41 +12,41 @@ from dengine._core.raft.wire cimport FRAME_HELD, FRAME_RISE, Outbox
 from dengine._core.store.command cimport LEVEL, encode_switch
 
 cdef enum:
-    ASK_US = 50000              # interval between requests to the leader
+    RETRY_US = 50000            # interval between requests to the leader
 
 
 @cython.final
-cdef class Levels:
+cdef class ClusterVersion:
     def __cinit__(self, Core core not None):
         self.core = core
 
-    cdef int look(self, uint8_t level, int leader, uint64_t now_us) except -1:
+    cdef int request(self, uint8_t level, int leader, uint64_t now_us) except -1:
         cdef Core core = self.core
         cdef Outbox box
         if core.raft.role == LEADER:
-            return self.lead(level, now_us)
+            return self.propose(level, now_us)
         if leader < 0:
             return WAITING
-        if core.contacts[leader].level < level:         # it would not understand the request
-            core.lacking = told(self.missing(level))
+        if core.contacts[leader].level < level:         # the leader would not understand RISE
+            core.lacking = refusal_message(self.blockers(level))
             return NOT_UPGRADED
-        if now_us >= self.ask_us:
-            self.ask_us = now_us + ASK_US
+        if now_us >= self.retry_us:
+            self.retry_us = now_us + RETRY_US
             box = <Outbox>core.boxes[leader]
             box.begin(FRAME_RISE, level, core.raft.term)
             box.end()
         return WAITING
 
-    cdef int lead(self, uint8_t level, uint64_t now_us) except -1:
+    cdef int propose(self, uint8_t level, uint64_t now_us) except -1:
         cdef Core core = self.core
         cdef list missing
         # Until its no-op is applied, the leader cannot tell whether a predecessor already switched.
-        if (not core.raft.takes_writes(now_us) or core.machine.applied < core.raft.noop
+        if (not core.raft.accepts_writes(now_us) or core.machine.applied < core.raft.noop
                 or (self.proposed_term == core.raft.term and self.proposed >= level)):
             return WAITING
-        missing = self.missing(level)
+        missing = self.blockers(level)
         if missing:
-            core.lacking = told(missing)
+            core.lacking = refusal_message(missing)
             return NOT_UPGRADED
         if not core.log.takes(SMALL, False):
             return NO_SPACE
@@ -55,7 +55,7 @@ cdef class Levels:
         return WAITING
 
     cdef int form(self) except -1:
-        if self.first == 1 or self.missing(self.first):
+        if self.first == 1 or self.blockers(self.first):
             return 0
         self.append_switch(self.first)
         return 1
@@ -68,7 +68,7 @@ cdef class Levels:
                              payload, len(payload))
         return 0
 
-    cdef list missing(self, uint8_t level):
+    cdef list blockers(self, uint8_t level):
         cdef Core core = self.core
         cdef list found = []
         cdef int i
@@ -78,12 +78,12 @@ cdef class Levels:
                 continue
             if (not core.contacts[i].up
                     or core.members.incarnation[i] != core.contacts[i].incarnation):
-                found.append((core.members.id[i], AWAY))
+                found.append((core.members.id[i], DISCONNECTED))
             elif core.contacts[i].level < level:
                 found.append((core.members.id[i], OLDER))
         return sorted(found)
 
-    cdef int asked(self, int slot, const Frame *f, uint64_t now_us) except -1:
+    cdef int on_request(self, int slot, const Frame *f, uint64_t now_us) except -1:
         cdef Core core = self.core
         cdef Outbox box = <Outbox>core.boxes[slot]
         cdef uint8_t level = level_in(f)
@@ -91,9 +91,9 @@ cdef class Levels:
         if core.raft.role != LEADER or level > LEVEL:
             return 0
         core.raft.want(slot, core.raft.last)            # notify it as soon as the switch commits
-        if core.machine.level >= level or self.lead(level, now_us) != NOT_UPGRADED:
+        if core.machine.level >= level or self.propose(level, now_us) != NOT_UPGRADED:
             return 0
-        missing = self.missing(level)
+        missing = self.blockers(level)
         box.begin(FRAME_HELD, level, core.raft.term)
         box.put_u32(<uint32_t>len(missing))
         for node, why in missing:
@@ -101,7 +101,7 @@ cdef class Levels:
             box.put_u8(why)
         return box.end()
 
-    cdef object answered(self, const Frame *f):
+    cdef object on_refusal(self, const Frame *f):
         cdef Reader r
         cdef uint32_t n, _
         cdef list missing = []
@@ -113,16 +113,16 @@ cdef class Levels:
             missing.append((take_u64(&r), take_u8(&r)))
         if r.bad or r.at != r.end:
             return "malformed HELD frame"
-        self.core.lacking = told(missing)
-        self.ask_us = 0                         # retry promptly: other writes may be queued
+        self.core.lacking = refusal_message(missing)
+        self.retry_us = 0                       # retry promptly: other writes may be queued
         return None
 
 
-cdef str lack_of(uint8_t why):
+cdef str describe_blocker(uint8_t why):
     return "runs an older version of dengine" if why == OLDER else "is not connected"
 
 
-cdef str told(list missing):
+cdef str refusal_message(list missing):
     """Return the error message for an operation that needs a higher cluster version."""
-    who = ", ".join([f"node {node} {lack_of(why)}" for node, why in missing])
+    who = ", ".join([f"node {node} {describe_blocker(why)}" for node, why in missing])
     return f"this operation requires all nodes to be upgraded and connected: {who}"

@@ -1,22 +1,22 @@
 """Starts, controls and closes an opened node."""
 import asyncio
 
-from dengine._core.node.driver import Turn
+from dengine._core.node.driver import Driver
 
-def start(turn: Turn, event_fd: int) -> None:
+def start(driver: Driver, event_fd: int) -> None:
     """Start the worker threads. They signal finished jobs on `event_fd`, unless it is -1."""
 
-def attach(turn: Turn, loop: asyncio.AbstractEventLoop) -> None:
+def attach(driver: Driver, loop: asyncio.AbstractEventLoop) -> None:
     """Run the driver on `loop`, which must belong to the calling thread."""
 
-def ask_snapshot(turn: Turn) -> int:
+def request_snapshot(driver: Driver) -> int:
     """Request a snapshot in the next step, and return the minimum index that it will include."""
 
-def hand_over(turn: Turn, to: int = 0) -> int:
+def transfer_leadership(driver: Driver, to: int = 0) -> int:
     """Start a leadership transfer to voter `to` (0: the most up-to-date) and return the target.
 
     Raise RequestError or UnavailableError if the transfer cannot start.
     """
 
-def close(turn: Turn) -> None:
+def close(driver: Driver) -> None:
     """Shut down cleanly: sync the log, update the sync watermark and complete all waiters."""

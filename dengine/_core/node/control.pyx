@@ -4,7 +4,7 @@ from libc.stdint cimport uint64_t
 from dengine._core.disk.jobs cimport load_acquire
 from dengine._core.disk.worker cimport Worker
 from dengine._core.node.core cimport Core
-from dengine._core.node.driver cimport Turn
+from dengine._core.node.driver cimport Driver
 from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.quorum cimport stays_voter
 from dengine._core.raft.raft cimport Raft
@@ -18,37 +18,37 @@ cdef enum:
     WAIT_US = 100000            # how long to wait for a worker before checking again
 
 
-def start(Turn turn not None, int event_fd):
+def start(Driver driver not None, int event_fd):
     """Start the worker threads. They signal finished jobs on `event_fd`, unless it is -1."""
-    turn.core.flusher.start("flusher", event_fd)
-    turn.core.preparer.start("preparer", event_fd)
-    turn.core.supply.maker.start("maker", event_fd)
+    driver.core.flusher.start("flusher", event_fd)
+    driver.core.preparer.start("preparer", event_fd)
+    driver.core.supply.maker.start("maker", event_fd)
 
 
-def attach(Turn turn not None, loop):
+def attach(Driver driver not None, loop):
     """Run the driver on `loop`, which must belong to the calling thread."""
-    turn.loop = loop
-    turn.thread = PyThread_get_thread_ident()
+    driver.loop = loop
+    driver.thread = PyThread_get_thread_ident()
 
 
-def ask_snapshot(Turn turn not None) -> int:
+def request_snapshot(Driver driver not None) -> int:
     """Request a snapshot in the next step, and return the minimum index that it will include.
 
     No snapshot is started if one is in progress or nothing was applied since the last one.
     """
-    cdef Core core = turn.core
+    cdef Core core = driver.core
     core.checkpoint.asked = core.checkpoint.base.index != core.machine.applied
     core.checkpoint.again_us = 0
-    turn.schedule()
+    driver.schedule()
     return core.machine.applied
 
 
-def hand_over(Turn turn not None, uint64_t to=0) -> int:
+def transfer_leadership(Driver driver not None, uint64_t to=0) -> int:
     """Start a leadership transfer to voter `to` (0: the most up-to-date) and return the target.
 
     Raise RequestError or UnavailableError if the transfer cannot start.
     """
-    cdef Core core = turn.core
+    cdef Core core = driver.core
     cdef Raft raft = core.raft
     cdef uint64_t leader = raft.known_leader()
     if raft.role != LEADER:
@@ -58,32 +58,32 @@ def hand_over(Turn turn not None, uint64_t to=0) -> int:
     if raft.begin:                              # its no-op has not been appended yet
         raise UnavailableError(f"node {core.meta.state.node} has just become leader; try again")
     if to == 0:
-        to = raft.best_heir()
+        to = raft.best_transfer_target()
     if to == 0:
         raise UnavailableError("no other voter is connected; start one first")
     if to == core.meta.state.node or not stays_voter(&raft.config, to):
         what = "already the leader" if stays_voter(&raft.config, to) else "not a voter"
         raise RequestError(f"node {to} is {what}; choose another node")
-    if raft.heir:
-        raise RequestError(f"a leadership transfer to node {raft.heir} is in progress; "
+    if raft.transfer_target:
+        raise RequestError(f"a leadership transfer to node {raft.transfer_target} is in progress; "
                            "wait for it to finish")
-    raft.hand_over(to, core.io.now_us(core.io.ctx))
-    turn.schedule()
+    raft.transfer_leadership(to, core.io.now_us(core.io.ctx))
+    driver.schedule()
     return to
 
 
-def close(Turn turn not None):
+def close(Driver driver not None):
     """Shut down cleanly: sync the log, update the sync watermark and complete all waiters."""
-    cdef Core core = turn.core
+    cdef Core core = driver.core
     cdef bint broken = core.failed is not None
-    turn.on_fatal = None
-    turn.stop(ClosedError("the node was closed; open it again to continue"))
+    driver.on_fatal = None
+    driver.stop(ClosedError("the node was closed; open it again to continue"))
     try:
         if not broken:
-            write_rest(turn)
+            flush_log(driver)
             core.flusher.stop()
             if core.log.synced == core.log.last and not core.log.marks.failed:
-                core.meta.end(turn.known())
+                core.meta.end(driver.durable_commit())
     finally:
         core.flusher.stop()
         core.preparer.stop()
@@ -91,14 +91,14 @@ def close(Turn turn not None):
         core.log.close()
         core.transfer.close()
         core.meta.close()
-        turn.loop = None
-        turn.run()                              # completes the remaining waiters
-        turn.snapshots.on_snapshot = core.transfer.has_room = None    # break reference cycles
+        driver.loop = None
+        driver.run()                            # completes the remaining waiters
+        driver.snapshots.on_snapshot = core.transfer.has_room = None  # break reference cycles
 
 
-cdef int write_rest(Turn turn) except -1:
+cdef int flush_log(Driver driver) except -1:
     """Write and sync every appended entry."""
-    cdef Core core = turn.core
+    cdef Core core = driver.core
     cdef Worker worker
     cdef uint64_t number, now = core.io.now_us(core.io.ctx)
     while (core.raft.version == core.raft.saved and core.log.synced < core.log.last
@@ -111,5 +111,5 @@ cdef int write_rest(Turn turn) except -1:
         number = worker.ring.head
         with nogil:
             worker.wait(number, WAIT_US)
-        turn.reap(now)
+        driver.reap(now)
     return 0

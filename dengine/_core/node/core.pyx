@@ -29,7 +29,7 @@ cdef class Core:
             return False
         if self.machine.applied < self.raft.commit:
             return False
-        return self.raft.leads(self.io.now_us(self.io.ctx))
+        return self.raft.has_valid_lease(self.io.now_us(self.io.ctx))
 
     cdef str error_detail(self, int status):
         if status == UNKNOWN and self.supply is not None and self.supply.full:

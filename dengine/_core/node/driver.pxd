@@ -28,7 +28,7 @@ cdef struct ReadBack:           # entries that are being read from disk for a pe
     char bytes[0]
 
 
-cdef class Turn:
+cdef class Driver:
     cdef readonly Core core
     cdef readonly Requests requests
     cdef readonly Membership membership
@@ -75,26 +75,26 @@ cdef class Turn:
     cpdef int resume(self) except -1        # any thread: continue applying after backpressure
     cpdef int wake(self) except -1          # the callback that schedule() registers
     cdef int schedule(self) except -1
-    cdef void notice_pause(self, uint64_t now_us) noexcept
-    cdef int tell(self) except -1
+    cdef void detect_pause(self, uint64_t now_us) noexcept
+    cdef int deliver_results(self) except -1
     cdef int reap(self, uint64_t now_us) except -1
     cdef int take_flushed(self, uint64_t now_us) except -1
     cdef int take_prepared(self, uint64_t now_us) except -1
     cdef int end_snapshot(self, uint64_t now_us) except -1
     cdef int count_durable(self, uint64_t now_us) except -1
     cdef int tick(self, uint64_t now_us) except -1
-    cdef int look_at_room(self, uint64_t now_us) except -1
+    cdef int check_disk_space(self, uint64_t now_us) except -1
     cdef int stop(self, object error) except -1
-    cdef int distrust(self) except -1
+    cdef int record_disk_failure(self) except -1
     cdef int retract(self) except -1
-    cdef int notice_role(self) except -1
+    cdef int check_role(self) except -1
     cdef bint ready(self, uint64_t now_us) except -1
     cdef int begin_term(self) except -1
     cdef int save(self) except -1
     cdef uint64_t durable_commit(self) noexcept     # highest index committed and synced locally
-    cdef int serve(self, int slot) except -1
+    cdef int send_appends(self, int slot) except -1
     cdef int read_back(self, int slot, const Message *m) except -1
-    cdef int was_read_back(self, const Job *job) except -1
-    cdef int lacks(self, int slot, uint64_t first, uint64_t last, str why) except -1
+    cdef int on_read_back(self, const Job *job) except -1
+    cdef int on_unreadable(self, int slot, uint64_t first, uint64_t last, str why) except -1
     cdef int flush_links(self) except -1
     cdef bint apply(self) except -1

@@ -7,8 +7,8 @@ from dengine._core.node.membership import Membership
 from dengine._core.node.requests import Requests
 from dengine._core.node.snapshots import Snapshots
 
-class Turn:
-    """Drives the core of one node. Created by `open.open_turn`."""
+class Driver:
+    """Drives the core of one node. Created by `open.open_driver`."""
 
     loop: asyncio.AbstractEventLoop | None
     on_results: Callable[[], None] | None

@@ -48,7 +48,7 @@ cdef enum:
 cdef object STOPPING = InvariantError("the node is stopping after an error; see its log")
 
 
-cdef class Turn:
+cdef class Driver:
     def __cinit__(self):
         self.core = Core()
         self.requests = Requests(self.core)
@@ -89,20 +89,20 @@ cdef class Turn:
         cdef Core core = self.core
         cdef Requests requests = self.requests
         cdef uint64_t now = core.io.now_us(core.io.ctx)
-        cdef bint more = False, collects
-        if self.in_turn:
+        cdef bint more = False, gc_was_enabled
+        if self.in_step:
             return 0
-        self.in_turn = True
-        collects = PyGC_Disable()               # a finalizer that writes would deadlock this step
+        self.in_step = True
+        gc_was_enabled = PyGC_Disable()         # a finalizer that writes would deadlock this step
         self.steps += 1
         start_stopwatch(&self.stopwatch, core.io, now, core.supply.blocked_us)
         try:
             if likely(core.failed is None):
                 # Paused for a quarter of the retention? The request itself may take up half.
                 if unlikely(now - self.began_us > 250 * requests.retention_ms and self.began_us):
-                    requests.wake_up(now)
+                    requests.after_pause(now)
                 self.began_us = now
-                self.notice_pause(now)
+                self.detect_pause(now)
                 self.reap(now)
                 if self.skip_ticks == 0 and (now >= self.tick_due_us or core.supply.full
                                              or core.raft.room != ROOM_AMPLE):
@@ -114,22 +114,22 @@ cdef class Turn:
                     self.snapshots.serve_pieces(now)
                 if unlikely(core.transfer.useless.index):
                     self.snapshots.renew(now)
-                if unlikely(self.membership.under_way):
-                    self.membership.steer(now)
-                if unlikely(self.membership.visited):
+                if unlikely(self.membership.in_progress):
+                    self.membership.advance_change(now)
+                if unlikely(self.membership.has_guests):
                     self.membership.dismiss(now)
                 more = self.ready(now) and self.ready(now)
                 more |= self.apply()
                 if unlikely(core.machine.level != self.seen_level):
                     self.seen_level = core.machine.level
-                    self.membership.leave_behind()
+                    self.membership.disconnect_outdated()
                 if unlikely(core.checkpoint.due(core.machine.applied, core.log.last,
                                                 core.log.bytes_written, now)
                             or (is_due(core.supply.budget, core.log.bytes_written, now)
-                                and self.snapshots.needs_room(now))):
+                                and self.snapshots.needs_space(now))):
                     self.snapshots.begin_snapshot()
                 if unlikely(self.requests.renewals.waiting):
-                    self.requests.tell_renewed()
+                    self.requests.grant_renewals()
                 if core.reads.count:
                     more |= core.reads.admit(core.machine.applied, core.machine.leases.count != 0,
                                              core.results)
@@ -142,35 +142,35 @@ cdef class Turn:
         except Exception as error:
             self.stop(error)
         finally:
-            self.in_turn = False
-            if collects:
+            self.in_step = False
+            if gc_was_enabled:
                 PyGC_Enable()
         self.last_us = core.io.now_us(core.io.ctx)
         stop_stopwatch(&self.stopwatch, core.io, self.last_us - now, core.supply.blocked_us)
-        self.notice_role()
-        self.tell()
+        self.check_role()
+        self.deliver_results()
         if more or requests.inbox.count:
             self.schedule()
         if unlikely(len(self.snapshots.begun) != 0):
-            self.snapshots.start_works()
+            self.snapshots.start_threads()
         return 0
 
     @cython.final
-    cdef void notice_pause(self, uint64_t now_us) noexcept:
+    cdef void detect_pause(self, uint64_t now_us) noexcept:
         if self.skip_ticks:
             self.skip_ticks -= 1
         elif self.last_us and now_us - self.last_us > self.core.raft.opt.timeout_us // 2:
             self.skip_ticks = 0 if self.core.alone else SKIP_TICKS
 
     @cython.final
-    cdef int tell(self) except -1:
+    cdef int deliver_results(self) except -1:
         """Deliver results, and notify state machines and watchers."""
         cdef Core core = self.core
-        cdef size_t told
+        cdef size_t delivered
         FAILPOINT(b"turn.tell")
         if unlikely(core.kv.torn):
             core.results.refuse_reads(STOPPED)
-        told = core.results.deliver(self.last_us)
+        delivered = core.results.deliver(self.last_us)
         if unlikely(core.machine.orders is not self.orders
                     or core.machine.orders.count != core.machine.orders.told):
             self.orders = core.machine.orders
@@ -178,10 +178,10 @@ cdef class Turn:
             if self.on_orders is not None:
                 self.on_orders()
         if unlikely(core.watchers.waiting):
-            told += core.watchers.tell() if core.failed is None else core.watchers.wake_all()
+            delivered += core.watchers.tell() if core.failed is None else core.watchers.wake_all()
             if self.is_cut_off():
-                told += core.watchers.wake_all()
-        if told and self.on_results is not None:
+                delivered += core.watchers.wake_all()
+        if delivered and self.on_results is not None:
             self.on_results()
         return 0
 
@@ -238,7 +238,7 @@ cdef class Turn:
             elif job.kind & JOB_READ and job.tag == TRANSFER:
                 self.snapshots.send_piece(job)
             elif job.kind & JOB_READ:
-                self.was_read_back(job)
+                self.on_read_back(job)
             elif job.kind & JOB_WRITE:
                 if core.transfer.was_written(job, now_us):
                     self.snapshots.fetch_piece()
@@ -256,8 +256,8 @@ cdef class Turn:
                                                               self.snapshots.segment_size()):
             core.checkpoint.thin()
             core.checkpoint.again_us = min(core.checkpoint.again_us, now_us + FULL_AGAIN_US // 4)
-        self.snapshots.needs_room(now_us)       # reserve space for the next snapshot
-        return self.snapshots.pass_over(0)
+        self.snapshots.needs_space(now_us)      # reserve space for the next snapshot
+        return self.snapshots.skip_to_snapshot(0)
 
     @cython.final
     cdef int count_durable(self, uint64_t now_us) except -1:
@@ -278,14 +278,14 @@ cdef class Turn:
         elif core.raft.role == LEADER:
             self.tick_due_us = now_us + TICK_US
         if unlikely(core.supply.full or core.raft.room != ROOM_AMPLE):
-            self.look_at_room(now_us)
+            self.check_disk_space(now_us)
         core.raft.tick(now_us)
         if unlikely(core.raft.full_slots) and core.raft.role == LEADER:
-            self.snapshots.relieve(now_us)
-        self.requests.tell_time(now_us)
+            self.snapshots.help_full_followers(now_us)
+        self.requests.advance_clock(now_us)
         return self.requests.expire(now_us)
 
-    cdef int look_at_room(self, uint64_t now_us) except -1:
+    cdef int check_disk_space(self, uint64_t now_us) except -1:
         """Update Raft and the warnings when the disk is full or has just recovered."""
         cdef Core core = self.core
         cdef DiskRoom room = core.log.look_at_room()
@@ -297,9 +297,9 @@ cdef class Turn:
         if room == ROOM_NONE and core.alone:
             self.retract()
         # Delay the warning, because a snapshot may free space in a moment.
-        if self.full_told != core.supply.full and len(core.notes) < NOTES and (
+        if self.full_reported != core.supply.full and len(core.notes) < NOTES and (
                 not core.supply.full or now_us > self.full_us + FULL_AGAIN_US):
-            self.full_told = core.supply.full
+            self.full_reported = core.supply.full
             core.notes.append(
                 f"{fsdecode(core.supply.directory)}: disk is full "
                 f"({strerror(core.supply.why).decode()}); the log is using its reserve, and writes "
@@ -321,7 +321,7 @@ cdef class Turn:
                 or not core.log.retract()):
             return 0
         core.raft.retract(core.log.last)
-        self.requests.levels.proposed_term = 0
+        self.requests.cluster_version.proposed_term = 0
         return core.writes.expire(UINT64_MAX, NO_SPACE, core.results)
 
     cdef int stop(self, object error) except -1:
@@ -344,13 +344,13 @@ cdef class Turn:
                 error = STOPPING
         core.failed = error
         if type(error) is StorageError:
-            self.distrust()
+            self.record_disk_failure()
         self.requests.drain(STOPPED)
         if self.on_fatal is not None:
             self.on_fatal(error)
         return 0
 
-    cdef int distrust(self) except -1:
+    cdef int record_disk_failure(self) except -1:
         """Record a disk error, so that the next start knows that it may have lost data.
 
         Any failed call may have dropped acknowledged writes from the page cache, unless the disk
@@ -366,7 +366,7 @@ cdef class Turn:
         return 0
 
     @cython.final
-    cdef int notice_role(self) except -1:
+    cdef int check_role(self) except -1:
         cdef Raft raft = self.core.raft
         cdef uint64_t leader = raft.known_leader()
         if (raft.saved_term == self.seen_term and leader == self.seen_leader
@@ -375,7 +375,7 @@ cdef class Turn:
         if leader != self.seen_leader:
             self.leaderless_us = self.last_us
             self.requests.register_due_us = 0
-            self.requests.ask_again_us = 0
+            self.requests.retry_at_us = 0
         self.seen_term = raft.saved_term
         self.seen_leader = leader
         self.seen_role = raft.role
@@ -396,13 +396,13 @@ cdef class Turn:
                            and core.log.is_stuck(core.flusher, now_us))
         if raft.begin:
             self.begin_term()
-        if unlikely(core.meta.state.known == 0) and not raft.save and self.known():
+        if unlikely(core.meta.state.known == 0) and not raft.save and self.durable_commit():
             raft.save_again()                           # once, so that a lost log can be detected
         # If the save has to wait, so do the messages that depend on it.
         if raft.save and core.flusher.has_slots(2) and not stuck:
             self.save()
         for i in range(raft.grant_count):
-            self.requests.give_grant(&raft.grants[i])
+            self.requests.deliver_grant(&raft.grants[i])
         if raft.round_due or not core.alone:
             raft.start_round(now_us)
         for i in range(raft.out_count):
@@ -410,10 +410,10 @@ cdef class Turn:
             slot = core.slot_by_id(m.peer)
             if slot >= 0 and core.contacts[slot].up:
                 (<Outbox>core.boxes[slot]).message(m)
-        raft.taken()
+        raft.clear_ready()
         if raft.role == LEADER and not core.alone:
             for slot in range(raft.config.count):
-                self.serve(slot)
+                self.send_appends(slot)
             self.flush_links()
         # Save a term before writing any of its records.
         if raft.version == raft.saved:
@@ -438,14 +438,14 @@ cdef class Turn:
         cdef bytes payload
         cdef uint64_t index, n = 1
         if core.raft.config_index == 0:
-            core.members.promise_ms = self.membership.promise_ms
+            core.members.min_timeout_ms = self.membership.min_timeout_ms
             payload = encode_members(&core.members)
             index = core.log.append(core.raft.term, ENTRY_CONFIG, payload, len(payload))
             self.membership.adopt((index, payload))
-            n = 2 + self.requests.levels.form()
-        payload = encode_jump(JUMP) if core.raft.by_all else b""
+            n = 2 + self.requests.cluster_version.form()
+        payload = encode_jump(JUMP) if core.raft.elected_by_all else b""
         core.log.append(core.raft.term, ENTRY_NOOP, payload, len(payload))
-        return core.raft.begun(n)
+        return core.raft.term_begun(n)
 
     cdef int save(self) except -1:
         """Write both copies of the hard state. Messages may rely on it once slot 0 is synced."""
@@ -453,8 +453,8 @@ cdef class Turn:
         cdef char *page
         cdef Job *job
         cdef int slot
-        core.meta.state.doubt = core.raft.doubt
-        core.meta.state.known = max(self.known(), core.meta.state.known)
+        core.meta.state.doubt = core.raft.recovering
+        core.meta.state.known = max(self.durable_commit(), core.meta.state.known)
         page = core.meta.page(core.raft.term, core.raft.vote)
         for slot in range(2):
             job = core.flusher.slot()
@@ -470,11 +470,11 @@ cdef class Turn:
         core.raft.save = False
         return 0
 
-    cdef uint64_t known(self) noexcept:
+    cdef uint64_t durable_commit(self) noexcept:
         return min(self.core.raft.commit, self.core.log.synced)
 
     # ------------------------------------------------------------------------------- replication
-    cdef int serve(self, int slot) except -1:
+    cdef int send_appends(self, int slot) except -1:
         """Queue as many appends for one peer as its window allows, without copying records."""
         cdef Core core = self.core
         cdef Outbox box = <Outbox>core.boxes[slot]
@@ -508,7 +508,7 @@ cdef class Turn:
             try:
                 crc = core.log.crc_at(m.index)          # reads the file if the entry is old
             except StorageError:
-                return self.lacks(slot, m.index, m.index, "cannot be read")
+                return self.on_unreadable(slot, m.index, m.index, "cannot be read")
             box.append(&m, crc)
             for i in range(pieces):
                 box.borrow(piece[i], size[i])
@@ -551,7 +551,7 @@ cdef class Turn:
         core.preparer.submit()
         return 0
 
-    cdef int lacks(self, int slot, uint64_t first, uint64_t last, str why) except -1:
+    cdef int on_unreadable(self, int slot, uint64_t first, uint64_t last, str why) except -1:
         """Report unreadable entries, and send a snapshot to any follower that needs them."""
         cdef Core core = self.core
         if len(core.notes) < NOTES:
@@ -559,9 +559,9 @@ cdef class Turn:
                 f"{fsdecode(core.supply.directory)}: entries {first} to {last} {why}; followers "
                 "that need them will get a snapshot; check this disk")
         core.raft.peers[slot].reading_back = True           # no retry until it has a snapshot
-        return self.snapshots.pass_over(last)
+        return self.snapshots.skip_to_snapshot(last)
 
-    cdef int was_read_back(self, const Job *job) except -1:
+    cdef int on_read_back(self, const Job *job) except -1:
         cdef Core core = self.core
         cdef ReadBack *f = <ReadBack *>job.owned
         cdef Outbox box = <Outbox>core.boxes[f.slot]
@@ -576,11 +576,11 @@ cdef class Turn:
         try:
             crc = core.log.crc_at(f.prev)
         except StorageError:
-            return self.lacks(f.slot, f.prev, f.prev, "cannot be read")
+            return self.on_unreadable(f.slot, f.prev, f.prev, "cannot be read")
         if job.error or not records_check(f.bytes, job.iov[0].iov_len, f.prev + 1,
                                           core.raft.terms.at(f.prev), crc):
-            return self.lacks(f.slot, f.prev + 1, f.prev + f.count,
-                              "cannot be read" if job.error else "are damaged")
+            return self.on_unreadable(f.slot, f.prev + 1, f.prev + f.count,
+                                      "cannot be read" if job.error else "are damaged")
         if not core.raft.next_append(f.slot, &m):
             return 0
         if m.count < f.count:
@@ -630,7 +630,7 @@ cdef class Turn:
             self.flush_links()                  # send acknowledgements before applying
         if machine.applied + 1 == end:
             records = core.log.record(end)
-            if is_slight(<const Record *>records):
+            if is_small_command(<const Record *>records):
                 machine.apply(records, core.results)
                 count_at_once(&self.applies)
                 return False
@@ -650,7 +650,7 @@ cdef class Turn:
         return machine.applied < end
 
 
-cdef inline bint is_slight(const Record *r) noexcept:
+cdef inline bint is_small_command(const Record *r) noexcept:
     """Return whether this is a small single-key change, which is too cheap to be worth timing."""
     return r.kind == ENTRY_COMMAND and sizeof(Record) < r.length <= PAGE and (
         (<const uint8_t *>(r + 1))[0] < BATCH)

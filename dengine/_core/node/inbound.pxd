@@ -3,26 +3,26 @@
 from libc.stdint cimport uint64_t
 
 from dengine._core.base.interfaces cimport Link
-from dengine._core.node.driver cimport Turn
+from dengine._core.node.driver cimport Driver
 from dengine._core.raft.wire cimport Frame, FrameHeader, Hello
 
 # The handshake on `link` succeeded. Any previous link for the slot is already down.
-cdef int link_up(Turn turn, int slot, Link link, const Hello *hello) except -1
-cdef int link_down(Turn turn, int slot, Link link) except -1
+cdef int link_up(Driver driver, int slot, Link link, const Hello *hello) except -1
+cdef int link_down(Driver driver, int slot, Link link) except -1
 # Handle one validated frame. Return None, or an error text if the connection must be closed.
-cdef object receive(Turn turn, int slot, const Frame *f)
+cdef object receive(Driver driver, int slot, const Frame *f)
 # Report progress on a frame that takes longer than a heartbeat interval to arrive. Heartbeats and
 # their responses are queued behind it, so the progress counts as contact instead.
-cdef int receiving(Turn turn, int slot, const FrameHeader *h) except -1
-cdef int hello(Turn turn, uint64_t to, Hello *out) noexcept     # fill in this node's handshake
-cdef int slot_for(Turn turn, const Hello *h) except -2          # -1: unknown node
-cdef bint removed(Turn turn, int slot, const Hello *h) noexcept
-cdef bint outdated(Turn turn, int slot, const Hello *h) noexcept
-cdef bint too_old(Turn turn, const Hello *h) noexcept
-cdef bint doubled(Turn turn, int slot, const Hello *h) noexcept
+cdef int receiving(Driver driver, int slot, const FrameHeader *h) except -1
+cdef int hello(Driver driver, uint64_t to, Hello *out) noexcept  # fill in this node's handshake
+cdef int slot_for(Driver driver, const Hello *h) except -2      # -1: unknown node
+cdef bint is_removed(Driver driver, int slot, const Hello *h) noexcept
+cdef bint is_outdated(Driver driver, int slot, const Hello *h) noexcept
+cdef bint is_too_old(Driver driver, const Hello *h) noexcept
+cdef bint is_duplicate(Driver driver, int slot, const Hello *h) noexcept
 # Handle a BYE frame and return the reason to log. `slot` is -1 for an unknown peer. Stops this node
 # if a member reports that it was removed or that its data directory is outdated.
-cdef str farewell(Turn turn, int slot, const Frame *f)
+cdef str on_bye(Driver driver, int slot, const Frame *f)
 # Like link_up and link_down, for the bulk connection.
-cdef int bulk_up(Turn turn, int slot, Link link) except -1
-cdef int bulk_down(Turn turn, int slot, Link link) except -1
+cdef int bulk_up(Driver driver, int slot, Link link) except -1
+cdef int bulk_down(Driver driver, int slot, Link link) except -1

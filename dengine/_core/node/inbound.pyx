@@ -17,7 +17,7 @@ from dengine._core.disk.record cimport ENTRY_CONFIG, Record, record_check
 from dengine._core.node.core cimport Core
 from dengine._core.node.cluster_version cimport WAITING, level_in
 from dengine._core.node.reads cimport TICKET_BITS
-from dengine._core.node.requests cimport ASK_AGAIN_US
+from dengine._core.node.requests cimport RETRY_DELAY_US
 from dengine._core.raft.members cimport VOTER
 from dengine._core.raft.messages cimport DIVERGED, LEADER, REJECTED, RUNS, TERM_MAX, Message, Run
 from dengine._core.raft.quorum cimport Config, config_from
@@ -38,8 +38,8 @@ from dengine.errors import CorruptionError, InvariantError, RemovedError
 
 
 # ------------------------------------------------------------------------------------ connections
-cdef int hello(Turn turn, uint64_t to, Hello *out) noexcept:
-    cdef Core core = turn.core
+cdef int hello(Driver driver, uint64_t to, Hello *out) noexcept:
+    cdef Core core = driver.core
     out.protocol = PROTOCOL
     out.cluster = core.meta.state.cluster
     out.node = core.meta.state.node
@@ -48,53 +48,53 @@ cdef int hello(Turn turn, uint64_t to, Hello *out) noexcept:
     out.last = max(core.log.last, core.meta.state.known)    # a lost log must not look empty
     out.start = core.meta.start
     out.nonce = core.writes.nonce
-    out.config = turn.membership.named
+    out.config = driver.membership.named
     out.level = LEVEL
     out.bulk = False
     return 0
 
 
-cdef int slot_for(Turn turn, const Hello *h) except -2:
+cdef int slot_for(Driver driver, const Hello *h) except -2:
     """Return the slot for the sender of this handshake, or -1 if it is not allowed to connect."""
-    cdef int slot = turn.core.slot_by_id(h.node)
-    if h.node == turn.core.meta.state.node:
+    cdef int slot = driver.core.slot_by_id(h.node)
+    if h.node == driver.core.meta.state.node:
         return -1
-    return slot if slot >= 0 else turn.membership.admit(h.node, h.incarnation, h.config)
+    return slot if slot >= 0 else driver.membership.admit(h.node, h.incarnation, h.config)
 
 
-cdef bint removed(Turn turn, int slot, const Hello *h) noexcept:
+cdef bint is_removed(Driver driver, int slot, const Hello *h) noexcept:
     """Return whether the sender was a member, but a later committed configuration excludes it."""
-    cdef Core core = turn.core
+    cdef Core core = driver.core
     if not 0 < h.config < core.raft.config_index <= core.raft.commit:
         return False
     return slot < 0 or core.members.incarnation[slot] not in (0, h.incarnation)
 
 
-cdef bint outdated(Turn turn, int slot, const Hello *h) noexcept:
+cdef bint is_outdated(Driver driver, int slot, const Hello *h) noexcept:
     """Return whether the sender runs on an old copy of its directory, missing votes and entries.
 
     That is the case if this node has already seen a later start of the same directory.
     """
-    cdef Core core = turn.core
+    cdef Core core = driver.core
     cdef uint64_t start = core.contacts[slot].start
     return core.contacts[slot].incarnation == h.incarnation and (
         h.start < start or (h.start == start and h.nonce != core.contacts[slot].nonce))
 
 
-cdef bint too_old(Turn turn, const Hello *h) noexcept:
+cdef bint is_too_old(Driver driver, const Hello *h) noexcept:
     """Return whether the sender's release does not support the current cluster version."""
-    return h.level < turn.core.machine.level
+    return h.level < driver.core.machine.level
 
 
-cdef bint doubled(Turn turn, int slot, const Hello *h) noexcept:
+cdef bint is_duplicate(Driver driver, int slot, const Hello *h) noexcept:
     """Return whether a member with the sender's id is connected from a different directory."""
-    cdef Core core = turn.core
+    cdef Core core = driver.core
     cdef uint64_t named = core.members.incarnation[slot]
     return (core.contacts[slot].up and named == core.contacts[slot].incarnation != h.incarnation
             and named != 0)
 
 
-cdef str farewell(Turn turn, int slot, const Frame *f):
+cdef str on_bye(Driver driver, int slot, const Frame *f):
     cdef uint64_t config = 0
     cdef size_t at = 0
     if f.flags & REMOVED:
@@ -103,33 +103,33 @@ cdef str farewell(Turn turn, int slot, const Frame *f):
             return "truncated BYE frame"
         memcpy(&config, f.body, at)
     if slot >= 0:
-        obey(turn, slot, f, config)
-    return f"closed by the peer: {f.body[at:f.size].decode('utf-8', 'replace') or 'removed'}"
+        check_bye(driver, slot, f, config)
+    return f"the peer reported: {f.body[at:f.size].decode('utf-8', 'replace') or 'removed'}"
 
 
-cdef int obey(Turn turn, int slot, const Frame *f, uint64_t config) except -1:
+cdef int check_bye(Driver driver, int slot, const Frame *f, uint64_t config) except -1:
     """Stop this node if a member reports that it is outdated or was removed.
 
     Only members are trusted with this. A report based on a configuration older than the one that
     added this node comes from a lagging member, and is ignored.
     """
-    cdef Core core = turn.core
+    cdef Core core = driver.core
     if f.flags & OUTDATED:
-        turn.stop(CorruptionError(
+        driver.stop(CorruptionError(
             f"{fsdecode(core.meta.path)} and the files next to it are an outdated copy: node "
             f"{core.members.id[slot]} knows of a later start; this node's vote is lost, but "
             "acknowledged writes are safe; restore the latest directory, or move the `meta` file "
             "away and run `dengine rejoin`"))
-    if f.flags & REMOVED and 0 < turn.membership.named and turn.membership.named < config:
-        turn.stop(RemovedError(
+    if f.flags & REMOVED and 0 < driver.membership.named and driver.membership.named < config:
+        driver.stop(RemovedError(
             f"node {core.meta.state.node} was removed from the cluster or replaced; its directory "
             "is no longer needed and can be deleted; to bring the node back, start it with an "
             "empty directory and run `dengine member add`"))
     return 0
 
 
-cdef int link_up(Turn turn, int slot, Link link, const Hello *h) except -1:
-    cdef Core core = turn.core
+cdef int link_up(Driver driver, int slot, Link link, const Hello *h) except -1:
+    cdef Core core = driver.core
     cdef uint64_t now = core.io.now_us(core.io.ctx)
     core.links[slot] = link
     (<Outbox>core.boxes[slot]).clear()
@@ -142,30 +142,30 @@ cdef int link_up(Turn turn, int slot, Link link, const Hello *h) except -1:
     core.contacts[slot].level = h.level
     core.contacts[slot].dismissed = False
     core.contacts[slot].number += 1
-    turn.membership.say_named(slot)             # it may have changed since the handshake
-    if turn.membership.counts(slot):
+    driver.membership.send_named(slot)          # it may have changed since the handshake
+    if driver.membership.counts(slot):
         core.raft.link_up(core.members.id[slot], now)
     elif core.raft.config_index == 0:
-        form(turn, now)
+        bootstrap(driver, now)
         if h.last and core.log.last == core.meta.state.known == 0 and (
                 core.contacts[slot].number == 1):
             core.notes.append(f"this directory is empty, but node {core.members.id[slot]} has a "
                               "log; waiting for the leader to add this node; if it had data, "
                               "restore its directory or run `dengine member replace "
                               f"{core.meta.state.node}`")
-    return turn.schedule()
+    return driver.schedule()
 
 
-cdef int link_down(Turn turn, int slot, Link link) except -1:
-    if turn.core.links[slot] is not link:
+cdef int link_down(Driver driver, int slot, Link link) except -1:
+    if driver.core.links[slot] is not link:
         return 0
-    turn.membership.unlink(slot)
-    return turn.schedule()
+    driver.membership.unlink(slot)
+    return driver.schedule()
 
 
-cdef int form(Turn turn, uint64_t now) except -1:
+cdef int bootstrap(Driver driver, uint64_t now) except -1:
     """Bootstrap the cluster if all initial voters are connected and have empty logs."""
-    cdef Core core = turn.core
+    cdef Core core = driver.core
     cdef Config config
     cdef int i
     for i in range(core.members.count):
@@ -181,23 +181,23 @@ cdef int form(Turn turn, uint64_t now) except -1:
             core.members.incarnation[i] = core.contacts[i].incarnation
     config_from(&config, &core.members)
     core.raft.adopt(&config, 0, now)
-    return turn.membership.announce_links(now)
+    return driver.membership.announce_links(now)
 
 
 # ----------------------------------------------------------------------------------------- frames
-cdef object receive(Turn turn, int slot, const Frame *f):
-    cdef Core core = turn.core
+cdef object receive(Driver driver, int slot, const Frame *f):
+    cdef Core core = driver.core
     cdef uint64_t now = core.io.now_us(core.io.ctx)
     cdef Message m
     cdef object fault = None
     if core.failed is not None:
         return "this node has stopped"
-    if unlikely(turn.in_turn):
+    if unlikely(driver.in_step):
         raise InvariantError("a frame arrived during a step")
-    turn.in_turn = True
+    driver.in_step = True
     try:
         if f.kind == FRAME_APPEND:
-            fault = on_append(turn, slot, f, now)
+            fault = on_append(driver, slot, f, now)
         elif FRAME_VOTE <= f.kind <= FRAME_DURABLE or f.kind == FRAME_TIMEOUT_NOW:
             if message_decode(f, core.members.id[slot], &m):
                 fault = "malformed Raft message"
@@ -207,68 +207,68 @@ cdef object receive(Turn turn, int slot, const Frame *f):
                   and m.index > core.raft.last
                   and core.raft.role == LEADER):        # a former leader may have lost its tail
                 fault = f"response for entry {m.index}, which was never sent"
-            elif turn.membership.counts(slot) or (
-                    f.kind == FRAME_VOTE and turn.membership.hears(slot)):
+            elif driver.membership.counts(slot) or (
+                    f.kind == FRAME_VOTE and driver.membership.accepts_from(slot)):
                 assert (f.kind == FRAME_VOTE
                         or core.members.incarnation[slot] == core.contacts[slot].incarnation), (
                     "counted an incarnation that is not in the configuration")
                 core.raft.step(&m, now)
         elif f.kind == FRAME_FORWARD:
-            fault = on_forward(turn, slot, f, now)
+            fault = on_forward(driver, slot, f, now)
         elif f.kind == FRAME_REFUSED:
-            turn.requests.ask_again_us = now + ASK_AGAIN_US
-            fault = on_refused(turn, f)
+            driver.requests.retry_at_us = now + RETRY_DELAY_US
+            fault = on_refused(driver, f)
         elif f.kind == FRAME_READ:
-            fault = on_read(turn, slot, f, now)
+            fault = on_read(driver, slot, f, now)
         elif f.kind == FRAME_RENEW:
-            fault = on_renew(turn, slot, f)
+            fault = on_renew(driver, slot, f)
         elif f.kind == FRAME_GRANTED:
-            fault = on_granted(turn, f, now)
+            fault = on_granted(driver, f, now)
         elif f.kind == FRAME_HELLO:
             fault = "unexpected second handshake"
         elif f.kind == FRAME_BYE:
-            fault = farewell(turn, slot, f)
+            fault = on_bye(driver, slot, f)
         elif f.kind == FRAME_NAMED:
-            fault = on_named(turn, slot, f)
+            fault = on_named(driver, slot, f)
         elif f.kind == FRAME_RISE:
-            turn.requests.levels.asked(slot, f, now)
+            driver.requests.cluster_version.on_request(slot, f, now)
         elif f.kind == FRAME_HELD:
-            fault = turn.requests.levels.answered(f)
+            fault = driver.requests.cluster_version.on_refusal(f)
             if fault is None and level_in(f) > core.machine.level:
-                turn.requests.refuse_level(level_in(f), NOT_UPGRADED)
+                driver.requests.refuse_level(level_in(f), NOT_UPGRADED)
         elif f.kind == FRAME_PING:
-            if f.flags & RECEIVING and f.term == core.raft.term and turn.membership.counts(slot):
+            if f.flags & RECEIVING and f.term == core.raft.term and driver.membership.counts(slot):
                 core.raft.in_contact(slot, now)
         elif f.kind == FRAME_OFFER:
-            fault = on_offer(turn, slot, f, now)
+            fault = on_offer(driver, slot, f, now)
         elif f.kind == FRAME_FETCH:
-            fault = on_fetch(turn, slot, f, now)
+            fault = on_fetch(driver, slot, f, now)
         elif f.kind == FRAME_PIECE:
-            fault = on_piece(turn, slot, f)
+            fault = on_piece(driver, slot, f)
     except Exception as error:
-        turn.stop(error)
+        driver.stop(error)
     finally:
-        turn.in_turn = False
-    turn.schedule()
+        driver.in_step = False
+    driver.schedule()
     return fault
 
 
-cdef int receiving(Turn turn, int slot, const FrameHeader *h) except -1:
-    cdef Core core = turn.core
+cdef int receiving(Driver driver, int slot, const FrameHeader *h) except -1:
+    cdef Core core = driver.core
     cdef Outbox box = <Outbox>core.boxes[slot]
-    if core.failed is not None or h.term != core.raft.term or not turn.membership.counts(slot):
+    if core.failed is not None or h.term != core.raft.term or not driver.membership.counts(slot):
         return 0
     core.raft.in_contact(slot, core.io.now_us(core.io.ctx))
     if h.kind != FRAME_APPEND:
         return 0
     box.begin(FRAME_PING, RECEIVING, core.raft.term)
     box.end()
-    return turn.schedule()
+    return driver.schedule()
 
 
-cdef object on_append(Turn turn, int slot, const Frame *f, uint64_t now):
+cdef object on_append(Driver driver, int slot, const Frame *f, uint64_t now):
     """Verify the CRC chain of an append's records, then pass it to Raft."""
-    cdef Core core = turn.core
+    cdef Core core = driver.core
     cdef Message m
     cdef Run runs[RUNS]
     cdef const char *records
@@ -282,7 +282,7 @@ cdef object on_append(Turn turn, int slot, const Frame *f, uint64_t now):
     size = left
     if m.term > TERM_MAX or (m.index == 0) != (m.index_term == 0):
         return "APPEND frame with invalid terms"
-    if not turn.membership.hears(slot):
+    if not driver.membership.accepts_from(slot):
         return None
     at = records
     crc = prev_crc
@@ -313,23 +313,23 @@ cdef object on_append(Turn turn, int slot, const Frame *f, uint64_t now):
             and core.log.crc_at(m.index) != prev_crc):
         m.flags |= DIVERGED
     if m.term >= core.raft.term:
-        leave_out(turn, &m, size, now)
+        drop_if_full(driver, &m, size, now)
     core.raft.step(&m, now)
-    keep(turn, records, &m)
+    append_accepted(driver, records, &m)
     return None
 
 
-cdef int leave_out(Turn turn, Message *m, size_t size, uint64_t now) except -1:
+cdef int drop_if_full(Driver driver, Message *m, size_t size, uint64_t now) except -1:
     """Turn an append into a heartbeat if its entries do not fit on the full disk."""
-    cdef Core core = turn.core
-    cdef bint needed = unlikely(core.supply.full) and is_needed(core, m, now)
+    cdef Core core = driver.core
+    cdef bint needed = unlikely(core.supply.full) and is_commit_blocked(core, m, now)
     cdef bint cut = core.raft.conflicts(m)
-    if needed and core.raft.packed and core.supply.budget.free > 2 * SMALL + core.dropped_bytes:
-        core.raft.packed = False                # the leader will resend them
+    if needed and core.raft.dropping and core.supply.budget.free > 2 * SMALL + core.dropped_bytes:
+        core.raft.dropping = False              # the leader will resend them
     if m.count == 0 or not (cut or m.index + m.count > core.raft.last):
         return 0
     if not core.log.takes(size, cut) and not (needed and core.log.takes_urgent(size, cut)):
-        core.raft.packed = True
+        core.raft.dropping = True
         core.dropped_bytes = size
         core.stalled_us = now if needed else core.stalled_us
         m.count = 0
@@ -337,7 +337,7 @@ cdef int leave_out(Turn turn, Message *m, size_t size, uint64_t now) except -1:
     return 0
 
 
-cdef bint is_needed(Core core, const Message *m, uint64_t now) noexcept:
+cdef bint is_commit_blocked(Core core, const Message *m, uint64_t now) noexcept:
     """Return whether the leader has been waiting for a quorum for too long.
 
     No delete can commit before the pending entries do, so a full follower then accepts them for as
@@ -350,17 +350,17 @@ cdef bint is_needed(Core core, const Message *m, uint64_t now) noexcept:
     return now > core.stalled_us + 2 * core.raft.opt.heartbeat_us
 
 
-cdef int keep(Turn turn, const char *records, const Message *m) except -1:
+cdef int append_accepted(Driver driver, const char *records, const Message *m) except -1:
     """Write the entries that Raft accepted to the log, after truncating any conflict."""
-    cdef Core core = turn.core
+    cdef Core core = driver.core
     cdef const char *at = records
     cdef const Record *r
     cdef uint64_t _
     if core.raft.cut_to != NO_CUT:
         assert core.machine.applied <= core.raft.cut_to, "truncated an applied entry"
         core.log.cut(core.raft.cut_to)
-        turn.membership.cut_configs(core.raft.cut_to)
-        assert core.raft.config_index <= core.log.last or len(turn.membership.configs) == 1, (
+        driver.membership.cut_configs(core.raft.cut_to)
+        assert core.raft.config_index <= core.log.last or len(driver.membership.configs) == 1, (
             "a truncated configuration is still active")
     if core.raft.append_from == 0:
         return 0
@@ -371,21 +371,21 @@ cdef int keep(Turn turn, const char *records, const Message *m) except -1:
                                 core.log.last_crc) == 0, "entry breaks the log's CRC chain"
             core.log.append_record(at)
             if unlikely(r.kind == ENTRY_CONFIG):
-                turn.membership.adopt((r.index, at[RECORD_HEADER:r.length]))
+                driver.membership.adopt((r.index, at[RECORD_HEADER:r.length]))
         at += padded(r.length)
     return 0
 
 
-cdef object on_forward(Turn turn, int slot, const Frame *f, uint64_t now):
+cdef object on_forward(Driver driver, int slot, const Frame *f, uint64_t now):
     """Propose writes forwarded by a follower, or respond that they were not proposed."""
-    cdef Core core = turn.core
+    cdef Core core = driver.core
     cdef Reader r
     cdef Command c
     cdef uint32_t n, _, size
     cdef const char *command
     cdef bint leads = (core.raft.role == LEADER and not core.raft.begin
-                       and not core.raft.heir and not turn.requests.short_of_memory
-                       and (core.raft.commit < core.raft.noop or core.raft.takes_writes(now)))
+                       and not core.raft.transfer_target and not driver.requests.short_of_memory
+                       and (core.raft.commit < core.raft.noop or core.raft.accepts_writes(now)))
     cdef list refused = []
     cdef size_t total = 0
     cdef uint32_t taken = 0
@@ -408,18 +408,18 @@ cdef object on_forward(Turn turn, int slot, const Frame *f, uint64_t now):
     if r.bad or r.at != r.end:
         return "malformed FORWARD frame"
     cdef bint registers = n == 1 and c.op == REGISTER
-    if leads and turn.requests.affords(total) and core.log.takes(
+    if leads and driver.requests.affords(total) and core.log.takes(
             SMALL if registers else room_for(total), False):
         room = OK
     elif leads:
-        room = turn.requests.room_for_deletes(total) if deletes else NO_SPACE
+        room = driver.requests.check_space_for_deletes(total) if deletes else NO_SPACE
     read_from(&r, f.body, f.size)
     take_u32(&r)
     for _ in range(n):
         size = take_u32(&r)
         command = take_bytes(&r, size)
-        if room == OK and (registers or turn.requests.has_space_for(command, size)):
-            turn.requests.append(command, size)
+        if room == OK and (registers or driver.requests.has_space_for(command, size)):
+            driver.requests.append(command, size)
             taken += 1
         else:
             command_decode(command, size, &c)
@@ -427,12 +427,12 @@ cdef object on_forward(Turn turn, int slot, const Frame *f, uint64_t now):
     if taken:
         core.raft.propose(taken)
         core.raft.want(slot, core.raft.last)
-    return refuse(turn, slot, 0 if room == WAITING else NO_ROOM, refused) if refused else None
+    return refuse(driver, slot, 0 if room == WAITING else NO_ROOM, refused) if refused else None
 
 
-cdef object refuse(Turn turn, int slot, uint8_t why, list sequences):
-    cdef Outbox box = <Outbox>turn.core.boxes[slot]
-    box.begin(FRAME_REFUSED, why, turn.core.raft.term)
+cdef object refuse(Driver driver, int slot, uint8_t why, list sequences):
+    cdef Outbox box = <Outbox>driver.core.boxes[slot]
+    box.begin(FRAME_REFUSED, why, driver.core.raft.term)
     box.put_u32(<uint32_t>len(sequences))
     for sequence in sequences:
         box.put_u64(sequence)
@@ -440,7 +440,7 @@ cdef object refuse(Turn turn, int slot, uint8_t why, list sequences):
     return None
 
 
-cdef object on_refused(Turn turn, const Frame *f):
+cdef object on_refused(Driver driver, const Frame *f):
     """Handle writes that the leader did not propose.
 
     They are retried, unless the leader is out of space and no earlier leader can have proposed
@@ -454,14 +454,14 @@ cdef object on_refused(Turn turn, const Frame *f):
     for _ in range(n):
         if r.bad:
             break
-        waiter = turn.core.writes.refused(take_u64(&r), f.flags & NO_ROOM)
+        waiter = driver.core.writes.refused(take_u64(&r), f.flags & NO_ROOM)
         if waiter != NULL:
-            turn.core.results.add(waiter, NO_SPACE, 0)
+            driver.core.results.add(waiter, NO_SPACE, 0)
     return "malformed REFUSED frame" if r.bad or r.at != r.end else None
 
 
-cdef object on_read(Turn turn, int slot, const Frame *f, uint64_t now):
-    cdef Core core = turn.core
+cdef object on_read(Driver driver, int slot, const Frame *f, uint64_t now):
+    cdef Core core = driver.core
     cdef Reader r
     cdef uint64_t ticket
     read_from(&r, f.body, f.size)
@@ -469,13 +469,13 @@ cdef object on_read(Turn turn, int slot, const Frame *f, uint64_t now):
     if r.bad or r.at != r.end or ticket >> TICKET_BITS:
         return "malformed READ frame"
     if core.raft.role == LEADER:
-        core.raft.read(turn.requests.ticket(slot, ticket), f.flags & LEASE_READ, now)
+        core.raft.read(driver.requests.ticket(slot, ticket), f.flags & LEASE_READ, now)
         return None
-    return reject(turn, slot, ticket)
+    return reject(driver, slot, ticket)
 
 
-cdef object on_renew(Turn turn, int slot, const Frame *f):
-    cdef Core core = turn.core
+cdef object on_renew(Driver driver, int slot, const Frame *f):
+    cdef Core core = driver.core
     cdef Reader r
     cdef uint64_t ticket
     cdef size_t n
@@ -484,23 +484,23 @@ cdef object on_renew(Turn turn, int slot, const Frame *f):
     n = r.end - r.at
     if r.bad or n == 0 or n % sizeof(uint64_t) or ticket >> TICKET_BITS:
         return "malformed RENEW frame"
-    if core.raft.role == LEADER and turn.requests.renew(turn.requests.ticket(slot, ticket),
-                                                        <const char *>r.at, n // sizeof(uint64_t)):
+    if core.raft.role == LEADER and driver.requests.renew(
+            driver.requests.ticket(slot, ticket), <const char *>r.at, n // sizeof(uint64_t)):
         return None
-    return reject(turn, slot, ticket)
+    return reject(driver, slot, ticket)
 
 
-cdef object reject(Turn turn, int slot, uint64_t ticket):
+cdef object reject(Driver driver, int slot, uint64_t ticket):
     """Reject a read or renewal, so that the follower retries it with the current leader."""
-    cdef Outbox box = <Outbox>turn.core.boxes[slot]
-    box.begin(FRAME_GRANTED, REJECTED, turn.core.raft.term)
+    cdef Outbox box = <Outbox>driver.core.boxes[slot]
+    box.begin(FRAME_GRANTED, REJECTED, driver.core.raft.term)
     box.put_u64(ticket)
     box.put_u64(0)
     box.end()
     return None
 
 
-cdef object on_granted(Turn turn, const Frame *f, uint64_t now):
+cdef object on_granted(Driver driver, const Frame *f, uint64_t now):
     cdef Reader r
     cdef uint64_t ticket, index
     read_from(&r, f.body, f.size)
@@ -509,27 +509,27 @@ cdef object on_granted(Turn turn, const Frame *f, uint64_t now):
     if r.bad or r.at != r.end:
         return "malformed GRANTED frame"
     if f.flags & REJECTED:
-        turn.core.reads.refused(ticket)
-        turn.requests.ask_again_us = now + ASK_AGAIN_US
+        driver.core.reads.refused(ticket)
+        driver.requests.retry_at_us = now + RETRY_DELAY_US
     else:
-        turn.core.reads.granted(ticket, index)
+        driver.core.reads.granted(ticket, index)
     return None
 
 
-cdef object on_named(Turn turn, int slot, const Frame *f):
+cdef object on_named(Driver driver, int slot, const Frame *f):
     cdef Reader r
     cdef uint64_t config
     read_from(&r, f.body, f.size)
     config = take_u64(&r)
     if r.bad or r.at != r.end:
         return "malformed NAMED frame"
-    turn.core.contacts[slot].config = config
+    driver.core.contacts[slot].config = config
     return None
 
 
 # -------------------------------------------------------------------------------------- snapshots
-cdef int bulk_up(Turn turn, int slot, Link link) except -1:
-    cdef Core core = turn.core
+cdef int bulk_up(Driver driver, int slot, Link link) except -1:
+    cdef Core core = driver.core
     core.bulks[slot] = link
     (<Outbox>core.bulk_boxes[slot]).clear()
     core.contacts[slot].bulk_number += 1
@@ -538,13 +538,13 @@ cdef int bulk_up(Turn turn, int slot, Link link) except -1:
     return 0
 
 
-cdef int bulk_down(Turn turn, int slot, Link link) except -1:
-    return turn.membership.unlink_bulk(slot) if turn.core.bulks[slot] is link else 0
+cdef int bulk_down(Driver driver, int slot, Link link) except -1:
+    return driver.membership.unlink_bulk(slot) if driver.core.bulks[slot] is link else 0
 
 
-cdef object on_offer(Turn turn, int slot, const Frame *f, uint64_t now):
+cdef object on_offer(Driver driver, int slot, const Frame *f, uint64_t now):
     """Handle a snapshot offer, sent when the leader has compacted entries that this node needs."""
-    cdef Core core = turn.core
+    cdef Core core = driver.core
     cdef Reader r
     cdef Offer offer
     read_from(&r, f.body, f.size)
@@ -557,31 +557,31 @@ cdef object on_offer(Turn turn, int slot, const Frame *f, uint64_t now):
         return "malformed OFFER frame"
     if (f.term != core.raft.term or core.raft.leader != core.members.id[slot]
             or core.raft.version != core.raft.saved     # save the term before its snapshot
-            or not turn.membership.hears(slot)
+            or not driver.membership.accepts_from(slot)
             or offer.index <= core.raft.commit):
         return None
     if core.transfer.offered(&offer, core.raft.commit, now):
-        turn.snapshots.fetch_piece()
+        driver.snapshots.fetch_piece()
     elif core.transfer.complete() and core.transfer.loader is None and not core.transfer.writing:
-        turn.snapshots.begin_load()           # it was downloaded before the restart
+        driver.snapshots.begin_load()         # it was downloaded before the restart
     return None
 
 
-cdef object on_fetch(Turn turn, int slot, const Frame *f, uint64_t now):
-    cdef Core core = turn.core
+cdef object on_fetch(Driver driver, int slot, const Frame *f, uint64_t now):
+    cdef Core core = driver.core
     cdef PieceFields p
     if piece_decode(f, &p) or p.size:
         return "malformed FETCH frame"
     if not core.raft.peers[slot].compacted:     # stale request: it no longer needs a snapshot
-        turn.snapshots.give_piece(slot, core.contacts[slot].bulk_number, p.index, p.header_crc,
-                                  p.offset, b"", 0)
+        driver.snapshots.queue_piece(slot, core.contacts[slot].bulk_number, p.index, p.header_crc,
+                                     p.offset, b"", 0)
         return None
     core.transfer.ask(slot, core.contacts[slot].bulk_number, &p, now)
     return None
 
 
-cdef object on_piece(Turn turn, int slot, const Frame *f):
+cdef object on_piece(Driver driver, int slot, const Frame *f):
     cdef PieceFields p
     if piece_decode(f, &p):
         return "malformed PIECE frame"
-    return turn.core.transfer.arrived(p.index, p.header_crc, p.offset, p.bytes, p.size)
+    return driver.core.transfer.arrived(p.index, p.header_crc, p.offset, p.bytes, p.size)

@@ -12,7 +12,7 @@ from dengine._core.raft.members cimport Members
 
 cdef class Membership:
     cdef Core core
-    cdef uint32_t promise_ms
+    cdef uint32_t min_timeout_ms
     cdef bytes address                      # this node's address from its settings, or None
     # (index, payload) of the latest configurations in the log, ascending. The last one is active.
     cdef list configs
@@ -33,9 +33,9 @@ cdef class Membership:
     # in the configuration.
     cdef bint counts(self, int slot) noexcept
     # Return whether to process the peer's requests. It may be in a configuration not yet seen here.
-    cdef bint hears(self, int slot) noexcept
+    cdef bint accepts_from(self, int slot) noexcept
     # Send `named` to the peer if it is connected.
-    cdef int say_named(self, int slot) except -1
+    cdef int send_named(self, int slot) except -1
     # Forget the peer's connection without closing it.
     cdef int unlink(self, int slot) except -1
     cdef int unlink_bulk(self, int slot) except -1
@@ -43,15 +43,15 @@ cdef class Membership:
     # Allocate a slot for a non-member that reports a newer configuration. Return -1 if refused.
     cdef int admit(self, uint64_t node, uint64_t incarnation, uint64_t config) except? -1
     # Disconnect peers that do not support the cluster version. They get the reason on reconnect.
-    cdef int leave_behind(self) except -1
+    cdef int disconnect_outdated(self) except -1
     cdef int announce_links(self, uint64_t now_us) except -1
     # Return whether this node is a leader that may append the next configuration.
     cdef bint may_change(self) noexcept
     cdef int change(self, Members *next) except -1
-    cdef int steer(self, uint64_t now_us) except -1
+    cdef int advance_change(self, uint64_t now_us) except -1
     cdef int dismiss(self, uint64_t now_us) except -1
 
     # private
-    cdef int make_room(self, const Members *next) except -1
-    cdef int seated(self, uint64_t changed, uint64_t index) except -1
+    cdef int free_slots(self, const Members *next) except -1
+    cdef int on_members_changed(self, uint64_t changed, uint64_t index) except -1
     cdef bint has_caught_up(self, int slot, uint64_t now_us) noexcept

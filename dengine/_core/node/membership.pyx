@@ -8,10 +8,10 @@ from libc.string cimport memset
 
 from dengine._core.base.interfaces cimport Link
 from dengine._core.disk.record cimport ENTRY_CONFIG
-from dengine._core.raft.members cimport (LEARNER, OTHER_SELF, RISING, VOTER, encode_members,
-                                         fill_member, id_here, is_joint, is_sole_voter,
-                                         is_under_way, make_voter, members_decode, seat, seat_new,
-                                         settle, slot_in)
+from dengine._core.raft.members cimport (LEARNER, OTHER_SELF, PROMOTING, VOTER, allocate_slot,
+                                         assign_slots, encode_members, fill_member, is_changing,
+                                         is_joint, is_sole_voter, leave_joint, local_id, make_voter,
+                                         members_decode, slot_in)
 from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.quorum cimport Config, config_from
 from dengine._core.raft.wire cimport FRAME_BYE, FRAME_NAMED, REMOVED, Outbox
@@ -19,7 +19,7 @@ from dengine._core.raft.wire cimport FRAME_BYE, FRAME_NAMED, REMOVED, Outbox
 from dengine.errors import ConfigError, InvariantError
 
 cdef enum:
-    CONFIG_ROOM = 8192          # upper bound on the size of a configuration entry
+    CONFIG_BYTES = 8192         # upper bound on the size of a configuration entry
 
 
 cdef bint same_voters(const Members *a, const Members *b) noexcept:
@@ -42,7 +42,7 @@ cdef class Membership:
         return (core.raft.config.count != 0
                 and core.members.incarnation[slot] == core.contacts[slot].incarnation)
 
-    cdef bint hears(self, int slot) noexcept:
+    cdef bint accepts_from(self, int slot) noexcept:
         cdef Core core = self.core
         return (self.counts(slot) or core.raft.config_index == 0
                 or core.contacts[slot].config > core.raft.config_index
@@ -62,29 +62,30 @@ cdef class Membership:
         memset(&m, 0, sizeof(m))
         if members_decode(payload, len(payload), &m):
             raise InvariantError("the log contains a configuration that this version cannot decode")
-        if m.promise_ms != self.promise_ms:
+        if m.min_timeout_ms != self.min_timeout_ms:
             raise ConfigError(
-                f"raft.election.election_timeout_min_ms is {self.promise_ms} here, but the cluster "
-                f"was formed with {m.promise_ms}; set it to {m.promise_ms} and restart")
+                f"raft.election.election_timeout_min_ms is {self.min_timeout_ms} here, but the "
+                f"cluster was formed with {m.min_timeout_ms}; set it to {m.min_timeout_ms} and "
+                "restart")
         self.configs.append(config)
         while len(self.configs) > 1 and self.configs[1][0] <= core.raft.commit:
             del self.configs[0]                 # committed entries are never truncated
         core.log.shared = not is_sole_voter(&m, core.meta.state.node,
                                             core.meta.state.incarnation)
-        self.make_room(&m)
-        changed = seat(&core.members, &m, core.meta.state.node, core.meta.state.incarnation)
-        assert core.members.promise_ms == self.promise_ms, "election timeouts differ"
-        self.seated(changed, config[0])
+        self.free_slots(&m)
+        changed = assign_slots(&core.members, &m, core.meta.state.node, core.meta.state.incarnation)
+        assert core.members.min_timeout_ms == self.min_timeout_ms, "election timeouts differ"
+        self.on_members_changed(changed, config[0])
         if core.members.flags[slot_in(&core.members, core.meta.state.node)]:
             self.named = config[0]
         elif self.named > <uint64_t>config[0]:          # that entry was truncated
             self.named = 0
-        core.raft.left_out = 0 < self.named < <uint64_t>config[0]
+        core.raft.excluded = 0 < self.named < <uint64_t>config[0]
         for i in range(core.members.count):
-            self.say_named(i)
+            self.send_named(i)
         return 0
 
-    cdef int say_named(self, int slot) except -1:
+    cdef int send_named(self, int slot) except -1:
         """A lagging peer relies on this claim until the configuration reaches its own log."""
         cdef Core core = self.core
         cdef Outbox box = <Outbox>core.boxes[slot]
@@ -94,26 +95,26 @@ cdef class Membership:
         box.put_u64(self.named)
         return box.end()
 
-    cdef int seated(self, uint64_t changed, uint64_t index) except -1:
+    cdef int on_members_changed(self, uint64_t changed, uint64_t index) except -1:
         """Update Raft, the connections and the session after the members changed."""
         cdef Core core = self.core
         cdef uint64_t now = core.io.now_us(core.io.ctx)
         cdef uint64_t own = core.meta.state.node
         cdef Config config
         cdef int i, others = 0
-        self.visited = False
+        self.has_guests = False
         for i in range(core.members.count):
             others += core.members.flags[i] and core.members.id[i] != own
-            self.visited |= core.members.flags[i] == 0 and core.members.id[i] not in (0, own)
+            self.has_guests |= core.members.flags[i] == 0 and core.members.id[i] not in (0, own)
         if index or core.raft.config.count:     # otherwise the cluster is not bootstrapped yet
             config_from(&config, &core.members)
             core.raft.adopt(&config, index, now)
         for i in range(MAX_MEMBERS):
             if changed >> i & 1:
-                core.raft.forget(i)
+                core.raft.reset_peer(i)
             if core.contacts[i].up and not core.raft.peers[i].up and self.counts(i):
                 core.raft.link_up(core.members.id[i], now)
-        self.under_way = is_under_way(&core.members)
+        self.in_progress = is_changing(&core.members)
         if core.alone and others:               # writes now need a registered session
             core.alone = False
             core.writes.ready = False
@@ -145,17 +146,17 @@ cdef class Membership:
         if config == 0 or config <= core.raft.config_index <= core.raft.commit or (
                 core.members.count == MAX_MEMBERS and slot_in(&core.members, 0) < 0):
             return -1
-        slot = seat_new(&core.members, node, incarnation)
-        self.seated(0, core.raft.config_index)
+        slot = allocate_slot(&core.members, node, incarnation)
+        self.on_members_changed(0, core.raft.config_index)
         return slot
 
-    cdef int make_room(self, const Members *next) except -1:
+    cdef int free_slots(self, const Members *next) except -1:
         """Disconnect non-members until there are enough slots for the members of `next`."""
         cdef Core core = self.core
         cdef uint64_t own = core.meta.state.node, node
         cdef int i, short = core.members.count - MAX_MEMBERS
         for i in range(next.count):
-            node = id_here(next, i, own, core.meta.state.incarnation)
+            node = local_id(next, i, own, core.meta.state.incarnation)
             short += slot_in(&core.members, node) < 0
         for i in range(core.members.count):
             short -= core.members.id[i] == 0
@@ -165,12 +166,12 @@ cdef class Membership:
                 break
             if node in (0, OTHER_SELF, own, core.raft.leader) or slot_in(next, node) >= 0:
                 continue
-            self.hang_up(i)
+            self.disconnect(i)
             core.members.id[i] = 0
             short -= 1
         return 0
 
-    cdef int hang_up(self, int slot) except -1:
+    cdef int disconnect(self, int slot) except -1:
         cdef Link link = <Link>self.core.links[slot], bulk = <Link>self.core.bulks[slot]
         if link is not None:
             self.unlink(slot)
@@ -180,12 +181,12 @@ cdef class Membership:
             bulk.close()
         return 0
 
-    cdef int leave_behind(self) except -1:
+    cdef int disconnect_outdated(self) except -1:
         cdef Core core = self.core
         cdef int i
         for i in range(core.members.count):
             if core.contacts[i].up and core.contacts[i].level < core.machine.level:
-                self.hang_up(i)
+                self.disconnect(i)
         return 0
 
     cdef int unlink(self, int slot) except -1:
@@ -220,13 +221,13 @@ cdef class Membership:
                 box.begin(FRAME_BYE, REMOVED, 0)
                 box.put_u64(core.raft.config_index)
                 box.end()
-        return self.seated(0, core.raft.config_index) if left else 0
+        return self.on_members_changed(0, core.raft.config_index) if left else 0
 
     # --------------------------------------------------------------------------- membership changes
     cdef bint may_change(self) noexcept:
         """Allow one change at a time, and only after a commit in this term (D 4.1 and erratum)."""
         cdef Core core = self.core
-        return (core.raft.role == LEADER and core.raft.heir == 0
+        return (core.raft.role == LEADER and core.raft.transfer_target == 0
                 and core.raft.config_index <= core.raft.commit
                 and 0 < core.raft.noop <= core.raft.commit)
 
@@ -249,23 +250,23 @@ cdef class Membership:
         core.raft.propose(1)
         return self.adopt((index, payload))
 
-    cdef int steer(self, uint64_t now_us) except -1:
+    cdef int advance_change(self, uint64_t now_us) except -1:
         """Take the next step of a change: leave the joint configuration, record a new learner's
         incarnation, or promote a learner that has caught up."""
         cdef Core core = self.core
         cdef Members m
         cdef int i
-        if not self.may_change() or not core.log.takes(CONFIG_ROOM, False):
+        if not self.may_change() or not core.log.takes(CONFIG_BYTES, False):
             return 0
         m = core.members
         if is_joint(&m):
-            settle(&m)
+            leave_joint(&m)
             return self.change(&m)
         for i in range(m.count):
             if m.flags[i] & LEARNER and m.incarnation[i] == 0 and core.contacts[i].up:
                 m.incarnation[i] = core.contacts[i].incarnation
                 return self.change(&m)
-            if m.flags[i] & RISING and m.incarnation[i] and self.has_caught_up(i, now_us):
+            if m.flags[i] & PROMOTING and m.incarnation[i] and self.has_caught_up(i, now_us):
                 assert core.raft.peers[i].match, "promoted a learner with an empty log"
                 make_voter(&m, i)
                 return self.change(&m)
@@ -275,14 +276,14 @@ cdef class Membership:
         """Return whether the learner's last catch-up round took less than an election timeout."""
         cdef Core core = self.core
         cdef uint64_t match = core.raft.peers[slot].match
-        if self.rise_term != core.raft.term:
-            self.rise_term = core.raft.term
-            memset(self.rise_to, 0, sizeof(self.rise_to))
-        if self.rise_to[slot] and match >= self.rise_to[slot] and (
-                now_us - self.rise_us[slot] < core.raft.opt.timeout_us):
-            self.rise_to[slot] = 0
+        if self.catch_up_term != core.raft.term:
+            self.catch_up_term = core.raft.term
+            memset(self.catch_up_to, 0, sizeof(self.catch_up_to))
+        if self.catch_up_to[slot] and match >= self.catch_up_to[slot] and (
+                now_us - self.catch_up_us[slot] < core.raft.opt.timeout_us):
+            self.catch_up_to[slot] = 0
             return True
-        if self.rise_to[slot] == 0 or match >= self.rise_to[slot]:
-            self.rise_to[slot] = core.raft.commit
-            self.rise_us[slot] = now_us
+        if self.catch_up_to[slot] == 0 or match >= self.catch_up_to[slot]:
+            self.catch_up_to[slot] = core.raft.commit
+            self.catch_up_us[slot] = now_us
         return False

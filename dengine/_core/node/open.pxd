@@ -2,16 +2,16 @@
 from dengine._core.base.interfaces cimport Io
 from dengine._core.disk.hard_state cimport Meta
 from dengine._core.disk.recovery cimport Found
-from dengine._core.node.driver cimport Turn
+from dengine._core.node.driver cimport Driver
 
 # Open the node in `directory` through `io`. `names` and `snapshots` list the files in log/ and
 # snapshot/, and `setup` is a datadir.Setup. No threads are started.
-cdef Turn open_with(const Io *io, bytes directory, bint has_meta, list names, list snapshots,
-                    object setup)
+cdef Driver open_with(const Io *io, bytes directory, bint has_meta, list names, list snapshots,
+                      object setup)
 
 # The individual phases, for offline tools. They do not modify an existing node's files.
 cdef int open_meta(Meta meta, const Io *io, bytes directory, bint exists, list names,
                    object setup) except -1
-cdef Found read_log(Turn turn, bytes directory, list names, list snapshots, object setup,
+cdef Found read_log(Driver driver, bytes directory, list names, list snapshots, object setup,
                     list notes)
-cdef int identify(Turn turn, Found found, bytes directory, object setup) except -1
+cdef int identify(Driver driver, Found found, bytes directory, object setup) except -1

@@ -51,30 +51,30 @@ cdef int open_meta(Meta meta, const Io *io, bytes directory, bint exists, list n
     return 0
 
 
-cdef Turn open_with(const Io *io, bytes directory, bint has_meta, list names, list snapshots,
-                    object setup):
-    cdef Turn turn = Turn()
-    cdef Core core = turn.core
+cdef Driver open_with(const Io *io, bytes directory, bint has_meta, list names, list snapshots,
+                      object setup):
+    cdef Driver driver = Driver()
+    cdef Core core = driver.core
     core.io = io
     core.meta = Meta()
     core.log = Log()
     try:
         open_meta(core.meta, io, directory, has_meta, names + snapshots, setup)
-        open_log(turn, directory, names, snapshots, setup)
+        open_log(driver, directory, names, snapshots, setup)
     except BaseException:                       # leave no files open on failure
         core.log.close()
         core.meta.close()
         raise
-    return turn
+    return driver
 
 
-cdef int open_log(Turn turn, bytes directory, list names, list snapshots,
+cdef int open_log(Driver driver, bytes directory, list names, list snapshots,
                   object setup) except -1:
     """Load the snapshot and log, and build the configuration, Raft and the session from them."""
-    cdef Core core = turn.core
+    cdef Core core = driver.core
     cdef list notes = []
-    cdef Found found = read_log(turn, directory, names, snapshots, setup, notes)
-    identify(turn, found, directory, setup)         # may raise; nothing has been modified yet
+    cdef Found found = read_log(driver, directory, names, snapshots, setup, notes)
+    identify(driver, found, directory, setup)       # may raise; nothing has been modified yet
     core.checkpoint.settle()
     if found.corrupt:
         if setup.repair:                        # do not report the lost entries again
@@ -100,22 +100,22 @@ cdef int open_log(Turn turn, bytes directory, list names, list snapshots,
     core.transfer.notes = core.notes
     core.flusher.open(core.io, &core.log.marks, IDLE_US)
     core.preparer.open(core.io, NULL, 0)
-    turn.requests.waiting_writes = setup.waiting_writes
-    turn.requests.waiting_bytes = setup.waiting_bytes
-    turn.requests.waiting_reads = setup.waiting_reads
-    turn.requests.levels.first = setup.first_level
-    turn.requests.retention_ms = setup.idempotency_retention_ms
-    return open_state(turn, found, setup)
+    driver.requests.waiting_writes = setup.waiting_writes
+    driver.requests.waiting_bytes = setup.waiting_bytes
+    driver.requests.waiting_reads = setup.waiting_reads
+    driver.requests.cluster_version.first = setup.first_level
+    driver.requests.retention_ms = setup.idempotency_retention_ms
+    return open_state(driver, found, setup)
 
 
-cdef Found read_log(Turn turn, bytes directory, list names, list snapshots, object setup,
+cdef Found read_log(Driver driver, bytes directory, list names, list snapshots, object setup,
                     list notes):
-    cdef Core core = turn.core
+    cdef Core core = driver.core
     cdef Segments segments = Segments()
     cdef Found found
     core.flusher = Worker()
     core.preparer = Worker()
-    turn.membership.promise_ms = setup.promise_ms
+    driver.membership.min_timeout_ms = setup.min_timeout_ms
     core.alone = len(setup.members) == 1        # overridden by the log's configuration
     core.checkpoint = Checkpoint()
     core.checkpoint.place = 159 * (setup.node - 1) % 256    # 0, 0.62, 0.24, 0.86, 0.48, ...
@@ -123,7 +123,7 @@ cdef Found read_log(Turn turn, bytes directory, list names, list snapshots, obje
                                    core.meta.state.cluster, core.preparer, notes, setup.progress)
     core.checkpoint.entries = setup.snapshot_entries
     core.checkpoint.bytes = setup.snapshot_bytes
-    turn.snapshots.keep_bytes = setup.snapshot_keep_bytes
+    driver.snapshots.keep_bytes = setup.snapshot_keep_bytes
     segments.open(core.io, directory + b"/log", core.meta.state.cluster,
                   core.meta.state.incarnation, setup.segment_bytes, core.preparer)
     found = recover(segments, names, &core.checkpoint.base, core.meta.state.known,
@@ -138,9 +138,9 @@ cdef Found read_log(Turn turn, bytes directory, list names, list snapshots, obje
     return found
 
 
-cdef int identify(Turn turn, Found found, bytes directory, object setup) except -1:
+cdef int identify(Driver driver, Found found, bytes directory, object setup) except -1:
     """Load the node's configurations and session. Raise if the directory does not fit `setup`."""
-    cdef Core core = turn.core
+    cdef Core core = driver.core
     cdef const Record *r
     cdef uint64_t index
     if core.log.last_term > core.meta.state.term and setup.repair:
@@ -160,33 +160,33 @@ cdef int identify(Turn turn, Found found, bytes directory, object setup) except 
     core.machine = core.watchers.machine = Machine(core.kv, core.writes)
     core.machine.history.open(setup.history_bytes, core.kv.revision)
     if core.checkpoint.base.index:
-        turn.membership.configs = [engine_decode(core.checkpoint.loaded, core.machine)]
+        driver.membership.configs = [engine_decode(core.checkpoint.loaded, core.machine)]
         core.checkpoint.loaded = None
     for index in found.configs:
-        if not turn.membership.configs or index > turn.membership.newest()[0]:
+        if not driver.membership.configs or index > driver.membership.newest()[0]:
             r = <const Record *>core.log.record(index)
-            turn.membership.configs.append((index, (<const char *>r)[RECORD_HEADER:r.length]))
-    if turn.membership.configs:
-        core.alone = core.writes.ready = is_alone(turn, directory, setup.from_directory)
+            driver.membership.configs.append((index, (<const char *>r)[RECORD_HEADER:r.length]))
+    if driver.membership.configs:
+        core.alone = core.writes.ready = is_alone(driver, directory, setup.from_directory)
         core.writes.after = core.log.last if core.alone else 0
-    if ((core.alone or not turn.membership.configs) and setup.cluster_named
+    if ((core.alone or not driver.membership.configs) and setup.cluster_named
             and core.meta.state.cluster != setup.cluster):
         raise FormatError(
             f"{fsdecode(directory)} belongs to another cluster{' (single-node)' * core.alone}; "
             "check cluster.name and the ids in cluster.initial_cluster, which must list only this "
             "node for a single-node cluster; after a restore, other nodes join with role = 4")
     if found.fault is not None:
-        go_on_without(turn, found, setup)
-    if not turn.membership.configs and setup.repair:
+        handle_lost_entries(driver, found, setup)
+    if not driver.membership.configs and setup.repair:
         raise CorruptionError(f"{fsdecode(directory)}: nothing is left to recover from; nothing "
                               "was changed; restore a backup into a new directory")
     return 0
 
 
-cdef int go_on_without(Turn turn, Found found, object setup) except -1:
+cdef int handle_lost_entries(Driver driver, Found found, object setup) except -1:
     """Handle lost synced entries. Raise if no other voter has them, unless repairing."""
-    cdef Core core = turn.core
-    cdef bint sole = not core.log.shared if turn.membership.configs else core.alone
+    cdef Core core = driver.core
+    cdef bint sole = not core.log.shared if driver.membership.configs else core.alone
     cdef bint reads = setup.repair and not setup.from_directory   # inspecting; no node is started
     if sole and found.mark.shared and not reads:
         raise CorruptionError(
@@ -201,8 +201,8 @@ cdef int go_on_without(Turn turn, Found found, object setup) except -1:
     return 0
 
 
-cdef int open_state(Turn turn, Found found, object setup) except -1:
-    cdef Core core = turn.core
+cdef int open_state(Driver driver, Found found, object setup) except -1:
+    cdef Core core = driver.core
     cdef Config config
     cdef uint64_t now = core.io.now_us(core.io.ctx)
     core.machine.applied = core.checkpoint.base.index
@@ -210,38 +210,38 @@ cdef int open_state(Turn turn, Found found, object setup) except -1:
                                - core.log.segments.bytes_behind(core.machine.applied))
     core.checkpoint.replayed = core.log.last
     core.raft = Raft()
-    open_raft(turn, found, setup, now)
-    turn.committed = core.raft.commit
-    name_members(turn, setup)
-    if turn.membership.configs:
-        turn.membership.named = named_in(turn)
-        turn.membership.adopt(turn.membership.configs.pop())
+    open_raft(driver, found, setup, now)
+    driver.committed = core.raft.commit
+    set_initial_members(driver, setup)
+    if driver.membership.configs:
+        driver.membership.named = last_config_with_self(driver)
+        driver.membership.adopt(driver.membership.configs.pop())
     elif core.alone:
         config_from(&config, &core.members)
         core.raft.adopt(&config, 0, now)
     return 0
 
 
-cdef uint64_t named_in(Turn turn) except? 0:
+cdef uint64_t last_config_with_self(Driver driver) except? 0:
     """Return the index of the latest known configuration that includes this node, or 0."""
     cdef uint64_t named = 0
     cdef Members m
     cdef int slot
-    for index, payload in turn.membership.configs:
+    for index, payload in driver.membership.configs:
         memset(&m, 0, sizeof(m))
         if members_decode(payload, len(payload), &m) == 0:
-            slot = slot_in(&m, turn.core.meta.state.node)
-            if slot >= 0 and m.incarnation[slot] == turn.core.meta.state.incarnation:
+            slot = slot_in(&m, driver.core.meta.state.node)
+            if slot >= 0 and m.incarnation[slot] == driver.core.meta.state.incarnation:
                 named = index
     return named
 
 
-cdef bint is_alone(Turn turn, bytes directory, bint from_directory) except -1:
+cdef bint is_alone(Driver driver, bytes directory, bint from_directory) except -1:
     """Return whether this node is the only member. With `from_directory`, raise if it is not."""
-    cdef Core core = turn.core
+    cdef Core core = driver.core
     cdef Members m
     cdef bint one
-    cdef bytes payload = turn.membership.newest()[1]
+    cdef bytes payload = driver.membership.newest()[1]
     memset(&m, 0, sizeof(m))
     if members_decode(payload, len(payload), &m):
         raise InvariantError("the log contains a configuration that this version cannot decode")
@@ -255,32 +255,32 @@ cdef bint is_alone(Turn turn, bytes directory, bint from_directory) except -1:
             f"{core.meta.state.cluster:016x}, which has the voters "
             f"{', '.join([str(m.id[i]) for i in range(m.count)])}; its data is untouched; open it "
             "with Engine or dengine serve, using that node's configuration")
-    turn.membership.promise_ms = m.promise_ms   # the default may have changed
+    driver.membership.min_timeout_ms = m.min_timeout_ms  # the default may have changed
     return True
 
 
-cdef int open_raft(Turn turn, Found found, object setup, uint64_t now) except -1:
-    cdef Core core = turn.core
+cdef int open_raft(Driver driver, Found found, object setup, uint64_t now) except -1:
+    cdef Core core = driver.core
     cdef Options options
     memset(&options, 0, sizeof(options))
     options.id = core.meta.state.node
     options.seed = setup.seed
     options.heartbeat_us = setup.heartbeat_ms * 1000
-    options.promise_us = setup.promise_ms * 1000
+    options.min_timeout_us = setup.min_timeout_ms * 1000
     options.timeout_us = setup.timeout_ms * 1000
     options.lease_us = setup.lease_ms * 1000
-    options.doubt = core.meta.state.doubt
+    options.recovering = core.meta.state.doubt
     return core.raft.open(&options, found.terms, core.meta.state.term, core.meta.state.vote,
                           max(found.commit, core.checkpoint.base.index), now)
 
 
-cdef int name_members(Turn turn, object setup) except -1:
+cdef int set_initial_members(Driver driver, object setup) except -1:
     """Set the initial members from the settings. A configuration in the log overrides them."""
-    cdef Core core = turn.core
+    cdef Core core = driver.core
     cdef uint64_t own = core.meta.state.node
     cdef int i = 0
     if not setup.from_directory:
-        turn.membership.address = dict(setup.members).get(own)
+        driver.membership.address = dict(setup.members).get(own)
     for node, address in sorted(setup.members):
         if setup.from_directory:
             node = own
@@ -288,29 +288,29 @@ cdef int name_members(Turn turn, object setup) except -1:
                     LEARNER if setup.joins and node == own else VOTER, address)
         i += 1
     core.members.count = i
-    core.members.promise_ms = turn.membership.promise_ms
+    core.members.min_timeout_ms = driver.membership.min_timeout_ms
     return 0
 
 
 # ------------------------------------------------------------------------------- for Python
-def open_turn(bytes directory not None, bint has_meta, list names not None,
-              list snapshots not None, setup) -> Turn:
+def open_driver(bytes directory not None, bint has_meta, list names not None,
+                list snapshots not None, setup) -> Driver:
     """Recover the node in `directory` and return its driver. The workers are not started."""
     return open_with(kernel(), directory, has_meta, names, snapshots, setup)
 
 
-def what_is_left(bytes directory not None, list names not None, list snapshots not None,
-                 setup) -> int:
+def last_intact_index(bytes directory not None, list names not None, list snapshots not None,
+                      setup) -> int:
     """Return the last index that a start with `setup.repair` would keep. Changes no entries."""
-    cdef Turn turn = Turn()
-    cdef Core core = turn.core
+    cdef Driver driver = Driver()
+    cdef Core core = driver.core
     core.io = kernel()
     core.meta = Meta()
     core.log = Log()
     core.meta.only_read = True
     try:
         open_meta(core.meta, core.io, directory, True, [], setup)
-        identify(turn, read_log(turn, directory, names, snapshots, setup, []), directory, setup)
+        identify(driver, read_log(driver, directory, names, snapshots, setup, []), directory, setup)
         return core.log.last
     finally:
         core.log.close()

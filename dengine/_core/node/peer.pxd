@@ -3,7 +3,7 @@ from libc.stdint cimport uint8_t, uint64_t
 
 from dengine._core.base.interfaces cimport Link, iovec
 from dengine._core.node.core cimport Core
-from dengine._core.node.driver cimport Turn
+from dengine._core.node.driver cimport Driver
 from dengine._core.raft.wire cimport Frame
 
 cdef enum:
@@ -12,10 +12,10 @@ cdef enum:
 
 
 cdef class Peer(Link):
-    cdef Turn turn
+    cdef Driver driver
     cdef Core core
     cdef object transport
-    cdef object on_event        # called with (self, text) for the node's log
+    cdef object on_event        # called with (self, text) to log an event
     cdef object on_up           # called with (self, slot) after the handshake
     # Called with (transport, node) to authenticate an incoming peer. Returns an error text or None.
     cdef public object authenticate
@@ -36,10 +36,10 @@ cdef class Peer(Link):
     cdef uint64_t progress_us   # when the incomplete frame began or progress was last reported
 
     cdef int feed(self, const char *p, size_t n) except -1
-    cdef ssize_t frames(self, const char *p, size_t n) except -1
+    cdef ssize_t process_frames(self, const char *p, size_t n) except -1
     cdef object handshake(self, const Frame *f)
-    cdef int hang_up(self) except -1
+    cdef int notify_down(self) except -1
     cdef int send_hello(self, uint64_t to) except -1
     cdef int refuse(self, str why, uint8_t flags=*, bint send_bye=*) except -1
     cdef int report_progress(self) except -1
-    cdef int keep(self, const char *p, size_t n) except -1
+    cdef int buffer_rest(self, const char *p, size_t n) except -1

@@ -2,7 +2,7 @@ import asyncio
 import socket
 from collections.abc import Callable
 
-from dengine._core.node.driver import Turn
+from dengine._core.node.driver import Driver
 
 class Peer(asyncio.Protocol):
     """One peer connection. `node` is the id of the dialled peer, or 0 for an accepted one."""
@@ -12,7 +12,7 @@ class Peer(asyncio.Protocol):
 
     def __init__(
         self,
-        turn: Turn,
+        driver: Driver,
         node: int,
         on_event: Callable[[Peer, str], None],
         on_up: Callable[[Peer, int], None],

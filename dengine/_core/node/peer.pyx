@@ -28,7 +28,7 @@ FAULTS = {
 METHODS = (b"GET ", b"PUT ", b"POST ", b"HEAD ", b"DELETE ", b"OPTIONS ", b"PRI * ")
 
 
-cdef str stranger(bytes first, int fault):
+cdef str describe_non_peer(bytes first, int fault):
     """Explain an invalid first frame, recognising HTTP and TLS sent to this port by mistake."""
     if first.startswith(METHODS):
         return ("received an HTTP request: not a dengine peer; this port is for other nodes; use "
@@ -42,18 +42,18 @@ cdef str stranger(bytes first, int fault):
 cdef class Peer(Link):
     """An asyncio protocol. `node` is the id of the dialled peer, or 0 for an accepted one."""
 
-    def __init__(self, Turn turn not None, uint64_t node, on_event, on_up, on_lost,
+    def __init__(self, Driver driver not None, uint64_t node, on_event, on_up, on_lost,
                  bint bulk=False):
-        self.turn = turn
-        self.core = turn.core
+        self.driver = driver
+        self.core = driver.core
         self.node = node
-        self.slot = turn.core.slot_by_id(node) if node else -1
+        self.slot = driver.core.slot_by_id(node) if node else -1
         self.dialled = node != 0
         self.bulk = bulk
         self.on_event = on_event
         self.on_up = on_up
         self.on_lost = on_lost
-        self.opened_us = turn.core.io.now_us(turn.core.io.ctx)
+        self.opened_us = driver.core.io.now_us(driver.core.io.ctx)
         self.heard_us = self.opened_us
         self.sent_us = self.opened_us
 
@@ -90,7 +90,7 @@ cdef class Peer(Link):
 
     def connection_lost(self, error):
         self.closed = True
-        self.hang_up()
+        self.notify_down()
         self.on_lost(self)
         self.transport = None
 
@@ -100,16 +100,16 @@ cdef class Peer(Link):
         cdef uint32_t length
         if self.rest_size == 0:
             self.progress_us = self.heard_us
-            used = self.frames(p, n)
+            used = self.process_frames(p, n)
             if used >= 0 and <size_t>used < n and not self.closed:
-                self.keep(p + used, n - used)
+                self.buffer_rest(p + used, n - used)
             return 0
-        self.keep(p, n)
+        self.buffer_rest(p, n)
         if self.up and self.rest_size >= 4:
             memcpy(&length, self.rest, 4)
             if length <= FRAME_MAX and self.rest_size < 4 + <size_t>length:
                 return self.report_progress()
-        used = self.frames(self.rest, self.rest_size)
+        used = self.process_frames(self.rest, self.rest_size)
         if self.closed:
             self.rest_size = 0
             return 0
@@ -127,15 +127,15 @@ cdef class Peer(Link):
                 or self.heard_us < self.progress_us + self.core.raft.opt.heartbeat_us):
             return 0
         self.progress_us = self.heard_us
-        return inbound.receiving(self.turn, self.slot, <const FrameHeader *>self.rest)
+        return inbound.receiving(self.driver, self.slot, <const FrameHeader *>self.rest)
 
-    cdef int keep(self, const char *p, size_t n) except -1:
+    cdef int buffer_rest(self, const char *p, size_t n) except -1:
         self.rest = <char *>grown(self.rest, self.rest_size + n, &self.rest_capacity, 1, KEEP)
         memcpy(self.rest + self.rest_size, p, n)
         self.rest_size += n
         return 0
 
-    cdef ssize_t frames(self, const char *p, size_t n) except -1:
+    cdef ssize_t process_frames(self, const char *p, size_t n) except -1:
         """Process all complete frames, and return the number of bytes consumed."""
         cdef Frame f
         cdef size_t at = 0, used
@@ -148,12 +148,12 @@ cdef class Peer(Link):
             if fault == FRAME_PART:
                 break
             if fault != FRAME_OK:
-                why = FAULTS[fault] if self.up else stranger(p[at:min(n, at + 8)], fault)
+                why = FAULTS[fault] if self.up else describe_non_peer(p[at:min(n, at + 8)], fault)
             elif (self.up and f.kind != FRAME_PING and f.kind != FRAME_BYE
                   and self.bulk != (f.kind == FRAME_FETCH or f.kind == FRAME_PIECE)):
                 why = f"frame of kind {f.kind} on the wrong connection"
             elif self.up:
-                why = inbound.receive(self.turn, self.slot, &f)
+                why = inbound.receive(self.driver, self.slot, &f)
             else:
                 why = self.handshake(&f)
             if why is not None:
@@ -167,7 +167,7 @@ cdef class Peer(Link):
     cdef int send_hello(self, uint64_t to) except -1:
         cdef Hello h
         cdef Outbox box = Outbox()
-        inbound.hello(self.turn, to, &h)
+        inbound.hello(self.driver, to, &h)
         h.bulk = self.bulk
         box.hello(&h)
         self.transport.write(PyBytes_FromStringAndSize(box.data, box.size))
@@ -178,7 +178,7 @@ cdef class Peer(Link):
         cdef Hello h
         cdef int slot
         if f.kind == FRAME_BYE:
-            return inbound.farewell(self.turn, self.slot, f)
+            return inbound.on_bye(self.driver, self.slot, f)
         if f.kind != FRAME_HELLO or hello_decode(f, &h):
             return "no handshake: not a dengine peer"
         if h.protocol != PROTOCOL:
@@ -195,14 +195,14 @@ cdef class Peer(Link):
         if h.node == self.core.meta.state.node:
             return (f"peer has this node's own id {h.node}; either two nodes have the same "
                     "node_id, or an address in initial_cluster points a node at itself")
-        slot = inbound.slot_for(self.turn, &h)
-        if inbound.removed(self.turn, slot, &h):
+        slot = inbound.slot_for(self.driver, &h)
+        if inbound.is_removed(self.driver, slot, &h):
             self.refuse(f"node {h.node} is no longer a member of this cluster", REMOVED)
             return None
         if slot < 0:
             return (f"node id {h.node} is not a member of this cluster; run `dengine member add`, "
                     "or correct its node_id")
-        if inbound.too_old(self.turn, &h):
+        if inbound.is_too_old(self.driver, &h):
             return (f"node {h.node} runs an older version of dengine that cannot read this "
                     "cluster's data; upgrade it to the version of the other nodes and restart it")
         if h.to != self.core.meta.state.node:
@@ -215,13 +215,13 @@ cdef class Peer(Link):
         if self.authenticate is not None and (
                 why := self.authenticate(self.transport, h.node)) is not None:
             return why
-        if inbound.doubled(self.turn, slot, &h):
+        if inbound.is_duplicate(self.driver, slot, &h):
             return (f"node {h.node} is already connected, so two processes have the same node_id; "
                     "stop the extra one")
         self.slot = slot
         self.node = h.node
         self.bulk = h.bulk
-        if inbound.outdated(self.turn, slot, &h):
+        if inbound.is_outdated(self.driver, slot, &h):
             self.refuse(f"node {h.node} runs on an outdated copy of its directory, so its vote is "
                         "lost; see its log", OUTDATED)
             return None
@@ -231,18 +231,18 @@ cdef class Peer(Link):
         self.was_up = True
         self.on_up(self, slot)
         if self.bulk:
-            inbound.bulk_up(self.turn, slot, self)
+            inbound.bulk_up(self.driver, slot, self)
         else:
-            inbound.link_up(self.turn, slot, self, &h)
+            inbound.link_up(self.driver, slot, self, &h)
         return None
 
-    cdef int hang_up(self) except -1:
+    cdef int notify_down(self) except -1:
         if self.up:
             self.up = False
             if self.bulk:
-                inbound.bulk_down(self.turn, self.slot, self)
+                inbound.bulk_down(self.driver, self.slot, self)
             else:
-                inbound.link_down(self.turn, self.slot, self)
+                inbound.link_down(self.driver, self.slot, self)
         return 0
 
     # -------------------------------------------------------------------------------------- Link
@@ -295,7 +295,7 @@ cdef class Peer(Link):
 
     def supersede(self):
         """Notify the core and close, because a newer connection replaces this one."""
-        self.hang_up()
+        self.notify_down()
         self.close()
 
     def socket(self):

@@ -72,7 +72,7 @@ cdef class Reads:
     cdef void refused(self, uint64_t ticket) noexcept:
         cdef Group *g = self.find(ticket)
         if g != NULL and g.index == 0:
-            g.asked_term = 0
+            g.sent_term = 0
 
     cdef bint admit(self, uint64_t applied, bint leases, Results to) except -1:
         """Complete every group whose read index has been applied."""
@@ -82,7 +82,7 @@ cdef class Reads:
         for i in range(self.count):
             g = self.groups[i]
             if g.index and g.index <= applied and g.policy == RENEWAL and leases and not g.renews:
-                g.index = g.asked_term = 0      # the first lease was created in the meantime
+                g.index = g.sent_term = 0       # the first lease was created in the meantime
                 again = True
             if g.index == 0 or g.index > applied:
                 self.groups[kept] = g

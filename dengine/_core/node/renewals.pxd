@@ -7,9 +7,9 @@ from libc.stdint cimport uint64_t
 from dengine._core.disk.log cimport Log
 
 cdef enum:
-    MOST_WAITING = 1 << 22      # maximum pending lease ids in total (32 MiB)
+    MAX_PENDING_IDS = 1 << 22   # maximum pending lease ids in total (32 MiB)
 
-ctypedef struct Asked:
+ctypedef struct RenewalRequest:
     uint64_t ticket             # same format as for reads; see requests.pxd
     uint64_t index              # the entry that records the renewal; 0: not appended yet
 
@@ -18,9 +18,9 @@ cdef class Renewals:
     cdef uint64_t *ids
     cdef size_t count
     cdef size_t capacity
-    cdef Asked *asked           # oldest first
+    cdef RenewalRequest *requests  # oldest first
     cdef size_t waiting
-    cdef size_t asked_capacity
+    cdef size_t requests_capacity
     cdef uint64_t term          # the term in which the requests arrived
 
     # Start a request with this ticket. Its lease ids follow through add().
@@ -29,5 +29,5 @@ cdef class Renewals:
     # Append the pending ids, prefixed with `tick`, in as many entries as needed. Return how many.
     cdef int append(self, Log log, bytes tick) except -1
     # Pop the oldest request if its entry is applied. Return False otherwise.
-    cdef bint take(self, uint64_t applied, Asked *out) noexcept
+    cdef bint take(self, uint64_t applied, RenewalRequest *out) noexcept
     cdef void clear(self) noexcept

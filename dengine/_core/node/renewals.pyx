@@ -11,16 +11,16 @@ from dengine._core.store.command cimport MAX_RENEWED
 cdef class Renewals:
     def __dealloc__(self):
         free(self.ids)
-        free(self.asked)
+        free(self.requests)
 
     cdef int begin(self, uint64_t term, uint64_t ticket) except -1:
         if term != self.term:
             self.clear()
             self.term = term
-        self.asked = <Asked *>grown(self.asked, self.waiting + 1, &self.asked_capacity,
-                                    sizeof(Asked), 16)
-        self.asked[self.waiting].ticket = ticket
-        self.asked[self.waiting].index = 0
+        self.requests = <RenewalRequest *>grown(self.requests, self.waiting + 1,
+                                                &self.requests_capacity, sizeof(RenewalRequest), 16)
+        self.requests[self.waiting].ticket = ticket
+        self.requests[self.waiting].index = 0
         self.waiting += 1
         return 0
 
@@ -44,16 +44,16 @@ cdef class Renewals:
             entries += 1
         self.count = 0
         for i in range(self.waiting):
-            if self.asked[i].index == 0:
-                self.asked[i].index = log.last
+            if self.requests[i].index == 0:
+                self.requests[i].index = log.last
         return entries
 
-    cdef bint take(self, uint64_t applied, Asked *out) noexcept:
-        if self.waiting == 0 or not 0 < self.asked[0].index <= applied:
+    cdef bint take(self, uint64_t applied, RenewalRequest *out) noexcept:
+        if self.waiting == 0 or not 0 < self.requests[0].index <= applied:
             return False
-        out[0] = self.asked[0]
+        out[0] = self.requests[0]
         self.waiting -= 1
-        memmove(self.asked, self.asked + 1, self.waiting * sizeof(Asked))
+        memmove(self.requests, self.requests + 1, self.waiting * sizeof(RenewalRequest))
         return True
 
     cdef void clear(self) noexcept:

@@ -6,14 +6,14 @@ from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport Waiter
 from dengine._core.node.core cimport Core
-from dengine._core.node.cluster_version cimport Levels
+from dengine._core.node.cluster_version cimport ClusterVersion
 from dengine._core.node.queue cimport Queue
 from dengine._core.node.reads cimport Group
 from dengine._core.node.renewals cimport Renewals
 from dengine._core.raft.raft cimport Grant
 
 cdef enum:
-    ASK_AGAIN_US = 10000        # delay before retrying after the leader refused a request
+    RETRY_DELAY_US = 10000      # delay before retrying after the leader refused a request
 
 # Layout of a ticket passed to Raft: u8 slot, u16 connection number, u40 the requester's ticket.
 cdef enum:
@@ -27,7 +27,7 @@ cdef class Requests:
     cdef Queue inbox                        # any thread may push
     # Writes that wait for a leader, a session, free space or a higher cluster version, in order.
     cdef Queue backlog
-    cdef readonly Levels levels
+    cdef readonly ClusterVersion cluster_version
     cdef size_t backlog_bytes               # total size of the commands in the backlog
     cdef public size_t value_bytes          # maximum value size
     cdef uint64_t checked_bytes             # log.bytes_written at the last memory check
@@ -43,7 +43,7 @@ cdef class Requests:
     cdef uint64_t retention_ms              # how long results are kept under an Idempotency-Key
     cdef Renewals renewals                  # leader only
     cdef uint64_t stamped                   # index of the last entry that this leader timestamped
-    cdef uint64_t ask_again_us              # earliest retry after a refusal by the leader
+    cdef uint64_t retry_at_us               # earliest retry after a refusal by the leader
     cdef uint64_t expire_due_us
     cdef uint64_t stale_us                  # requests read before this time may predate a pause
     cdef readonly uint64_t forwarded        # counter
@@ -53,23 +53,23 @@ cdef class Requests:
     cdef bint has_work(self, uint64_t now_us) noexcept          # the backlog can be proposed now
     cdef int expire(self, uint64_t now_us) except -1            # fail requests past their deadline
     cdef int after_pause(self, uint64_t now_us) except -1
-    cdef int tell_time(self, uint64_t now_us) except -1
+    cdef int advance_clock(self, uint64_t now_us) except -1
     # Append a command to the leader's log, with a timestamp if the command needs one.
     cdef int append(self, const char *command, size_t n) except -1
     # Queue renewals forwarded by a follower. Return False if too many are pending.
     cdef bint renew(self, uint64_t ticket, const char *ids, size_t count) except -1
-    cdef int tell_renewed(self) except -1                       # those whose entries are applied
+    cdef int grant_renewals(self) except -1                     # those whose entries are applied
     cdef int drain(self, int status) except -1                  # fail all pending requests
     # Refuse the writes in the backlog that need this cluster version or a higher one.
     cdef int refuse_level(self, uint8_t level, int status) except -1
     # Return whether the members' disks allow a leader to append this command, ignoring its size.
     cdef bint has_space_for(self, const char *command, size_t n) noexcept
     # Return OK, WAITING or NO_SPACE for n bytes of deletes when the full log has no segment left.
-    cdef int room_for_deletes(self, size_t n) except -1
+    cdef int check_space_for_deletes(self, size_t n) except -1
     cdef bint affords(self, size_t n) noexcept                  # n bytes fit in the disk budget
     cdef bint may_propose(self, uint64_t now_us) noexcept
     cdef uint64_t ticket(self, int slot, uint64_t own) noexcept
-    cdef int give_grant(self, const Grant *g) except -1
+    cdef int deliver_grant(self, const Grant *g) except -1
 
     # private
     cdef int take_write(self, Waiter waiter, uint64_t now_us) except -1
@@ -78,19 +78,19 @@ cdef class Requests:
     cdef int admit(self, Waiter waiter) noexcept
     cdef bint has_next(self) noexcept
     cdef int propose_own(self) except -1
-    cdef bint is_plain(self) noexcept
-    cdef int verdict(self) except -1
+    cdef bint is_fast_path(self) noexcept
+    cdef int check_space(self) except -1
     cdef bint fits(self, bytes command) except -1
     cdef int refuse(self, Waiter waiter, int status) except -1
-    cdef int ask_for_level(self, uint64_t now_us) except -1
-    cdef int look_at_memory(self) noexcept
+    cdef int request_level(self, uint64_t now_us) except -1
+    cdef int check_memory(self) noexcept
     cdef int refuse_growth(self) except -1
-    cdef int send_again(self, uint64_t link) except -1
-    cdef Waiter number(self)
+    cdef int resend_if_needed(self, uint64_t link) except -1
+    cdef Waiter take_next(self)
     cdef int propose(self, Waiter waiter) except -1
     cdef int forward_some(self, int slot) except -1
     cdef int register(self, uint64_t now_us) except -1
     cdef bint may_skip_tick(self, uint64_t now_us) noexcept
     cdef int append_tick(self, uint64_t now_us) except -1
-    cdef int ask_reads(self, uint64_t now_us) except -1
-    cdef int ask_renewals(self, const Group *g, int slot) except -1
+    cdef int request_read_indexes(self, uint64_t now_us) except -1
+    cdef int request_renewals(self, const Group *g, int slot) except -1

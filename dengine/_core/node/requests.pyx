@@ -15,7 +15,7 @@ from dengine._core.disk.record cimport ENTRY_COMMAND, ENTRY_TICK
 from dengine._core.node.cluster_version cimport WAITING
 from dengine._core.node.queue cimport front, oldest, pop, push, queue_free
 from dengine._core.node.reads cimport TICKET_BITS
-from dengine._core.node.renewals cimport MOST_WAITING, Asked
+from dengine._core.node.renewals cimport MAX_PENDING_IDS, RenewalRequest
 from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.quorum cimport slot_of
 from dengine._core.raft.wire cimport (FRAME_ENTRIES, FRAME_FORWARD, FRAME_GRANTED, FRAME_READ,
@@ -30,7 +30,7 @@ cdef enum:
     EXPIRE_US = 50000           # interval between deadline checks
     REGISTER_US = 500000        # retry interval for session registration
     READ_US = 1000000           # time allowed for draining the sockets after a pause
-    LOOK_BYTES = 1 << 20        # log bytes written between memory checks
+    MEMORY_CHECK_BYTES = 1 << 20  # log bytes written between memory checks
     COPIES = 4                  # in-memory copies of a large command: log, item, frames to peers
     FULL_TICK_US = 10000000     # tick interval on a full disk while nothing expires
 
@@ -45,7 +45,7 @@ cdef class Requests:
         self.core = core
         self.renewals = Renewals()
         self.value_bytes = MAX_VALUE
-        self.levels = Levels(core)
+        self.cluster_version = ClusterVersion(core)
         self.short_of_memory = True
 
     def __dealloc__(self):
@@ -55,9 +55,9 @@ cdef class Requests:
     cdef int take_inbox(self, uint64_t now_us) except -1:
         cdef Core core = self.core
         cdef Waiter waiter
-        if unlikely(core.log.bytes_written - self.looked_bytes >= LOOK_BYTES
+        if unlikely(core.log.bytes_written - self.checked_bytes >= MEMORY_CHECK_BYTES
                     or self.short_of_memory):
-            self.look_at_memory()
+            self.check_memory()
         while self.inbox.count:
             waiter = pop(&self.inbox)
             if waiter.begun_us == 0:
@@ -78,9 +78,9 @@ cdef class Requests:
         if self.backlog.count or (core.writes.id and core.writes.next > core.writes.floor):
             self.propose_backlog(now_us)
         if unlikely(self.backlog.count) and oldest(&self.backlog).level > core.machine.level:
-            self.ask_for_level(now_us)
+            self.request_level(now_us)
         if core.reads.count:
-            self.ask_reads(now_us)
+            self.request_read_indexes(now_us)
         return 0
 
     cdef int take_write(self, Waiter waiter, uint64_t now_us) except -1:
@@ -116,10 +116,10 @@ cdef class Requests:
         waiter.level = LEVEL if unlikely(c.op == RISE) else level_of(&c, n)
         return OK
 
-    cdef int ask_for_level(self, uint64_t now_us) except -1:
+    cdef int request_level(self, uint64_t now_us) except -1:
         """Request the cluster version that the oldest write needs. Later writes wait behind it."""
         cdef uint8_t level = oldest(&self.backlog).level
-        cdef int status = self.levels.look(level, self.leader_slot(now_us), now_us)
+        cdef int status = self.cluster_version.request(level, self.leader_slot(now_us), now_us)
         return 0 if status == WAITING else self.refuse_level(level, status)
 
     cdef int refuse_level(self, uint8_t level, int status) except -1:
@@ -167,7 +167,7 @@ cdef class Requests:
                 self.refuse(waiter, NOT_PROPOSED)
         return 0
 
-    cdef int wake_up(self, uint64_t now_us) except -1:
+    cdef int after_pause(self, uint64_t now_us) except -1:
         """Refuse writes with an idempotency key for a while after the process was paused.
 
         A write still in a socket buffer may be older than the retention period. If the client has
@@ -186,7 +186,7 @@ cdef class Requests:
         core.writes.expire(FOREVER, UNKNOWN, core.results)
         return core.reads.expire(FOREVER, status, core.results)
 
-    cdef int tell_time(self, uint64_t now_us) except -1:
+    cdef int advance_clock(self, uint64_t now_us) except -1:
         """On the leader, advance the replicated clock while anything can expire."""
         cdef Core core = self.core
         cdef Clock clock = core.machine.clock
@@ -197,8 +197,8 @@ cdef class Requests:
         if not ends and core.machine.applied >= self.stamped:
             clock.stop()
             return 0
-        if (core.machine.applied < core.raft.noop or not core.raft.leads(now_us)
-                or core.raft.heir):
+        if (core.machine.applied < core.raft.noop or not core.raft.has_valid_lease(now_us)
+                or core.raft.transfer_target):
             clock.stop()
             return 0
         if not ends or not (clock.is_due(now_us) or overdue) or self.may_skip_tick(now_us):
@@ -248,13 +248,13 @@ cdef class Requests:
         if not core.writes.ready:
             return False
         if core.raft.role == LEADER:
-            return core.raft.takes_writes(now_us)
+            return core.raft.accepts_writes(now_us)
         return self.leader_slot(now_us) >= 0
 
     cdef int leader_slot(self, uint64_t now_us) noexcept:
         cdef Core core = self.core
         cdef int slot = -1
-        if core.raft.leader and core.raft.role != LEADER and now_us >= self.ask_again_us:
+        if core.raft.leader and core.raft.role != LEADER and now_us >= self.retry_at_us:
             slot = slot_of(&core.raft.config, core.raft.leader)
         return slot if slot >= 0 and core.contacts[slot].up else -1
 
@@ -268,10 +268,10 @@ cdef class Requests:
             self.refuse_growth()
         if core.raft.role == LEADER:
             if core.writes.id:                  # session 0 never needs to resend
-                self.send_again(0)
+                self.resend_if_needed(0)
             return self.propose_own()
         slot = self.leader_slot(now_us)
-        self.send_again(core.contacts[slot].number)
+        self.resend_if_needed(core.contacts[slot].number)
         while core.writes.has_unsent() or self.has_next():
             self.forward_some(slot)
         return 0
@@ -287,9 +287,9 @@ cdef class Requests:
             self.propose(core.writes.next_unsent())
             proposed += 1
         while self.has_next():
-            status = OK if likely(self.is_plain()) else self.verdict()
+            status = OK if likely(self.is_fast_path()) else self.check_space()
             if status == OK:
-                self.propose(self.number())
+                self.propose(self.take_next())
                 proposed += 1
             elif status == WAITING:
                 break
@@ -297,14 +297,14 @@ cdef class Requests:
                 self.refuse(pop(&self.backlog), status)
         return core.raft.propose(proposed) if proposed else 0
 
-    cdef bint is_plain(self) noexcept:
+    cdef bint is_fast_path(self) noexcept:
         """Return whether no disk is full and the next write fits in the active segment."""
         cdef PyObject *next = front(&self.backlog)
         return (not self.core.supply.full and self.core.raft.full_slots == 0
                 and self.core.writes.unsent == self.core.writes.next
                 and goes_on(self.core.log, room_for(PyBytes_GET_SIZE((<Waiter>next).command))))
 
-    cdef int verdict(self) except -1:
+    cdef int check_space(self) except -1:
         """Return OK, WAITING or NO_SPACE for the next write."""
         cdef Core core = self.core
         cdef bytes command = oldest(&self.backlog).command
@@ -316,15 +316,15 @@ cdef class Requests:
             return OK
         if (core.supply.full and core.writes.unsent == core.writes.next
                 and only_deletes(command, len(command), True)):
-            return self.room_for_deletes(len(command))
-        # If its disk became full just now, the leader may yet step down for a node that has room.
+            return self.check_space_for_deletes(len(command))
+        # If its disk became full just now, the leader may still step down for a node with space.
         return NO_SPACE if core.raft.no_space() else WAITING
 
     cdef bint affords(self, size_t n) noexcept:
         return n <= LEVEL2_COMMAND or self.core.supply.affords(room_for(n),
                                                                self.core.log.segments.active())
 
-    cdef int room_for_deletes(self, size_t n) except -1:
+    cdef int check_space_for_deletes(self, size_t n) except -1:
         cdef Core core = self.core
         if (core.checkpoint.writer is not None or not core.preparer.idle()
                 or not core.supply.maker.settled()):
@@ -343,8 +343,8 @@ cdef class Requests:
             return True
         return not (core.supply.full or core.raft.no_space()) or only_deletes(command, n, True)
 
-    cdef int look_at_memory(self) noexcept:
-        self.looked_bytes = self.core.log.bytes_written
+    cdef int check_memory(self) noexcept:
+        self.checked_bytes = self.core.log.bytes_written
         self.short_of_memory = is_short_of_memory()
         return 0
 
@@ -360,7 +360,7 @@ cdef class Requests:
                 self.refuse(waiter, NO_MEMORY)
         return 0
 
-    cdef int send_again(self, uint64_t link) except -1:
+    cdef int resend_if_needed(self, uint64_t link) except -1:
         """Resend unacknowledged writes if the leader or the connection to it has changed."""
         cdef Core core = self.core
         if (core.raft.term != self.sent_term or core.raft.leader != self.sent_leader
@@ -371,7 +371,7 @@ cdef class Requests:
             core.writes.send_again()
         return 0
 
-    cdef Waiter number(self):
+    cdef Waiter take_next(self):
         """Pop the oldest write from the backlog and assign its sequence number."""
         cdef Waiter waiter = pop(&self.backlog)
         self.backlog_bytes -= PyBytes_GET_SIZE(waiter.command)
@@ -395,7 +395,7 @@ cdef class Requests:
             if core.writes.has_unsent():
                 waiter = core.writes.next_unsent()
             elif self.has_next():
-                waiter = self.number()
+                waiter = self.take_next()
             else:
                 break
             box.put_u32(<uint32_t>PyBytes_GET_SIZE(waiter.command))
@@ -418,7 +418,8 @@ cdef class Requests:
             return 0
         self.register_due_us = now_us + REGISTER_US
         command = encode_register(core.writes.node, core.writes.incarnation, core.writes.nonce)
-        if core.raft.role == LEADER and (core.raft.heir or not core.log.takes(SMALL, False)):
+        if core.raft.role == LEADER and (core.raft.transfer_target
+                                         or not core.log.takes(SMALL, False)):
             return 0
         if core.raft.role == LEADER:
             core.log.append(core.raft.term, ENTRY_COMMAND, command, len(command))
@@ -431,7 +432,7 @@ cdef class Requests:
         return box.end()
 
     # ------------------------------------------------------------------------------------ reads
-    cdef int ask_reads(self, uint64_t now_us) except -1:
+    cdef int request_read_indexes(self, uint64_t now_us) except -1:
         """Request a read index for each group that lacks one, once per leader and connection."""
         cdef Core core = self.core
         cdef int slot = self.leader_slot(now_us)
@@ -443,15 +444,15 @@ cdef class Requests:
             return 0
         for i in range(core.reads.count):
             g = core.reads.groups[i]
-            if g.index or (g.asked_term == core.raft.term and g.asked_leader == core.raft.leader
-                           and g.asked_link == link):
+            if g.index or (g.sent_term == core.raft.term and g.sent_leader == core.raft.leader
+                           and g.sent_link == link):
                 continue
-            g.asked_term = core.raft.term
-            g.asked_leader = core.raft.leader
-            g.asked_link = link
+            g.sent_term = core.raft.term
+            g.sent_leader = core.raft.leader
+            g.sent_link = link
             g.renews = g.policy == RENEWAL and core.machine.leases.count != 0
             if unlikely(g.renews):
-                self.ask_renewals(g, slot)
+                self.request_renewals(g, slot)
             elif core.raft.role == LEADER:
                 core.raft.read(LOCAL | g.ticket, g.policy == LEASE, core.io.now_us(core.io.ctx))
             else:
@@ -462,7 +463,7 @@ cdef class Requests:
         core.reads.close_groups()               # later reads need a new read index
         return 0
 
-    cdef int ask_renewals(self, const Group *g, int slot) except -1:
+    cdef int request_renewals(self, const Group *g, int slot) except -1:
         cdef Core core = self.core
         cdef Outbox box = None
         cdef bytes ids
@@ -482,29 +483,29 @@ cdef class Requests:
         return 0 if box is None else box.end()
 
     cdef bint renew(self, uint64_t ticket, const char *ids, size_t count) except -1:
-        if self.renewals.count + count > MOST_WAITING:
+        if self.renewals.count + count > MAX_PENDING_IDS:
             return False
         self.renewals.begin(self.core.raft.term, ticket)
         self.renewals.add(ids, count)
         return True
 
-    cdef int tell_renewed(self) except -1:
+    cdef int grant_renewals(self) except -1:
         cdef Core core = self.core
-        cdef Asked asked
+        cdef RenewalRequest request
         cdef Grant grant
         if core.raft.role != LEADER or core.raft.term != self.renewals.term:
             self.renewals.clear()               # they are retried with the next leader
-        while self.renewals.take(core.machine.applied, &asked):
-            grant.ticket = asked.ticket
-            grant.index = asked.index
-            self.give_grant(&grant)
+        while self.renewals.take(core.machine.applied, &request):
+            grant.ticket = request.ticket
+            grant.index = request.index
+            self.deliver_grant(&grant)
         return 0
 
     cdef uint64_t ticket(self, int slot, uint64_t own) noexcept:
         return (<uint64_t>slot << SLOT_SHIFT
                 | (self.core.contacts[slot].number & NUMBER_MASK) << TICKET_BITS | own)
 
-    cdef int give_grant(self, const Grant *g) except -1:
+    cdef int deliver_grant(self, const Grant *g) except -1:
         """Deliver a grant, but only on the requesting connection: a restart may reuse tickets."""
         cdef Core core = self.core
         cdef int slot = <int>(g.ticket >> SLOT_SHIFT)

@@ -14,6 +14,6 @@ def recover(directory: bytes, names: list[str], snapshots: list[str], setup: obj
     """Create the single-node cluster `fresh` in the empty directory `to` from all entries in
     `directory`, committed or not."""
 
-def holds(directory: bytes, names: list[str], snapshots: list[str],
-          setup: object) -> dict[str, Any]:
+def describe(directory: bytes, names: list[str], snapshots: list[str],
+             setup: object) -> dict[str, Any]:
     """Describe what `recover` would use: the node, its last entry, commit index and voters."""

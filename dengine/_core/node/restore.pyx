@@ -13,7 +13,7 @@ from dengine._core.disk.log cimport Log
 from dengine._core.disk.recovery cimport Found
 from dengine._core.node.core cimport Core
 from dengine._core.node.open cimport identify, open_meta, read_log
-from dengine._core.node.driver cimport Turn
+from dengine._core.node.driver cimport Driver
 from dengine._core.raft.members cimport (VOTER, VOTER_OLD, Members, encode_members, fill_member,
                                          members_decode)
 from dengine._core.snapshot.metadata cimport engine_decode, engine_encode, format_of
@@ -23,7 +23,7 @@ from dengine._core.store.machine cimport JUMP, Machine
 from dengine._core.store.writes cimport Writes
 
 cdef enum:
-    UNHEARD = 1 << 20           # upper bound on hard state saves that no peer has seen
+    MAX_UNSEEN_SAVES = 1 << 20  # upper bound on hard state saves that no peer has seen
 
 
 def restore(bytes file not None, bytes directory not None, setup, progress) -> dict:
@@ -48,10 +48,12 @@ def restore(bytes file not None, bytes directory not None, setup, progress) -> d
     h.index = reader.header.index
     h.term = reader.header.term
     h.last_crc = reader.header.last_crc
-    return make_alone(io, directory, setup, machine, &h) | {"from_cluster": reader.header.cluster}
+    return create_single_node(io, directory, setup, machine, &h) | {
+        "from_cluster": reader.header.cluster}
 
 
-cdef dict make_alone(const Io *io, bytes directory, object setup, Machine old, SnapshotHeader *h):
+cdef dict create_single_node(const Io *io, bytes directory, object setup, Machine old,
+                             SnapshotHeader *h):
     """Create a new single-node cluster that starts after entry `h.index`.
 
     It keeps the store, cluster version, leases and clock of `old`, but not its sessions.
@@ -71,7 +73,7 @@ cdef dict make_alone(const Io *io, bytes directory, object setup, Machine old, S
     memset(&m, 0, sizeof(m))
     fill_member(&m, 0, setup.node, setup.incarnation, VOTER, setup.members[0][1])
     m.count = 1
-    m.promise_ms = setup.promise_ms
+    m.min_timeout_ms = setup.min_timeout_ms
     h.format = format_of(machine)
     h.cluster = setup.cluster
     h.incarnation = setup.incarnation
@@ -94,12 +96,12 @@ def recover(bytes directory not None, list names not None, list snapshots not No
             bytes to not None, fresh, progress) -> dict:
     """Create the single-node cluster `fresh` in the empty directory `to` from all entries in
     `directory`, committed or not. The revision jumps by 10^9."""
-    cdef Turn turn = Turn()
-    cdef Core core = turn.core
+    cdef Driver driver = Driver()
+    cdef Core core = driver.core
     cdef Machine machine
     cdef SnapshotHeader h
     try:
-        read(turn, directory, names, snapshots, setup)
+        read(driver, directory, names, snapshots, setup)
         machine = core.machine
         machine.applied = core.checkpoint.base.index
         machine.runs = True                     # the application runs the state machines later
@@ -110,32 +112,33 @@ def recover(bytes directory not None, list names not None, list snapshots not No
         h.index = core.log.last
         h.term = core.log.last_term
         h.last_crc = core.log.last_crc
-        return make_alone(core.io, to, fresh, machine, &h)
+        return create_single_node(core.io, to, fresh, machine, &h)
     finally:
         core.log.close()
         core.meta.close()
 
 
-def holds(bytes directory not None, list names not None, list snapshots not None, setup) -> dict:
+def describe(bytes directory not None, list names not None, list snapshots not None, setup) -> dict:
     """Describe what `recover` would use: the node, its last entry, commit index and voters."""
-    cdef Turn turn = Turn()
-    cdef Core core = turn.core
+    cdef Driver driver = Driver()
+    cdef Core core = driver.core
     cdef Found found
     try:
-        found = read(turn, directory, names, snapshots, setup)
+        found = read(driver, directory, names, snapshots, setup)
         return {"node": core.meta.state.node, "cluster": core.meta.state.cluster,
                 "last": core.log.last, "term": core.log.last_term,
                 "commit": max(found.commit, core.checkpoint.base.index),
-                "voters": voters_of(turn.membership.newest()[1]) if turn.membership.configs else [],
+                "voters": (voters_of(driver.membership.newest()[1])
+                           if driver.membership.configs else []),
                 "notes": core.notes}
     finally:
         core.log.close()
         core.meta.close()
 
 
-cdef Found read(Turn turn, bytes directory, list names, list snapshots, object setup):
+cdef Found read(Driver driver, bytes directory, list names, list snapshots, object setup):
     """Load the snapshot and the intact part of the log without modifying them."""
-    cdef Core core = turn.core
+    cdef Core core = driver.core
     cdef Found found
     core.notes = []
     core.io = kernel()
@@ -143,8 +146,8 @@ cdef Found read(Turn turn, bytes directory, list names, list snapshots, object s
     core.log = Log()
     core.meta.only_read = True
     open_meta(core.meta, core.io, directory, True, [], setup)
-    found = read_log(turn, directory, names, snapshots, setup, core.notes)
-    identify(turn, found, directory, setup)
+    found = read_log(driver, directory, names, snapshots, setup, core.notes)
+    identify(driver, found, directory, setup)
     core.notes += found.notes
     return found
 
@@ -162,15 +165,15 @@ def rejoin(bytes directory not None, setup, uint64_t term, uint64_t start) -> No
 
     `start` is the latest start that a peer knows of. The old file is kept as `meta.lost`.
     """
-    renew(kernel(), directory, setup, term, start)
+    recreate_meta(kernel(), directory, setup, term, start)
 
 
-cdef int renew(const Io *io, bytes directory, object setup, uint64_t term,
-               uint64_t start) except -1:
+cdef int recreate_meta(const Io *io, bytes directory, object setup, uint64_t term,
+                       uint64_t start) except -1:
     cdef Meta meta = Meta()
     cdef bytes path = directory + b"/meta"
     io.rename(io.ctx, path, path + b".lost")    # it may be missing
-    meta.state.sequence = start + UNHEARD
+    meta.state.sequence = start + MAX_UNSEEN_SAVES
     meta.state.term = term
     meta.state.vote = setup.node
     meta.state.doubt = 1

@@ -13,7 +13,7 @@ cdef class Snapshots:
     cdef uint64_t keep_bytes                # log bytes kept beyond snapshots for lagging peers
     cdef uint64_t unreadable                # last log entry that could not be read back
     cdef uint64_t renew_us                  # earliest time to retake a snapshot that was unusable
-    cdef uint64_t relieve_us                # earliest time to take one for a full follower
+    cdef uint64_t help_due_us               # earliest time to take one for a full follower
     # Called with a Work (or None). The callback starts a thread that steps the Work and then calls
     # snapshot_ended. It runs after the step, because starting a thread blocks and releases the GIL.
     cdef public object on_snapshot
@@ -22,21 +22,21 @@ cdef class Snapshots:
     cdef uint64_t next_snapshot(self) noexcept      # estimated maximum size of a snapshot taken now
     cdef uint64_t segment_size(self) noexcept       # size of the largest segment to expect
     # Return whether a snapshot is due because the disk is filling up. Queries the file system.
-    cdef bint needs_room(self, uint64_t now_us) except -1
-    cdef bint frees_room(self, uint64_t next) except -1
+    cdef bint needs_space(self, uint64_t now_us) except -1
+    cdef bint frees_space(self, uint64_t next) except -1
     cdef int begin_snapshot(self) except -1
     cdef int compact(self, uint64_t now_us) except -1
-    cdef int pass_over(self, uint64_t to) except -1
-    cdef int relieve(self, uint64_t now_us) except -1
+    cdef int skip_to_snapshot(self, uint64_t to) except -1
+    cdef int help_full_followers(self, uint64_t now_us) except -1
     cdef int renew(self, uint64_t now_us) except -1
-    cdef int ask_for_newer(self) except -1
-    cdef bint fetches(self, int slot, uint64_t now_us) noexcept
+    cdef int request_newer(self) except -1
+    cdef bint is_fetching(self, int slot, uint64_t now_us) noexcept
     cdef int offer_snapshot(self, int slot) except -1
     cdef int fetch_piece(self) except -1
     cdef int serve_pieces(self, uint64_t now_us) except -1
     cdef int send_piece(self, const Job *job) except -1
-    cdef int give_piece(self, int slot, uint64_t number, uint64_t index, uint32_t header_crc,
-                        uint64_t offset, const char *bytes, size_t n) except -1
+    cdef int queue_piece(self, int slot, uint64_t number, uint64_t index, uint32_t header_crc,
+                         uint64_t offset, const char *bytes, size_t n) except -1
     cdef int begin_load(self) except -1
-    cdef int start_works(self) except -1
+    cdef int start_threads(self) except -1
     cdef int install(self, uint64_t now_us) except -1

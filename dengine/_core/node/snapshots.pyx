@@ -27,16 +27,16 @@ from dengine.errors import StorageError
 
 cdef enum:
     SLOTS = 5                   # worker jobs for an install: the store, its leases, two snapshots
-    AWAY_US = 60000000          # abandon a transfer this long after the last chunk request
+    ABANDON_US = 60000000       # abandon a transfer this long after the last chunk request
     RENEW_US = 600000000        # minimum interval between retakes of an unusable snapshot
-    RELIEVE_US = 10000000       # minimum interval between snapshots for a full follower
+    HELP_INTERVAL_US = 10000000  # minimum interval between snapshots for a full follower
     IN_FLIGHT = 32 << 20        # bytes that a leader may append before it learns of a full disk
     NEW_FILE = 1 << 20          # free bytes that a file system may need to create a file
     LEASE_SIZE = 2 * TERM_BYTES  # approximate size of a lease in a snapshot; some have a key
     FIXED_SIZE = 16 << 10       # snapshot overhead: header, configuration and padding
     USEFUL = 8                  # a snapshot taken for space must free 1/USEFUL of its own size
-    FULL_ASK_US = 50000         # interval between free space checks on a full disk
-    SURE = 1 << 20              # minimum snapshot size for a reliable compression ratio
+    FULL_CHECK_US = 50000       # interval between free space checks on a full disk
+    RATIO_MIN_BYTES = 1 << 20   # minimum snapshot size for a reliable compression ratio
 
 
 @cython.final
@@ -55,7 +55,7 @@ cdef class Snapshots:
             + LEASE_SIZE * core.machine.leases.count
             + len(core.machine.orders.state) + core.machine.orders.size + core.machine.tokens.size
             + SNAPSHOT_ENGINE // MAX_MEMBERS * core.machine.sessions.count + FIXED_SIZE)
-        if core.checkpoint.raw < SURE or core.checkpoint.size > core.checkpoint.raw:
+        if core.checkpoint.raw < RATIO_MIN_BYTES or core.checkpoint.size > core.checkpoint.raw:
             return raw
         return min(raw, <uint64_t>(<double>raw * core.checkpoint.size / core.checkpoint.raw)
                    + raw // 8 + FIXED_SIZE)
@@ -63,7 +63,7 @@ cdef class Snapshots:
     cdef uint64_t segment_size(self) noexcept:
         return self.core.supply.budget.segment(self.core.supply.segment_bytes)
 
-    cdef bint needs_room(self, uint64_t now_us) except -1:
+    cdef bint needs_space(self, uint64_t now_us) except -1:
         cdef Core core = self.core
         cdef Budget budget = core.supply.budget
         cdef uint64_t next = self.next_snapshot(), segment = self.segment_size()
@@ -75,7 +75,7 @@ cdef class Snapshots:
                     core.checkpoint.writer is None and core.preparer.idle(),
                     core.log.bytes_written, now_us)     # unapplied entries will become data too
         if core.supply.full:
-            budget.due_us = now_us + FULL_ASK_US
+            budget.due_us = now_us + FULL_CHECK_US
             if budget.free > was_free and not core.supply.spent:
                 core.supply.again_us = 0        # space was freed, so the log can retry now
         if (core.checkpoint.writer is not None or now_us < core.checkpoint.again_us
@@ -84,11 +84,11 @@ cdef class Snapshots:
             return False
         if core.supply.full or budget.lacked:
             budget.lacked = False
-            return self.frees_room(next)
+            return self.frees_space(next)
         return (core.log.bytes_written - core.checkpoint.written >= max(segment, next // USEFUL)
                 and budget.is_short(next, segment) and budget.free >= next)
 
-    cdef bint frees_room(self, uint64_t next) except -1:
+    cdef bint frees_space(self, uint64_t next) except -1:
         """Return whether a snapshot of `next` bytes fits on the full disk and frees more than that.
 
         If it would only fit without the reserve, release the reserve.
@@ -141,7 +141,7 @@ cdef class Snapshots:
         self.begun.append(core.checkpoint.writer)
         return 0
 
-    cdef int start_works(self) except -1:
+    cdef int start_threads(self) except -1:
         cdef Work work
         while self.begun:
             work = self.begun.pop(0)
@@ -167,8 +167,8 @@ cdef class Snapshots:
         cdef int i
         for i in range(MAX_MEMBERS):
             s = &core.transfer.sources[i]
-            if s.index and not self.fetches(i, now_us):
-                core.transfer.let_go(i)
+            if s.index and not self.is_fetching(i, now_us):
+                core.transfer.drop_sockets(i)
         if core.raft.role == LEADER and not core.alone:
             needed = core.raft.last
             for i in range(core.raft.config.count):
@@ -186,17 +186,17 @@ cdef class Snapshots:
                 "compacted an entry that is not in both snapshots")
         return 0
 
-    cdef int pass_over(self, uint64_t to) except -1:
+    cdef int skip_to_snapshot(self, uint64_t to) except -1:
         """Stop replicating entries up to `to`, and send a snapshot once one covers them."""
         cdef Core core = self.core
         self.unreadable = max(self.unreadable, to)
         if self.unreadable <= core.raft.terms.base:
             return 0
         if core.checkpoint.base.index <= self.unreadable:   # the CRC chain needs an intact entry
-            return self.ask_for_newer()
+            return self.request_newer()
         return core.raft.compact(core.checkpoint.base.index)
 
-    cdef int relieve(self, uint64_t now_us) except -1:
+    cdef int help_full_followers(self, uint64_t now_us) except -1:
         """Send a new snapshot to a follower with a full disk, if it is under half of its backlog.
 
         Such a follower cannot reach the deletes that come after the entries that it dropped.
@@ -204,17 +204,17 @@ cdef class Snapshots:
         cdef Core core = self.core
         cdef uint64_t lacks, match
         cdef int i
-        if now_us < self.relieve_us or core.machine.applied < core.raft.noop:
+        if now_us < self.help_due_us or core.machine.applied < core.raft.noop:
             return 0
         for i in range(core.raft.config.count):
             match = core.raft.peers[i].match
-            if not core.raft.peers[i].packed or match >= core.machine.applied:
+            if not core.raft.peers[i].dropping or match >= core.machine.applied:
                 continue
             lacks = core.log.segments.bytes_behind(max(match, core.raft.peers[i].next - 1)) + (
                 core.checkpoint.size if core.raft.peers[i].compacted else 0)
             if 2 * self.next_snapshot() < lacks:
-                self.relieve_us = now_us + RELIEVE_US
-                return self.pass_over(core.machine.applied - 1)
+                self.help_due_us = now_us + HELP_INTERVAL_US
+                return self.skip_to_snapshot(core.machine.applied - 1)
         return 0
 
     cdef int renew(self, uint64_t now_us) except -1:
@@ -233,19 +233,19 @@ cdef class Snapshots:
             f"{fsdecode(core.checkpoint.directory)}: the snapshot at entry "
             f"{core.checkpoint.base.index} reaches a follower corrupted; taking a new one; check "
             "the disks of both nodes")
-        return self.ask_for_newer()
+        return self.request_newer()
 
-    cdef int ask_for_newer(self) except -1:
+    cdef int request_newer(self) except -1:
         """Request a new snapshot, appending a no-op if nothing was written since the last one."""
         cdef Core core = self.core
         core.checkpoint.asked = True
         if (core.log.last == core.checkpoint.base.index and core.log.takes(SMALL, False)
-                and core.raft.takes_writes(core.io.now_us(core.io.ctx))):
+                and core.raft.accepts_writes(core.io.now_us(core.io.ctx))):
             core.log.append(core.raft.term, ENTRY_NOOP, b"", 0)
             core.raft.propose(1)
         return 0
 
-    cdef bint fetches(self, int slot, uint64_t now_us) noexcept:
+    cdef bint is_fetching(self, int slot, uint64_t now_us) noexcept:
         """Return whether the peer still needs the snapshot and was connected recently.
 
         Always False on a full disk, which needs the space of deleted files that are still open.
@@ -255,7 +255,7 @@ cdef class Snapshots:
                 and core.members.flags[slot] != 0
                 and core.raft.peers[slot].match < core.checkpoint.base.index
                 and (core.raft.peers[slot].up
-                     or now_us < core.transfer.sources[slot].asked_us + AWAY_US))
+                     or now_us < core.transfer.sources[slot].asked_us + ABANDON_US))
 
     cdef int offer_snapshot(self, int slot) except -1:
         cdef Core core = self.core
@@ -292,17 +292,17 @@ cdef class Snapshots:
         if slot < 0:
             return 0
         asked = &core.transfer.sources[slot].asked
-        return self.give_piece(slot, core.transfer.sources[slot].number, asked.index,
-                               asked.header_crc, asked.offset, b"", 0)
+        return self.queue_piece(slot, core.transfer.sources[slot].number, asked.index,
+                                asked.header_crc, asked.offset, b"", 0)
 
     cdef int send_piece(self, const Job *job) except -1:
         cdef Piece *p = self.core.transfer.was_read(job)
         if p == NULL:
             return 0
-        return self.give_piece(p.slot, p.number, p.index, p.header_crc, p.offset, p.bytes, p.size)
+        return self.queue_piece(p.slot, p.number, p.index, p.header_crc, p.offset, p.bytes, p.size)
 
-    cdef int give_piece(self, int slot, uint64_t number, uint64_t index, uint32_t header_crc,
-                        uint64_t offset, const char *bytes, size_t n) except -1:
+    cdef int queue_piece(self, int slot, uint64_t number, uint64_t index, uint32_t header_crc,
+                         uint64_t offset, const char *bytes, size_t n) except -1:
         cdef Core core = self.core
         cdef Outbox box = <Outbox>core.bulk_boxes[slot]
         if core.contacts[slot].bulk_number != number:

@@ -5,9 +5,9 @@ from dengine._core.base.interfaces cimport MEM_FIRST
 from dengine._core.base.histogram cimport Histogram, told
 from dengine._core.disk.jobs cimport copy_acquire, load_acquire
 from dengine._core.node.core cimport Core
-from dengine._core.node.cluster_version cimport lack_of
-from dengine._core.node.driver cimport Turn
-from dengine._core.raft.members cimport OTHER_SELF, RISING, VOTER, VOTER_OLD, Members, is_joint
+from dengine._core.node.cluster_version cimport describe_blocker
+from dengine._core.node.driver cimport Driver
+from dengine._core.raft.members cimport OTHER_SELF, PROMOTING, VOTER, VOTER_OLD, Members, is_joint
 from dengine._core.raft.messages cimport FOLLOWER, LEADER
 from dengine._core.raft.quorum cimport is_voter
 from dengine._core.store.command cimport LEVEL
@@ -17,9 +17,9 @@ HIGHEST_LEVEL = LEVEL
 
 
 # --------------------------------------------------------------------------------------- the node
-def report(Turn turn not None) -> dict:
+def report(Driver driver not None) -> dict:
     """Return the status shown by `/health`, `/metrics` and `dengine status`."""
-    cdef Core core = turn.core
+    cdef Core core = driver.core
     cdef uint64_t now = core.io.now_us(core.io.ctx)
     cdef uint64_t until = core.raft.lease_until_us
     cdef bint mapped = core.log.segments.is_mapped()
@@ -36,7 +36,7 @@ def report(Turn turn not None) -> dict:
         "snapshot": core.checkpoint.base.index,
         "revision": core.kv.revision,
         "keys": core.kv.count,
-        "recovering": core.raft.doubt,
+        "recovering": core.raft.recovering,
         "disk_full": core.supply.full,
         "log_writes": "mmap" if mapped and core.log.strategy == MEM_FIRST else "pwrite",
         "log_reads": "mmap" if mapped else "pread",
@@ -44,36 +44,36 @@ def report(Turn turn not None) -> dict:
         "diverged": core.raft.diverged,
         "level": core.machine.level,
         "level_kept_by": [] if core.machine.level >= LEVEL else [
-            {"id": node, "why": lack_of(why)}
-            for node, why in turn.requests.levels.missing(LEVEL)],
+            {"id": node, "why": describe_blocker(why)}
+            for node, why in driver.requests.cluster_version.blockers(LEVEL)],
         "lease_ms": (until - now) // 1000 if core.raft.role == LEADER and until > now else 0,
         "starts": {core.members.id[i]: core.contacts[i].start for i in range(core.members.count)
                    if core.members.id[i] and core.contacts[i].start},
         "connected": [core.members.id[i] for i in range(core.members.count) if core.contacts[i].up],
-        "counters": counters(turn),
-        "latency": latency(turn),
+        "counters": counters(driver),
+        "latency": latency(driver),
     }
 
 
-cdef dict latency(Turn turn):
+cdef dict latency(Driver driver):
     """Return the latency histograms of writes, reads, syncs and applies since startup."""
-    cdef Core core = turn.core
+    cdef Core core = driver.core
     cdef Histogram syncs
     copy_acquire(&syncs, &core.log.marks.took, sizeof(Histogram))
     return {"put": told(&core.results.writes), "read": told(&core.results.reads),
-            "sync": told(&syncs), "apply": told(&turn.applies)}
+            "sync": told(&syncs), "apply": told(&driver.applies)}
 
 
-cdef dict counters(Turn turn):
-    cdef Core core = turn.core
+cdef dict counters(Driver driver):
+    cdef Core core = driver.core
     return {
-        "turns": turn.steps,
-        "turns_blocked": turn.stopwatch.blocked,
-        "longest_turn_us": turn.stopwatch.longest_us,
-        "longest_turn_wall_us": turn.stopwatch.longest_wall_us,
+        "turns": driver.steps,
+        "turns_blocked": driver.stopwatch.blocked,
+        "longest_turn_us": driver.stopwatch.longest_us,
+        "longest_turn_wall_us": driver.stopwatch.longest_wall_us,
         "elections": core.raft.elections,
         "steps_down": core.raft.steps_down,
-        "forwarded": turn.requests.forwarded,
+        "forwarded": driver.requests.forwarded,
         "log_bytes_written": core.log.bytes_written,
         "log_stalls": core.supply.stalls,
         "log_stall_us": core.supply.stall_us,
@@ -87,7 +87,7 @@ cdef dict counters(Turn turn):
         "snapshots_installed": core.transfer.installed,
         "snapshot_bytes_received": core.transfer.received,
         "writes_in_flight": core.writes.next - core.writes.floor,
-        "writes_waiting": turn.requests.backlog.count,
+        "writes_waiting": driver.requests.backlog.count,
         "reads_waiting": core.reads.waiting,
         "leases": core.machine.leases.count,
         "leases_expired": core.machine.leases.expired,
@@ -100,9 +100,9 @@ cdef dict counters(Turn turn):
     }
 
 
-def found(Turn turn not None) -> str:
+def startup_summary(Driver driver not None) -> str:
     """Return a one-line summary of the data found at startup. Warnings are in `core.notes`."""
-    cdef Core core = turn.core
+    cdef Core core = driver.core
     cdef uint64_t first = core.log.first(), last = core.log.last
     out = [f"{core.log.segments.count} segments",
            f"entries {first} to {last}" if last >= first else f"no entry after {last}",
@@ -112,52 +112,52 @@ def found(Turn turn not None) -> str:
     return ", ".join(out)
 
 
-def level(Turn turn not None) -> int:
+def level(Driver driver not None) -> int:
     """Return the cluster version according to the entries applied on this node."""
-    return turn.core.machine.level
+    return driver.core.machine.level
 
 
-def has_replayed(Turn turn not None) -> bool:
+def has_replayed(Driver driver not None) -> bool:
     """Return whether all entries known to be committed at startup have been applied.
 
     In a single-node cluster, that is the whole log.
     """
-    cdef Core core = turn.core
+    cdef Core core = driver.core
     return core.failed is not None or core.machine.applied >= (
-        core.checkpoint.replayed if core.alone else turn.committed)
+        core.checkpoint.replayed if core.alone else driver.committed)
 
 
-def is_primary(Turn turn not None) -> bool:
+def is_primary(Driver driver not None) -> bool:
     """Return whether this node is the leader, with a valid lease and its no-op committed."""
-    cdef Core core = turn.core
-    return core.failed is None and core.raft.leads(core.io.now_us(core.io.ctx))
+    cdef Core core = driver.core
+    return core.failed is None and core.raft.has_valid_lease(core.io.now_us(core.io.ctx))
 
 
-def is_replica(Turn turn not None) -> bool:
+def is_replica(Driver driver not None) -> bool:
     """Return whether this is a voting follower that has heard from its leader recently.
 
     Recently means within the minimum election timeout.
     """
-    cdef Core core = turn.core
+    cdef Core core = driver.core
     return (core.failed is None and core.raft.role == FOLLOWER and core.raft.leader != 0
-            and core.io.now_us(core.io.ctx) < core.raft.promise_until_us
-            and core.raft.verified != 0 and not core.raft.doubt
+            and core.io.now_us(core.io.ctx) < core.raft.no_vote_until_us
+            and core.raft.verified != 0 and not core.raft.recovering
             and is_voter(&core.raft.config, core.raft.opt.id))
 
 
-def disk_busy_us(Turn turn not None) -> int:
+def disk_busy_us(Driver driver not None) -> int:
     """Return how long a sync of the log or the hard state has been overdue."""
-    cdef Core core = turn.core
+    cdef Core core = driver.core
     cdef uint64_t now = core.io.now_us(core.io.ctx)
-    cdef uint64_t since = min(turn.saved_us or now, core.supply.stalled_us or now)
+    cdef uint64_t since = min(driver.saved_us or now, core.supply.stalled_us or now)
     if core.log.unsynced_us:
         since = min(since, core.log.unsynced_us + core.log.interval_us)
     return now - since if core.failed is None and since < now else 0
 
 
-def disk(Turn turn not None) -> dict:
+def disk(Driver driver not None) -> dict:
     """Return the disk usage of this node and the free space on its disk."""
-    cdef Core core = turn.core
+    cdef Core core = driver.core
     cdef uint64_t log_bytes = 0
     cdef int64_t free = core.io.room(core.io.ctx, core.supply.budget.directory)
     cdef int i
@@ -167,37 +167,37 @@ def disk(Turn turn not None) -> dict:
         "log_bytes": log_bytes,
         "snapshot_bytes": core.checkpoint.size,         # the latest snapshot
         "free_bytes": free if free >= 0 else None,      # some file systems do not report it
-        "busy_s": disk_busy_us(turn) / 1e6,
+        "busy_s": disk_busy_us(driver) / 1e6,
     }
 
 
-def spare(Turn turn not None) -> int:
+def log_headroom(Driver driver not None) -> int:
     """Return the bytes to leave free for the log while writing another file."""
-    return 2 * turn.core.supply.budget.segment(turn.core.supply.segment_bytes)
+    return 2 * driver.core.supply.budget.segment(driver.core.supply.segment_bytes)
 
 
-def next_snapshot(Turn turn not None) -> int:
+def next_snapshot(Driver driver not None) -> int:
     """Return the estimated maximum size of a snapshot taken now."""
-    return turn.snapshots.next_snapshot()
+    return driver.snapshots.next_snapshot()
 
 
 # ------------------------------------------------------------------------------------ the cluster
-def heir(Turn turn not None) -> int:
+def transfer_target(Driver driver not None) -> int:
     """Return the target of the leadership transfer in progress, or 0."""
-    return turn.core.raft.heir
+    return driver.core.raft.transfer_target
 
 
-def addresses(Turn turn not None) -> list:
+def addresses(Driver driver not None) -> list:
     """Return (id, address) for every member."""
-    cdef Core core = turn.core
+    cdef Core core = driver.core
     return [(core.members.id[i], core.members.address[i][:core.members.address_size[i]])
             for i in range(core.members.count)
             if core.members.flags[i] and core.members.id[i] != OTHER_SELF]
 
 
-def members(Turn turn not None) -> list:
+def members(Driver driver not None) -> list:
     """Return the address, role, connection state and match index of each member, sorted by id."""
-    cdef Core core = turn.core
+    cdef Core core = driver.core
     cdef const Members *m = &core.members
     cdef bint leads = core.raft.role == LEADER
     cdef int i
@@ -208,19 +208,19 @@ def members(Turn turn not None) -> list:
         own = m.id[i] == core.meta.state.node
         out.append({
             "id": m.id[i], "address": m.address[i][:m.address_size[i]].decode(errors="replace"),
-            "role": vote_of(m.flags[i]), "promoting": bool(m.flags[i] & RISING),
-            "connected": own or (core.contacts[i].up and turn.membership.counts(i)),
+            "role": role_of(m.flags[i]), "promoting": bool(m.flags[i] & PROMOTING),
+            "connected": own or (core.contacts[i].up and driver.membership.counts(i)),
             "match": core.raft.durable if own else core.raft.peers[i].match if leads else None})
     return sorted(out, key=lambda row: row["id"])
 
 
-cdef str vote_of(int flags):
+cdef str role_of(int flags):
     if flags & VOTER_OLD and not flags & VOTER:
         return "leaving"
     return "voter" if flags & VOTER else "learner"
 
 
-def settled(Turn turn not None) -> bool:
+def is_settled(Driver driver not None) -> bool:
     """Return whether the active configuration is committed and not joint."""
-    cdef Core core = turn.core
+    cdef Core core = driver.core
     return not is_joint(&core.members) and core.raft.config_index <= core.raft.commit

@@ -15,14 +15,14 @@ cdef enum:
     VOTER = 1
     VOTER_OLD = 2
     LEARNER = 4
-    RISING = 8
+    PROMOTING = 8
 
 cdef enum:
     # Local id for a member that has this node's id but a different incarnation.
     OTHER_SELF = 0xFFFFFFFFFFFFFFFF
 
 ctypedef struct Members:
-    uint32_t promise_ms
+    uint32_t min_timeout_ms
     uint16_t count                      # all used slots are below this
     uint64_t id[MAX_MEMBERS]            # by slot; 0: free
     uint64_t incarnation[MAX_MEMBERS]
@@ -36,9 +36,9 @@ cdef int members_decode(const char *p, size_t n, Members *out) noexcept nogil
 cdef int fill_member(Members *m, int slot, uint64_t node, uint64_t incarnation, uint8_t flags,
                      bytes address) except -1
 cdef inline int slot_in(const Members *m, uint64_t node) noexcept nogil:    # -1: not found
-    return place_of(m.id, m.count, node)
+    return index_of(m.id, m.count, node)
 
-cdef inline int place_of(const uint64_t *ids, int count, uint64_t node) noexcept nogil:
+cdef inline int index_of(const uint64_t *ids, int count, uint64_t node) noexcept nogil:
     cdef int i
     for i in range(count):
         if ids[i] == node:
@@ -46,20 +46,20 @@ cdef inline int place_of(const uint64_t *ids, int count, uint64_t node) noexcept
     return -1
 
 # Return the local id of member i: OTHER_SELF if it has this node's id but another incarnation.
-cdef uint64_t id_here(const Members *m, int i, uint64_t own, uint64_t incarnation) noexcept
+cdef uint64_t local_id(const Members *m, int i, uint64_t own, uint64_t incarnation) noexcept
 # Allocate a slot for a node that is not in `m`. Raise InvariantError if none is free.
-cdef int seat_new(Members *m, uint64_t node, uint64_t incarnation) except -1
+cdef int allocate_slot(Members *m, uint64_t node, uint64_t incarnation) except -1
 # Replace `now` with `next`. Remaining members, removed members and this node keep their slots.
 # Return a bit mask of the slots whose node or incarnation changed.
-cdef int64_t seat(Members *now, const Members *next, uint64_t own,
-                  uint64_t incarnation) except -1
+cdef int64_t assign_slots(Members *now, const Members *next, uint64_t own,
+                          uint64_t incarnation) except -1
 
 # ---------------------------------------------- membership change steps (dissertation, chapter 4)
 cdef bint is_sole_voter(const Members *m, uint64_t node, uint64_t incarnation) noexcept
 cdef bint is_joint(const Members *m) noexcept
-cdef bint is_under_way(const Members *m) noexcept   # the leader has further steps to take
+cdef bint is_changing(const Members *m) noexcept    # the leader has further steps to take
 cdef int make_voter(Members *m, int slot) except -1         # promote through a joint config
 cdef int remove_member(Members *m, int slot) except -1      # joint config, except for a learner
 # Remove the member, then re-add its id for an empty data directory. A voter is promoted again.
 cdef int replace_member(Members *m, int slot) except -1
-cdef int settle(Members *m) except -1                       # leave the joint configuration
+cdef int leave_joint(Members *m) except -1                  # leave the joint configuration

@@ -32,7 +32,7 @@ cdef bytes encode_members(const Members *m):
     w.bad = False
     give_u16(&w, CONFIG_VERSION)
     give_u16(&w, <uint16_t>members)
-    give_u32(&w, m.promise_ms)
+    give_u32(&w, m.min_timeout_ms)
     i = next_member(m, 0)
     while i >= 0:
         give_u64(&w, m.id[i])
@@ -61,7 +61,7 @@ cdef int members_decode(const char *p, size_t n, Members *out) noexcept nogil:
     if take_u16(&r) != CONFIG_VERSION:
         return -2
     out.count = take_u16(&r)
-    out.promise_ms = take_u32(&r)
+    out.min_timeout_ms = take_u32(&r)
     if r.bad or out.count == 0 or out.count > MAX_MEMBERS:
         return -1
     for i in range(out.count):
@@ -74,17 +74,17 @@ cdef int members_decode(const char *p, size_t n, Members *out) noexcept nogil:
         address = take_bytes(&r, out.address_size[i])
         if r.bad or out.id[i] == 0 or (i and out.id[i] <= out.id[i - 1]):
             return -1
-        if not known_flags(out.flags[i]):
+        if not are_valid_flags(out.flags[i]):
             return -2
         memcpy(out.address[i], address, out.address_size[i])
     return 0 if r.at == r.end else -1
 
 
-cdef inline bint known_flags(uint8_t flags) noexcept nogil:
+cdef inline bint are_valid_flags(uint8_t flags) noexcept nogil:
     """Return whether the flags are a valid combination. A learner may be an outgoing voter."""
-    if flags & RISING and not flags & LEARNER:
+    if flags & PROMOTING and not flags & LEARNER:
         return False
-    flags &= ~RISING
+    flags &= ~PROMOTING
     return flags in (VOTER, VOTER_OLD, VOTER | VOTER_OLD, LEARNER, LEARNER | VOTER_OLD)
 
 
@@ -101,7 +101,7 @@ cdef int fill_member(Members *m, int slot, uint64_t node, uint64_t incarnation, 
 
 
 # ------------------------------------------------------------------------------------------ slots
-cdef int seat_new(Members *m, uint64_t node, uint64_t incarnation) except -1:
+cdef int allocate_slot(Members *m, uint64_t node, uint64_t incarnation) except -1:
     cdef int slot = slot_in(m, 0)
     if slot < 0:
         slot = m.count
@@ -111,8 +111,8 @@ cdef int seat_new(Members *m, uint64_t node, uint64_t incarnation) except -1:
     return fill_member(m, slot, node, incarnation, 0, b"") or slot
 
 
-cdef int64_t seat(Members *now, const Members *next, uint64_t own,
-                  uint64_t incarnation) except -1:
+cdef int64_t assign_slots(Members *now, const Members *next, uint64_t own,
+                          uint64_t incarnation) except -1:
     cdef Members before = now[0]
     cdef uint32_t changed = 0
     cdef uint64_t node
@@ -120,21 +120,21 @@ cdef int64_t seat(Members *now, const Members *next, uint64_t own,
     for i in range(now.count):
         now.flags[i] = 0
     if slot_in(now, own) < 0:
-        seat_new(now, own, incarnation)
+        allocate_slot(now, own, incarnation)
     for i in range(next.count):                 # existing members first, so they keep their slots
-        slot = slot_in(now, id_here(next, i, own, incarnation))
+        slot = slot_in(now, local_id(next, i, own, incarnation))
         if slot >= 0:
-            take_seat(now, slot, next, i)
+            copy_member(now, slot, next, i)
     slot = slot_in(now, OTHER_SELF)
     if slot >= 0 and now.flags[slot] == 0:
         now.id[slot] = 0
     for i in range(next.count):
-        node = id_here(next, i, own, incarnation)
+        node = local_id(next, i, own, incarnation)
         if slot_in(now, node) < 0:
-            take_seat(now, seat_new(now, node, 0), next, i)
+            copy_member(now, allocate_slot(now, node, 0), next, i)
     while now.count and now.id[now.count - 1] == 0:
         now.count -= 1
-    now.promise_ms = next.promise_ms
+    now.min_timeout_ms = next.min_timeout_ms
     for i in range(MAX_MEMBERS):
         if (id_at(now, i) != id_at(&before, i)
                 or (id_at(now, i) and now.incarnation[i] != before.incarnation[i])):
@@ -146,11 +146,11 @@ cdef uint64_t id_at(const Members *m, int slot) noexcept:
     return m.id[slot] if slot < m.count else 0
 
 
-cdef uint64_t id_here(const Members *m, int i, uint64_t own, uint64_t incarnation) noexcept:
+cdef uint64_t local_id(const Members *m, int i, uint64_t own, uint64_t incarnation) noexcept:
     return OTHER_SELF if m.id[i] == own and m.incarnation[i] != incarnation else m.id[i]
 
 
-cdef int take_seat(Members *to, int slot, const Members *m, int i) except -1:
+cdef int copy_member(Members *to, int slot, const Members *m, int i) except -1:
     to.incarnation[slot] = m.incarnation[i]
     to.flags[slot] = m.flags[i]
     to.address_size[slot] = m.address_size[i]
@@ -176,15 +176,15 @@ cdef bint is_joint(const Members *m) noexcept:
     return False
 
 
-cdef bint is_under_way(const Members *m) noexcept:
+cdef bint is_changing(const Members *m) noexcept:
     cdef int i
     for i in range(m.count):
-        if m.flags[i] & (VOTER_OLD | RISING) or (m.flags[i] and m.incarnation[i] == 0):
+        if m.flags[i] & (VOTER_OLD | PROMOTING) or (m.flags[i] and m.incarnation[i] == 0):
             return True
     return False
 
 
-cdef int joint(Members *m, int slot, uint8_t flags) except -1:
+cdef int enter_joint(Members *m, int slot, uint8_t flags) except -1:
     """Enter a joint configuration whose halves differ only in `slot` (dissertation 4.3)."""
     cdef int i
     if is_joint(m):
@@ -197,24 +197,24 @@ cdef int joint(Members *m, int slot, uint8_t flags) except -1:
 
 
 cdef int make_voter(Members *m, int slot) except -1:
-    return joint(m, slot, VOTER)
+    return enter_joint(m, slot, VOTER)
 
 
 cdef int remove_member(Members *m, int slot) except -1:
     if m.flags[slot] & LEARNER:
         m.flags[slot] = 0
         return 0
-    return joint(m, slot, VOTER_OLD)
+    return enter_joint(m, slot, VOTER_OLD)
 
 
 cdef int replace_member(Members *m, int slot) except -1:
     if m.flags[slot] & LEARNER:
         m.incarnation[slot] = 0
         return 0
-    return joint(m, slot, VOTER_OLD | LEARNER | RISING)
+    return enter_joint(m, slot, VOTER_OLD | LEARNER | PROMOTING)
 
 
-cdef int settle(Members *m) except -1:
+cdef int leave_joint(Members *m) except -1:
     cdef int i
     for i in range(m.count):
         if m.flags[i] & VOTER_OLD and m.flags[i] & LEARNER:

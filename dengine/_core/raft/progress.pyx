@@ -7,9 +7,9 @@ cdef enum:
 cdef void begin_term(Progress *p, uint64_t next) noexcept:
     p.match = 0
     p.next = next
-    p.heard = 0
+    p.acked_round = 0
     p.contact_us = 0
-    p.told = 0
+    p.sent_commit = 0
     p.want = 0
     p.backoff = 0
     p.frames = 0
@@ -17,11 +17,11 @@ cdef void begin_term(Progress *p, uint64_t next) noexcept:
     p.reading_back = False
     p.probing = True
     p.diverged = False
-    p.packed = False
+    p.dropping = False
 
 
 cdef bint has_window(const Progress *p) noexcept:
-    if p.reading_back or p.compacted or p.packed:
+    if p.reading_back or p.compacted or p.dropping:
         return False
     if p.probing:
         return p.frames == 0
@@ -48,7 +48,7 @@ cdef void acknowledged(Progress *p, uint64_t index) noexcept:
         p.frames -= 1
 
 
-cdef void lost_flight(Progress *p) noexcept:
+cdef void reset_inflight(Progress *p) noexcept:
     p.frames = 0
     p.bytes = 0
     p.frame_first = 0

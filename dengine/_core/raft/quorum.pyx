@@ -1,7 +1,7 @@
 """Quorums of simple and joint configurations (Ongaro's dissertation, 4.3)."""
 from libc.string cimport memset
 
-from dengine._core.raft.members cimport VOTER, VOTER_OLD, place_of
+from dengine._core.raft.members cimport VOTER, VOTER_OLD, index_of
 
 cdef extern from * nogil:
     int popcount "__builtin_popcount"(unsigned int)
@@ -20,7 +20,7 @@ cdef void config_from(Config *to, const Members *m) noexcept nogil:
 
 
 cdef int slot_of(const Config *c, uint64_t node) noexcept nogil:
-    return place_of(c.id, c.count, node)
+    return index_of(c.id, c.count, node)
 
 
 cdef bint is_voter(const Config *c, uint64_t node) noexcept nogil:

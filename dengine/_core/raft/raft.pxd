@@ -93,7 +93,7 @@ cdef class Raft:
     cdef uint64_t election_due_us
     cdef uint64_t vote_version              # a candidate's own vote counts once this is saved
     cdef uint32_t votes                     # slots that granted their vote
-    cdef uint32_t marked                    # the subset of `votes` from recovering nodes
+    cdef uint32_t recovering_votes          # the subset of `votes` from recovering nodes
     cdef uint64_t leader_lost               # the leader whose connection was reset, or 0
     cdef uint64_t elections                 # counters
     cdef uint64_t steps_down
@@ -132,7 +132,7 @@ cdef class Raft:
     cdef int compact(self, uint64_t to) except -1           # entries up to `to` were compacted
     cdef int room_changed(self, DiskRoom room) except -1    # free space on the local disk
     cdef int save_again(self) except -1
-    cdef void forget(self, int slot) noexcept               # the slot may have a new incarnation
+    cdef void reset_peer(self, int slot) noexcept           # the slot may have a new incarnation
 
     # Leader inputs
     cdef int propose(self, uint64_t n) except -1            # n entries were appended in this term
@@ -142,10 +142,10 @@ cdef class Raft:
     # Notify the peer as soon as `index` is committed.
     cdef void want(self, int slot, uint64_t index) noexcept
     # Transfer leadership to voter `to`. The transfer is aborted after the minimum election timeout.
-    cdef int hand_over(self, uint64_t to, uint64_t now_us) except -1
+    cdef int transfer_leadership(self, uint64_t to, uint64_t now_us) except -1
 
     # Outputs, besides Ready
-    cdef void taken(self) noexcept
+    cdef void clear_ready(self) noexcept
     cdef uint64_t known_leader(self) noexcept               # in saved_term; 0: unknown
     # Call once per Ready, before next_append.
     cdef int start_round(self, uint64_t now_us) noexcept
@@ -153,46 +153,47 @@ cdef class Raft:
     # entries available after prev.
     cdef bint next_append(self, int slot, Message *m) noexcept
     cdef void sent(self, int slot, uint64_t count, uint64_t size) noexcept
-    cdef bint leads(self, uint64_t now_us) noexcept  # leader with a lease and committed no-op
+    # Return whether this node is the leader, its no-op is committed and its lease is valid.
+    cdef bint has_valid_lease(self, uint64_t now_us) noexcept
     # Return whether the no-op is committed, a quorum is in contact and no transfer is in progress.
-    cdef bint takes_writes(self, uint64_t now_us) noexcept
+    cdef bint accepts_writes(self, uint64_t now_us) noexcept
     # Return whether this disk is full, or too many others are for a quorum. Proposals then stop.
     cdef bint no_space(self) noexcept
-    cdef uint64_t best_heir(self) noexcept                  # 0: none
-    cdef bint is_out(self) noexcept                         # this node's removal is committed
+    cdef uint64_t best_transfer_target(self) noexcept       # 0: none
+    cdef bint is_removed(self) noexcept                     # this node's removal is committed
     cdef bint conflicts(self, const Message *m) noexcept    # accepting m would truncate the log
-    cdef bint surely_votes(self) noexcept
+    cdef bint is_committed_voter(self) noexcept
 
     # private: elections
-    cdef uint64_t draw(self, uint64_t below) noexcept
+    cdef uint64_t random_below(self, uint64_t below) noexcept
     cdef void reset_election(self, uint64_t now_us) noexcept
-    cdef int follow(self, uint64_t term, uint64_t leader, uint64_t now_us) except -1
-    cdef bint may_lead(self) noexcept
+    cdef int become_follower(self, uint64_t term, uint64_t leader, uint64_t now_us) except -1
+    cdef bint is_promotable(self) noexcept
     cdef int campaign(self, uint8_t how, uint64_t now_us) except -1     # PRE, FORCED or 0
     cdef int count_votes(self, uint64_t now_us) except -1
     cdef int on_vote(self, const Message *m, uint64_t now_us) except -1
     cdef int on_voted(self, const Message *m, uint64_t now_us) except -1
     cdef int on_timeout_now(self, const Message *m, uint64_t now_us) except -1
-    cdef int take_back(self, uint64_t now_us) except -1
-    cdef int tell_heir(self) except -1
+    cdef int abort_transfer(self, uint64_t now_us) except -1
+    cdef int maybe_send_timeout_now(self) except -1
 
     # private: leader
-    cdef void reseat(self, const Config *config) noexcept
-    cdef void start_leading(self, uint64_t now_us) noexcept
+    cdef void set_config(self, const Config *config) noexcept
+    cdef void become_leader(self, uint64_t now_us) noexcept
     cdef void stop_leading(self) noexcept
     # Sets `diverged` if a quorum reports that its log differs from this one.
     cdef int on_heard(self, const Message *m, int slot, uint64_t now_us) except -1
     cdef int on_durable(self, const Message *m, int slot, uint64_t now_us) except -1
-    cdef int advance(self, uint64_t now_us) except -1
+    cdef int maybe_commit(self, uint64_t now_us) except -1
     cdef void mark_due(self) noexcept
     cdef void rewind(self, Progress *p) noexcept
-    cdef bint heir_is_ready(self) noexcept
+    cdef bint is_target_caught_up(self) noexcept
     cdef int confirm(self, uint64_t now_us) except -1
-    cdef bint awaits_transfer(self, uint64_t now_us) noexcept
-    cdef bint outdoes(self, int a, int b) noexcept
+    cdef bint has_active_quorum(self, uint64_t now_us) noexcept
+    cdef bint is_better_target(self, int a, int b) noexcept
     cdef void on_diverged(self, Progress *p) noexcept
-    cdef void note_room(self, const Message *m, int slot) noexcept
-    cdef bint roomy(self) noexcept
+    cdef void update_disk_state(self, const Message *m, int slot) noexcept
+    cdef bint has_successor_with_space(self) noexcept
     cdef bint sendable(self, int slot) noexcept
     cdef int open_reads(self) except -1
     cdef int grant(self, uint64_t ticket, uint64_t index) except -1
@@ -203,9 +204,9 @@ cdef class Raft:
     cdef int accept(self, const Message *m) except -1
     cdef int matches(self, const Message *m, Message *reply) except -1
     cdef int announce(self, bint again) except -1
-    cdef int end_doubt(self) except -1
+    cdef int end_recovery(self) except -1
     cdef int send(self, const Message *m, bint after_save) except -1
-    cdef int put_out(self, const Message *m) except -1
-    cdef int release(self) except -1
-    cdef int remember(self, uint64_t index) except -1
-    cdef int overruled(self, uint64_t index) except -1
+    cdef int enqueue(self, const Message *m) except -1
+    cdef int release_deferred(self) except -1
+    cdef int maybe_end_recovery(self, uint64_t index) except -1
+    cdef int raise_lost_commit(self, uint64_t index) except -1

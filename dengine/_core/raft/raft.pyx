@@ -9,12 +9,12 @@ from libc.string cimport memmove, memset
 
 from dengine._core.base.interfaces cimport ROOM_AMPLE, ROOM_SPENT, unlikely
 from dengine._core.base.memory cimport grown
-from dengine._core.raft.messages cimport (CANDIDATE, DIVERGED, FOLLOWER, FORCED, FULL, GRANTED,
-                                          LEADER, MARKED, MSG_APPEND, MSG_DURABLE, MSG_HEARD,
-                                          MSG_TIMEOUT_NOW, MSG_VOTE, MSG_VOTED, PACKED, PRE,
-                                          PRECANDIDATE, REJECTED, RUNS, message)
+from dengine._core.raft.messages cimport (CANDIDATE, DIVERGED, DROPPED, FOLLOWER, FORCED, FULL,
+                                          GRANTED, LEADER, MSG_APPEND, MSG_DURABLE, MSG_HEARD,
+                                          MSG_TIMEOUT_NOW, MSG_VOTE, MSG_VOTED, PRE, PRECANDIDATE,
+                                          RECOVERING, REJECTED, RUNS, message)
 from dengine._core.raft.progress cimport (acknowledged, begin_term, has_window, in_flight,
-                                          lost_flight)
+                                          reset_inflight)
 from dengine._core.raft.quorum cimport (Config, all_have, is_voter, quorum_has, quorum_value,
                                         slot_of, sole_voter, stays_voter, voters_below)
 from dengine._core.raft.terms cimport Terms
@@ -48,7 +48,7 @@ cdef class Raft:
     # ------------------------------------------------------------------------------- life cycle
     cdef int open(self, const Options *opt, Terms terms, uint64_t term, uint64_t vote,
                   uint64_t commit, uint64_t now_us) except -1:
-        assert opt.lease_us <= opt.promise_us, "lease exceeds the minimum election timeout"
+        assert opt.lease_us <= opt.min_timeout_us, "lease exceeds the minimum election timeout"
         self.opt = opt[0]
         self.random = opt.seed | 1
         self.terms = terms
@@ -58,10 +58,10 @@ cdef class Raft:
         self.durable = terms.last               # recovery has synced every entry it kept
         self.commit = commit if commit < self.last else self.last
         self.cut_to = NO_CUT
-        self.doubt = opt.doubt
+        self.recovering = opt.recovering
         self.start_term = term
         if term:                                # a leader's lease may predate the restart
-            self.promise_until_us = now_us + opt.promise_us
+            self.no_vote_until_us = now_us + opt.min_timeout_us
         if terms.last_term() > term:
             raise InvariantError(f"the log has term {terms.last_term()}, but the hard state only "
                                  f"has term {term}")
@@ -74,7 +74,7 @@ cdef class Raft:
         if self.role == LEADER and sole_voter(&self.config, self.opt.id):
             self.confirmed_us = now_us          # a sole voter has had no rounds to confirm
             self.lease_until_us = 0 if self.lease_given_up else now_us + self.opt.lease_us
-        self.reseat(config)
+        self.set_config(config)
         self.config_index = index
         if not is_voter(config, self.opt.id):
             self.lease_until_us = 0             # a remaining sole voter may lead immediately
@@ -87,32 +87,32 @@ cdef class Raft:
             return 0
         self.reset_election(now_us)
         if not formed:
-            if now_us < self.promise_until_us:
-                now_us = self.promise_until_us
+            if now_us < self.no_vote_until_us:
+                now_us = self.no_vote_until_us
             self.election_due_us = now_us + voters_below(config, self.opt.id) * RANK_US
         return 0
 
     # ----------------------------------------------------------------------------------- inputs
     cdef int tick(self, uint64_t now_us) except -1:
         if self.role == LEADER:
-            if self.stalled or self.diverged or self.is_out():
-                self.follow(self.term, 0, now_us)
+            if self.stalled or self.diverged or self.is_removed():
+                self.become_follower(self.term, 0, now_us)
             elif sole_voter(&self.config, self.opt.id):
                 if self.config.count > 1 and now_us >= self.heartbeat_due_us:
                     self.mark_due()             # there may be learners
             elif (now_us > self.confirmed_us + self.opt.timeout_us        # D 6.2
-                  and not self.awaits_transfer(now_us)):
-                self.follow(self.term, 0, now_us)
-            elif self.room != ROOM_AMPLE and self.roomy():
-                self.follow(self.term, 0, now_us)
-            elif self.heir and now_us >= self.heir_until_us:
-                self.take_back(now_us)
+                  and not self.has_active_quorum(now_us)):
+                self.become_follower(self.term, 0, now_us)
+            elif self.room != ROOM_AMPLE and self.has_successor_with_space():
+                self.become_follower(self.term, 0, now_us)
+            elif self.transfer_target and now_us >= self.transfer_deadline_us:
+                self.abort_transfer(now_us)
             elif now_us >= self.heartbeat_due_us:
                 self.mark_due()
             return 0
         if (now_us >= self.election_due_us
                 and not (self.stalled or self.diverged or self.room >= ROOM_SPENT)
-                and self.may_lead()):
+                and self.is_promotable()):
             self.campaign(0 if sole_voter(&self.config, self.opt.id) else PRE, now_us)
         return 0
 
@@ -127,7 +127,7 @@ cdef class Raft:
         if m.kind == MSG_TIMEOUT_NOW:
             return self.on_timeout_now(m, now_us)
         if m.term > self.term and not (m.kind == MSG_VOTED and m.flags & PRE and m.flags & GRANTED):
-            return self.follow(m.term, 0, now_us)
+            return self.become_follower(m.term, 0, now_us)
         if slot < 0:
             return 0
         if m.kind == MSG_VOTED:
@@ -138,11 +138,11 @@ cdef class Raft:
         if m.kind == MSG_HEARD:
             self.on_heard(m, slot, now_us)
             if unlikely(self.diverged):         # the leader's own log has diverged
-                return self.follow(self.term, 0, now_us)
+                return self.become_follower(self.term, 0, now_us)
             return 0
         if m.kind == MSG_DURABLE:
             self.on_durable(m, slot, now_us)
-            return self.tell_heir() if unlikely(self.heir) else 0
+            return self.maybe_send_timeout_now() if unlikely(self.transfer_target) else 0
         return 0
 
     cdef int persisted(self, uint64_t version, uint64_t term, uint64_t index,
@@ -151,15 +151,16 @@ cdef class Raft:
             self.saved = version
             if version == self.version:
                 self.saved_term = self.term
-            self.release()
+            self.release_deferred()
             if self.role == CANDIDATE and self.saved >= self.vote_version:
                 self.count_votes(now_us)
         if index > self.durable and self.terms.at(index) == term:
             self.durable = index
             if self.role == LEADER:
-                if self.doubt and 0 < self.noop <= index:   # any earlier, its jump could be lost
-                    self.end_doubt()
-                self.advance(now_us)
+                # Ending recovery any earlier could lose the revision jump in the no-op.
+                if self.recovering and 0 < self.noop <= index:
+                    self.end_recovery()
+                self.maybe_commit(now_us)
             else:
                 self.announce(False)
         return 0
@@ -170,7 +171,7 @@ cdef class Raft:
             return 0
         self.peers[slot].match = 0              # it may have restarted with a shorter log
         self.rewind(&self.peers[slot])
-        self.peers[slot].packed = False
+        self.peers[slot].dropping = False
         self.peers[slot].up = True
         if self.role == LEADER:
             self.peers[slot].due = True
@@ -188,7 +189,7 @@ cdef class Raft:
         self.rewind(&self.peers[slot])
         if peer == self.leader and self.role != LEADER:
             self.leader_lost = peer             # campaign right after the minimum election timeout
-            due = now_us if now_us > self.promise_until_us else self.promise_until_us
+            due = now_us if now_us > self.no_vote_until_us else self.no_vote_until_us
             self.election_due_us = due + voters_below(&self.config, self.opt.id) * RANK_US
         return 0
 
@@ -196,36 +197,36 @@ cdef class Raft:
         if self.role == LEADER:
             self.peers[slot].contact_us = now_us
         elif self.role == FOLLOWER and self.config.id[slot] == self.leader:
-            self.promise_until_us = now_us + self.opt.promise_us
+            self.no_vote_until_us = now_us + self.opt.min_timeout_us
             self.reset_election(now_us)
 
     # -------------------------------------------------------------------------------- elections
-    cdef uint64_t draw(self, uint64_t below) noexcept:
+    cdef uint64_t random_below(self, uint64_t below) noexcept:
         self.random ^= self.random << 13        # xorshift64
         self.random ^= self.random >> 7
         self.random ^= self.random << 17
         return self.random % below if below else 0
 
     cdef void reset_election(self, uint64_t now_us) noexcept:
-        self.election_due_us = now_us + self.opt.promise_us + (
-            self.draw(self.opt.timeout_us - self.opt.promise_us))
+        self.election_due_us = now_us + self.opt.min_timeout_us + (
+            self.random_below(self.opt.timeout_us - self.opt.min_timeout_us))
         if self.room != ROOM_AMPLE:             # let nodes with free space campaign first
             self.election_due_us += self.opt.timeout_us
 
-    cdef bint may_lead(self) noexcept:
+    cdef bint is_promotable(self) noexcept:
         """Return whether this node may campaign.
 
         A node whose removal is uncommitted may have the longest log, so it may have to lead in
         order to commit that removal (D 4.2.2).
         """
         return is_voter(&self.config, self.opt.id) or (
-            self.left_out and self.config_index > self.commit)
+            self.excluded and self.config_index > self.commit)
 
-    cdef bint is_out(self) noexcept:
+    cdef bint is_removed(self) noexcept:
         return self.config_index <= self.commit and not is_voter(&self.config, self.opt.id) and (
             self.config_index != 0)
 
-    cdef int follow(self, uint64_t term, uint64_t leader, uint64_t now_us) except -1:
+    cdef int become_follower(self, uint64_t term, uint64_t leader, uint64_t now_us) except -1:
         assert term >= self.term, "term decreased"
         assert term > self.term or 0 in (leader, self.leader) or leader == self.leader, (
             "two leaders in one term")
@@ -258,14 +259,14 @@ cdef class Raft:
         if pre:
             self.role = PRECANDIDATE
             self.votes = <uint32_t>1 << self_slot
-            self.marked = <uint32_t>self.doubt << self_slot
+            self.recovering_votes = <uint32_t>self.recovering << self_slot
         else:
             self.role = CANDIDATE
             self.elections += 1
             self.term += 1
             self.vote = self.opt.id
             self.votes = 0                      # its own vote counts once it is saved
-            self.marked = <uint32_t>self.doubt << self_slot
+            self.recovering_votes = <uint32_t>self.recovering << self_slot
             self.target = 0
             self.version += 1
             self.vote_version = self.version
@@ -277,7 +278,7 @@ cdef class Raft:
         else:
             self.reset_election(now_us)
             if self.config_index == 0:          # bootstrap: all nodes are connected, so retry soon
-                self.election_due_us = now_us + self.opt.heartbeat_us + self.draw(
+                self.election_due_us = now_us + self.opt.heartbeat_us + self.random_below(
                     self.opt.heartbeat_us)
         for i in range(self.config.count):
             if i == self_slot or not (self.config.voters | self.config.outgoing) >> i & 1:
@@ -291,41 +292,41 @@ cdef class Raft:
 
     cdef int count_votes(self, uint64_t now_us) except -1:
         """Win with a quorum of non-recovering voters, or with all voters (the best log wins)."""
-        cdef uint32_t sure
+        cdef uint32_t reliable
         if self.role == CANDIDATE and self.saved >= self.vote_version:
             self.votes |= <uint32_t>1 << slot_of(&self.config, self.opt.id)
-        sure = self.votes & ~self.marked
+        reliable = self.votes & ~self.recovering_votes
         # The first election needs every vote, so that a partition cannot bootstrap two clusters.
         if not (all_have(&self.config, self.votes)
-                or (quorum_has(&self.config, sure) and self.last)):
+                or (quorum_has(&self.config, reliable) and self.last)):
             return 0
         assert all_have(&self.config, self.votes) or self.last, "first election was not unanimous"
         assert (all_have(&self.config, self.votes)
-                or is_majority(&self.config, self.votes & ~self.marked)), (
+                or is_majority(&self.config, self.votes & ~self.recovering_votes)), (
             "elected without a non-recovering quorum or a unanimous vote")
         if self.role == PRECANDIDATE:
             return self.campaign(0, now_us)
         assert self.vote == self.opt.id and self.vote_version <= self.saved, (
             "became leader before saving its own vote")
-        self.by_all = not quorum_has(&self.config, sure)
+        self.elected_by_all = not quorum_has(&self.config, reliable)
         self.leader = self.opt.id
         self.leader_lost = 0
-        self.start_leading(now_us)
+        self.become_leader(now_us)
         return 0
 
     cdef int on_vote(self, const Message *m, uint64_t now_us) except -1:
         cdef bint pre = (m.flags & PRE) != 0
-        cdef bint bound = (m.flags & (PRE | FORCED)) != FORCED and (
-            now_us < self.promise_until_us
+        cdef bint in_lease = (m.flags & (PRE | FORCED)) != FORCED and (
+            now_us < self.no_vote_until_us
             or (self.role == LEADER and (now_us < self.lease_until_us
                                          or sole_voter(&self.config, self.opt.id))))
-        cdef bint fresh, granted
+        cdef bint up_to_date, granted
         cdef Message reply
-        if m.term > self.term and not bound and not pre:
-            self.follow(m.term, 0, now_us)
-        fresh = (m.index_term > self.terms.last_term()      # R 5.4.1
-                 or (m.index_term == self.terms.last_term() and m.index >= self.last))
-        granted = not bound and fresh and m.term >= self.term and not self.diverged
+        if m.term > self.term and not in_lease and not pre:
+            self.become_follower(m.term, 0, now_us)
+        up_to_date = (m.index_term > self.terms.last_term()  # R 5.4.1
+                      or (m.index_term == self.terms.last_term() and m.index >= self.last))
+        granted = not in_lease and up_to_date and m.term >= self.term and not self.diverged
         if pre:
             granted = granted and m.term > self.term
         else:
@@ -338,11 +339,11 @@ cdef class Raft:
                 self.reset_election(now_us)
         assert not granted or pre or self.vote == m.peer, "voted twice in one term"
         assert not granted or m.index >= self.commit, "candidate lacks committed entries"
-        assert not granted or m.flags & FORCED or now_us >= self.promise_until_us, (
+        assert not granted or m.flags & FORCED or now_us >= self.no_vote_until_us, (
             "voted within the minimum election timeout")
         message(&reply, MSG_VOTED, m.peer, m.term if granted else self.term)
         reply.flags = ((PRE if pre else 0) | (GRANTED if granted else 0)
-                       | (MARKED if self.doubt else 0))
+                       | (RECOVERING if self.recovering else 0))
         return self.send(&reply, not pre)
 
     cdef int on_timeout_now(self, const Message *m, uint64_t now_us) except -1:
@@ -354,30 +355,30 @@ cdef class Raft:
             return 0
         return self.campaign(FORCED, now_us)
 
-    cdef int hand_over(self, uint64_t to, uint64_t now_us) except -1:
-        self.heir = to
-        self.heir_until_us = now_us + self.opt.promise_us
-        return self.tell_heir()
+    cdef int transfer_leadership(self, uint64_t to, uint64_t now_us) except -1:
+        self.transfer_target = to
+        self.transfer_deadline_us = now_us + self.opt.min_timeout_us
+        return self.maybe_send_timeout_now()
 
-    cdef int tell_heir(self) except -1:
+    cdef int maybe_send_timeout_now(self) except -1:
         """If the target has caught up, give up the lease and send it TimeoutNow (D 3.10)."""
         cdef Message m
-        if not self.heir_is_ready():
+        if not self.is_target_caught_up():
             return 0
         self.lease_given_up = True
         self.lease_until_us = 0
-        message(&m, MSG_TIMEOUT_NOW, self.heir, self.term)
+        message(&m, MSG_TIMEOUT_NOW, self.transfer_target, self.term)
         m.index = self.last
         m.index_term = self.terms.last_term()
         return self.send(&m, False)
 
-    cdef int take_back(self, uint64_t now_us) except -1:
+    cdef int abort_transfer(self, uint64_t now_us) except -1:
         """Abort a timed-out transfer. If the lease was given up, campaign for a new term."""
-        cdef bint given = self.lease_given_up
-        self.heir = 0
-        if not given:
+        cdef bint given_up = self.lease_given_up
+        self.transfer_target = 0
+        if not given_up:
             return 0
-        self.follow(self.term, 0, now_us)
+        self.become_follower(self.term, 0, now_us)
         return self.campaign(FORCED, now_us)
 
     cdef int on_voted(self, const Message *m, uint64_t now_us) except -1:
@@ -390,10 +391,10 @@ cdef class Raft:
             return 0
         assert m.term == self.term + pre, "counted a vote from another term"
         self.votes |= slot
-        if m.flags & MARKED:
-            self.marked |= slot
+        if m.flags & RECOVERING:
+            self.recovering_votes |= slot
         else:
-            self.marked &= ~slot
+            self.recovering_votes &= ~slot
         return self.count_votes(now_us)
 
     # ---------------------------------------------------------------------------------- appends
@@ -405,16 +406,16 @@ cdef class Raft:
             return self.send(&reply, True)
         if unlikely(m.term == self.term and self.role == LEADER):
             raise InvariantError(f"nodes {m.peer} and {self.opt.id} both lead term {m.term}")
-        self.follow(m.term, m.peer, now_us)
+        self.become_follower(m.term, m.peer, now_us)
         if self.target == 0:
             self.target = m.last
         self.leader_lost = 0
-        self.promise_until_us = now_us + self.opt.promise_us
+        self.no_vote_until_us = now_us + self.opt.min_timeout_us
         self.reset_election(now_us)
         reply.term = self.term
         reply.round = m.round
         if unlikely(self.room != ROOM_AMPLE):
-            reply.flags = FULL | (PACKED if self.packed else 0)
+            reply.flags = FULL | (DROPPED if self.dropping else 0)
         if m.flags & DIVERGED:
             self.diverged = True
         if self.diverged:
@@ -432,7 +433,7 @@ cdef class Raft:
         return self.leader if self.term == self.saved_term else 0
 
     # ====================================================================================== leader
-    cdef void start_leading(self, uint64_t now_us) noexcept:
+    cdef void become_leader(self, uint64_t now_us) noexcept:
         cdef int i
         self.role = LEADER
         self.begin = True
@@ -443,7 +444,7 @@ cdef class Raft:
         self.heartbeat_due_us = now_us
         self.lease_until_us = 0
         self.waiting_count = 0
-        self.heir = 0
+        self.transfer_target = 0
         self.lease_given_up = False
         for i in range(self.config.count):
             begin_term(&self.peers[i], self.last + 1)
@@ -451,15 +452,15 @@ cdef class Raft:
         if self.room != ROOM_AMPLE:
             self.full_slots = <uint32_t>1 << slot_of(&self.config, self.opt.id)
 
-    cdef void reseat(self, const Config *config) noexcept:
+    cdef void set_config(self, const Config *config) noexcept:
         """Set the configuration, and reset the progress of each slot whose member changed."""
         cdef int i
         for i in range(MAX_MEMBERS):
             if i >= config.count or i >= self.config.count or config.id[i] != self.config.id[i]:
-                self.forget(i)
+                self.reset_peer(i)
         self.config = config[0]
 
-    cdef void forget(self, int slot) noexcept:
+    cdef void reset_peer(self, int slot) noexcept:
         cdef Progress *p = &self.peers[slot]
         memset(p, 0, sizeof(Progress))
         p.next = self.last + 1
@@ -472,9 +473,9 @@ cdef class Raft:
         self.noop = 0
         self.begin = False
         self.round_due = False
-        self.heir = 0
+        self.transfer_target = 0
 
-    cdef bint leads(self, uint64_t now_us) noexcept:
+    cdef bint has_valid_lease(self, uint64_t now_us) noexcept:
         if self.role != LEADER or self.noop == 0 or self.commit < self.noop:
             return False
         assert self.lease_until_us == 0 or not self.lease_given_up, (
@@ -483,9 +484,9 @@ cdef class Raft:
             "a non-voter holds a lease")
         return now_us < self.lease_until_us or sole_voter(&self.config, self.opt.id)
 
-    cdef bint takes_writes(self, uint64_t now_us) noexcept:
+    cdef bint accepts_writes(self, uint64_t now_us) noexcept:
         """An isolated leader refuses writes, because their outcome would be unknown."""
-        if self.role != LEADER or self.noop == 0 or self.commit < self.noop or self.heir:
+        if self.role != LEADER or self.noop == 0 or self.commit < self.noop or self.transfer_target:
             return False
         return (now_us < self.confirmed_us + self.opt.lease_us
                 or sole_voter(&self.config, self.opt.id))
@@ -493,7 +494,7 @@ cdef class Raft:
     cdef int propose(self, uint64_t n) except -1:
         if unlikely(self.role != LEADER):
             raise InvariantError("proposal on a node that is not the leader")
-        assert self.heir == 0, "proposal during a leadership transfer"
+        assert self.transfer_target == 0, "proposal during a leadership transfer"
         self.terms.append(self.term, n)
         self.last += n
         return 0
@@ -503,7 +504,7 @@ cdef class Raft:
         self.last = to
         return self.terms.cut(to)
 
-    cdef int begun(self, uint64_t n) except -1:
+    cdef int term_begun(self, uint64_t n) except -1:
         self.begin = False
         self.propose(n)
         self.noop = self.last
@@ -515,11 +516,11 @@ cdef class Raft:
         cdef Progress *p = &self.peers[slot]
         cdef uint64_t next
         cdef bint offered
-        if m.round > p.heard and m.round <= self.round:
-            p.heard = m.round
+        if m.round > p.acked_round and m.round <= self.round:
+            p.acked_round = m.round
             self.confirm(now_us)
-        if unlikely(self.full_slots or m.flags & FULL or p.packed):
-            self.note_room(m, slot)
+        if unlikely(self.full_slots or m.flags & FULL or p.dropping):
+            self.update_disk_state(m, slot)
         if m.flags & DIVERGED:
             self.on_diverged(p)
             return 0
@@ -552,25 +553,25 @@ cdef class Raft:
         if quorum_has(&self.config, slots):
             self.diverged = True
 
-    cdef void note_room(self, const Message *m, int slot) noexcept:
+    cdef void update_disk_state(self, const Message *m, int slot) noexcept:
         """Record a follower's disk state. While it drops entries, it only gets heartbeats."""
         cdef Progress *p = &self.peers[slot]
         if m.flags & FULL:
             self.full_slots |= <uint32_t>1 << slot
         else:
             self.full_slots &= ~(<uint32_t>1 << slot)
-        if m.flags & PACKED and not p.packed:
+        if m.flags & DROPPED and not p.dropping:
             self.rewind(p)
-            p.packed = True
+            p.dropping = True
             p.backoff = self.round + 1
-        elif not m.flags & PACKED and p.packed and m.round >= p.backoff:
-            p.packed = False
+        elif not m.flags & DROPPED and p.dropping and m.round >= p.backoff:
+            p.dropping = False
 
     cdef int room_changed(self, DiskRoom room) except -1:
         cdef int slot = slot_of(&self.config, self.opt.id)
         cdef bint full = room != ROOM_AMPLE
         self.room = room
-        self.packed = self.packed and full
+        self.dropping = self.dropping and full
         if slot >= 0:
             self.full_slots &= ~(<uint32_t>1 << slot)
             self.full_slots |= <uint32_t>full << slot
@@ -580,11 +581,11 @@ cdef class Raft:
         return self.full_slots != 0 and (
             self.room != ROOM_AMPLE or not quorum_has(&self.config, ~self.full_slots))
 
-    cdef bint roomy(self) noexcept:
+    cdef bint has_successor_with_space(self) noexcept:
         """Return whether another voter is fully caught up and has free disk space."""
         cdef int i
         for i in range(self.config.count):
-            if (self.config.id[i] != self.opt.id and self.peers[i].up and self.peers[i].heard
+            if (self.config.id[i] != self.opt.id and self.peers[i].up and self.peers[i].acked_round
                     and self.peers[i].match == self.last and not self.full_slots >> i & 1
                     and is_voter(&self.config, self.config.id[i])):
                 return True
@@ -596,9 +597,9 @@ cdef class Raft:
             raise InvariantError(f"node {m.peer} acknowledged entry {m.index}, but the leader's "
                                  f"log ends at {self.last}")
         acknowledged(p, m.index)
-        return self.advance(now_us)
+        return self.maybe_commit(now_us)
 
-    cdef int advance(self, uint64_t now_us) except -1:
+    cdef int maybe_commit(self, uint64_t now_us) except -1:
         """Commit the highest index that is durable on a quorum, if it is of this term (R 5.4.2)."""
         cdef uint64_t match[MAX_MEMBERS]
         cdef uint64_t index
@@ -616,7 +617,7 @@ cdef class Raft:
         if ready:
             self.open_reads()
         for i in range(self.config.count):
-            if self.peers[i].told < self.peers[i].want <= index:
+            if self.peers[i].sent_commit < self.peers[i].want <= index:
                 self.peers[i].due = True
         return 0
 
@@ -634,13 +635,13 @@ cdef class Raft:
 
     cdef int confirm(self, uint64_t now_us) except -1:
         """If a quorum acknowledged a newer round, extend the lease and grant waiting reads."""
-        cdef uint64_t heard[MAX_MEMBERS]
+        cdef uint64_t acked[MAX_MEMBERS]
         cdef uint64_t round
         cdef int i
         cdef size_t n = 0
         for i in range(self.config.count):
-            heard[i] = self.round if self.config.id[i] == self.opt.id else self.peers[i].heard
-        round = quorum_value(&self.config, heard)
+            acked[i] = self.round if self.config.id[i] == self.opt.id else self.peers[i].acked_round
+        round = quorum_value(&self.config, acked)
         if round <= self.confirmed:
             return 0
         self.confirmed = round
@@ -659,7 +660,7 @@ cdef class Raft:
             memmove(self.waiting, self.waiting + n, self.waiting_count * sizeof(Waiting))
         return 0
 
-    cdef bint awaits_transfer(self, uint64_t now_us) noexcept:
+    cdef bint has_active_quorum(self, uint64_t now_us) noexcept:
         """Return whether a quorum is active, counting members that are busy with a large frame."""
         cdef const Progress *p
         cdef uint64_t last_us
@@ -668,8 +669,8 @@ cdef class Raft:
         for i in range(self.config.count):
             p = &self.peers[i]
             last_us = p.contact_us
-            if p.heard and self.round - p.heard < ROUNDS:
-                last_us = max(last_us, self.round_us[p.heard % ROUNDS])
+            if p.acked_round and self.round - p.acked_round < ROUNDS:
+                last_us = max(last_us, self.round_us[p.acked_round % ROUNDS])
             if self.config.id[i] == self.opt.id or (
                     last_us and now_us <= last_us + self.opt.timeout_us):
                 slots |= <uint32_t>1 << i
@@ -709,25 +710,25 @@ cdef class Raft:
         return 0
 
     # ---------------------------------------------------------------------- leadership transfer
-    cdef uint64_t best_heir(self) noexcept:
+    cdef uint64_t best_transfer_target(self) noexcept:
         """Return the connected voter with the longest log, preferring free disk space, or 0."""
         cdef int i, best = -1
         for i in range(self.config.count):
             if (self.config.id[i] == self.opt.id or not self.peers[i].up
                     or not stays_voter(&self.config, self.config.id[i])):
                 continue
-            if best < 0 or self.outdoes(i, best):
+            if best < 0 or self.is_better_target(i, best):
                 best = i
         return self.config.id[best] if best >= 0 else 0
 
-    cdef bint outdoes(self, int a, int b) noexcept:
+    cdef bint is_better_target(self, int a, int b) noexcept:
         cdef bint room = self.full_slots >> b & 1 and not self.full_slots >> a & 1
         cdef bint none = self.full_slots >> a & 1 and not self.full_slots >> b & 1
         return room or (not none and self.peers[a].match > self.peers[b].match)
 
-    cdef bint heir_is_ready(self) noexcept:
+    cdef bint is_target_caught_up(self) noexcept:
         """Return whether the target has the whole log and has not been sent TimeoutNow yet."""
-        cdef int slot = slot_of(&self.config, self.heir)
+        cdef int slot = slot_of(&self.config, self.transfer_target)
         return (not self.lease_given_up and 0 < self.noop <= self.commit and slot >= 0
                 and self.peers[slot].up and self.peers[slot].match >= self.last)
 
@@ -787,13 +788,13 @@ cdef class Raft:
     cdef void sent(self, int slot, uint64_t count, uint64_t size) noexcept:
         cdef Progress *p = &self.peers[slot]
         p.due = False
-        p.told = self.commit
+        p.sent_commit = self.commit
         if count:
             in_flight(p, count, size)
 
     cdef void rewind(self, Progress *p) noexcept:
         """Treat in-flight appends as lost, and probe again from the last known match."""
-        lost_flight(p)
+        reset_inflight(p)
         if self.role == LEADER:
             p.next = self.last + 1
             if p.match:                         # compacted entries cannot be sent
@@ -802,7 +803,7 @@ cdef class Raft:
     cdef void want(self, int slot, uint64_t index) noexcept:
         if index > self.peers[slot].want:
             self.peers[slot].want = index
-        if self.commit >= index and self.peers[slot].told < index:
+        if self.commit >= index and self.peers[slot].sent_commit < index:
             self.peers[slot].due = True
 
     cdef bint conflicts(self, const Message *m) noexcept:
@@ -816,7 +817,7 @@ cdef class Raft:
     cdef int compact(self, uint64_t to) except -1:
         cdef Progress *p
         cdef int i
-        self.terms.forget(to)
+        self.terms.compact(to)
         for i in range(self.config.count):
             p = &self.peers[i]
             if self.role == LEADER and p.next <= to and self.config.id[i] != self.opt.id:
@@ -834,7 +835,7 @@ cdef class Raft:
         if self.terms.at(m.index) == m.index_term and m.index <= self.last:
             return True
         if unlikely(m.index <= self.commit):
-            self.overruled(m.index)
+            self.raise_lost_commit(m.index)
         reply.index = self.terms.agree(m.index, m.index_term)
         reply.index_term = self.terms.at(reply.index)
         return False
@@ -852,7 +853,7 @@ cdef class Raft:
                 left = m.runs[run].count
             if index + 1 > self.terms.base and self.terms.at(index + 1) != m.runs[run].term:
                 if unlikely(index < self.commit):
-                    self.overruled(index + 1)
+                    self.raise_lost_commit(index + 1)
                 self.cut_to = index
                 self.terms.cut(index)
                 self.last = index
@@ -881,16 +882,16 @@ cdef class Raft:
             self.commit = index
         return 0
 
-    cdef bint surely_votes(self) noexcept:
+    cdef bint is_committed_voter(self) noexcept:
         return is_voter(&self.config, self.opt.id) and self.config_index <= self.commit
 
-    cdef int overruled(self, uint64_t index) except -1:
+    cdef int raise_lost_commit(self, uint64_t index) except -1:
         """Raise because the leader's log conflicts with a locally committed entry.
 
         A learner can see this legitimately: if all voters lose the entry, they elect the best of
         their own logs without consulting learners.
         """
-        if self.surely_votes():
+        if self.is_committed_voter():
             raise InvariantError(f"the leader would overwrite committed entry {index}, which has "
                                  f"term {self.terms.at(index)} here")
         raise CorruptionError(
@@ -915,8 +916,8 @@ cdef class Raft:
         cdef Message m
         assert index <= self.durable, "acknowledged an entry that is not durable"
         assert index <= self.verified, "acknowledged an unverified entry"
-        if self.doubt and index:
-            self.remember(index)
+        if self.recovering and index:
+            self.maybe_end_recovery(index)
         if (self.leader == 0 or self.leader == self.opt.id or index == 0 or self.diverged
                 or not (index > self.announced or again)):
             return 0
@@ -925,20 +926,20 @@ cdef class Raft:
         m.index = index
         return self.send(&m, True)
 
-    cdef int remember(self, uint64_t index) except -1:
+    cdef int maybe_end_recovery(self, uint64_t index) except -1:
         """End recovery if the leader's log up to `index` covers all that may have been lost."""
         assert index <= self.durable and index <= self.verified, (
             "recovery ended on an entry that is not durable and verified")
         if self.term > self.start_term and self.terms.at(index) == self.term:
-            return self.end_doubt()             # it has a later term's no-op and all before it
+            return self.end_recovery()          # it has a later term's no-op and all before it
         if self.target and index >= self.target:
-            return self.end_doubt()
+            return self.end_recovery()
         return 0
 
-    cdef int end_doubt(self) except -1:
+    cdef int end_recovery(self) except -1:
         assert self.role < CANDIDATE or 0 < self.noop <= self.durable, (
             "leader ended recovery before its no-op was durable")
-        self.doubt = False
+        self.recovering = False
         return self.save_again()
 
     cdef int save_again(self) except -1:
@@ -947,7 +948,7 @@ cdef class Raft:
         return 0
 
     # ------------------------------------------------------------------------ outbound messages
-    cdef void taken(self) noexcept:
+    cdef void clear_ready(self) noexcept:
         self.out_count = 0
         self.grant_count = 0
 
@@ -957,7 +958,7 @@ cdef class Raft:
         A deferred message supersedes an earlier one of the same kind to the same peer.
         """
         cdef size_t i = 0
-        assert m.kind != MSG_VOTED or m.flags & MARKED or not self.doubt, (
+        assert m.kind != MSG_VOTED or m.flags & RECOVERING or not self.recovering, (
             "vote from a recovering node is not flagged")
         if after_save and self.version > self.saved:
             while i < self.deferred_count and (self.deferred[i].message.peer != m.peer
@@ -972,21 +973,21 @@ cdef class Raft:
             return 0
         assert self.version == self.saved or self.role == LEADER or m.flags & PRE, (
             "sent a term or vote that is not saved")
-        return self.put_out(m)
+        return self.enqueue(m)
 
-    cdef int put_out(self, const Message *m) except -1:
+    cdef int enqueue(self, const Message *m) except -1:
         self.out = <Message *>grown(self.out, self.out_count + 1, &self.out_capacity,
                                     sizeof(Message), FIRST)
         self.out[self.out_count] = m[0]
         self.out_count += 1
         return 0
 
-    cdef int release(self) except -1:
+    cdef int release_deferred(self) except -1:
         cdef size_t i, kept = 0, n = self.deferred_count
         self.deferred_count = 0
         for i in range(n):
             if self.deferred[i].version <= self.saved:
-                self.put_out(&self.deferred[i].message)
+                self.enqueue(&self.deferred[i].message)
             else:
                 self.deferred[kept] = self.deferred[i]
                 kept += 1

@@ -14,7 +14,7 @@ cdef class Terms:
 
     cdef int append(self, uint64_t term, uint64_t n) except -1      # append n entries of `term`
     # Drop the entries up to and including `to` after compaction.
-    cdef int forget(self, uint64_t to) except -1
+    cdef int compact(self, uint64_t to) except -1
     cdef int cut(self, uint64_t to) except -1                       # truncate entries above `to`
     # Return the term of `index`, or 0 if it is outside [base, last].
     cdef uint64_t at(self, uint64_t index) noexcept

@@ -49,7 +49,7 @@ cdef class Terms:
             self.last = to
         return 0
 
-    cdef int forget(self, uint64_t to) except -1:
+    cdef int compact(self, uint64_t to) except -1:
         cdef size_t run, i
         if to <= self.base:
             return 0
