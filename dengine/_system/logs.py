@@ -135,7 +135,7 @@ def _handle(entry: tuple[logging.LogRecord, int, Context], lost: int) -> None:
     if lost:
         _dispatch(logging.makeLogRecord({
             "name": "dengine", "levelno": logging.WARNING, "levelname": "WARNING", "args": (lost,),
-            "msg": "dropped %d log lines: the log was not being read, or a handler was too slow"}))
+            "msg": "%d log lines were dropped: the log was not read, or a handler was too slow"}))
     context.run(_dispatch, record)  # filters may read context variables
     _current.term = None
 

@@ -193,7 +193,7 @@ cdef class Peer(Link):
             return ("peer belongs to another cluster; check cluster.name and the ids in "
                     "initial_cluster on both nodes")
         if h.node == self.core.meta.state.node:
-            return (f"peer has this node's own id {h.node}; either two nodes have the same "
+            return (f"node id {h.node} is this node's own; either two nodes have the same "
                     "node_id, or an address in initial_cluster points a node at itself")
         slot = inbound.slot_for(self.driver, &h)
         if inbound.is_removed(self.driver, slot, &h):
