@@ -49,7 +49,7 @@ def counters(store: Store) -> dict[str, int]:
         status = import_module("dengine._core.boot").status         # the released tree has it here
     except ModuleNotFoundError:
         status = import_module("dengine._core.node.status").report
-    return {name: n for name, n in status(store.turn)["counters"].items() if name in COUNTERS}
+    return {name: n for name, n in status(store.driver)["counters"].items() if name in COUNTERS}
 
 
 def puts(store: Store, writer: subprocess.Popen[bytes], rate: float) -> tuple[Figure, Counter[str]]:

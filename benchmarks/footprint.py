@@ -29,7 +29,7 @@ def written() -> int:
 
 
 def syncs(store: dengine.Store) -> int:
-    return int(status.report(store.turn)["counters"]["syncs"])
+    return int(status.report(store.driver)["counters"]["syncs"])
 
 
 def trickle(store: dengine.Store, seconds: float) -> float:

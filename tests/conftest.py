@@ -77,7 +77,7 @@ class Told(pytest.LogCaptureFixture):
         return super().text
 
     def settle(self) -> None:
-        eventually("all is delivered", lambda: not logs._spool.behind, 10)
+        eventually("all is delivered", lambda: not logs._queue.behind, 10)
 
 
 @pytest.fixture

@@ -143,9 +143,9 @@ async def measure(directory: Path) -> None:
         count("Engine.get_eventual", 2000,
               lambda n: [engine.get_eventual(KEY) for _ in range(n)])
 
-    turn, transport = FakeTurn(), Transport()
-    turn.put(b"a", VALUE)
-    connection = HttpServer(turn, default_policy=2)()
+    driver, transport = FakeTurn(), Transport()
+    driver.put(b"a", VALUE)
+    connection = HttpServer(driver, default_policy=2)()
     connection.connection_made(transport)
     count("HTTP GET", 500, lambda n: [connection.data_received(REQUEST) for _ in range(n)])
     assert transport.answers == 500 * (1 + 4 * ROUNDS)

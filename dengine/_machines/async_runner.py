@@ -34,7 +34,7 @@ from dengine.errors import CLOSED, ClosedError, Error, RequestError, Unavailable
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Consistency, Gate
-    from dengine._core.node.driver import Turn
+    from dengine._core.node.driver import Driver
 
 SLICE_S = 0.005                 # then others in the loop have a turn
 FRESH_S = 1.0                   # how long it is known which versions all members have
@@ -72,9 +72,9 @@ class AsyncRunner:
         self.error: Exception | None = None     # that has stopped the node
 
     # -------------------------------------------------------------------------- from the node
-    def attach(self, turn: Turn) -> None:
-        self.turn = turn
-        serve(turn, self.told)
+    def attach(self, driver: Driver) -> None:
+        self.driver = driver
+        serve(driver, self.told)
 
     def told(self) -> None:
         """From any thread: there are orders, or a state was saved."""
@@ -93,14 +93,14 @@ class AsyncRunner:
             return
         runner = self.runner
         try:
-            more = runner.run(orders(self.turn), time.monotonic() + SLICE_S, self.results, settle,
+            more = runner.run(orders(self.driver), time.monotonic() + SLICE_S, self.results, settle,
                               self.loop)
             if self.current and (runner.undecided or runner.verdicts.ballots
                                  or runner.verdicts.requests):
                 self.take_part()
         except Exception as error:
             self.error = error
-            give_up(self.turn, error)
+            give_up(self.driver, error)
             return
         except BaseException:                   # Ctrl+C, in a loop that takes it so
             runner.begin_again()
@@ -118,21 +118,21 @@ class AsyncRunner:
         if more:
             self.told()
         if more or runner.undecided:
-            self.turn.go_on()
+            self.driver.resume()
 
     async def replay(self, gate: Gate) -> None:
         """Runs the commands that the node has applied. Raises what its program cannot replay."""
-        if len(members(self.turn)) < 2:         # its whole log is committed within a moment
+        if len(members(self.driver)) < 2:         # its whole log is committed within a moment
             with contextlib.suppress(UnavailableError):
                 await gate.pin(consistency="linearizable")
-        count = orders(self.turn).count
+        count = orders(self.driver).count
         while self.runner.number < count and not (self.error or self.ended or self.runner.stuck
                                                   or self.runner.lacking[0]):
             self.step()
             await asyncio.sleep(0)
         if self.error is not None:
             raise self.error
-        if self.runner.stuck and len(members(self.turn)) < 2:
+        if self.runner.stuck and len(members(self.driver)) < 2:
             self.step()                         # the log may hold a state that gets it further
             if self.runner.stuck:
                 raise self.runner.cannot_replay()
@@ -142,7 +142,7 @@ class AsyncRunner:
         """Sends what the other nodes need from this one. Raises FormatError if none can go on."""
         runner, verdicts = self.runner, self.runner.verdicts
         if runner.stuck:
-            if level(self.turn) < 3 or {*runner.peers()} <= {*verdicts.requests}:
+            if level(self.driver) < 3 or {*runner.peers()} <= {*verdicts.requests}:
                 raise runner.cannot_replay()
             if time.monotonic() > self.asked_at + STUCK_S:
                 self.asked_at = time.monotonic()
@@ -152,7 +152,7 @@ class AsyncRunner:
         self.asked_at = 0.0
         if runner.undecided and (runner.resets, next(reversed(runner.undecided))) > self.voted:
             above = self.voted[1] if self.voted[0] == runner.resets else 0
-            self.vote([node for node, up in voters(self.turn).items() if up], above)
+            self.vote([node for node, up in voters(self.driver).items() if up], above)
         if any(number <= runner.settled for number in verdicts.open_ballots()):
             self.confirm()
         if self.sending is None and any(number <= runner.settled
@@ -162,7 +162,7 @@ class AsyncRunner:
     def vote(self, needed: list[int], above: int) -> None:
         """Votes on the undecided orders after `above`. All voters are needed, unless `needed` has
         a majority of them."""
-        all_voters = {*voters(self.turn)}
+        all_voters = {*voters(self.driver)}
         quorum = {self.node, *needed}
         if 2 * len(quorum & all_voters) <= len(all_voters):
             quorum |= all_voters
@@ -227,7 +227,7 @@ class AsyncRunner:
             return self.runner.number
 
         number, end = await self.between(begin), time.monotonic() + STUCK_S
-        while orders(self.turn).kept < number and not self.runner.unsaved and (  # noqa: ASYNC110
+        while orders(self.driver).kept < number and not self.runner.unsaved and (  # noqa: ASYNC110
                 self.runner.saving or time.monotonic() < end) and not self.ended:
             await asyncio.sleep(SLICE_S)
 
@@ -235,10 +235,10 @@ class AsyncRunner:
     def start(self, gate: Gate, node: int) -> None:
         """Once the node serves: tells the others which commands this program has."""
         self._gate, self.node = weakref.ref(gate), node     # a forgotten engine ends its node
-        self.runner.peers = lambda: [each for each in members(self.turn) if each != node]
+        self.runner.peers = lambda: [each for each in members(self.driver) if each != node]
         self.telling = asyncio.ensure_future(self.announce())
         self.comparison = Comparison(self.runner, node, self.report, self.apart,
-                                     alone=lambda: len(members(self.turn)) < 2)
+                                     alone=lambda: len(members(self.driver)) < 2)
 
     async def announce(self) -> None:
         versions = self.runner.versions()
@@ -289,7 +289,7 @@ class AsyncRunner:
 
     def order(self, key: bytes, args: bytes, is_kept: bool = False) -> bytes:
         return made(key, args, is_kept, 0, 0,
-                    self.runner.settled if level(self.turn) >= 3 else None)
+                    self.runner.settled if level(self.driver) >= 3 else None)
 
     def send(self, key: bytes, args: Any) -> asyncio.Future[int]:
         return order_once(self.gate, self.order(key, ENCODER.encode(args)))
@@ -332,7 +332,7 @@ class AsyncRunner:
         agreed = self.runner.agreed
         if agreed is not self.agreed or not agreed or time.monotonic() > self.fresh_until:
             self.fresh_until, self.chosen = time.monotonic() + FRESH_S, {}
-            agreed = self.agreed = self.runner.agree(self.node, members(self.turn))
+            agreed = self.agreed = self.runner.agree(self.node, members(self.driver))
         if (found := self.chosen.get((machine, method))) is not None:
             return found
         for name in (method.name, *method.formerly):
@@ -393,7 +393,7 @@ class AsyncRunner:
         if consistency == "eventual":
             return
         await self.gate.pin(consistency=consistency, timeout=timeout)
-        await self.ran(orders(self.turn).count)
+        await self.ran(orders(self.driver).count)
 
     async def ran(self, number: int) -> None:
         """Waits until the outcome of this order is final. Raises what stopped the node."""

@@ -19,7 +19,7 @@ from dengine.errors import Error, RequestError
 
 if TYPE_CHECKING:
     from dengine._core.calls.store import LocalStore
-    from dengine._core.node.driver import Turn
+    from dengine._core.node.driver import Driver
 
 
 class Every(dict[int, Any]):
@@ -49,9 +49,9 @@ class ThreadRunner:
         self.wanted: Every | None = None        # until all that the log had is run
         self.results: dict[int, tuple[Any, bool]] = {}      # that nobody has taken yet
 
-    def attach(self, turn: Turn) -> None:
-        self.turn = turn
-        serve(turn, self.told)
+    def attach(self, driver: Driver) -> None:
+        self.driver = driver
+        serve(driver, self.told)
 
     def told(self) -> None:
         """In a turn. While the log is read nobody else runs its orders, of which no more are
@@ -68,7 +68,7 @@ class ThreadRunner:
         self.runner.close()
 
     def order(self, key: bytes, args: bytes) -> bytes:
-        return made(key, args, False, 0, 0, self.runner.settled if level(self.turn) >= 3 else None)
+        return made(key, args, False, 0, 0, self.runner.settled if level(self.driver) >= 3 else None)
 
     def confirm(self, store: LocalStore) -> None:
         """Records in the log that the commands so far have succeeded. Raises what a write does."""
@@ -109,7 +109,7 @@ class ThreadRunner:
             self.run(number)
             while store is not None and self.runner.undecided:
                 if self.runner.stuck:
-                    give_up(self.turn, error := self.runner.cannot_replay())
+                    give_up(self.driver, error := self.runner.cannot_replay())
                     raise error
                 try:
                     number = order_here(store, self.order(
@@ -125,11 +125,11 @@ class ThreadRunner:
         runner = self.runner
         self.runs = get_ident()
         try:
-            while (runner.run(orders(self.turn), math.inf, self.wanted or {}, keep)
+            while (runner.run(orders(self.driver), math.inf, self.wanted or {}, keep)
                    or runner.verdicts.read < number):
                 pass
         except Exception as error:
-            give_up(self.turn, error)
+            give_up(self.driver, error)
             raise
         except BaseException:                   # Ctrl+C: whoever comes next goes on
             told = runner.begin_again()

@@ -16,7 +16,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from dengine._system.logs import Seldom, counted
+from dengine._system.logs import LogRateLimiter, with_count
 from dengine.config._schema import split_address
 from dengine.errors import ConfigError
 
@@ -75,7 +75,7 @@ class Identity:
         self.settings = settings
         self.host = host
         self.mixed = settings.mixed
-        self._seldom = Seldom()
+        self._limiter = LogRateLimiter()
         self._print = self._look_at_files()
         self.now = self._load()
 
@@ -103,8 +103,8 @@ class Identity:
                 self._say(f"the certificate in {file} {when}: renew it, no restart is needed", file)
 
     def _say(self, what: str, key: str = "files") -> None:
-        if times := self._seldom.due(key):
-            log.warning("%s", counted(what, times))
+        if times := self._limiter.due(key):
+            log.warning("%s", with_count(what, times))
 
     def _look_at_files(self) -> bytes:
         found = hashlib.sha256()

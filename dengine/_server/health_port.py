@@ -13,8 +13,8 @@ from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
 from dengine._core.calls.engine import Gate
-from dengine._node.ports import let_go
-from dengine._node.transport import open_door
+from dengine._node.ports import drop_sockets
+from dengine._node.transport import listen
 from dengine._security.audit import Audit
 from dengine._security.tokens import own_token
 from dengine._server.http.admission import Admission
@@ -25,7 +25,7 @@ from dengine.config import Config, split_address
 if TYPE_CHECKING:
     from dengine._core.http.server import HttpServer
     from dengine._node.node import Node
-    from dengine._node.transport import Door
+    from dengine._node.transport import Listener
 
 log = logging.getLogger("dengine.server")
 
@@ -48,7 +48,7 @@ class Checks:
                              Audit(config.cluster.node_id, config.access.audit_file),
                              config.cluster.name)
         self.node = node
-        self.listener: Door | asyncio.Server | None = None
+        self.listener: Listener | asyncio.Server | None = None
         self.timer: asyncio.TimerHandle | None = None
 
     async def listen(self, port: socket.socket) -> None:
@@ -57,7 +57,7 @@ class Checks:
         with suppress(OSError):                 # a sandbox may have no such option
             # Else the page of a machine that is gone lasts until the kernel notices: 15 minutes.
             port.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, STALLED_MS)
-        self.listener = await open_door(port, self.health, self.node.identity, backlog=BACKLOG)
+        self.listener = await listen(port, self.health, self.node.identity, backlog=BACKLOG)
         self.node.failed.add_done_callback(lambda _: self.close())
         self.sample()
 
@@ -81,13 +81,13 @@ class Checks:
     def detach(self) -> None:
         """In a forked child, or where the loop of the node stands still."""
         listening = [] if self.listener is None else list(self.listener.sockets)
-        let_go([*listening, *self.health.server.sockets()])
+        drop_sockets([*listening, *self.health.server.sockets()])
 
 
 def gate_to(node: Node, config: Config, most_s: float = 1e6) -> Gate:
     """For the handlers, which ask as the tasks of an engine do."""
     gate = Gate()
-    gate.attach(node.turn, asyncio.get_running_loop(),
+    gate.attach(node.driver, asyncio.get_running_loop(),
                 min(config.http.request_timeout_ms / 1000, most_s),
                 CONSISTENCY[POLICIES[config.raft.read_consistency.default_policy]])
     return gate

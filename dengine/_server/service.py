@@ -17,19 +17,19 @@ import uvloop
 
 from dengine._core.http.access import Guard
 from dengine._core.http.server import HttpServer
-from dengine._core.node.driver import Turn
+from dengine._core.node.driver import Driver
 from dengine._node import ports
-from dengine._node.datadir import allow_files
+from dengine._node.datadir import raise_file_limit
 from dengine._node.join import cluster_to_join
 from dengine._node.node import Node
-from dengine._node.transport import open_door
+from dengine._node.transport import listen
 from dengine._security.tls import identity_of
 from dengine._server.health_port import BACKLOG, POLICIES, Checks, admission_to, gate_to, host_names
 from dengine._server.http.application import routes
 from dengine._server.http.idempotency import HANDSHAKES, patience
 from dengine._server.http.routes import Routes
 from dengine._system import logs
-from dengine._system.dirlock import Patience
+from dengine._system.dirlock import LockTimeout
 from dengine._system.stdio import has_terminal
 from dengine._system.systemd import Systemd
 from dengine.config import Config
@@ -37,7 +37,7 @@ from dengine.errors import ConfigError, Error, LockedError, RemovedError
 
 if TYPE_CHECKING:
     from dengine._machines.async_runner import AsyncRunner
-    from dengine._node.transport import Door
+    from dengine._node.transport import Listener
     from dengine._server.http.tracing import Spans
 
 KEEPALIVE_S = 15            # of silence before a client is probed, and between probes
@@ -56,7 +56,7 @@ logger = logging.getLogger("dengine.server")
 def run(config: Config, log_level: str) -> int:
     """Serves until a signal or a fatal error; returns the exit status."""
     logs.setup(log_level, config.cluster.node_id)
-    allow_files()
+    raise_file_limit()
     gc.freeze()                                 # modules are no garbage
     gc.set_threshold(GARBAGE, 10, 10)
     return uvloop.run(serve(config))
@@ -97,7 +97,7 @@ class Service:
     def __init__(self, config: Config) -> None:
         self.config = config
         self.loop = asyncio.get_running_loop()
-        self.loop.set_exception_handler(logs.loop_fault)
+        self.loop.set_exception_handler(logs.log_loop_error)
         self.systemd = Systemd(os.environ, self.loop)
         self.stop: asyncio.Future[None] = self.loop.create_future()         # the first signal
         self.stop_now: asyncio.Future[None] = self.loop.create_future()     # the second
@@ -111,7 +111,7 @@ class Service:
             if not future.done():
                 logger.info("%s: %s", number.name, how)
                 future.set_result(None)
-                self.systemd.stops()
+                self.systemd.notify_stopping()
                 return
 
     def on_hangup(self, on_terminal: bool) -> None:
@@ -163,14 +163,14 @@ class Service:
             raft = [held.enter_context(each)
                     for each in await ports.hold(ports.raft_port(self.config))]
         to_join = await cluster_to_join(self.config)
-        patience = Patience(self.config.cluster.lock_timeout_ms / 1000)
+        patience = LockTimeout(self.config.cluster.lock_timeout_ms / 1000)
         while True:
             try:
                 self.node = Node(self.config, self.loop, to_join=to_join, raft_port=raft,
                                  machines=self.runner)
                 return serving
             except LockedError as error:
-                await asyncio.sleep(patience.again(error))
+                await asyncio.sleep(patience.next_delay(error))
 
     async def answer(self, business: socket.socket, health: socket.socket,
                      *etcd: socket.socket) -> None:
@@ -182,16 +182,16 @@ class Service:
             self.runner.start(gate, self.config.cluster.node_id)
         admission = admission_to(gate, self.node, self.config)
         guard = None if admission is None else admission.guard
-        gate.turn.requests.value_bytes = self.config.limits.value_bytes
+        gate.driver.requests.value_bytes = self.config.limits.value_bytes
         find = Routes(routes(gate, self.config, many, self.runner), admission=admission).find
-        http = http_server(self.config, most, find, gate.turn, guard, self.spans)
+        http = http_server(self.config, most, find, gate.driver, guard, self.spans)
         servers = [http]
         checks = Checks(self.node, self.config, http, gate, admission)
         for each in (business, *etcd):
             patient(each, self.config.http.idle_timeout_ms)
-        listeners: list[Door | asyncio.Server] = []
+        listeners: list[Listener | asyncio.Server] = []
         try:
-            listeners.append(await open_door(business, http, self.node.identity, backlog=BACKLOG))
+            listeners.append(await listen(business, http, self.node.identity, backlog=BACKLOG))
             await checks.listen(health)
             for each in etcd:
                 from dengine._server.etcd.gateway import Gateway  # few nodes have one
@@ -200,7 +200,7 @@ class Service:
                                   many, admission)
                 servers.append(http_server(self.config, most, gateway.find, guard=guard))
                 servers[-1].reword = gateway.reword
-                listeners.append(await open_door(each, servers[-1], self.node.identity,
+                listeners.append(await listen(each, servers[-1], self.node.identity,
                                                  backlog=BACKLOG))
                 logger.info("serving clients of etcd on port %d", each.getsockname()[1])
             self.tell_ports(business, health)
@@ -208,7 +208,7 @@ class Service:
             if not self.node.failed.done():
                 logger.info("stopping: requests under way are answered")
                 checks.refuse()
-                await first(self.loop.create_task(self.node.hand_over()), self.stop_now)
+                await first(self.loop.create_task(self.node.resign()), self.stop_now)
                 for listener in listeners:
                     listener.close()
                 await first(asyncio.gather(*(server.drain() for server in servers)),
@@ -231,13 +231,13 @@ class Service:
                     business.getsockname()[1], health.getsockname()[1])
         self.node.on_role.append(self.tell_role)
         self.tell_role()
-        self.systemd.serves()
+        self.systemd.notify_ready()
 
     def tell_role(self) -> None:
         """To `systemctl status`."""
         state = self.node.status()
         role, leader = state["role"], state["leader"]
-        self.systemd.is_now(role if role == "leader" else f"{role}, node {leader} leads" if leader
+        self.systemd.set_status(role if role == "leader" else f"{role}, node {leader} leads" if leader
                             else f"{role}, no leader known")
 
 
@@ -304,9 +304,9 @@ def spans_of(config: Config, held: contextlib.ExitStack) -> "Spans":
     return Spans(provider.tracer)
 
 
-def http_server(config: Config, most: int, find: Any, turn: Turn | None = None,
+def http_server(config: Config, most: int, find: Any, driver: Driver | None = None,
                 guard: Guard | None = None, spans: "Spans | None" = None) -> HttpServer:
-    """`most` connections; `find` what answers a request. With a `turn` it has the keys, too."""
+    """`most` connections; `find` what answers a request. With a `driver` it has the keys, too."""
     http, limits = config.http, config.limits
     idle, late = patience(http.idle_timeout_ms, http.idempotency_retention_ms)
     if idle < http.idle_timeout_ms:
@@ -314,7 +314,7 @@ def http_server(config: Config, most: int, find: Any, turn: Turn | None = None,
                     "http.idempotency_retention_ms = %d a longer time could bring old values back",
                     idle, http.idle_timeout_ms, http.idempotency_retention_ms)
     return HttpServer(
-        turn,
+        driver,
         find=find,
         default_policy=POLICIES[config.raft.read_consistency.default_policy],
         request_timeout_us=http.request_timeout_ms * 1000,

@@ -90,9 +90,9 @@ def why(error: Exception) -> str:
     """Of a node that was not reached."""
     reason = getattr(error, "reason", error)
     if isinstance(reason, OSError) and hasattr(reason, "library"):  # only TLS has that
-        from dengine._system.tls_errors import meant
+        from dengine._system.tls_errors import explain_tls_error
 
-        return meant(reason)  # type: ignore[arg-type]
+        return explain_tls_error(reason)  # type: ignore[arg-type]
     return str(getattr(reason, "strerror", None) or reason)
 
 

@@ -25,10 +25,10 @@ from dengine._core.inspect.reader import Reader
 from dengine._core.node import control
 from dengine._core.node.restore import restore as make_from
 from dengine._fsck.scan import holder
-from dengine._node.datadir import Directory, Saving, Setup, setup_of
+from dengine._node.datadir import Directory, SnapshotRequest, Setup, setup_of
 from dengine._system import stdio
 from dengine._system.dirlock import FILE_MODE, sync_directory
-from dengine._system.paths import typed
+from dengine._system.paths import user_path
 from dengine.cli.admin import opened, refuse_password, url_of
 from dengine.cli.arguments import SECONDS
 from dengine.cli.directory import signals_raise, writable
@@ -88,7 +88,7 @@ def backup(source: str, file: str, timeout: float) -> None:
     if file == "-":
         to_output(source, timeout)
         return
-    file = typed(file, "backup")
+    file = user_path(file, "backup")
     if os.path.isdir(file):
         raise errors.StorageError(f"{file} is a folder: nothing was changed; name a new file in "
                                   f"it, {os.path.join(file, 'dengine.backup')} say")
@@ -174,11 +174,11 @@ def from_directory(directory: str, new: str) -> None:
 def snapshot_of(directory: str) -> Iterator[str]:
     """The path of one that was taken now; the directory is open until it was used."""
     with stored(directory) as (place, store):
-        saving = Saving(store.turn)
+        saving = SnapshotRequest(store.driver)
         while not saving.done():
-            store.turn.run()
+            store.driver.run()
             time.sleep(SAVING_S)
-        yield place.newest_snapshot(store.turn)
+        yield place.newest_snapshot(store.driver)
 
 
 @contextmanager
@@ -198,16 +198,16 @@ def stored(directory: str) -> Iterator[tuple[Directory, LocalStore]]:
         raise errors.StorageError(f"{directory} holds no node: nothing was changed; name the "
                                   "folder that has `meta` and `log` in it")
     with writable(directory) as place:
-        turn = place.open_turn(setup_of(configuration.single(directory), from_directory=True))
+        driver = place.open_driver(setup_of(configuration.single(directory), from_directory=True))
         try:
-            for note in turn.core.notes:
+            for note in driver.core.notes:
                 complain(note)
             # No more of the log is applied while many commands wait to be taken.
-            serve(turn, lambda: orders(turn).take(orders(turn).count))
-            control.start(turn, -1)
-            yield place, LocalStore(turn)
+            serve(driver, lambda: orders(driver).take(orders(driver).count))
+            control.start(driver, -1)
+            yield place, LocalStore(driver)
         finally:
-            control.close(turn)
+            control.close(driver)
 
 
 def from_node(url: str, new: str, timeout: float) -> None:
@@ -250,7 +250,7 @@ def synced(file: str) -> None:
 
 
 promise = click.option(
-    "--election-timeout-min-ms", "promise_ms", metavar="MS", type=click.IntRange(10, 3_600_000),
+    "--election-timeout-min-ms", "min_timeout_ms", metavar="MS", type=click.IntRange(10, 3_600_000),
     help="As in the file of the new node, if that has another than 600: it belongs to the cluster.")
 
 
@@ -258,7 +258,7 @@ promise = click.option(
 @click.argument("file", type=click.Path())
 @click.argument("directory", metavar="DIR", type=click.Path())
 @promise
-def restore(file: str, directory: str, promise_ms: int | None) -> None:
+def restore(file: str, directory: str, min_timeout_ms: int | None) -> None:
     """Make a new node alone in DIR from a backup (FILE of -: standard input).
 
     It is of a new cluster: it does not know the nodes of the old one, nor they it. Its revision
@@ -268,7 +268,7 @@ def restore(file: str, directory: str, promise_ms: int | None) -> None:
     with `join = true` in [cluster], or `role = 4` in its own line of cluster.initial_cluster, and
     take the others in with `dengine member add ID HOST:PORT --promote`.
     """
-    directory = typed(directory, "data directory")
+    directory = user_path(directory, "data directory")
     if os.path.isfile(directory):
         raise errors.StorageError(f"{directory} is a file: nothing was changed; name the backup "
                                   "first, then the new directory")
@@ -282,7 +282,7 @@ def restore(file: str, directory: str, promise_ms: int | None) -> None:
         raise errors.StorageError(f"{file} {what}: nothing was changed; name a file that `dengine "
                                   "backup` has made, then the new directory")
     setup = setup_of(configuration.single(directory), from_directory=True)
-    setup.promise_ms = promise_ms or setup.promise_ms
+    setup.min_timeout_ms = min_timeout_ms or setup.min_timeout_ms
     with writable(directory) as place:
         require_empty(directory)  # still, now that nobody else can open it
         with standard_input(place.path) if file == "-" else nullcontext(file) as source:

@@ -20,7 +20,7 @@ from dengine import config
 from dengine._model.names import OWN_FILE
 from dengine._node import ports
 from dengine._system import systemd
-from dengine._system.log_queue import Spool
+from dengine._system.log_queue import LogQueue
 from dengine._system.stdio import has_terminal, write
 from dengine.errors import ConfigError
 
@@ -80,7 +80,7 @@ def show(line: str, lost: int) -> None:
         write(1, f"{line}\n".encode())
 
 
-shown = Spool(show, "dengine-lines")
+shown = LogQueue(show, "dengine-lines")
 
 
 class Node:

@@ -9,7 +9,7 @@ from dengine import config as configuration
 from dengine import errors
 from dengine._fsck.scan import bytes_in, examine, holder
 from dengine._node.datadir import Setup, setup_of
-from dengine._system.paths import typed
+from dengine._system.paths import user_path
 from dengine.cli.backup import promise, require_empty
 from dengine.cli.directory import writable
 from dengine.cli.folder import mistaken
@@ -21,7 +21,7 @@ from dengine.cli.progress import Bar
 @click.argument("new", metavar="[NEW]", type=click.Path(), required=False)
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @promise
-def recover(directory: str, new: str | None, yes: bool, promise_ms: int | None) -> None:
+def recover(directory: str, new: str | None, yes: bool, min_timeout_ms: int | None) -> None:
     """Make a new cluster, of one node, in NEW from all that the node in DIR holds.
 
     Only where a majority of the voters is lost for good; of the nodes that are left take the one
@@ -33,11 +33,11 @@ def recover(directory: str, new: str | None, yes: bool, promise_ms: int | None) 
         raise errors.LockedError(f"{directory} is open in process {running}: nothing was changed; "
                                  "stop it first")
     if new is not None:
-        new = typed(new, "new data directory")
+        new = user_path(new, "new data directory")
         require_empty(new)
     setup = setup_to_read(directory)
     with writable(directory) as old:  # for its lock
-        holds = old.holds(setup)
+        holds = old.describe(setup)
         for note in holds["notes"]:
             click.echo(note)
         click.echo(meaning(holds))
@@ -48,7 +48,7 @@ def recover(directory: str, new: str | None, yes: bool, promise_ms: int | None) 
             click.confirm("Are the other nodes lost for good?", abort=True)
         fresh = setup_of(configuration.single(new), from_directory=True)
         fresh.node = setup.node
-        fresh.promise_ms = promise_ms or fresh.promise_ms
+        fresh.min_timeout_ms = min_timeout_ms or fresh.min_timeout_ms
         with writable(new, like=directory) as to:
             require_empty(new)  # still, now that nobody else can open it
             with Bar("recover", holds["last"]) as bar:

@@ -19,7 +19,7 @@ from dengine._fsck.findings import END, Severity
 from dengine._fsck.scan import bytes_in, examine, holder
 from dengine._fsck.verify import Examination
 from dengine._node.datadir import Setup, setup_of
-from dengine._system.paths import typed
+from dengine._system.paths import user_path
 from dengine.cli.backup import synced
 from dengine.cli.check import line
 from dengine.cli.directory import writable
@@ -37,7 +37,7 @@ def repair(directory: str, yes: bool) -> None:
     1,000,000,000 at the next start. A node of a cluster needs no repair: the others have what it
     lost.
     """
-    directory = typed(directory, "data directory")
+    directory = user_path(directory, "data directory")
     if running := holder(directory):
         raise errors.LockedError(f"{directory} is open in process {running}: nothing was changed; "
                                  "stop it first")
@@ -54,14 +54,14 @@ def repair(directory: str, yes: bool) -> None:
     with writable(directory) as opened:
         setup = setup_of(configuration.single(directory), from_directory=True)
         setup.repair = True
-        left = opened.left(setup) if found.meta else identify(directory, found, setup)
+        left = opened.last_intact_index(setup) if found.meta else identify(directory, found, setup)
         click.echo(cost(found, left))
         if not yes:
             click.confirm("Go on without them?" if found.meta else "Make it?", abort=True)
         keep_beside(found, left)
         if found.meta is None:
             restore.rejoin(os.fsencode(opened.path), setup, newest_term(found), 0)
-        control.close(opened.open_turn(setup))
+        control.close(opened.open_driver(setup))
     click.echo(f"{directory} is repaired: open it as ever; `dengine check {directory}` says what "
                "is there")
 
@@ -95,7 +95,7 @@ def read_without_meta(directory: str, found: Examination, setup: Setup) -> dict[
         restore.rejoin(os.fsencode(scratch), setup, newest_term(found), 0)
         names, snapshots = (sorted(os.listdir(os.path.join(scratch, name)))
                             for name in ("log", "snapshot"))
-        return restore.holds(os.fsencode(scratch), names, snapshots,
+        return restore.describe(os.fsencode(scratch), names, snapshots,
                              dataclasses.replace(setup, from_directory=False))
 
 

@@ -36,7 +36,7 @@ def upgrade(directory: str | None, health: str, timeout: float) -> None:
     if directory is not None:
         with stored(directory) as (_, store):
             rise(store)
-            click.echo(f"the store has level {level(store.turn)}")
+            click.echo(f"the store has level {level(store.driver)}")
         return
     request = urllib.request.Request(f"{url_of(health)}/admin/upgrade", method="POST")
     with opened(request, timeout) as answer:

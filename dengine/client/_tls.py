@@ -9,7 +9,7 @@ import socket
 import ssl
 from contextlib import suppress
 
-from dengine._system.tls_errors import meant
+from dengine._system.tls_errors import explain_tls_error
 
 PIECE = 1 << 16  # bytes that are encrypted, or read, at once
 # What a server says that did not take the client: then it has read no request.
@@ -58,7 +58,7 @@ class Secure:
             except ssl.SSLError as error:
                 with suppress(OSError):
                     self.flush()  # it tells the other side why
-                raise NotTaken(0, meant(error)) from None
+                raise NotTaken(0, explain_tls_error(error)) from None
             else:
                 self.shaken = True
                 return
@@ -80,8 +80,8 @@ class Secure:
                 return b"".join(parts)
             except ssl.SSLError as error:
                 if any(word in str(error.reason) for word in REFUSED):
-                    raise NotTaken(0, meant(error)) from None
-                raise OSError(0, meant(error)) from None
+                    raise NotTaken(0, explain_tls_error(error)) from None
+                raise OSError(0, explain_tls_error(error)) from None
 
     def flush(self) -> None:
         self.rest += self.outgoing.read()

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from dengine._system.paths import typed
+from dengine._system.paths import user_path
 from dengine.config._normalize import decoded, fitting, key_of, table_of, toml_value
 from dengine.config._schema import (
     FIELDS,
@@ -67,7 +67,7 @@ def load(path: str | bytes | os.PathLike[str] | os.PathLike[bytes],
     `.toml` may be left out of the path; an override of None is none. `environ`: by default that of
     this process.
     """
-    file = Path(typed(path, "configuration"))
+    file = Path(user_path(path, "configuration"))
     try:
         if not file.is_file():
             if file.is_dir():
@@ -104,7 +104,7 @@ def single(directory: str | bytes | os.PathLike[str] | os.PathLike[bytes], *,
     """
     if flush_policy is None and strategy == "MemFirst":
         flush_policy = {"Batch": {"threshold": 10_000, "interval_ms": 20}}
-    name = typed(directory, "data directory")
+    name = user_path(directory, "data directory")
     table = {"cluster": {"node_id": 1, "db_root_dir": name,
                          "initial_cluster": [{"id": 1, "address": "127.0.0.1:9081"}]}}
     given = {"raft.persistence.strategy": strategy, FLUSH: flush_policy}
@@ -141,7 +141,7 @@ def _check(name: str, table: Mapping[str, object], overrides: Mapping[str, objec
         setting = settings[path] = setting._replace(value=fitting(setting.value, path))
         _check_type(path, setting)
         if path == "cluster.db_root_dir":
-            setting = setting._replace(value=typed(str(setting.value), "data directory"))
+            setting = setting._replace(value=user_path(str(setting.value), "data directory"))
         *sections, key = path.split(".")
         node = nested
         for section in sections:

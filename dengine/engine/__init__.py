@@ -48,8 +48,8 @@ from dengine._recipes.async_locks import AsyncLock, lead
 from dengine._recipes.locks import LOOK_S, Place, fenced
 from dengine._recipes.mirrors import QUIET_S, AsyncMirror, State
 from dengine._recipes.transact import AsyncTransaction
-from dengine._system.dirlock import Patience, shown
-from dengine._system.paths import typed
+from dengine._system.dirlock import LockTimeout, printable
+from dengine._system.paths import user_path
 from dengine.engine._thread import Home
 from dengine.errors import (
     CLOSED,
@@ -95,13 +95,13 @@ def _settings(where: str | bytes | os.PathLike[str] | os.PathLike[bytes] | confi
             raise ConfigError("overrides belong to a file or a directory: nothing was opened; put "
                               "the values into the Config")
         return configuration.checked(where), False
-    path = Path(typed(where, "configuration or directory"))
+    path = Path(user_path(where, "configuration or directory"))
     if path.is_file() or (not path.is_dir() and (
             path.suffix == ".toml" or Path(f"{path}.toml").is_file())):
         return configuration.load(path, overrides), False
     if not path.is_dir() and (path.name[-1:].isdigit() or not path.parent.is_dir()):  # like n1
         log.warning("%s is neither a configuration nor a directory yet: a new node begins there, "
-                    "alone; if you meant one of a cluster, name its .toml file", shown(str(path)))
+                    "alone; if you meant one of a cluster, name its .toml file", printable(str(path)))
     return configuration.single(path, overrides=overrides), True
 
 
@@ -126,7 +126,7 @@ class Engine(Gate):
         self._home = Home(
             settings, from_directory=from_directory, health_port=health_port,
             opened=self._opened, changed=self._role_changed, ended=self._ended,
-            patience=Patience(settings.cluster.lock_timeout_ms / 1000 if lock_timeout is None
+            patience=LockTimeout(settings.cluster.lock_timeout_ms / 1000 if lock_timeout is None
                               else lock_timeout))
 
     @classmethod
@@ -173,7 +173,7 @@ class Engine(Gate):
 
     def _opened(self, node: Node) -> None:
         policy = POLICIES[self.config.raft.read_consistency.default_policy]
-        self.attach(node.turn, node.loop, self.config.http.request_timeout_ms / 1000, policy)
+        self.attach(node.driver, node.loop, self.config.http.request_timeout_ms / 1000, policy)
 
     def _ended(self) -> None:
         self.shut()
@@ -245,7 +245,7 @@ class Engine(Gate):
         """Why calls are refused: the error that stopped the node, or its life."""
         if self._home.forked:
             return forked("engine")
-        failed = self._node.turn.core.failed if self._node is not None else None
+        failed = self._node.driver.core.failed if self._node is not None else None
         if isinstance(failed, Error) and not isinstance(failed, ClosedError):
             return failed.again()
         if not self._started and not self._home.closed:
@@ -412,7 +412,7 @@ class Engine(Gate):
     async def _place(self, prefix: bytes, key: bytes, token: int,
                      timeout: float) -> Place:  # noqa: ASYNC109
         pin = await self.pin(consistency="linearizable", timeout=min(timeout, LOOK_S))
-        return Place(*leases.predecessor(self.turn, pin, prefix, key, token))
+        return Place(*leases.predecessor(self.driver, pin, prefix, key, token))
 
     def _watch_key(self, key: bytes, since: int, timeout: float) -> AsyncWatch:
         return self.watch(key, since=since, timeout=timeout)
@@ -426,7 +426,7 @@ class Engine(Gate):
         """The id of the leader, None while none is known."""
         if self._node is None or not self.is_open:
             return None
-        return self._node.turn.core.raft.leader or None
+        return self._node.driver.core.raft.leader or None
 
     @property
     def is_leader(self) -> bool:
@@ -507,7 +507,7 @@ class Engine(Gate):
             raise refusal
 
     def _leadership(self, node: Node) -> Leadership:
-        raft = node.turn.core.raft
+        raft = node.driver.core.raft
         return Leadership(raft.term, raft.leader or None, raft.leader == node.id)
 
     def _role_changed(self) -> None:
@@ -520,7 +520,7 @@ class Engine(Gate):
         """Role, term, commit, applied and counters of this node."""
         if self._node is None or not self.is_open:
             raise self.refusal()
-        return status.report(self._node.turn)
+        return status.report(self._node.driver)
 
 
 async def _of(read: Callable[[Pin], T], pinned: Awaitable[Pin]) -> T:

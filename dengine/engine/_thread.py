@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
     from dengine._node.ports import Port
     from dengine._server.health_port import Checks
-    from dengine._system.dirlock import Patience
+    from dengine._system.dirlock import LockTimeout
     from dengine.config import Config
 
 EXIT_S = 10.0  # for a node to close while the interpreter exits; its log survives less
@@ -47,7 +47,7 @@ class Home:
     """Of one node. `opened`, `changed` and `ended` are methods of its Engine, called in the node's
     loop: when it serves, when a role, term or leader is another, when it serves no more."""
 
-    def __init__(self, config: Config, *, from_directory: bool, patience: Patience,
+    def __init__(self, config: Config, *, from_directory: bool, patience: LockTimeout,
                  health_port: Port | None,
                  opened: Callable[[Node], None], changed: Callable[[], None],
                  ended: Callable[[], None]) -> None:
@@ -105,7 +105,7 @@ class Home:
         self._stop = asyncio.Event()
         self._loop = asyncio.get_running_loop()
         if own:
-            self._loop.set_exception_handler(logs.loop_fault)
+            self._loop.set_exception_handler(logs.log_loop_error)
         try:
             with await self._hold() as port:
                 node = self.node = await self._open()
@@ -116,7 +116,7 @@ class Home:
                         if self._checks is not None:
                             self._checks.refuse()
                         if not node.failed.done():
-                            await node.hand_over()
+                            await node.resign()
                     finally:  # cancelled with its loop, too
                         self._no_more()
                         if self._checks is not None:
@@ -162,7 +162,7 @@ class Home:
                 return Node(self._config, self._loop, from_directory=self._from_directory,
                             to_join=to_join, machines=self.machines)
             except LockedError as error:
-                wait = self._patience.again(error)
+                wait = self._patience.next_delay(error)
             await self._unless_closed(asyncio.sleep(wait))
 
     async def _unless_closed(self, work: Coroutine[None, None, T]) -> T:
@@ -196,7 +196,7 @@ class Home:
         """From any thread, also from the collector: waits for nothing."""
         self.closed = True
         if self.node is not None:
-            self.node.directory.give_up()
+            self.node.directory.mark_closing()
         if self._loop is not None:
             with contextlib.suppress(RuntimeError):  # that loop was closed
                 self._loop.call_soon_threadsafe(self._stop.set)

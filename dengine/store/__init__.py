@@ -39,15 +39,15 @@ from dengine._local.watches import Watch
 from dengine._model.arguments import check_watch
 from dengine._model.outcomes import Outcome, Steps, partly
 from dengine._model.types import MOST_ITEMS, PAGE_BYTES, PAGE_ITEMS, Item, Page, item_of
-from dengine._node.datadir import Directory, Saving, setup_of, waiting_fixes
+from dengine._node.datadir import Directory, SnapshotRequest, setup_of, upgrade_warning
 from dengine._recipes import transact
 from dengine._recipes.leases import Lease, Renewer
 from dengine._recipes.locks import WAITERS, Lock, Place, fenced, is_lock_key, lead
 from dengine._recipes.mirrors import QUIET_S, Mirror, State
 from dengine._recipes.transact import Transaction
-from dengine._system.dirlock import Patience
+from dengine._system.dirlock import LockTimeout
 from dengine._system.exit_hooks import after_exit_handlers
-from dengine._system.paths import typed
+from dengine._system.paths import user_path
 from dengine.errors import (
     BatchFullError,
     ConflictError,
@@ -97,28 +97,28 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
         """Opened here: no code meets a store without a core, which would crash the interpreter."""
         if settings is None:
             raise TypeError("a Store is made by dengine.open(directory)")
-        turn = directory.open_turn(setup_of(settings, from_directory=True))
+        driver = directory.open_driver(setup_of(settings, from_directory=True))
         runner = None
         try:
-            for note in turn.core.notes:
+            for note in driver.core.notes:
                 log.warning("%s", note)
             if machines is not None:
                 from dengine._machines.sync_runner import ThreadRunner  # few programs have machines
 
                 runner = ThreadRunner(machines)
-                runner.attach(turn)
-            elif orders(turn).count:
+                runner.attach(driver)
+            elif orders(driver).count:
                 raise without_machines(settings.cluster.db_root_dir)
-            control.start(turn, -1)
+            control.start(driver, -1)
             self = super().__new__(cls)
             self._time = None
-            LocalStore.__init__(self, turn)
+            LocalStore.__init__(self, driver)
             if runner is not None:
                 runner.begin(self)
         except BaseException:
             if runner is not None:
                 runner.close()
-            control.close(turn)
+            control.close(driver)
             raise
         self._directory = directory
         self._closed = False
@@ -126,12 +126,12 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
         self._runner = runner
         _open.add(self)
         self._warn_of_level()
-        if not self.ticking and (leases.has_deadline(self) or status.report(turn)["disk_full"]):
+        if not self.ticking and (leases.has_deadline(self) or status.report(driver)["disk_full"]):
             self.keep_time()
         return self
 
     def _warn_of_level(self) -> None:
-        if not self._warned and (note := waiting_fixes(self.turn)):
+        if not self._warned and (note := upgrade_warning(self.driver)):
             self._warned = True
             log.warning("%s", note)
 
@@ -297,7 +297,7 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
 
     def _place(self, prefix: bytes, key: bytes, token: int, timeout: float) -> Place:
         self._warn_of_level()
-        return Place(*leases.predecessor(self.turn, self.pin(), prefix, key, token))
+        return Place(*leases.predecessor(self.driver, self.pin(), prefix, key, token))
 
     def _watch_key(self, key: bytes, since: int, timeout: float) -> Watch:
         return self.watch(key, since=since, timeout=timeout)
@@ -395,15 +395,15 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
         self.check()
         if self._runner is not None:
             self._runner.save(self)
-        saving = Saving(self.turn)
+        saving = SnapshotRequest(self.driver)
         try:
             while not saving.done():
-                self.turn.run()
+                self.driver.run()
                 time.sleep(SAVING_S)
         except StorageError:
             self.check()  # closed meanwhile
             raise
-        return self._directory.newest_snapshot(self.turn)
+        return self._directory.newest_snapshot(self.driver)
 
     @overload
     def machine(self, name: str) -> ThreadCalls: ...
@@ -435,7 +435,7 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
         if self._runner is not None:
             self._runner.close()
         try:
-            control.close(self.turn)
+            control.close(self.driver)
         finally:
             self._directory.close()
 
@@ -471,17 +471,17 @@ def open_store(directory: str | bytes | os.PathLike[str] | os.PathLike[bytes], *
     machines: objects of your own classes that are kept with the store, see `Store.machine`.
     Raises LockedError, FormatError, CorruptionError, StorageError, ConfigError.
     """
-    path = typed(directory, "store")
+    path = user_path(directory, "store")
     settings = configuration.single(path, strategy=strategy, flush_policy=flush_policy,
                                     overrides={"log.mmap": mmap})
-    patience = Patience(settings.cluster.lock_timeout_ms / 1000 if lock_timeout is None
+    patience = LockTimeout(settings.cluster.lock_timeout_ms / 1000 if lock_timeout is None
                         else lock_timeout)
     while True:
         try:
             opened = Directory(path)
             break
         except LockedError as error:
-            time.sleep(patience.again(error))
+            time.sleep(patience.next_delay(error))
     try:
         return Store(opened, settings, machines)
     except BaseException:

@@ -241,7 +241,7 @@ def test_a_snapshot_is_taken_where_less_is_free_than_log_and_snapshots_take(
         directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Else the log is never compacted again, and fills what is left."""
     with dengine.open(directory) as store:
-        free = status.spare(store.turn) + store._directory._bytes() // 2
+        free = status.log_headroom(store.driver) + store._directory._total_bytes() // 2
         monkeypatch.setattr(datadir, "free_bytes", lambda _: free)
         store["k1"] = "more"
         assert store.snapshot()
@@ -261,10 +261,10 @@ def test_a_snapshot_does_not_take_the_room_of_the_log(
     with dengine.open(directory) as store:
         monkeypatch.setattr(datadir, "free_bytes", lambda _: 0)
         store["k1"] = "more"
-        with pytest.raises(StorageError, match="make room"):
+        with pytest.raises(StorageError, match="free disk space"):
             store.snapshot()
         store["k2"] = "more"
-        store._directory._do(store.turn, Arrived())
+        store._directory._run_work(store.driver, Arrived())
         assert len(stepped) == 1
         monkeypatch.undo()
         assert store.snapshot()

@@ -289,7 +289,7 @@ def test_serve_hands_over_configuration_and_level(server):
     assert (config.http.port, config.http.health_port) == (http, health)
     assert config.cluster.listen_address == f"127.0.0.2:{raft}"
     assert config.cluster.db_root_dir == "elsewhere"
-    assert logs.LINES.node == config.cluster.node_id == 2
+    assert logs.FORMATTER.node == config.cluster.node_id == 2
 
 
 def test_flags_of_the_reference_are_those_of_serve():
@@ -429,7 +429,7 @@ def test_a_change_waits_for_its_turn(peer):
 # ------------------------------------------------------------------------------ the log
 def test_a_line_has_time_level_node_and_term():
     record = logs.logging.LogRecord("dengine", 30, "", 0, "lost %s\nagain", ("x",), None)
-    lines = logs.Lines()
+    lines = logs.LineFormatter()
     lines.node, lines.term = 2, 7
     at, level, node, term, *text = lines.format(record).split()
     assert len(at) == len("2025-01-01T00:00:00.000")

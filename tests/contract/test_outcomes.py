@@ -80,13 +80,13 @@ def test_the_answer_has_what_the_row_says(name: str) -> None:
 
 def test_http_answers_every_status_by_its_row() -> None:
     async def test(server: Server) -> None:
-        server.turn.hold = True
+        server.driver.hold = True
         async with server.client() as client:
             for status, name in TOLD.items():
                 row = OUTCOMES[name]
                 client.send(request(b"GET" if row.data is Data.READ else b"PUT", b"/kv/a"))
-                await server.eventually(lambda: server.turn.submitted == 1)
-                server.turn.fail(Status[status])
+                await server.eventually(lambda: server.driver.submitted == 1)
+                server.driver.fail(Status[status])
                 answer = await client.answer()
                 assert (answer.status, answer.code) == (row.http, row.code)
                 assert answer.json["detail"] == row.detail() + "."

@@ -40,7 +40,7 @@ def test_the_newest_snapshot(make, offset, idle):
     c, leader, away = make()
     write(c, 200, node=leader)
     for _ in range(2):
-        control.ask_snapshot(c.nodes[leader].turn)
+        control.request_snapshot(c.nodes[leader].driver)
         c.run_for(SECOND)
         write(c, 5 * (not idle), node=leader)
         if idle and len(c.snapshots(leader)) == 1:
@@ -50,8 +50,8 @@ def test_the_newest_snapshot(make, offset, idle):
     size = len(c.nodes[leader].disk.read(path))
     c.nodes[leader].disk.flip(path, 8 * (offset % size))
     catches_up(c, away)
-    assert "another is taken" in " ".join(c.nodes[leader].turn.core.notes)
-    assert c.nodes[leader].turn.core.checkpoint.taken == 3
+    assert "taking a new one" in " ".join(c.nodes[leader].driver.core.notes)
+    assert c.nodes[leader].driver.core.checkpoint.taken == 3
 
 
 @pytest.mark.parametrize("nth", range(1, 6))

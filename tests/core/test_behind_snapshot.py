@@ -19,7 +19,7 @@ def saved(make, behind, **options):
     c = make(1, snapshot_entries=1 << 30, snapshot_keep_bytes=0, **options)
     write(c, 40)
     c.run_for(SECOND)
-    control.ask_snapshot(c.nodes[0].turn)
+    control.request_snapshot(c.nodes[0].driver)
     assert c.run_until(lambda: c.snapshots(0), SECOND)
     write(c, behind)
     before = c.items(0), c.states()[0]["last"]
@@ -49,7 +49,7 @@ def test_the_log_goes_on_behind_it(make, strategy, behind, what):
         c.boot(0)
         assert c.run_until(c.settled, 5 * SECOND)
         assert c.items(0) == before[0]
-        assert "a snapshot holds all up to entry" in " ".join(c.nodes[0].turn.core.notes)
+        assert "a snapshot holds all up to entry" in " ".join(c.nodes[0].driver.core.notes)
         assert not c.states()[0]["recovering"]
         write(c, 5)                             # it can be written to, and started again
         before = c.items(0), 0
@@ -82,15 +82,15 @@ def test_marks_of_the_log_that_it_took_the_place_of(make):
     write(c, 60, node=c.leader())
     c.run_for(SECOND)
     c.heal()
-    assert c.run_until(lambda: c.nodes[old].turn.core.transfer.installed, 20 * SECOND)
+    assert c.run_until(lambda: c.nodes[old].driver.core.transfer.installed, 20 * SECOND)
     c.kill(old)
     for unlinked in (1, 2):
         for nth in range(unlinked + 1, 30):
             c.nodes[old].disk.fail("unlink", nth, errno.EIO)
         c.boot(old)
-        assert not c.states()[old]["recovering"], c.nodes[old].turn.core.notes
+        assert not c.states()[old]["recovering"], c.nodes[old].driver.core.notes
         c.nodes[old].disk.mend()
         c.kill(old)
     c.boot(old)
-    assert not c.states()[old]["recovering"], c.nodes[old].turn.core.notes
+    assert not c.states()[old]["recovering"], c.nodes[old].driver.core.notes
     assert c.run_until(c.settled, 15 * SECOND)

@@ -82,9 +82,9 @@ def test_what_was_read_for_a_follower_may_be_compacted_meanwhile(make):
     for wait in range(0, 4 * MS, 100):          # in each moment of the reading
         c.boot(node)
         c.run_for(wait)
-        control.ask_snapshot(c.nodes[leader].turn)
+        control.request_snapshot(c.nodes[leader].driver)
         write(c, 10, node=leader)
-        control.ask_snapshot(c.nodes[leader].turn)
+        control.request_snapshot(c.nodes[leader].driver)
         c.run_for(SECOND)
         assert c.states()[leader]["role"] == "leader"
         c.kill(node)
@@ -95,11 +95,11 @@ def test_a_snapshot_that_would_fill_the_disk_is_not_fetched(make):
     c = make()
     node = left_behind(c)
     c.boot(node)
-    c.nodes[node].turn.core.transfer.has_room = lambda size: size < 100
+    c.nodes[node].driver.core.transfer.has_room = lambda size: size < 100
     c.run_for(SECOND)
     assert "snapshot installed" not in c.counts
     assert not [n for n in c.nodes[node].disk.names(SNAPSHOTS) if n.endswith(".part")]
-    c.nodes[node].turn.core.transfer.has_room = None
+    c.nodes[node].driver.core.transfer.has_room = None
     agree(c)
 
 
@@ -231,7 +231,7 @@ def test_a_follower_whose_entries_are_gone_gets_the_snapshot(make, strategy):
     node = left_behind(c)
     c.boot(node)
     agree(c)
-    assert c.nodes[node].turn.core.transfer.installed >= 1
+    assert c.nodes[node].driver.core.transfer.installed >= 1
     assert c.first(node) > 1
     write(c, 10, node=node)
     c.kill(node)
@@ -264,7 +264,7 @@ def test_a_log_that_does_not_lead_to_the_snapshot_begins_anew(make):
                           c.nodes[leader].disk.read(f"{SNAPSHOTS}/{name}"))
     c.heal()
     c.boot(old)
-    assert any("does not lead to the snapshot" in note for note in c.nodes[old].turn.core.notes)
+    assert any("does not lead to the snapshot" in note for note in c.nodes[old].driver.core.notes)
     assert b"never" not in agree(c)
 
 
@@ -292,7 +292,7 @@ def test_a_transfer_goes_on_where_it_stopped(make, who):
         c.boot(victim)
     c.boot(third)
     agree(c)
-    assert c.nodes[node].turn.core.transfer.installed == 1
+    assert c.nodes[node].driver.core.transfer.installed == 1
     size = len(c.nodes[node].disk.read(f"{SNAPSHOTS}/{c.snapshots(node)[0]}"))
     assert size > 1_800_000
     assert size * 0.99 <= got + received(c, node) <= 1.1 * size
@@ -310,17 +310,17 @@ def test_a_transfer_ends_although_the_leader_takes_new_snapshots_faster(make):
     c.run_for(SECOND)
     c.boot(node)
     assert c.run_until(lambda: received(c, node), 10 * SECOND)
-    before, freed = c.nodes[leader].turn.core.checkpoint.taken, c.nodes[leader].disk.freed
+    before, freed = c.nodes[leader].driver.core.checkpoint.taken, c.nodes[leader].disk.freed
     c.delay_us = 40 * MS
     for n in range(200):
         puts = [c.put(leader, b"k%d" % i, b"%d" % n) for i in range(40)]
         assert c.run_until(lambda puts=puts: all(p.status == 0 for p in puts), 10 * SECOND)
-        if c.nodes[node].turn.core.transfer.installed:
+        if c.nodes[node].driver.core.transfer.installed:
             break
-    assert c.nodes[leader].turn.core.checkpoint.taken > before + 2
-    assert c.nodes[node].turn.core.transfer.installed == 1
+    assert c.nodes[leader].driver.core.checkpoint.taken > before + 2
+    assert c.nodes[node].driver.core.transfer.installed == 1
     agree(c)
-    assert c.nodes[node].turn.core.transfer.installed == 1
+    assert c.nodes[node].driver.core.transfer.installed == 1
     assert received(c, node) < 1.1 * 6 * 600_000
     c.run_for(5 * SECOND)
     assert c.nodes[leader].disk.freed == freed, "a turn does not wait until a large file is free"
@@ -339,7 +339,7 @@ def test_a_transfer_begins_anew_where_the_next_leader_has_another_file(make):
     assert c.run_until(lambda: received(c, node), 10 * SECOND)
     c.ask_hand_over(leader)
     agree(c)
-    assert c.nodes[node].turn.core.transfer.installed == 1
+    assert c.nodes[node].driver.core.transfer.installed == 1
 
 
 def test_an_offer_that_comes_late_puts_no_node_back(make):
@@ -366,11 +366,11 @@ def test_an_offer_that_comes_late_puts_no_node_back(make):
     c.run_for(SECOND)
     write(c, 20, node=leader)
     agree(c)
-    assert c.nodes[node].turn.core.transfer.installed == 1
+    assert c.nodes[node].driver.core.transfer.installed == 1
 
 
 def received(c, i):
-    return c.nodes[i].turn.core.transfer.received
+    return c.nodes[i].driver.core.transfer.received
 
 
 def test_parts_of_other_snapshots_go(make):
@@ -417,8 +417,8 @@ def test_a_part_that_was_never_synced_is_synced_before_it_counts(make):
     c.nodes[node].disk.leave(f"{SNAPSHOTS}/{name}.part",
                              c.nodes[leader].disk.read(f"{SNAPSHOTS}/{name}"))
     c.boot(node)
-    assert c.run_until(lambda: c.nodes[node].turn.core.transfer.installed, 20 * SECOND)
-    assert c.nodes[node].turn.core.transfer.received == 0
+    assert c.run_until(lambda: c.nodes[node].driver.core.transfer.installed, 20 * SECOND)
+    assert c.nodes[node].driver.core.transfer.received == 0
     c.kill(node, True)
     c.boot(node)
     assert not c.states()[node]["recovering"]
@@ -430,7 +430,7 @@ def test_a_part_that_cannot_be_written_is_told_and_tried_again(make):
     node = left_behind(c)
     c.boot(node)
     c.fail(node, "open", 1)
-    notes = c.nodes[node].turn.core.notes
+    notes = c.nodes[node].driver.core.notes
     assert c.run_until(lambda: any("could not be written" in n for n in notes), 5 * SECOND)
     agree(c)
 
@@ -444,13 +444,13 @@ def test_a_damaged_part_is_fetched_again(make):
     def part():
         return [n for n in c.nodes[node].disk.names(SNAPSHOTS) if n.endswith(".part")]
 
-    assert c.run_until(lambda: part() and c.nodes[node].turn.core.transfer.received, 20 * SECOND)
+    assert c.run_until(lambda: part() and c.nodes[node].driver.core.transfer.received, 20 * SECOND)
     c.nodes[node].disk.flip(f"{SNAPSHOTS}/{part()[0]}", 8 * 4200)
     assert c.run_until(lambda: not part(), 5 * SECOND), "it is of no use"
-    assert not c.nodes[node].turn.core.transfer.installed
-    assert c.run_until(lambda: c.nodes[node].turn.core.transfer.installed, 60 * SECOND)
+    assert not c.nodes[node].driver.core.transfer.installed
+    assert c.run_until(lambda: c.nodes[node].driver.core.transfer.installed, 60 * SECOND)
     size = len(c.nodes[node].disk.read(f"{SNAPSHOTS}/{c.snapshots(node)[0]}"))
-    assert c.nodes[node].turn.core.transfer.received > 1.5 * size
+    assert c.nodes[node].driver.core.transfer.received > 1.5 * size
     agree(c)
 
 
@@ -464,8 +464,8 @@ def test_a_part_that_cannot_be_read_is_fetched_again(make):
     dropped = disk.calls("drop")
     assert c.run_until(lambda: disk.calls("drop") > dropped, 20 * SECOND), "its header was read"
     c.fail(node, "read")
-    assert c.run_until(lambda: c.nodes[node].turn.core.transfer.installed, 60 * SECOND)
-    assert c.nodes[node].turn.core.transfer.received
+    assert c.run_until(lambda: c.nodes[node].driver.core.transfer.installed, 60 * SECOND)
+    assert c.nodes[node].driver.core.transfer.received
     agree(c)
 
 
@@ -476,7 +476,7 @@ def test_an_installed_snapshot_that_is_lost_is_missed(make):
     c.stop(node)                            # the hard state knows what was there
     write(c, 200, node=c.leader())
     c.boot(node)
-    assert c.run_until(lambda: c.nodes[node].turn.core.transfer.installed, 20 * SECOND)
+    assert c.run_until(lambda: c.nodes[node].driver.core.transfer.installed, 20 * SECOND)
     c.kill(node)
     for name in c.snapshots(node):
         c.damage_snapshot(node, name, 8 * 4100, True)

@@ -244,7 +244,7 @@ def test_a_stalled_disk_stops_no_node(make):
     for term in range(100, 200):
         assert c.receive(slow, other, build_frame(VOTED, 0, term, b"")) is None
         c.run_for(1 * MS)
-    assert c.nodes[slow].turn.core.raft.term == 199
+    assert c.nodes[slow].driver.core.raft.term == 199
     assert c.states()[slow]["term"] < 100           # what is not saved is not told
 
 
@@ -323,10 +323,10 @@ def test_a_recovering_node_is_no_replica(make):
     state = c.states()[node]
     assert state["recovering"]
     assert state["leader"] == c.leader() + 1
-    assert not status.is_replica(c.nodes[node].turn)
+    assert not status.is_replica(c.nodes[node].driver)
     c.run_for(3 * SECOND)
     assert not c.states()[node]["recovering"]
-    assert status.is_replica(c.nodes[node].turn)
+    assert status.is_replica(c.nodes[node].driver)
 
 
 @pytest.mark.parametrize("wiped", [0, 1, 2])
@@ -353,7 +353,7 @@ def test_the_promise_is_the_cluster_s(make):
     c = make()
     node = followers(c)[0]
     c.kill(node)
-    c.nodes[node].setup.promise_ms -= 100
+    c.nodes[node].setup.min_timeout_ms -= 100
     with pytest.raises(ConfigError, match="the cluster was formed with 600"):
         c.boot(node)
 

@@ -7,14 +7,14 @@ from tests.core.clusters import SECOND
 
 def test_a_sync_under_way_is_seen_before_it_ends(stage):
     c = stage(3)
-    turn = c.nodes[1].turn
+    driver = c.nodes[1].driver
     c.run_for(SECOND)
-    assert status.disk_busy_us(turn) < SECOND // 2
+    assert status.disk_busy_us(driver) < SECOND // 2
     c.stall(1, 20 * SECOND)
     c.put(0, b"k", b"v")
-    assert c.run_until(lambda: status.disk_busy_us(turn) > 3 * SECOND, 5 * SECOND)
+    assert c.run_until(lambda: status.disk_busy_us(driver) > 3 * SECOND, 5 * SECOND)
     c.stall(1, 0)
-    assert c.run_until(lambda: status.disk_busy_us(turn) < SECOND // 2, 30 * SECOND)
+    assert c.run_until(lambda: status.disk_busy_us(driver) < SECOND // 2, 30 * SECOND)
 
 
 def test_a_vote_that_is_not_saved_counts_too(stage):
@@ -22,4 +22,4 @@ def test_a_vote_that_is_not_saved_counts_too(stage):
     c.stall(1, 60 * SECOND)
     c.kill(0)
     c.time_out(1)
-    assert c.run_until(lambda: status.disk_busy_us(c.nodes[1].turn) > 2 * SECOND, 5 * SECOND)
+    assert c.run_until(lambda: status.disk_busy_us(c.nodes[1].driver) > 2 * SECOND, 5 * SECOND)

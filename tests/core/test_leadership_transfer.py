@@ -165,16 +165,16 @@ def test_the_lead_comes_back_when_the_successor_dies(make):
 def test_who_cannot_take_it_is_refused(make):
     c = make()
     old, other = c.leader(), followers(c)[0]
-    with pytest.raises(RequestError, match="no voter"):
+    with pytest.raises(RequestError, match="not a voter"):
         c.ask_hand_over(old, 9)
     with pytest.raises(RequestError, match="the leader"):
         c.ask_hand_over(old, old + 1)
-    with pytest.raises(UnavailableError, match=f"ask node {old + 1}"):
+    with pytest.raises(UnavailableError, match=f"request to node {old + 1}"):
         c.ask_hand_over(other)
     c.stall(other, SECOND)
     c.put(old, b"k", b"v")
     c.ask_hand_over(old, other + 1)
-    with pytest.raises(RequestError, match="wait for that"):
+    with pytest.raises(RequestError, match="wait for it"):
         c.ask_hand_over(old)
 
 
@@ -186,7 +186,7 @@ def test_who_has_just_won_hands_nothing_over_yet(make):
     c.kill(old)
     assert c.run_until(lambda: c.leader() not in (-1, old), 10 * SECOND)
     leader = c.leader()
-    with pytest.raises(UnavailableError, match="begins to lead"):
+    with pytest.raises(UnavailableError, match="has just become leader"):
         c.ask_hand_over(leader)
     assert done(c, c.put(leader, b"k", b"v")) == [0]
     c.ask_hand_over(leader)

@@ -221,7 +221,7 @@ def test_a_new_leader_changes_nothing_before_its_no_op_is_committed(make):
     old = c.leader()
     c.kill(old)
     assert c.run_until(lambda: c.leader() not in (old, -1), 5 * SECOND)
-    with pytest.raises(UnavailableError, match="just begun to lead"):
+    with pytest.raises(UnavailableError, match="just become leader"):
         c.ask_change(c.leader(), "add", 3)
 
 
@@ -291,17 +291,17 @@ def test_one_change_at_a_time(make):
     leader = c.leader()
     c.boot(3)
     c.ask_change(leader, "add", 3)
-    with pytest.raises(UnavailableError, match="under way"):
+    with pytest.raises(UnavailableError, match="in progress"):
         c.ask_change(leader, "add", 4)
-    with pytest.raises(UnavailableError, match=f"ask node {leader + 1}"):
+    with pytest.raises(UnavailableError, match=f"request to node {leader + 1}"):
         c.ask_change(followers(c)[0], "add", 4)
     becomes(c, 0, 1, 2, 3)
 
 
 @pytest.mark.parametrize(("what", "node", "why"), [
-    ("add", 1, "a member already"), ("promote", 1, "a voter already"),
-    ("promote", 3, "no member"), ("remove", 3, "no member"), ("replace", 3, "no member"),
-    ("replace", 1, "up with its directory"), ("praise", 1, "no change")])
+    ("add", 1, "already a member"), ("promote", 1, "already a voter"),
+    ("promote", 3, "not a member"), ("remove", 3, "not a member"), ("replace", 3, "not a member"),
+    ("replace", 1, "with its original directory"), ("praise", 1, "unknown membership change")])
 def test_what_makes_no_sense_is_refused(make, what, node, why):
     c = make(3, spare=1)
     if c.leader() == 1:
@@ -432,7 +432,7 @@ class Wire(asyncio.Transport):
 
 def connect(c, node):
     """A peer at `node` that has said nothing yet, and its wire."""
-    peer = Peer(c.nodes[node].turn, 0, lambda *_: None, lambda *_: None, lambda _: None)
+    peer = Peer(c.nodes[node].driver, 0, lambda *_: None, lambda *_: None, lambda _: None)
     wire = Wire()
     peer.connection_made(wire)
     return peer, wire

@@ -50,7 +50,7 @@ def test_each_vote_of_a_node_in_doubt_is_marked(pre):
 def test_a_majority_without_marks_or_all_elect(doubt, votes, role):
     raft = BareRaft(log=[1], term=1, doubt=doubt)
     assert stands(raft, votes) == role
-    assert raft.by_all == (role == "leader" and sum(
+    assert raft.elected_by_all == (role == "leader" and sum(
         flags == 0 for flags in votes.values()) + (not doubt) < 2)
 
 
@@ -68,7 +68,7 @@ def test_a_lone_voter_elects_itself_and_says_that_it_may_have_lost_entries():
     raft.tick(1)
     raft.saved()
     assert raft.role == "leader"
-    assert raft.by_all
+    assert raft.elected_by_all
 
 
 def test_who_wins_is_in_doubt_until_its_no_op_is_durable():
@@ -76,40 +76,40 @@ def test_who_wins_is_in_doubt_until_its_no_op_is_durable():
     raft = doubtful()
     assert stands(raft, {2: 0, 3: 0}) == "leader"
     raft.saved()
-    assert raft.doubt
+    assert raft.recovering
     raft.durable(4)
-    assert not raft.doubt
+    assert not raft.recovering
     assert raft.save, "and will know it after another start"
 
 
 def test_the_no_op_of_a_later_term_ends_doubt():
     raft = doubtful()
     hears(raft, 2, 3, 1, last=9)
-    assert raft.doubt, "what it held at the start proves nothing"
+    assert raft.recovering, "what it held at the start proves nothing"
     hears(raft, 2, 3, 1, [2], last=9)
-    assert not raft.doubt
+    assert not raft.recovering
     assert raft.save
 
 
 def test_the_no_op_of_the_term_of_the_start_does_not():
     raft = doubtful(log=(1, 1))
     hears(raft, 1, 2, 1, [1], last=9)
-    assert raft.doubt
+    assert raft.recovering
 
 
 def test_what_the_leader_had_at_the_first_contact_ends_it():
     raft = doubtful(log=(1, 1))
     hears(raft, 1, 2, 1, [1, 1], last=5)
-    assert raft.doubt
+    assert raft.recovering
     hears(raft, 1, 4, 1, [1], last=9)           # 5 of 9: what came later was never forgotten
-    assert not raft.doubt
+    assert not raft.recovering
 
 
 def test_the_length_of_the_log_does_not():
     """It holds five entries, but of those only two are known to be the leader's."""
     raft = doubtful(log=(1, 1, 1, 1, 1), term=2)
     hears(raft, 2, 2, 1, last=5)
-    assert raft.doubt
+    assert raft.recovering
 
 
 def test_a_new_term_forgets_the_first_contact():
@@ -119,7 +119,7 @@ def test_a_new_term_forgets_the_first_contact():
     raft.step(APPEND, 2, 3, index=2, index_term=1, last=7)
     raft.saved()
     hears(raft, 3, 2, 1, last=9)
-    assert raft.doubt
+    assert raft.recovering
 
 
 def test_what_is_not_durable_does_not():
@@ -127,6 +127,6 @@ def test_what_is_not_durable_does_not():
     raft = doubtful()
     raft.step(APPEND, 2, 2, index=3, index_term=1, entries=[2])
     raft.saved()
-    assert raft.doubt
+    assert raft.recovering
     raft.durable(4)
-    assert not raft.doubt
+    assert not raft.recovering

@@ -117,7 +117,7 @@ def test_numbers_that_no_node_gives(make):
     done(c, c.put(node, b"k", b"v"))
     c.strict = False
     for sequence, floor in ((1, 2), (5000, 1), (0, 1)):
-        assert "no command" in forwarded(c, node, sequence, floor)
+        assert "not a valid command" in forwarded(c, node, sequence, floor)
 
 
 def test_not_proposed_and_unknown(make):

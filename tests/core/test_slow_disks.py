@@ -9,7 +9,7 @@ def test_who_cannot_save_its_vote_does_not_campaign_on(stage):
     c.stall(1, 60 * SECOND)
     c.kill(0)
     c.time_out(1)
-    raft = c.nodes[1].turn.core.raft
+    raft = c.nodes[1].driver.core.raft
     assert c.run_until(lambda: raft.term > c.states()[1]["term"], SECOND)
     assert c.run_until(lambda: raft.stalled, SECOND)
     c.boot(0)
@@ -21,7 +21,7 @@ def test_answers_that_wait_for_a_term_to_be_saved_are_few(stage):
     c.stall(1, 20 * SECOND)
     c.ask_hand_over(0, 3)
     assert c.run_until(lambda: c.leader() == 2, 5 * SECOND)
-    raft = c.nodes[1].turn.core.raft
+    raft = c.nodes[1].driver.core.raft
     c.run_for(10 * SECOND)
     assert raft.term > c.states()[1]["term"]
     c.hold(1, 2)

@@ -180,14 +180,14 @@ def test_a_log_goes_only_behind_a_snapshot_whose_name_is_durable(seed: int) -> N
         assert c.run_until(c.settled, 5 * SECOND)
         leader, (other, node) = c.leader(), followers(c)
         write(c, 30, node=leader)
-        control.ask_snapshot(c.nodes[node].turn)
+        control.request_snapshot(c.nodes[node].driver)
         assert c.run_until(lambda: c.snapshots(node), 5 * SECOND)
         write(c, 5, node=leader)
         c.kill(node)
         write(c, 200, node=leader)
         for _ in range(3):
             write(c, 5, node=leader)
-            control.ask_snapshot(c.nodes[leader].turn)
+            control.request_snapshot(c.nodes[leader].driver)
             c.run_for(SECOND)
         before = c.snapshots(node)
         for nth in range(1, 9):                 # other syncs of directories may come first

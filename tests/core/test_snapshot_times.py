@@ -44,7 +44,7 @@ def test_the_last_of_three_saves_what_it_knows(make):
     c.boot(last)
     c.run_for(SECOND)
     assert c.states()[last]["applied"] < c.states()[last]["last"]
-    control.ask_snapshot(c.nodes[last].turn)
+    control.request_snapshot(c.nodes[last].driver)
     c.run_for(SECOND)
     assert len(c.snapshots(last)) == 1
 

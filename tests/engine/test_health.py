@@ -74,7 +74,7 @@ def test_checks_and_metrics(tmp_path: Path, loop: Loop, uv: bool) -> None:
             assert "dengine_http" not in metrics        # there is no such port
             refused = await ask(port, "/admin/member/add?id=2&address=127.0.0.1:1", "POST")
             assert (refused.status, refused.json["code"]) == (400, "bad_change")
-            assert "opened by its directory alone" in refused.json["detail"]
+            assert "opened by its directory only" in refused.json["detail"]
         assert (await ask(port, "/health")).status == 0
 
     run(main(), uv)
@@ -111,23 +111,23 @@ def test_a_taken_port_is_named_and_a_failed_start_leaves_none(tmp_path: Path, lo
 
 
 @pytest.mark.parametrize(("arguments", "says"), [
-    ({"health_port": 0}, "health_port = 0: is no port"),
-    ({"health_port": "10001"}, "health_port = '10001': is no port"),
-    ({"health_port": True}, "health_port = True: is no port"),
-    ({"health_port": 1, "health_host": "http://a"}, "health_host = 'http://a': is no name"),
-    ({"health_port": 1, "health_host": "127.0.0.1:1"}, "health_host = '127.0.0.1:1': is no name"),
+    ({"health_port": 0}, "health_port = 0: invalid port"),
+    ({"health_port": "10001"}, "health_port = '10001': invalid port"),
+    ({"health_port": True}, "health_port = True: invalid port"),
+    ({"health_port": 1, "health_host": "http://a"}, "health_host = 'http://a': invalid host"),
+    ({"health_port": 1, "health_host": "127.0.0.1:1"}, "health_host = '127.0.0.1:1': invalid host"),
     ({"health_port": 1, "health_host": "[::1]"}, "without port and brackets"),
 ])
 def test_bad_arguments(tmp_path: Path, arguments: dict[str, Any], says: str) -> None:
     with pytest.raises(errors.ConfigError) as refused:
         Engine.open(tmp_path / "n", **arguments)
     assert says in str(refused.value)
-    assert "nothing was opened" in str(refused.value)
+    assert not (tmp_path / "n").exists()
 
 
 def test_the_port_of_the_other_nodes_is_none_for_checks(tmp_path: Path) -> None:
     node = Cluster(tmp_path).nodes[1]
-    with pytest.raises(errors.ConfigError, match=r"cluster\.listen_address.*give another port"):
+    with pytest.raises(errors.ConfigError, match=r"cluster\.listen_address.*choose another port"):
         Engine.open(node.config, health_port=node.raft)
 
 
@@ -144,7 +144,7 @@ def test_checks_fail_while_it_stops(tmp_path: Path, loop: Loop,
         async with Engine.open(tmp_path / "n", loop=loop, health_port=port) as e:
             await e.put("k", "v")
             assert (await ask(port, "/ready")).status == 200
-            monkeypatch.setattr(Node, "hand_over", hand_over)
+            monkeypatch.setattr(Node, "resign", hand_over)
 
     run(main())
     assert seen == [503, 503, 200]

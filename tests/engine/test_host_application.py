@@ -12,7 +12,7 @@ import pytest
 import dengine
 from dengine import Engine, Store
 from dengine._node import datadir, resolver
-from dengine._node.datadir import Saving
+from dengine._node.datadir import SnapshotRequest
 from dengine._server import service
 from dengine._system.dirlock import Lock
 from dengine.errors import ClosedError, RequestError
@@ -75,7 +75,7 @@ def test_a_log_handler_that_raises_hides_no_leader(
 def test_a_directory_alone_takes_no_members(tmp_path: Path) -> None:
     async def main() -> None:
         async with Engine.open(tmp_path / "n") as engine:
-            with pytest.raises(RequestError, match="open it by a configuration"):
+            with pytest.raises(RequestError, match="open it with a configuration"):
                 await engine.change_members("add", 2, "127.0.0.1:1")
 
     run(main())
@@ -137,8 +137,8 @@ def test_an_interrupted_open_locks_nothing(tmp_path: Path, monkeypatch: pytest.M
 
 
 def test_closed_while_it_takes_a_snapshot(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
-    done = Saving.done
-    monkeypatch.setattr(Saving, "done", lambda saving: store.close() or done(saving))
+    done = SnapshotRequest.done
+    monkeypatch.setattr(SnapshotRequest, "done", lambda saving: store.close() or done(saving))
     store["k"] = "v"
     with pytest.raises(ClosedError):
         store.snapshot()

@@ -202,7 +202,7 @@ def test_no_read_shares_a_round_that_began_before_it(tmp_path):
     async def main():
         async with three(tmp_path, "current") as engines:
             leader, _ = others(engines)
-            raft = leader.turn.core.raft
+            raft = leader.driver.core.raft
 
             async def read(after):
                 for _ in range(after):

@@ -37,7 +37,7 @@ class Port:
 
     def __init__(self, engine: Engine) -> None:
         self.engine = engine
-        node: Any = SimpleNamespace(status=lambda: {"cluster_id": "1"}, turn=engine.turn)
+        node: Any = SimpleNamespace(status=lambda: {"cluster_id": "1"}, driver=engine.driver)
         config: Any = SimpleNamespace(cluster=SimpleNamespace(node_id=1),
                                       limits=Limits(value_bytes=1 << 20),
                                       tls=SimpleNamespace(certificate=""))
@@ -157,7 +157,7 @@ def test_keys_only_does_not_count_values_and_reads_skip_the_log(tmp_path: Path) 
                 assert "too large" in (await port("kv/txn", success=reads[1:] * 40))["message"]
             assert port.engine.status()["last"] == last
             assert int((await gateways.Members(SimpleNamespace(
-                status=port.engine.status, turn=port.engine.turn), SimpleNamespace(
+                status=port.engine.status, driver=port.engine.driver), SimpleNamespace(
                     tls=SimpleNamespace(certificate=""))).status(None))["dbSize"]) > 1 << 20
 
     run(main())

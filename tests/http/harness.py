@@ -80,14 +80,14 @@ class Client:
 
 class Server:
     def __init__(self, **limits: Any) -> None:
-        self.turn = FakeTurn()
-        self.turn.put(b"a", b"one")
+        self.driver = FakeTurn()
+        self.driver.put(b"a", b"one")
         self.gate = Gate()
-        self.gate.attach(self.turn, asyncio.get_running_loop(), PATIENCE_S, "eventual")
+        self.gate.attach(self.driver, asyncio.get_running_loop(), PATIENCE_S, "eventual")
         # A test adds handlers of its own.
         self.table: dict[str, Mapping[str, Handler]] = {
             **routes(self.gate, config.single("unused"))}
-        self.http = HttpServer(self.turn, find=Routes(self.table).find,
+        self.http = HttpServer(self.driver, find=Routes(self.table).find,
                                **{"default_policy": 2, **limits})
         self.transports: list[asyncio.Transport] = []
         self.failures: list[dict[str, Any]] = []

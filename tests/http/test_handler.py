@@ -120,7 +120,7 @@ def test_answers_of_handlers_keep_their_place() -> None:
             assert b"Transfer-Encoding: chunked" in await head(client)
             assert await chunk(client) == b"first"
             await client.turns()
-            assert server.turn.submitted == 0, "a write waits until all before it is answered"
+            assert server.driver.submitted == 0, "a write waits until all before it is answered"
             for piece in (b"", b"second", None):            # the first is not the end
                 stream.pieces.put_nowait(piece)
             assert await chunk(client) == b"second"

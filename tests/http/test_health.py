@@ -30,7 +30,7 @@ class FakeNode:
     def __init__(self, config: object = None, loop: object = None) -> None:
         self.role = "leader"
         self.on_role: list[object] = []
-        self.turn = FakeTurn()
+        self.driver = FakeTurn()
         self.failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.closed = False
 
@@ -58,7 +58,7 @@ class FakeNode:
     def overview(self) -> dict[str, object]:
         return self.status() | {"members": [], "events": []}
 
-    async def hand_over(self) -> None:
+    async def resign(self) -> None:
         pass
 
     def newest_snapshot(self) -> str:
@@ -346,13 +346,13 @@ def serve(monkeypatch: pytest.MonkeyPatch, act: Any, config: Any = None) -> tupl
 def test_graceful_stop(monkeypatch: pytest.MonkeyPatch) -> None:
     async def act(node: FakeNode, client: Client) -> None:
         assert (await client.ask(request(b"PUT", b"/kv/k", body=b"v"))).json == {"revision": 1}
-        node.turn.hold = True
+        node.driver.hold = True
         client.send(request(b"PUT", b"/kv/k", body=b"v"))
-        while not node.turn.submitted:      # noqa: ASYNC110 - each pass is one turn of the loop
+        while not node.driver.submitted:      # noqa: ASYNC110 - each pass is one turn of the loop
             await asyncio.sleep(0)
         os.kill(os.getpid(), signal.SIGTERM)
         await client.turns(20)
-        node.turn.release()
+        node.driver.release()
         assert (await client.answer()).json == {"revision": 2}
 
     status, node = serve(monkeypatch, act)
@@ -363,9 +363,9 @@ def test_graceful_stop(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_second_signal_stops_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     async def act(node: FakeNode, client: Client) -> None:
         assert (await client.ask(get(b"/kv/k"))).status == 404
-        node.turn.hold = True
+        node.driver.hold = True
         client.send(request(b"PUT", b"/kv/k", body=b"v"))
-        while not node.turn.submitted:      # noqa: ASYNC110 - each pass is one turn of the loop
+        while not node.driver.submitted:      # noqa: ASYNC110 - each pass is one turn of the loop
             await asyncio.sleep(0)
         os.kill(os.getpid(), signal.SIGINT)
         await client.turns(20)

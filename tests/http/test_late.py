@@ -26,7 +26,7 @@ def test_what_may_be_too_old_is_not_begun(cut: int) -> None:
             await pause(client, 0.5)
             late = await client.ask(KEYED[cut:])
             assert (late.status, late.code) == (503, "not_proposed")
-            assert server.turn.revision == 1, "nothing was changed"
+            assert server.driver.revision == 1, "nothing was changed"
             assert (await client.ask(KEYED)).json == {"revision": 2}, "it is in step again"
 
     serving(test, late_ms=300, idle_timeout_ms=800)
@@ -57,7 +57,7 @@ def test_a_pipeline_that_never_ends_is_in_step() -> None:
 
 def test_what_lay_unread_while_a_client_took_its_answers_slowly() -> None:
     async def test(server: Server) -> None:
-        server.turn.put(b"big", b"x" * (1 << 20))
+        server.driver.put(b"big", b"x" * (1 << 20))
         async with server.client() as client:
             client.reader._transport.pause_reading()            # type: ignore[attr-defined]
             client.send(get(b"/kv/big") * 8)

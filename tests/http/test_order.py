@@ -18,7 +18,7 @@ def put(key: bytes, value: bytes, *headers: bytes) -> bytes:
     b"\x00" * 5000, b"\xff\xfe", b"\xc0\x80", b"\xed\xa0\x80", b"\xf4\x90\x80\x80", b"a\xe2\x82"])
 def test_value_as_json_and_raw(value: bytes) -> None:
     async def test(server: Server) -> None:
-        server.turn.put(b"v", value)
+        server.driver.put(b"v", value)
         async with server.client() as client:
             answer = await client.ask(get(b"/kv/v"))
             body = answer.json
@@ -70,11 +70,11 @@ def test_writes() -> None:
     (7, b"PUT", (507, "no_space"))])
 def test_outcomes(status: int, method: bytes, expected: tuple[int, str]) -> None:
     async def test(server: Server) -> None:
-        server.turn.hold = True
+        server.driver.hold = True
         async with server.client() as client:
             client.send(request(method, b"/kv/a"))
-            await server.eventually(lambda: server.turn.submitted == 1)
-            server.turn.fail(status)
+            await server.eventually(lambda: server.driver.submitted == 1)
+            server.driver.fail(status)
             answer = await client.answer()
             assert (answer.status, answer.code) == expected
 
@@ -83,7 +83,7 @@ def test_outcomes(status: int, method: bytes, expected: tuple[int, str]) -> None
 
 def test_node_that_refuses() -> None:
     async def test(server: Server) -> None:
-        server.turn.error = RuntimeError("gone")
+        server.driver.error = RuntimeError("gone")
         async with server.client() as client:
             answer = await client.ask(put(b"k", b"v"))
             assert (answer.status, answer.code) == (503, "stopped")
@@ -93,12 +93,12 @@ def test_node_that_refuses() -> None:
 
 def test_lease_is_checked_again_after_the_copy() -> None:
     async def test(server: Server) -> None:
-        server.turn.refuse_after = 1
-        server.turn.hold = True
+        server.driver.refuse_after = 1
+        server.driver.hold = True
         async with server.client() as client:
             client.send(get(b"/kv/a"))
-            await server.eventually(lambda: server.turn.submitted == 1)
-            server.turn.release()
+            await server.eventually(lambda: server.driver.submitted == 1)
+            server.driver.release()
             assert (await client.answer()).json == {"value": "one"}
 
     serving(test)
@@ -119,25 +119,25 @@ def test_pipeline_keeps_order_and_reads_its_writes() -> None:
 
 def test_reads_overlap_and_writes_wait() -> None:
     async def test(server: Server) -> None:
-        turn = server.turn
-        turn.hold = True
+        driver = server.driver
+        driver.hold = True
         for i in range(3):
-            turn.put(b"%d" % i, b"%d" % i)
+            driver.put(b"%d" % i, b"%d" % i)
         async with server.client() as client:
             client.send(get(b"/kv/0") + get(b"/kv/1") + get(b"/kv/2") + put(b"1", b"new")
                         + get(b"/kv/1"))
-            await server.eventually(lambda: turn.submitted == 3)
-            turn.release([2, 1])                # answered out of order: nothing is written yet
+            await server.eventually(lambda: driver.submitted == 3)
+            driver.release([2, 1])                # answered out of order: nothing is written yet
             await client.turns()
-            assert turn.submitted == 1
-            turn.release()
+            assert driver.submitted == 1
+            driver.release()
             for i in range(3):
                 assert (await client.answer()).json == {"value": str(i)}
-            await server.eventually(lambda: turn.submitted == 1)    # the write, alone
-            turn.release()
+            await server.eventually(lambda: driver.submitted == 1)    # the write, alone
+            driver.release()
             assert (await client.answer()).json == {"revision": 5}
-            await server.eventually(lambda: turn.submitted == 1)
-            turn.release()
+            await server.eventually(lambda: driver.submitted == 1)
+            driver.release()
             assert (await client.answer()).json == {"value": "new"}
 
     serving(test, default_policy=0)
@@ -145,15 +145,15 @@ def test_reads_overlap_and_writes_wait() -> None:
 
 def test_pipeline_depth_is_bounded() -> None:
     async def test(server: Server) -> None:
-        server.turn.hold = True
-        server.turn.put(b"k", b"v")
+        server.driver.hold = True
+        server.driver.put(b"k", b"v")
         async with server.client() as client:
             client.send(get(b"/kv/k") * 5000)
-            await server.eventually(lambda: server.turn.submitted >= 64)
+            await server.eventually(lambda: server.driver.submitted >= 64)
             await client.turns(50)
-            assert server.turn.submitted < 64 + 4096 // len(get(b"/kv/k")) + 1
-            server.turn.hold = False
-            server.turn.release()
+            assert server.driver.submitted < 64 + 4096 // len(get(b"/kv/k")) + 1
+            server.driver.hold = False
+            server.driver.release()
             for _ in range(5000):
                 assert (await client.answer()).json == {"value": "v"}
 
@@ -164,7 +164,7 @@ def test_pipeline_depth_is_bounded() -> None:
 @pytest.mark.parametrize("policy", [0, 2])
 def test_client_that_never_reads(policy: int) -> None:
     async def test(server: Server) -> None:
-        server.turn.put(b"big", b"\x01" * (1 << 20))            # 6 MiB as JSON
+        server.driver.put(b"big", b"\x01" * (1 << 20))            # 6 MiB as JSON
         async with server.client() as client:
             client.reader._transport.pause_reading()            # type: ignore[attr-defined]
             client.send(get(b"/kv/big") * 64)
@@ -184,7 +184,7 @@ def test_client_that_never_reads(policy: int) -> None:
 def test_clients_that_never_read_cost_little_memory_and_nobody_s_time() -> None:
     """Large answers are written as they are taken; what was begun waits for others."""
     async def test(server: Server) -> None:
-        server.turn.put(b"big", b"\x01" * (1 << 20))            # 6 MiB as JSON
+        server.driver.put(b"big", b"\x01" * (1 << 20))            # 6 MiB as JSON
         async with contextlib.AsyncExitStack() as stack:
             rude = [await stack.enter_async_context(server.client()) for _ in range(20)]
             other = await stack.enter_async_context(server.client())
@@ -220,7 +220,7 @@ def test_others_are_served_between_the_requests_of_a_long_pipeline() -> None:
 def test_a_client_that_reads_slowly_gets_all() -> None:
     """It takes several times as long as an idle connection may."""
     async def test(server: Server) -> None:
-        server.turn.put(b"big", b"x" * (2 << 20))
+        server.driver.put(b"big", b"x" * (2 << 20))
         async with server.client() as client:
             client.send(get(b"/kv/big", b"Accept: application/octet-stream"))
             await client.reader.readuntil(b"\r\n\r\n")
@@ -238,7 +238,7 @@ def test_a_client_that_reads_slowly_gets_all() -> None:
 
 def test_client_that_never_reads_is_dropped() -> None:
     async def test(server: Server) -> None:
-        server.turn.put(b"big", b"\x01" * (1 << 20))
+        server.driver.put(b"big", b"\x01" * (1 << 20))
         async with server.client() as client:
             client.reader._transport.pause_reading()            # type: ignore[attr-defined]
             client.send(get(b"/kv/big") * 3)
@@ -251,18 +251,18 @@ def test_client_that_never_reads_is_dropped() -> None:
 @pytest.mark.parametrize("broken", [False, True])
 def test_client_that_leaves_with_requests_in_flight(broken: bool) -> None:
     async def test(server: Server) -> None:
-        server.turn.hold = True
+        server.driver.hold = True
         async with server.client() as client:
             client.send(put(b"k", b"v") + get(b"/kv/k"))
-            await server.eventually(lambda: server.turn.submitted == 1)
+            await server.eventually(lambda: server.driver.submitted == 1)
             client.writer.transport.abort()
         if broken:
             server.http.close()
             await server.eventually(lambda: server.http.connections == 0)
-        server.turn.release()
+        server.driver.release()
         await server.eventually(lambda: server.http.connections == 0)
-        assert server.turn.revision == 2                        # applied all the same
-        assert server.turn.submitted == 0
+        assert server.driver.revision == 2                        # applied all the same
+        assert server.driver.submitted == 0
 
     serving(test)
 
@@ -285,11 +285,11 @@ def test_continue() -> None:
             head = request(b"PUT", b"/kv/k", b"Expect: 100-continue", b"Content-Length: 1")
             assert (await client.ask(head)).status == 100
             assert (await client.ask(b"v")).json == {"revision": 2}
-            server.turn.hold = True                             # also behind an unfinished write
+            server.driver.hold = True                             # also behind an unfinished write
             client.send(put(b"k", b"v") + head)
-            await server.eventually(lambda: server.turn.submitted == 1)
-            server.turn.hold = False
-            server.turn.release()
+            await server.eventually(lambda: server.driver.submitted == 1)
+            server.driver.hold = False
+            server.driver.release()
             assert (await client.answer()).json == {"revision": 3}
             assert (await client.answer()).status == 100
             assert (await client.ask(b"v")).json == {"revision": 4}
@@ -299,15 +299,15 @@ def test_continue() -> None:
 
 def test_drain() -> None:
     async def test(server: Server) -> None:
-        server.turn.hold = True
+        server.driver.hold = True
         async with server.client() as idle, server.client() as busy:
             assert (await idle.ask(get(b"/kv/a"))).status == 200
             busy.send(put(b"k", b"v") + put(b"k", b"w") + get(b"/kv/k"))
-            await server.eventually(lambda: server.turn.submitted == 1)
+            await server.eventually(lambda: server.driver.submitted == 1)
             drained = server.http.drain()
             assert await idle.rest() == b""
             assert not drained.done()
-            server.turn.release()
+            server.driver.release()
             assert (await busy.answer()).json == {"revision": 2}
             assert (await busy.answer()).code == "stopped", "it was not begun, and hears so"
             last = await busy.answer()
@@ -320,12 +320,12 @@ def test_drain() -> None:
 
 def test_the_last_answer_says_so_although_its_request_is_not_begun_any_more() -> None:
     async def test(server: Server) -> None:
-        server.turn.hold = True
+        server.driver.hold = True
         async with server.client() as client:
             client.send(put(b"k", b"v") + put(b"k", b"w"))
-            await server.eventually(lambda: server.turn.submitted == 1)
+            await server.eventually(lambda: server.driver.submitted == 1)
             server.http.drain()
-            server.turn.release()
+            server.driver.release()
             assert "connection" not in (await client.answer()).headers
             last = await client.answer()
             assert (last.code, last.headers["connection"]) == ("stopped", "close")

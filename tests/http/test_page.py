@@ -147,7 +147,7 @@ async def served(root: Path, port: int = 0) -> AsyncIterator[tuple[Engine, int]]
     async with Engine.open(root / "n", health_port=port) as engine:
         await engine.put("k", "v")
         assert engine._node is not None
-        engine._node.troubles.say(logging.WARNING, ODD)
+        engine._node.diagnostics.report(logging.WARNING, ODD)
         yield engine, port
 
 

@@ -63,9 +63,9 @@ def chunked(body: bytes) -> bytes:
 
 
 def filled(server: Server, model: dict[bytes, bytes]) -> None:
-    server.turn.put(b"a", b"")
+    server.driver.put(b"a", b"")
     for key, value in model.items():
-        server.turn.put(key, value)
+        server.driver.put(key, value)
 
 
 # ------------------------------------------------------------------------------- the model
@@ -85,7 +85,7 @@ def test_it_answers_what_the_model_says() -> None:
                     continue
                 assert page_in(answer).items == expected, asked
                 answer = await client.ask(get(target({**asked, "count": 1})))
-                assert answer.json == {"count": len(expected), "revision": server.turn.revision}
+                assert answer.json == {"count": len(expected), "revision": server.driver.revision}
                 answer = await client.ask(get(target({**asked, "keys": 1})))
                 assert [field(item, "key") for item in answer.json["items"]] == [
                     key for key, _ in expected]
@@ -115,8 +115,8 @@ def test_pages_are_the_range_in_parts() -> None:
 
 def test_what_an_answer_looks_like() -> None:
     async def test(server: Server) -> None:
-        server.turn.put(b"b\"\n", b"\xff")
-        server.turn.put(b"\xff", "ü".encode())
+        server.driver.put(b"b\"\n", b"\xff")
+        server.driver.put(b"\xff", "ü".encode())
         async with server.client() as client:
             answer = await client.ask(get(b"/kv"))
             assert answer.headers["content-type"] == "application/json"
@@ -187,20 +187,20 @@ def test_other_methods() -> None:
 
 def test_it_waits_as_a_read_of_its_policy() -> None:
     async def test(server: Server) -> None:
-        server.turn.hold = True
+        server.driver.hold = True
         async with server.client() as client:
             for policy in (b"linearizable", b"lease"):
                 client.send(get(b"/kv?consistency=" + policy))
-                await server.eventually(lambda: server.turn.submitted == 1)
-                server.turn.put(policy, b"written meanwhile")
-                server.turn.release()
+                await server.eventually(lambda: server.driver.submitted == 1)
+                server.driver.put(policy, b"written meanwhile")
+                server.driver.release()
                 assert policy.decode() in [
                     item["key"] for item in (await client.answer()).json["items"]]
             for status, code in (("UNAVAILABLE", "unavailable"), ("OVERLOADED", "overloaded"),
                                  ("STOPPED", "stopped")):
                 client.send(get(b"/kv?consistency=lease"))
-                await server.eventually(lambda: server.turn.submitted == 1)
-                server.turn.fail(Status[status])
+                await server.eventually(lambda: server.driver.submitted == 1)
+                server.driver.fail(Status[status])
                 assert (await client.answer()).code == code
             assert (await client.ask(get(b"/kv"))).status == 200
             server.gate.shut()
@@ -222,7 +222,7 @@ def test_lines_have_all_of_it() -> None:
             expected = select(model, **asked)
             assert [pair(item) for item in found] == expected
             rest = select(model, **{**asked, "limit": None})[len(expected):]
-            assert last.pop("revision") == server.turn.revision
+            assert last.pop("revision") == server.driver.revision
             assert (field(last, "next") is None) == (not rest)
 
     serving(test)
@@ -231,13 +231,13 @@ def test_lines_have_all_of_it() -> None:
 def test_a_slow_reader_gets_one_state() -> None:
     async def test(server: Server) -> None:
         for i in range(3000):
-            server.turn.put(b"%05d" % i, b"old" * 300)
-        revision = server.turn.revision
+            server.driver.put(b"%05d" % i, b"old" * 300)
+        revision = server.driver.revision
         async with server.client() as client:
             client.send(get(b"/kv?end=9", LINES, b"Connection: close"))
             first = await client.reader.readexactly(1000)
             for i in range(3001):
-                server.turn.put(b"%05d" % i, b"new")
+                server.driver.put(b"%05d" % i, b"new")
             body = (first + await client.rest()).partition(b"\r\n\r\n")[2]
         *found, last = map(json.loads, chunked(body).splitlines())
         assert {item["value"] for item in found} == {"old" * 300}
@@ -252,7 +252,7 @@ def test_one_state_is_not_kept_for_ever() -> None:
     async def test(server: Server) -> None:
         keys = [b"%05d" % i for i in range(3000)]
         for key in keys:
-            server.turn.put(key, b"v" * 100)
+            server.driver.put(key, b"v" * 100)
         server.table["/kv"] = {"GET": ranges.Ranges(server.gate, kept_s=0)}
         found, parts, start = [], 0, "0"
         while start:

@@ -73,14 +73,14 @@ def test_requests_in_a_row_have_a_span_each_whoever_answers_them() -> None:
     traced = Traced()
 
     async def test(server: Server) -> None:
-        server.turn.hold = True
+        server.driver.hold = True
         async with server.client() as client:
             client.send(request(b"POST", b"/kv", body=b'{"key": "b", "value": "v"}')
                         + get(b"/kv/b") + get(b"/kv?limit=1") + get(b"/none")
                         + request(b"PUT", b"/kv/b", b"If-Match: x", body=b"") + b"nonsense\r\n\r\n")
-            await server.eventually(lambda: server.turn.submitted == 1)
-            server.turn.hold = False
-            server.turn.release()
+            await server.eventually(lambda: server.driver.submitted == 1)
+            server.driver.hold = False
+            server.driver.release()
             for status in (200, 200, 200, 404, 400, 400):
                 assert (await client.answer()).status == status
             spans = await traced.next(server, 6)
@@ -103,11 +103,11 @@ def test_what_a_node_cannot_do_is_an_error_and_so_is_a_client_that_left() -> Non
             return Answer()
 
         server.table["/txn"] = {"POST": never}
-        server.turn.hold = True
+        server.driver.hold = True
         async with server.client() as client:
             client.send(request(b"DELETE", b"/kv/a"))
-            await server.eventually(lambda: server.turn.submitted == 1)
-            server.turn.fail(3)                 # not proposed
+            await server.eventually(lambda: server.driver.submitted == 1)
+            server.driver.fail(3)                 # not proposed
             assert (await client.answer()).status == 503
             _, refused = await traced.next(server, 2)
             client.send(request(b"POST", b"/txn", body=b""))

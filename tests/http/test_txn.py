@@ -88,7 +88,7 @@ def test_what_is_wrong_is_said(body: bytes) -> None:
             assert said.startswith(BAD[body]), said
             assert "othing was changed" in said or "nothing was written" in said
             assert said.endswith(".")
-            assert server.turn.revision == 1
+            assert server.driver.revision == 1
             assert (await client.ask(get(b"/kv/a"))).status == 200
 
     serving(test)
@@ -103,12 +103,12 @@ def test_what_a_transaction_comes_to() -> None:
             assert answer.code == "no_number"
             lease = {"then": [{"put": {"key": "a", "value": "", "lease": 7}}]}
             assert (await client.ask(txn(lease))).code == "lease_gone"
-            server.turn.hold = True
+            server.driver.hold = True
             for status, code in (("TOO_MUCH", "transaction_too_large"), ("UNKNOWN",
                                  "outcome_unknown"), ("NOT_PROPOSED", "not_proposed")):
                 client.send(txn(text))
-                await server.eventually(lambda: server.turn.submitted == 1)
-                server.turn.fail(Status[status])
+                await server.eventually(lambda: server.driver.submitted == 1)
+                server.driver.fail(Status[status])
                 assert (await client.answer()).code == code
 
     serving(test)
@@ -122,7 +122,7 @@ async def ask(client: Client, method: bytes, path: bytes, *headers: bytes,
 def test_a_range_is_deleted() -> None:
     async def test(server: Server) -> None:
         for i in range(9):
-            server.turn.put(b"r/%d" % i, b"")
+            server.driver.put(b"r/%d" % i, b"")
         async with server.client() as client:
             assert (await ask(client, b"DELETE", b"/kv?prefix=r/&limit=2")).json == {
                 "revision": 11, "deleted": 2}
@@ -167,7 +167,7 @@ def test_a_bad_query_of_a_write_is_explained(query: bytes) -> None:
             assert (answer.status, answer.code) == (400, "bad_query")
             assert answer.json["detail"].startswith(QUERIES[query]), answer.json["detail"]
             assert "othing was " in answer.json["detail"]
-            assert server.turn.revision == 1
+            assert server.driver.revision == 1
 
     serving(test)
 
@@ -175,8 +175,8 @@ def test_a_bad_query_of_a_write_is_explained(query: bytes) -> None:
 def test_writes_under_a_lock() -> None:
     """The waiter with the lowest create revision holds it."""
     async def test(server: Server) -> None:
-        server.turn.put(b"x/lock@1", b"")
-        server.turn.put(b"x/lock@0", b"")
+        server.driver.put(b"x/lock@1", b"")
+        server.driver.put(b"x/lock@0", b"")
         async with server.client() as client:
             held = b"lock=x&token=2"
             assert (await ask(client, b"PUT", b"/kv/k?" + held, body=b"v")).json == {"revision": 4}
@@ -202,20 +202,20 @@ def test_a_range_that_was_deleted_in_part(monkeypatch: pytest.MonkeyPatch) -> No
 
     async def test(server: Server) -> None:
         for i in range(5):
-            server.turn.put(b"r/%d" % i, b"")
-        server.turn.hold = True
+            server.driver.put(b"r/%d" % i, b"")
+        server.driver.hold = True
         async with server.client() as client:
             client.send(request(b"DELETE", b"/kv?prefix=r/"))
             await client.turns()
-            server.turn.release()
+            server.driver.release()
             await client.turns()
-            server.turn.fail(Status.NOT_PROPOSED)
+            server.driver.fail(Status.NOT_PROPOSED)
             answer = await client.answer()
             assert (answer.status, answer.code) == (504, "outcome_unknown")
             assert "2 keys of the range were deleted" in answer.json["detail"]
             client.send(request(b"DELETE", b"/kv?prefix=r/"))
             await client.turns()
-            server.turn.fail(Status.NOT_PROPOSED)
+            server.driver.fail(Status.NOT_PROPOSED)
             assert (await client.answer()).code == "not_proposed"
 
     serving(test)

@@ -310,7 +310,7 @@ def test_bodies_that_never_end_take_no_more_memory_than_writes_may() -> None:
 def test_writes_that_wait_for_others_count_as_those_that_arrive() -> None:
     """One connection keeps little, but there are many."""
     async def test(server: Server) -> None:
-        server.turn.hold = True
+        server.driver.hold = True
         large = request(b"PUT", b"/kv/k", body=b"x" * 30_000)
         async with contextlib.AsyncExitStack() as stack:
             many = [await stack.enter_async_context(server.client()) for _ in range(12)]
@@ -318,8 +318,8 @@ def test_writes_that_wait_for_others_count_as_those_that_arrive() -> None:
                 client.send(request(b"PUT", b"/kv/k", body=b"") + large)
             await server.eventually(lambda: server.http.requests().get(
                 ("other", 503, "overloaded"), 0) >= 6)
-            server.turn.hold = False
-            server.turn.release()
+            server.driver.hold = False
+            server.driver.release()
             assert [(await client.answer()).status for client in many] == [200] * 12
             second = [(await client.answer()).status for client in many]
             assert second.count(200) == 6

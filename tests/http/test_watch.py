@@ -27,13 +27,13 @@ class Node(Server):
     def __init__(self, engine: Engine, beat_s: float, **limits: int) -> None:
         self.engine = engine
         self.watching = Watching(engine, MOST, beat_s)
-        self.http = HttpServer(engine.turn, find=Routes({"/watch": {"GET": self.watching}}).find,
+        self.http = HttpServer(engine.driver, find=Routes({"/watch": {"GET": self.watching}}).find,
                                default_policy=2, **limits)
         self.transports = []
 
     @property
     def watches(self) -> int:
-        count: int = status.report(self.engine.turn)["counters"]["watches"]
+        count: int = status.report(self.engine.driver)["counters"]["watches"]
         return count
 
     @asynccontextmanager

@@ -10,7 +10,7 @@ import pytest
 
 from dengine import Engine
 from dengine._node import diagnostics
-from dengine._node.diagnostics import Troubles
+from dengine._node.diagnostics import Diagnostics
 from dengine._node.node import Node
 from tests.support.cluster import Cluster, eventually, free_ports
 from tests.support.engines import run, three, until
@@ -24,7 +24,7 @@ def node_of(engine: Engine) -> Node:
 def test_a_cluster_that_waits_names_the_node_the_address_and_the_reason(
         tmp_path: Path, caplog: pytest.LogCaptureFixture,
         monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(diagnostics, "PATIENCE_S", 0.5)
+    monkeypatch.setattr(diagnostics, "GRACE_S", 0.5)
     cluster = Cluster(tmp_path)
     named = f"127.0.0.1:{cluster.nodes[3].raft}"
 
@@ -32,8 +32,8 @@ def test_a_cluster_that_waits_names_the_node_the_address_and_the_reason(
         engines = [Engine.open(cluster.nodes[i].config) for i in (1, 2)]
         await asyncio.gather(*[e.start() for e in engines])
         await until("it is said", lambda: caplog.text.count(
-            f"node 3 is not reached at {named}: Connection refused") == 2)
-        assert "the cluster begins when" in caplog.text
+            f"node 3 is unreachable at {named}: Connection refused") == 2)
+        assert "the cluster starts when" in caplog.text
         (away,) = node_of(engines[0]).status()["unreached"]
         assert (away["id"], away["address"], away["why"]) == (3, named, "Connection refused")
         async with Engine.open(cluster.nodes[3].config):
@@ -47,7 +47,7 @@ def test_a_cluster_that_waits_names_the_node_the_address_and_the_reason(
 def test_another_cluster_and_another_program_are_named(
         tmp_path: Path, caplog: pytest.LogCaptureFixture,
         monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(diagnostics, "PATIENCE_S", 0.5)
+    monkeypatch.setattr(diagnostics, "GRACE_S", 0.5)
     cluster = Cluster(tmp_path)
     file = cluster.nodes[2].config
     file.write_text(file.read_text().replace('name = "dengine"', 'name = "other"'))
@@ -57,8 +57,8 @@ def test_another_cluster_and_another_program_are_named(
                                             cluster.nodes[3].raft)
         engines = [Engine.open(cluster.nodes[i].config) for i in (1, 2)]
         await asyncio.gather(*[e.start() for e in engines])
-        await until("both are said", lambda: "no dengine node, perhaps" in caplog.text and
-                    "is not connected: it said: another cluster" in caplog.text)
+        await until("both are said", lambda: "may not be a dengine node" in caplog.text and
+                    "is not connected: the peer reported: peer belongs to another cluster" in caplog.text)
         whys = {away["id"]: away["why"] for away in node_of(engines[0]).status()["unreached"]}
         assert "check cluster.name" in whys[2]
         await asyncio.gather(*[e.close() for e in engines])
@@ -89,7 +89,7 @@ def test_a_port_that_is_taken_later_is_said_once(
         tmp_path: Path, caplog: pytest.LogCaptureFixture,
         monkeypatch: pytest.MonkeyPatch) -> None:
     """A node alone gets a second member, and cannot listen."""
-    monkeypatch.setattr("dengine._node.node.LISTEN_AGAIN_S", 0.01)
+    monkeypatch.setattr("dengine._node.node.LISTEN_RETRY_S", 0.01)
     cluster = Cluster(tmp_path, n=1)
 
     async def main() -> None:
@@ -110,15 +110,15 @@ def test_a_slow_disk_and_a_pause_are_named(caplog: pytest.LogCaptureFixture,
                                            monkeypatch: pytest.MonkeyPatch) -> None:
     now = [100.0]
     monkeypatch.setattr(diagnostics.time, "monotonic", lambda: now[0])
-    said = Troubles()
+    said = Diagnostics()
     for disk_s in (0.0, 0.9, 1.2, 1.4, 0.0, 1.1, 0.0):
-        said.look(0.25, disk_s, "/data/n1")
+        said.check(0.25, disk_s, "/data/n1")
         now[0] += 0.25
     now[0] += 2.0
-    said.look(0.25, 0.0, "/data/n1")
+    said.check(0.25, 0.0, "/data/n1")
     disk, pause = [record.getMessage() for record in caplog.records]
-    assert "the disk of /data/n1 is slow: a sync takes 1.2 s so far" in disk
-    assert "stood still for 2.0 s" in pause
+    assert "the disk of /data/n1 is slow: a sync has taken 1.2 s so far" in disk
+    assert "was paused for 2.0 s" in pause
     assert [what for _, what in said.events] == [disk, pause]
     assert all(record.levelno == logging.WARNING for record in caplog.records)
 
@@ -126,19 +126,19 @@ def test_a_slow_disk_and_a_pause_are_named(caplog: pytest.LogCaptureFixture,
 def test_a_pause_is_not_blamed_on_the_disk(monkeypatch: pytest.MonkeyPatch) -> None:
     now = [100.0]
     monkeypatch.setattr(diagnostics.time, "monotonic", lambda: now[0])
-    said = Troubles()
-    said.look(0.25, 0.0, "/data/n1")
+    said = Diagnostics()
+    said.check(0.25, 0.0, "/data/n1")
     now[0] += 3.25
-    said.look(0.25, 3.1, "/data/n1")
+    said.check(0.25, 3.1, "/data/n1")
     [(_, what)] = said.events
-    assert "stood still" in what
+    assert "was paused" in what
 
 
 def test_a_start_that_takes_long_says_so_meanwhile(
         caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(diagnostics, "PATIENCE_S", 0.01)
+    monkeypatch.setattr(diagnostics, "GRACE_S", 0.01)
     with diagnostics.opening("/data/n1"):
-        eventually("it is said", lambda: "/data/n1 has been opened for" in caplog.text, 10)
+        eventually("it is said", lambda: "still opening /data/n1" in caplog.text, 10)
     with diagnostics.opening("/data/n2"):
         pass
     assert "n2" not in caplog.text

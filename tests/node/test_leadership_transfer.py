@@ -72,11 +72,11 @@ def test_what_cannot_be_handed_over_is_refused(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         leader = cluster.wait_leader()
         code, said = transfer(cluster, "--to", "9")
-        assert (code, "node 9 is no voter" in said) == (1, True)
+        assert (code, "node 9 is not a voter" in said) == (1, True)
         follower = next(i for i in cluster.nodes if i != leader)
         answer = request(cluster.nodes[follower].health, "POST", "/admin/transfer")
         assert (answer.status, answer.json["code"]) == (503, "not_transferred")
-        assert f"ask node {leader}" in answer.json["detail"]
+        assert f"request to node {leader}" in answer.json["detail"]
         for i in cluster.nodes:
             if i != leader:
                 cluster.kill(i)
@@ -114,9 +114,9 @@ def test_an_engine_hands_over(tmp_path: Path, loop: Loop) -> None:
             leader, (a, b) = others(engines)
             assert await leader.transfer(a.config.cluster.node_id) == a.config.cluster.node_id
             assert await until("a leads", lambda: leader_of(engines)) is a
-            with pytest.raises(UnavailableError, match="does not lead"):
+            with pytest.raises(UnavailableError, match="is not the leader"):
                 await b.transfer()
-            with pytest.raises(RequestError, match="no voter"):
+            with pytest.raises(RequestError, match="not a voter"):
                 await a.transfer(7)
             put = asyncio.ensure_future(b.put("k", "v"))
             await a.close()

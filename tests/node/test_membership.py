@@ -42,14 +42,14 @@ def test_the_command_line(tmp_path: Path, strategy: str) -> None:
         joining.process = cluster.spawn(4)
         for bad in ("node4", "node4:0", "node4:99999", "a b:9081", "é:9081"):
             said = run(cluster, "add", 4, bad)
-            assert (said.exit_code, "is no address" in said.output) == (1, True), said.output
+            assert (said.exit_code, "is not a valid address" in said.output) == (1, True), said.output
         said = run(cluster, "add", 4, f"127.0.0.1:{joining.raft}")
         assert said.exit_code == 0, said.output
         assert roles(cluster) == {1: "voter", 2: "voter", 3: "voter", 4: "learner"}
         said = run(cluster, "promote", 4)
         assert (said.exit_code, said.output) == (0, "node 4 votes\n")
         again = run(cluster, "add", 4, f"127.0.0.1:{joining.raft}")
-        assert (again.exit_code, "a member already" in again.output) == (1, True)
+        assert (again.exit_code, "already a member" in again.output) == (1, True)
         leader = cluster.wait_leader()
         said = run(cluster, "remove", leader)
         assert (said.exit_code, said.output) == (0, f"node {leader} is removed\n")

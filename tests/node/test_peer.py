@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from dengine import Engine
-from dengine._core.node.peer import Peer, answered, question
+from dengine._core.node.peer import Peer, decode_discovery, encode_discovery
 from dengine._node.datadir import cluster_id
 from dengine.config import loads
 from tests.sim import views
@@ -73,7 +73,7 @@ async def talk(port: int, *pieces: bytes) -> bytes:
 BAD_FRAME = bytearray(views.build_frame(PING, 0, 0, b""))
 BAD_FRAME[9] ^= 1
 STRANGERS = {
-    "http": ((b"GET / HTTP/1.1\r\nHost: x\r\n\r\n",), "clients belong to http.port"),
+    "http": ((b"GET / HTTP/1.1\r\nHost: x\r\n\r\n",), "use http.port for clients"),
     "tls": ((b"\x16\x03\x01\x02\x00\x01\x00\x01",), "a TLS handshake"),
     "rubbish": ((bytes(range(256)) * 8,), "not a dengine peer"),
     "huge length": ((struct.pack("<I", 1 << 31),), "not a dengine peer"),
@@ -84,23 +84,23 @@ STRANGERS = {
     "cluster": ((hello(cluster=5),), "another cluster"),
     "unknown node": ((hello(node=9),), "node id 9"),
     "ourselves": ((hello(node=3),), "node id 3"),
-    "wrong address": ((hello(to=2),), "looks for node 2"),
-    "bad crc": ((hello(), bytes(BAD_FRAME)), "checksum is wrong"),
-    "unknown kind": ((hello(), views.build_frame(99, 0, 0, b"")), "does not know"),
+    "wrong address": ((hello(to=2),), "expected node 2"),
+    "bad crc": ((hello(), bytes(BAD_FRAME)), "checksum mismatch"),
+    "unknown kind": ((hello(), views.build_frame(99, 0, 0, b"")), "not supported"),
     "a snapshot on the first connection": (
         (hello(), views.build_frame(FETCH, 0, 1, struct.pack("<QIQ", 1, 2, 0))),
-        "wrong one of two"),
+        "wrong connection"),
     "an append on the second": (
         (hello(flags=BULK), views.build_frame(VOTE, 0, 9, struct.pack("<QQ", 0, 0))),
-        "wrong one of two"),
-    "short fetch": ((hello(flags=BULK), views.build_frame(FETCH, 0, 1, b"abc")), "do not fit"),
-    "short piece": ((hello(flags=BULK), views.build_frame(PIECE, 0, 1, b"abc")), "do not fit"),
-    "short offer": ((hello(), views.build_frame(OFFER, 0, 1, b"abc")), "do not fit"),
+        "wrong connection"),
+    "short fetch": ((hello(flags=BULK), views.build_frame(FETCH, 0, 1, b"abc")), "malformed"),
+    "short piece": ((hello(flags=BULK), views.build_frame(PIECE, 0, 1, b"abc")), "malformed"),
+    "short offer": ((hello(), views.build_frame(OFFER, 0, 1, b"abc")), "malformed"),
     "unknown flag": ((hello(flags=2),), "no handshake"),
     "second hello": ((hello(), hello()), "second handshake"),
-    "short vote": ((hello(), views.build_frame(VOTE, 0, 9, b"abc")), "do not fit"),
+    "short vote": ((hello(), views.build_frame(VOTE, 0, 9, b"abc")), "malformed"),
     "forwarded rubbish": ((hello(), views.build_frame(FORWARD, 0, 1, struct.pack(
-        "<II", 1, 3) + b"abc")), "no command"),
+        "<II", 1, 3) + b"abc")), "not a valid command"),
     "append without its records": ((hello(), views.build_frame(APPEND, 0, 1, struct.pack(
         "<QQIQQQI", 0, 0, 0, 0, 1, 3, 3) + b"abcdefgh")), "does not continue"),
     "goodbye": ((hello(), views.build_frame(BYE, 0, 0, b"see you")), "see you"),
@@ -115,7 +115,7 @@ def test_strangers_are_told_and_closed(name: str, tmp_path: Path,
     async def run() -> None:
         async with node(tmp_path) as (engine, port):
             told = await talk(port, *pieces)
-            assert reason.encode() in told or told == b""
+            assert (reason.encode() in told) == (name != "goodbye") or told == b""
             assert engine.status()["role"] in ("follower", "precandidate")
             assert engine.get_eventual(b"k") is None
 
@@ -130,11 +130,11 @@ def test_an_empty_node_is_told_which_cluster_this_is(tmp_path: Path,
     """It need not be a member yet; nothing is noted of it, and nothing logged."""
     async def run() -> None:
         async with node(tmp_path) as (_, port):
-            told = await talk(port, question(9, 3))
-            assert answered(told) == cluster_id("strangers", [1, 2, 3])
-            assert answered(told[:-1]) is None
-            with pytest.raises(ValueError, match="no dengine peer"):
-                answered(b"HTTP/1.1 400 Bad Request\r\n" * 20)
+            told = await talk(port, encode_discovery(9, 3))
+            assert decode_discovery(told) == cluster_id("strangers", [1, 2, 3])
+            assert decode_discovery(told[:-1]) is None
+            with pytest.raises(ValueError, match="not a dengine peer"):
+                decode_discovery(b"HTTP/1.1 400 Bad Request\r\n" * 20)
 
     with caplog.at_level(logging.WARNING, "dengine"):
         asyncio.run(run())
@@ -197,7 +197,7 @@ def test_a_connection_given_up_before_it_was_made_is_closed() -> None:
     transport = Transport()
     cluster = Cluster(1)
     cluster.start([0])
-    peer = Peer(cluster.nodes[0].turn, 0, print, print, print)
+    peer = Peer(cluster.nodes[0].driver, 0, print, print, print)
     peer.abort()
     peer.connection_made(transport)
     cluster.close()

@@ -124,7 +124,7 @@ def test_a_port_without_the_right_to_it(monkeypatch: pytest.MonkeyPatch) -> None
         raise PermissionError(errno.EACCES, "Permission denied")
 
     monkeypatch.setattr(ports, "_bind", bind)
-    assert "ports below 1024 need root" in refusal(ports.http_ports(settings())[0])
+    assert "ports below 1024 require root" in refusal(ports.http_ports(settings())[0])
 
 
 def test_a_name_is_waited_for(monkeypatch: pytest.MonkeyPatch,
@@ -138,16 +138,16 @@ def test_a_name_is_waited_for(monkeypatch: pytest.MonkeyPatch,
         return [HERE]
 
     monkeypatch.setattr(ports, "addresses_of", found)
-    monkeypatch.setattr(ports, "AGAIN_S", 0)
+    monkeypatch.setattr(ports, "RETRY_S", 0)
     port = ports.raft_port(settings(listen=f"node-1:{free_ports(1)[0]}"))
     with held(port):
         assert asked == ["node-1"] * 3
     asked.clear()
     monkeypatch.setattr(ports, "NAME_S", -1)
     said = refusal(port)
-    for word in ("cluster.listen_address = node-1: the name is not known", "correct the name"):
+    for word in ("cluster.listen_address = node-1: host name not known", "correct the name"):
         assert word in said
-    assert caplog.text.count("the name is not known here") == 1
+    assert caplog.text.count("host name not known") == 1
 
 
 # --------------------------------------------------------------------------------------- dialling
@@ -183,10 +183,10 @@ def test_all_addresses_of_a_name_are_tried(monkeypatch: pytest.MonkeyPatch) -> N
 @pytest.mark.parametrize(("error", "words"), [
     (ConnectionRefusedError(errno.ECONNREFUSED, "Connect call failed ('127.0.0.1', 1)"),
      "Connection refused"),
-    (TimeoutError(), "no answer in time"),
+    (TimeoutError(), "timed out"),
     (OSError(errno.EHOSTUNREACH, "x"), "No route to host"),
-    (socket.gaierror(socket.EAI_NONAME, "Name or service not known"), "the name is not known here"),
-    (UnicodeError("label too long"), "no name of a host"),
+    (socket.gaierror(socket.EAI_NONAME, "Name or service not known"), "host name not known"),
+    (UnicodeError("label too long"), "invalid host name"),
     (ValueError("no dengine peer"), "no dengine peer"),
 ])
 def test_reasons_are_words(error: Exception, words: str) -> None:

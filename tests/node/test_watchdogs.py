@@ -38,11 +38,11 @@ class Watched:
         self.store = store
 
     def status(self) -> dict[str, object]:
-        return status.report(self.store.turn) | {"unreached": []}
+        return status.report(self.store.driver) | {"unreached": []}
 
 
 def counters(store: Store) -> dict[str, int]:
-    return status.report(store.turn)["counters"]
+    return status.report(store.driver)["counters"]
 
 
 def text_of(store: Store) -> str:

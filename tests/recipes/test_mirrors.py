@@ -83,7 +83,7 @@ def test_a_mirror_ends_with_its_store(tmp_path: Path) -> None:
         s.put("k", "v")
         thread.join(10)
         assert not thread.is_alive()
-        assert status.report(s.turn)["counters"]["watches"] == 1
+        assert status.report(s.driver)["counters"]["watches"] == 1
     mirror._thread.join(10)
     with pytest.raises(ClosedError, match="the store is closed"):
         len(mirror)

@@ -164,7 +164,7 @@ class Run:
     def watch(self) -> None:
         """What `/metrics` reads, beside all of it."""
         while not self.stop.wait(0.01):
-            assert status.report(self.store.turn)["keys"] <= KEYS
+            assert status.report(self.store.driver)["keys"] <= KEYS
 
 
 def name_of(n: int) -> bytes:

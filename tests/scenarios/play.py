@@ -112,7 +112,7 @@ class Play:
 
     def turns(self) -> Iterator[tuple[int, Any]]:
         """Each node, and its core; None: it is dead."""
-        return ((n.index + 1, n.turn if n.alive else None) for n in self.stage.nodes)
+        return ((n.index + 1, n.driver if n.alive else None) for n in self.stage.nodes)
 
     # --------------------------------------------------------------------------------- cluster
     def do_cluster(self, *words: str) -> None:
@@ -153,7 +153,7 @@ class Play:
             if index == 1:
                 kind, payload = CONFIGURATION, build_members(
                     [(n.index + 1, n.setup.incarnation, VOTER, b"node:%d" % (n.index + 1))
-                     for n in stage.nodes], stage.nodes[i].setup.promise_ms)
+                     for n in stage.nodes], stage.nodes[i].setup.min_timeout_ms)
             record = encode_record(entry, index, kind, payload, crc)
             crc = HEADER.unpack_from(record)[1]
             body += record
@@ -168,7 +168,7 @@ class Play:
 
     def do_promise(self, node: str, time: str) -> None:
         """From its next start on the file of this node says so."""
-        self.stage.nodes[self.node(node, False)].setup.promise_ms = us(time) // MS
+        self.stage.nodes[self.node(node, False)].setup.min_timeout_ms = us(time) // MS
 
     # -------------------------------------------------------------------------------- time
     def do_run(self, time: str) -> None:
@@ -208,7 +208,7 @@ class Play:
 
     # ------------------------------------------------------------------------------- processes
     def do_start(self, *nodes: str) -> Iterator[str]:
-        chosen = nodes or [str(n) for n, turn in self.turns() if turn is None]
+        chosen = nodes or [str(n) for n, driver in self.turns() if driver is None]
         for i in [self.node(n, False) for n in chosen]:
             self.stage.mend(i)
             try:
@@ -337,7 +337,7 @@ class Play:
         a, b = self.way(word)
         first, last = map(int, entries.split(".."))
         given = dict(w.split("=") for w in words)
-        raft, prev = self.stage.nodes[a].turn.core.raft, first - 1
+        raft, prev = self.stage.nodes[a].driver.core.raft, first - 1
         commit, term = int(given.get("commit", raft.commit)), int(given.get("term", raft.term))
         crc = self.stage.crc(a, prev) ^ (given.get("crc") == "other")
         head = struct.pack("<QQIQQQI", prev, self.term_of(a, prev), crc, commit, raft.round,
@@ -376,11 +376,11 @@ class Play:
             yield f"{c.words()}: {c.outcome()}"
 
     def do_nodes(self) -> Iterator[str]:
-        for n, turn in self.turns():
-            if turn is None:
+        for n, driver in self.turns():
+            if driver is None:
                 yield f"node {n}: dead"
                 continue
-            s, raft = self.stage.states()[n - 1], turn.core.raft
+            s, raft = self.stage.states()[n - 1], driver.core.raft
             what = "diverged" if s["diverged"] else "primary" if self.primary(n - 1) else ""
             what += "  disk full" if s["disk_full"] else ""
             yield (f"node {n}: {s['role']:12} term {raft.term}  vote {raft.vote or '-'}  last "
@@ -388,12 +388,12 @@ class Play:
 
     def do_logs(self) -> Iterator[str]:
         """The terms of all entries; a bar after what this node knows to be committed."""
-        for n, turn in self.turns():
-            if turn is None:
+        for n, driver in self.turns():
+            if driver is None:
                 yield f"node {n}: dead"
                 continue
-            terms = [self.term_of(n - 1, i + 1) for i in range(turn.core.raft.last)]
-            commit = turn.core.raft.commit
+            terms = [self.term_of(n - 1, i + 1) for i in range(driver.core.raft.last)]
+            commit = driver.core.raft.commit
             yield f"node {n}: {' '.join([*runs(terms[:commit]), '|', *runs(terms[commit:])])}"
 
     def term_of(self, i: int, index: int) -> int:
@@ -402,7 +402,7 @@ class Play:
     def do_log(self, node: str) -> Iterator[str]:
         """What the entries are."""
         i = self.node(node)
-        for index in range(self.stage.first(i), self.stage.nodes[i].turn.core.raft.last + 1):
+        for index in range(self.stage.first(i), self.stage.nodes[i].driver.core.raft.last + 1):
             record = self.stage.record(i, index)
             length, _, term, _, kind, *_ = HEADER.unpack_from(record)
             yield f"{index} in term {term}: {said(kind, record[HEADER.size:length])}"

@@ -19,7 +19,7 @@ from dengine import open as open_store
 from dengine._security import ca
 from dengine._security.ca import Signer, Wanted, make
 from dengine._security.tls import Identity, peer_refusal
-from dengine._system.tls_errors import meant
+from dengine._system.tls_errors import explain_tls_error
 from dengine.cli import root
 from dengine.client._auth import Login
 from tests.support.cluster import CONTEXTS, Cluster, free_ports, request
@@ -138,7 +138,7 @@ def test_clients_and_peers_see_different_certificates(tmp_path: Path) -> None:
         with (socket.create_connection((HOST, one.http), 5) as plain,
               pytest.raises(ssl.SSLCertVerificationError) as refused):
             CONTEXTS[one.http].wrap_socket(plain, server_hostname="elsewhere")
-        assert meant(refused.value).endswith("or issue one for this host")
+        assert explain_tls_error(refused.value).endswith("or issue one for this host")
 
 
 # ------------------------------------------------------------------------------------ clients

@@ -174,7 +174,7 @@ def test_a_change_does_not_revive_a_revoked_secret(tmp_path: Path,
             monkeypatch.setattr(Tokens, "prepare", overtaken)
             answer = await Tokens(engine).change(
                 Request("POST", "/admin/tokens/web", "", {}, b'{"rights": ["read"]}'))
-            record = decoded(tokens.records(engine.turn)[b"web"])
+            record = decoded(tokens.records(engine.driver)[b"web"])
             assert (answer.status, record.hash, record.rights, record.prefixes) == (
                 200, hashed(new), ("read",), (b"b",))
 

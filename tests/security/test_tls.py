@@ -63,9 +63,9 @@ def test_a_client_writes_and_watches(node: Cluster, certs: Path) -> None:
 
 
 @pytest.mark.parametrize(("scheme", "ca", "says"), [
-    ("http", "ca.crt", "This port speaks TLS. Nothing was changed. Write https://"),
-    ("https", "foreign/ca.crt", "certificate of the node is refused.*belongs to ca"),
-    ("https", "", "certificate of the node is refused"),
+    ("http", "ca.crt", "This port uses TLS. Use https://"),
+    ("https", "foreign/ca.crt", "node's certificate was rejected.*set ca to"),
+    ("https", "", "node's certificate was rejected"),
 ])
 def test_a_client_is_told_what_is_wrong(node: Cluster, certs: Path, scheme: str, ca: str,
                                         says: str) -> None:
@@ -78,13 +78,13 @@ def test_a_client_is_told_what_is_wrong(node: Cluster, certs: Path, scheme: str,
 def test_https_to_a_plain_port_is_told(tmp_path: Path) -> None:
     with Cluster(tmp_path, n=1) as plain, Client(
             f"https://{HOST}:{plain.nodes[1].http}", timeout=0.5) as client:
-        with pytest.raises(errors.NotProposedError, match="write http:// instead"):
+        with pytest.raises(errors.NotProposedError, match="use http:// instead"):
             client.put("k", "v")
         assert plain.get(1, "k").status == 404
 
 
 @pytest.mark.parametrize(("shown", "says"), [
-    (None, "it shows no certificate"),
+    (None, "it sent no certificate"),
     ("foreign/web", "unable to get local issuer certificate"),
     ("old", "certificate has expired"),
     ("new", "certificate is not yet valid"),
@@ -196,7 +196,7 @@ def test_nodes_take_only_nodes(tmp_path: Path, certs: Path) -> None:
         three.kill(3)
         third.config.write_text(bad)
         third.process = three.spawn(3)
-        said = "its certificate is for 10.1.1.1, and not for that of node 3, 127.0.0.1"
+        said = "its certificate is for 10.1.1.1, but node 3 is at 127.0.0.1"
         eventually("it is refused", lambda: any(
             said in three.nodes[i].log.read_text() for i in (1, 2)), 15.0)
         three.kill(3)

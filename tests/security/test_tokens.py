@@ -175,7 +175,7 @@ def test_a_backup_has_the_tokens(tmp_path: Path) -> None:
 
     async def read() -> dict[bytes, bytes]:
         async with Engine.open(tmp_path / "new") as engine:
-            return tokens.records(engine.turn)
+            return tokens.records(engine.driver)
 
     run(write())
     for command, *names in (("backup", "old", "file"), ("restore", "file", "new")):

@@ -31,10 +31,10 @@ cdef class BareRaft:
         o.id = id
         o.seed = seed
         o.heartbeat_us = 100 * MS
-        o.promise_us = 600 * MS
+        o.min_timeout_us = 600 * MS
         o.timeout_us = 1200 * MS
         o.lease_us = 500 * MS
-        o.doubt = doubt
+        o.recovering = doubt
         for entry in log:
             terms.append(entry, 1)
         self.now = 10_000 * MS
@@ -51,7 +51,7 @@ cdef class BareRaft:
             if i + 1 != <int>id:
                 self.raft.link_up(i + 1, self.now)
         if not start_rule:                  # it started long ago
-            self.raft.promise_until_us = 0
+            self.raft.no_vote_until_us = 0
 
     # ------------------------------------------------------------------------------------ inputs
     def tick(self, ms=0):
@@ -116,7 +116,7 @@ cdef class BareRaft:
         self.raft.compact(to)
 
     def hand_over(self, uint64_t to):
-        self.raft.hand_over(to, self.now)
+        self.raft.transfer_leadership(to, self.now)
         return self.take()
 
     def grants(self):
@@ -144,13 +144,13 @@ cdef class BareRaft:
         grants = self.grants()
         out = []
         if self.raft.begin:
-            self.raft.begun(1)
+            self.raft.term_begun(1)
         self.save |= self.raft.save
         self.raft.save = False
         self.raft.start_round(self.now)
         for n in range(self.raft.out_count):
             out.append(named(&self.raft.out[n]))
-        self.raft.taken()
+        self.raft.clear_ready()
         for i in range(self.raft.config.count):
             while self.raft.next_append(i, &m):
                 m.count = min(m.count, max(<uint64_t>1, (1 << 20) // self.entry_bytes))
@@ -176,7 +176,7 @@ cdef class BareRaft:
 
     @property
     def promise_left_ms(self):
-        return max(0, <long>self.raft.promise_until_us - <long>self.now) // MS
+        return max(0, <long>self.raft.no_vote_until_us - <long>self.now) // MS
 
     @property
     def election_in_ms(self):
@@ -188,11 +188,11 @@ cdef class BareRaft:
 
     @property
     def leads(self):
-        return self.raft.leads(self.now)
+        return self.raft.has_valid_lease(self.now)
 
     @property
     def takes_writes(self):
-        return self.raft.takes_writes(self.now)
+        return self.raft.accepts_writes(self.now)
 
     @property
     def log(self):

@@ -103,7 +103,7 @@ cdef class Pipeline(Cluster):
         i = self.done + n
         began = perf_counter_ns()
         for put in puts:
-            leader.turn.submit(put)
+            leader.driver.submit(put)
         if not self.run_until(lambda: self.done == i and self.even(), 10_000_000):
             raise AssertionError(f"{i - self.done} of {n} writes were not answered")
         return (<uint64_t>perf_counter_ns() - began) / <double>(n * len(self.nodes))
@@ -112,6 +112,6 @@ cdef class Pipeline(Cluster):
         """Have all applied all?"""
         cdef SimNode node
         for node in self.nodes:
-            if node.turn.core.machine.applied != (<SimNode>self.nodes[0]).turn.core.log.last:
+            if node.driver.core.machine.applied != (<SimNode>self.nodes[0]).driver.core.log.last:
                 return False
         return True

@@ -3,7 +3,7 @@
 from libc.stdint cimport uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport MAX_MEMBERS
-from dengine._core.node.driver cimport Turn
+from dengine._core.node.driver cimport Driver
 from dengine._core.raft.members cimport Members
 from dengine._core.raft.quorum cimport Config
 from tests.sim.holdings cimport Holdings
@@ -36,17 +36,17 @@ cdef class Checks(Holdings):
     cdef readonly uint64_t lost_writes      # MemFirst: committed, and on no disk any more
     cdef readonly uint64_t cuts
 
-    cdef int booted(self, int node, Turn turn) except -1
-    cdef int dies(self, int node, Turn turn, bint power) except -1  # its files are still open
-    cdef int after(self, int node, Turn turn) except -1             # each step
-    cdef int sends(self, int node, Turn turn, int to, const char *data, size_t n) except -1
+    cdef int booted(self, int node, Driver driver) except -1
+    cdef int dies(self, int node, Driver driver, bint power) except -1  # its files are still open
+    cdef int after(self, int node, Driver driver) except -1             # each step
+    cdef int sends(self, int node, Driver driver, int to, const char *data, size_t n) except -1
 
-    cdef bint may_be_ahead(self, Turn turn) noexcept
-    cdef int see_log(self, int node, Turn turn) except -1
-    cdef int see_leader(self, int node, Turn turn) except -1
+    cdef bint may_be_ahead(self, Driver driver) noexcept
+    cdef int see_log(self, int node, Driver driver) except -1
+    cdef int see_leader(self, int node, Driver driver) except -1
     cdef int complete(self, int node) except -1
     cdef int gives_up(self, int node, size_t n) except -1
-    cdef int see_commit(self, int node, Turn turn) except -1
-    cdef int note_command(self, Turn turn, uint64_t index) except -1
-    cdef int sends_one(self, int node, Turn turn, int to, const char *at, size_t n,
+    cdef int see_commit(self, int node, Driver driver) except -1
+    cdef int note_command(self, Driver driver, uint64_t index) except -1
+    cdef int sends_one(self, int node, Driver driver, int to, const char *at, size_t n,
                        size_t *used) except -1

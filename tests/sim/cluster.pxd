@@ -2,7 +2,7 @@
 from libc.stdint cimport uint64_t
 
 from dengine._core.base.interfaces cimport STATUSES, Item, Waiter
-from dengine._core.node.driver cimport Turn
+from dengine._core.node.driver cimport Driver
 from tests.sim.operated cimport Operated
 
 
@@ -68,5 +68,5 @@ cdef class Cluster(Operated):
 
     cdef Client new_client(self, int node, bytes key, int op, int policy, uint64_t timeout_us)
     cdef Client submit(self, Client c)
-    cdef bint is_member(self, Turn top, int i) except -1
-    cdef bint up_to_date(self, Turn turn, Turn top) except -1
+    cdef bint is_member(self, Driver top, int i) except -1
+    cdef bint up_to_date(self, Driver driver, Driver top) except -1

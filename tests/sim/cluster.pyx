@@ -11,7 +11,7 @@ from dengine._core.disk.segments cimport offset_of
 from dengine._core.disk.preallocation cimport Segment
 from dengine._core.http.request cimport under
 from dengine._core.node cimport inbound as frames
-from dengine._core.node.driver cimport Turn
+from dengine._core.node.driver cimport Driver
 from dengine._core.raft.members cimport slot_in
 from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.raft cimport Raft
@@ -50,7 +50,7 @@ cdef enum:
 cdef class Client(Waiter):
     cdef int done(self, const Outcome *outcome) except -1:
         cdef Cluster cluster = self.cluster
-        cdef KV kv = (<SimNode>cluster.nodes[self.node]).turn.core.kv
+        cdef KV kv = (<SimNode>cluster.nodes[self.node]).driver.core.kv
         cdef int status = outcome.status
         cdef uint64_t revision = outcome.revision
         cdef const Item *item = NULL
@@ -64,7 +64,7 @@ cdef class Client(Waiter):
             (<SimNode>cluster.nodes[self.node]).open.pop(id(self), None)
             if self.rule == RENEWAL and status == OK:
                 self.there = there(self.key, (
-                    <SimNode>cluster.nodes[self.node]).turn.core.machine.leases)
+                    <SimNode>cluster.nodes[self.node]).driver.core.machine.leases)
             return 0
         if self.op == GET and status == OK:     # it may read now
             item = kv.get(PyBytes_AS_STRING(self.key), <unsigned>PyBytes_GET_SIZE(self.key))
@@ -384,12 +384,12 @@ cdef class Cluster(Operated):
     def leases(self, int node):
         """What the table of this node has: (TTL, deadline, keys) by id. Checks its invariants."""
         cdef Table t = Table()
-        t.leases = (<SimNode>self.nodes[node]).turn.core.machine.leases
+        t.leases = (<SimNode>self.nodes[node]).driver.core.machine.leases
         return t.check()
 
     def time(self, int node):
         """Replicated time there, in ms."""
-        return (<SimNode>self.nodes[node]).turn.core.machine.clock.now_ms
+        return (<SimNode>self.nodes[node]).driver.core.machine.clock.now_ms
 
     def rise(self, int node, uint64_t timeout_us=5_000_000):
         """Likewise, an operation that raises the cluster to the highest level, and no more."""
@@ -399,11 +399,11 @@ cdef class Cluster(Operated):
 
     def level(self, int node):
         """Of the cluster, as this node has applied it."""
-        return (<SimNode>self.nodes[node]).turn.core.machine.level
+        return (<SimNode>self.nodes[node]).driver.core.machine.level
 
     def lacking(self, int node):
         """What it tells those whose operation it refused last."""
-        return (<SimNode>self.nodes[node]).turn.core.lacking
+        return (<SimNode>self.nodes[node]).driver.core.lacking
 
     def get(self, int node, bytes key not None, int policy, uint64_t timeout_us=5_000_000):
         """Likewise, a read."""
@@ -440,7 +440,7 @@ cdef class Cluster(Operated):
             refused.revision = refused.number = 0
             c.done(&refused)
         else:
-            node.turn.submit(c)
+            node.driver.submit(c)
         return c
 
     def receive(self, int node, int peer, bytes data not None):
@@ -450,12 +450,12 @@ cdef class Cluster(Operated):
         cdef SimNode n = <SimNode>self.nodes[node]
         if frame_check(data, len(data), &f, &used) != FRAME_OK:
             return "no frame"
-        return frames.receive(n.turn, peer, &f)
+        return frames.receive(n.driver, peer, &f)
 
     def seats(self, int i):
         """Does the leader know node i with its directory of now as a member?"""
         cdef int leader = self.leader()
-        return leader >= 0 and self.is_member((<SimNode>self.nodes[leader]).turn, i)
+        return leader >= 0 and self.is_member((<SimNode>self.nodes[leader]).driver, i)
 
     # -------------------------------------------------------------------------- what tests look at
     def cover(self):
@@ -472,7 +472,7 @@ cdef class Cluster(Operated):
         cdef uint64_t term = 0
         cdef Raft raft
         for node in self.nodes:
-            raft = node.turn.core.raft if node.alive else None
+            raft = node.driver.core.raft if node.alive else None
             if raft is not None and raft.role == LEADER and raft.term > term:
                 term = raft.term
                 best = node.index
@@ -483,15 +483,15 @@ cdef class Cluster(Operated):
         on its disk knows it."""
         cdef SimNode node, other
         cdef MemLink link
-        cdef Turn top
+        cdef Driver top
         cdef list members
         cdef int leader = self.leader()
         cdef bint full = False
         if leader < 0:
             return False
-        top = (<SimNode>self.nodes[leader]).turn
+        top = (<SimNode>self.nodes[leader]).driver
         members = [self.nodes[i] for i in range(len(self.nodes)) if self.is_member(top, i)]
-        if top.membership.under_way:
+        if top.membership.in_progress:
             return False
         for node in self.nodes:
             if node.alive and node.open:
@@ -504,28 +504,28 @@ cdef class Cluster(Operated):
                 if other is not node and (link is None or link.broken or not link.up):
                     return False
         for node in members:
-            full |= node.turn.core.supply.full
-            if node.turn.core.supply.full and node.disk.state.space == <uint64_t>-1:
+            full |= node.driver.core.supply.full
+            if node.driver.core.supply.full and node.disk.state.space == <uint64_t>-1:
                 return False                    # it has room again and has not noticed
         if full != (top.core.raft.full_slots != 0):
             return False
         for node in members:
-            if not node.turn.core.writes.ready or not self.up_to_date(node.turn, top):
+            if not node.driver.core.writes.ready or not self.up_to_date(node.driver, top):
                 return False
-        return top.core.raft.leads(self.clock(leader))
+        return top.core.raft.has_valid_lease(self.clock(leader))
 
-    cdef bint is_member(self, Turn top, int i) except -1:
+    cdef bint is_member(self, Driver top, int i) except -1:
         """Does `top` know the node of that index, with its directory of now, as a member?"""
         cdef int slot = slot_in(&top.core.members, i + 1)
         return slot >= 0 and top.core.members.flags[slot] and (
             top.core.members.incarnation[slot] == (<SimNode>self.nodes[i]).setup.incarnation)
 
-    cdef bint up_to_date(self, Turn turn, Turn top) except -1:
+    cdef bint up_to_date(self, Driver driver, Driver top) except -1:
         """What it has not applied yet is nothing but the time: that goes on."""
         cdef uint64_t index
-        if top.core.log.last > turn.core.machine.applied + LATE:
+        if top.core.log.last > driver.core.machine.applied + LATE:
             return False
-        for index in range(turn.core.machine.applied + 1, top.core.log.last + 1):
+        for index in range(driver.core.machine.applied + 1, top.core.log.last + 1):
             if top.core.log.segments.holder(index) == NULL or (
                     entry_of(top.core.log, index).kind != ENTRY_TICK):
                 return False
@@ -542,46 +542,46 @@ cdef class Cluster(Operated):
 
     def crc(self, int i, uint64_t index):
         """The crc of an entry of node i."""
-        return crc_of((<SimNode>self.nodes[i]).turn.core.log, index)
+        return crc_of((<SimNode>self.nodes[i]).driver.core.log, index)
 
     def place(self, int i, uint64_t index):
         """(epoch of the segment, offset) of an entry of node i."""
-        cdef const Segment *s = (<SimNode>self.nodes[i]).turn.core.log.segments.holder(index)
+        cdef const Segment *s = (<SimNode>self.nodes[i]).driver.core.log.segments.holder(index)
         return s.epoch, offset_of(s, index)
 
     def first(self, int i):
         """The oldest entry in the log of node i."""
-        return (<SimNode>self.nodes[i]).turn.core.log.first()
+        return (<SimNode>self.nodes[i]).driver.core.log.first()
 
     def well(self):
         """Do all members live and remember?"""
         cdef SimNode node
         for node in self.nodes:
             if (self.checks.is_member(node.setup.incarnation) if not node.alive
-                    else node.turn.core.raft.doubt):
+                    else node.driver.core.raft.recovering):
                 return False
         return True
 
     def synced(self, int i):
         """The last entry of node i that is on its disk."""
-        return (<SimNode>self.nodes[i]).turn.core.log.synced
+        return (<SimNode>self.nodes[i]).driver.core.log.synced
 
     def with_sessions(self, int i):
         """The nodes that have a session, as node i knows them."""
-        cdef Turn turn = (<SimNode>self.nodes[i]).turn
-        return sorted(turn.core.machine.sessions.table[j].node - 1
-                      for j in range(turn.core.machine.sessions.count))
+        cdef Driver driver = (<SimNode>self.nodes[i]).driver
+        return sorted(driver.core.machine.sessions.table[j].node - 1
+                      for j in range(driver.core.machine.sessions.count))
 
     def visit(self, int i, int visitor):
         """The slot at node i of one that is no member, as if it had just been one."""
-        cdef Turn turn = (<SimNode>self.nodes[i]).turn
-        return turn.membership.admit(visitor + 1, (<SimNode>self.nodes[visitor]).setup.incarnation,
-                                     turn.core.raft.config_index + 1)
+        cdef Driver driver = (<SimNode>self.nodes[i]).driver
+        return driver.membership.admit(visitor + 1, (<SimNode>self.nodes[visitor]).setup.incarnation,
+                                     driver.core.raft.config_index + 1)
 
     def same_results(self, int i, int j):
         """Do two nodes hold the same results, by session and by key? One may have forgotten keys
         that the other has not."""
-        cdef Turn a = (<SimNode>self.nodes[i]).turn, b = (<SimNode>self.nodes[j]).turn
+        cdef Driver a = (<SimNode>self.nodes[i]).driver, b = (<SimNode>self.nodes[j]).driver
         cdef Idempotency x = a.core.machine.idempotency, y = b.core.machine.idempotency
         cdef uint64_t n = min(x.count(), y.count())
         return sessions_of(a) == sessions_of(b) and newest(x, n) == newest(y, n)
@@ -593,7 +593,7 @@ cdef class Cluster(Operated):
 
     def failed(self, int i):
         """The error that stopped node i, or None."""
-        return (<SimNode>self.nodes[i]).turn.core.failed
+        return (<SimNode>self.nodes[i]).driver.core.failed
 
     def commands(self):
         """(index, payload) of every committed command, as `history.Commands` says."""
@@ -605,18 +605,18 @@ cdef class Cluster(Operated):
 
     def items(self, int i):
         """All keys and values of node i."""
-        return dict((<SimNode>self.nodes[i]).turn.core.kv.pin().scan())
+        return dict((<SimNode>self.nodes[i]).driver.core.kv.pin().scan())
 
     def states(self):
         """What each living node says of itself."""
-        return [report(n.turn) if n.alive else None for n in self.nodes]
+        return [report(n.driver) if n.alive else None for n in self.nodes]
 
 
-cdef bytes sessions_of(Turn turn):
+cdef bytes sessions_of(Driver driver):
     """As a snapshot would hold them, but for the time, and for what each node has of its own: up to
     which order the state of its machines was saved."""
-    cdef bytes engine = engine_encode((0, b""), turn.core.machine)
-    return engine[:len(engine) - 16 - (8 * (1 + RESERVED) if turn.core.machine.level > 1 else 0)]
+    cdef bytes engine = engine_encode((0, b""), driver.core.machine)
+    return engine[:len(engine) - 16 - (8 * (1 + RESERVED) if driver.core.machine.level > 1 else 0)]
 
 
 cdef bytes newest(Idempotency known, uint64_t count):

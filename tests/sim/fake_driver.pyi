@@ -1,8 +1,8 @@
 from collections.abc import Iterable
 
-from dengine._core.node.driver import Turn
+from dengine._core.node.driver import Driver
 
-class FakeTurn(Turn):
+class FakeTurn(Driver):
     hold: bool
     lease: bool
     refuse_after: int

@@ -11,7 +11,7 @@ from libc.string cimport memset
 from dengine._core.base.interfaces cimport CONFLICT, EVENTUAL, MISSING, OK, Item, Outcome, Waiter
 from dengine._core.base.kernel cimport kernel
 from dengine._core.node.core cimport Core
-from dengine._core.node.driver cimport Turn
+from dengine._core.node.driver cimport Driver
 from dengine._core.store.command cimport (DELETE, DELETE_IF, EXISTS, GET, PUT_IF, TXN, Command,
                                           command_decode)
 from dengine._core.store.kv cimport KV
@@ -32,7 +32,7 @@ cdef class FakeCore(Core):
         return policy == EVENTUAL or policy != 0 and self.lease
 
 
-cdef class FakeTurn(Turn):
+cdef class FakeTurn(Driver):
     cdef public bint hold
     cdef public object error        # raised by submit
     cdef FakeCore fake

@@ -6,7 +6,7 @@ from dengine._core.base.interfaces cimport MAX_MEMBERS
 from dengine._core.disk.hard_state cimport MetaSlot
 from dengine._core.disk.log cimport Log
 from dengine._core.disk.record cimport Record
-from dengine._core.node.driver cimport Turn
+from dengine._core.node.driver cimport Driver
 from dengine._core.raft.members cimport Members
 from dengine._core.raft.quorum cimport Config
 from tests.sim.maps cimport Map, Words
@@ -63,6 +63,6 @@ cdef class Holdings:
     cdef bint had(self, const Words *w, uint64_t index, uint64_t entry) noexcept
     cdef uint64_t forgets(self, int node) noexcept
     cdef bint has_snapshot(self, int node, uint64_t index) except -1
-    cdef bint lies(self, int node, Turn turn, uint64_t index, bint platter) noexcept
-    cdef int see_disk(self, int node, Turn turn) except -1
-    cdef int see_snapshot(self, int node, Turn turn) except -1
+    cdef bint lies(self, int node, Driver driver, uint64_t index, bint platter) noexcept
+    cdef int see_disk(self, int node, Driver driver) except -1
+    cdef int see_snapshot(self, int node, Driver driver) except -1

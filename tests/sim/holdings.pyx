@@ -147,10 +147,10 @@ cdef class Holdings:
         self.vote[h] = node + 1
         return 0
 
-    cdef int see_snapshot(self, int node, Turn turn) except -1:
+    cdef int see_snapshot(self, int node, Driver driver) except -1:
         """What left its log is in a snapshot, also where the log never held it."""
         cdef int h = self.home[node]
-        cdef uint64_t base = turn.core.raft.terms.base
+        cdef uint64_t base = driver.core.raft.terms.base
         if base > self.synced[h]:
             if not self.has_snapshot(node, base):
                 raise Violation(f"node {node + 1} drops its log up to {base}, and has no snapshot "
@@ -170,10 +170,10 @@ cdef class Holdings:
         f = &self.disks[node].files[n.file]
         return f.size == f.synced_size and memcmp(f.cache, f.platter, f.size) == 0
 
-    cdef bint lies(self, int node, Turn turn, uint64_t index, bint platter) noexcept:
+    cdef bint lies(self, int node, Driver driver, uint64_t index, bint platter) noexcept:
         """Are the bytes of this entry in the page cache, and on the platter?"""
         cdef int h = self.home[node]
-        cdef const Segment *s = turn.core.log.segments.holder(index)
+        cdef const Segment *s = driver.core.log.segments.holder(index)
         cdef File *f = NULL if s == NULL else file_at(self.disks[node], s.fd)
         cdef const Record *r
         cdef uint64_t at
@@ -184,22 +184,22 @@ cdef class Holdings:
         if r.length < sizeof(Record) or at + r.length > f.size:     # a torn store
             return False
         if r.index != index or r.crc != <uint32_t>self.logs[h].at[index - 1] or (
-                r.crc != crc32c(f.cache + at + 8, r.length - 8, crc_of(turn.core.log, index - 1))):
+                r.crc != crc32c(f.cache + at + 8, r.length - 8, crc_of(driver.core.log, index - 1))):
             return False
         return not platter or (at + r.length <= f.synced_size and is_named(self.disks[node], f)
                                and memcmp(f.cache, f.platter, PAGE) == 0        # its header
                                and memcmp(f.cache + at, f.platter + at, r.length) == 0)
 
-    cdef int see_disk(self, int node, Turn turn) except -1:
+    cdef int see_disk(self, int node, Driver driver) except -1:
         """How far its entries are in the page cache and on the platter: the bytes are compared."""
         cdef int h = self.home[node]
         cdef uint64_t last = self.logs[h].count
-        self.see_snapshot(node, turn)
-        while self.synced[h] < last and self.lies(node, turn, self.synced[h] + 1, True):
+        self.see_snapshot(node, driver)
+        while self.synced[h] < last and self.lies(node, driver, self.synced[h] + 1, True):
             self.synced[h] += 1
         if self.cached[h] < self.synced[h]:
             self.cached[h] = self.synced[h]
-        while self.cached[h] < last and self.lies(node, turn, self.cached[h] + 1, False):
+        while self.cached[h] < last and self.lies(node, driver, self.cached[h] + 1, False):
             self.cached[h] += 1
         return 0
 

@@ -168,7 +168,7 @@ class Contender:
                 node, key, LINEARIZABLE, PATIENCE_US))
             here = self.cluster.nodes[read.node]
             if read.status <= MISSING and here.alive and here.life == self.life_there:
-                pin = here.turn.core.kv.pin()
+                pin = here.driver.core.kv.pin()
                 self.seen = pin.revision
                 return [*PinReader(pin).range(self.lock.name.waiters, b"", b"")]
             yield from self._renew()
@@ -178,7 +178,7 @@ class Contender:
         here = self.cluster.nodes[self.node]
         if not here.alive or here.life != self.life_there:
             return
-        seer = Seer(here.turn, key=ahead.key, since=self.seen)
+        seer = Seer(here.driver, key=ahead.key, since=self.seen)
         try:
             if seer.look() is None and seer.stand_by():
                 pause = 500 + self.random.randrange(1000)

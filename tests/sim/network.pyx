@@ -41,7 +41,7 @@ cdef class MemLink(Link):
             memcpy(at, parts[i].iov_base, parts[i].iov_len)
             at += parts[i].iov_len
         cdef SimNode node = <SimNode>self.network.nodes[self.owner]
-        self.network.checks.sends(self.owner, node.turn, self.peer, data, total)
+        self.network.checks.sends(self.owner, node.driver, self.peer, data, total)
         return self.network.give(self, data)
 
     cdef int close(self) except -1:
@@ -121,12 +121,12 @@ cdef class Network(Nodes):
         cdef Members *m
         cdef MemLink link
         cdef int i
-        if not node.alive or node.turn.requests.levels.proposed_term == 0:
+        if not node.alive or node.driver.requests.cluster_version.proposed_term == 0:
             return 0
-        switch = node.turn.requests.levels.proposed_term, node.turn.requests.levels.proposed
+        switch = node.driver.requests.cluster_version.proposed_term, node.driver.requests.cluster_version.proposed
         if switch == node.switched:
             return 0
-        m = &node.turn.core.members
+        m = &node.driver.core.members
         node.switched = switch
         self.count("switch proposed")
         self.tell(f"node {node.index + 1} proposes the switch")
@@ -256,7 +256,7 @@ cdef class Network(Nodes):
             self.faults.append((self.now_us, link.owner, link.peer, why))
             self.count("frame refused")
             self.tell(f"node {link.owner + 1} refuses node {link.peer + 1}: {why}")
-            if self.strict and (<SimNode>self.nodes[link.owner]).turn.core.failed is None:
+            if self.strict and (<SimNode>self.nodes[link.owner]).driver.core.failed is None:
                 raise Violation(f"node {link.owner + 1} refuses node {link.peer + 1}: {why}")
             self.give_up(link)
             self.down(link)
@@ -277,28 +277,28 @@ cdef class Network(Nodes):
             self.down(link)
             return None
         if link.up:
-            return frames.receive(node.turn, link.slot, f)
+            return frames.receive(node.driver, link.slot, f)
         if f.kind != FRAME_HELLO or hello_decode(f, &h):
             return "no handshake"
-        slot = frames.slot_for(node.turn, &h)
-        if frames.removed(node.turn, slot, &h) or slot < 0:
-            return self.say_bye(link, slot >= 0 or frames.removed(node.turn, slot, &h))
-        if frames.too_old(node.turn, &h):
+        slot = frames.slot_for(node.driver, &h)
+        if frames.is_removed(node.driver, slot, &h) or slot < 0:
+            return self.say_bye(link, slot >= 0 or frames.is_removed(node.driver, slot, &h))
+        if frames.is_too_old(node.driver, &h):
             self.count("older version refused")
             return self.say_bye(link, False)
-        if h.level < node.turn.core.machine.level:
+        if h.level < node.driver.core.machine.level:
             raise Violation(f"node {link.owner + 1} has the switch, and takes node "
                             f"{link.peer + 1}, which does not know it")
         link.slot = slot
         link.level = h.level
         if not link.dialled:
             self.say_hello(link)
-        if frames.outdated(node.turn, link.slot, &h):
+        if frames.is_outdated(node.driver, link.slot, &h):
             raise Violation(f"node {link.owner + 1} takes the directory of node {link.peer + 1} "
                             "for an older copy")
         link.up = True
-        frames.link_up(node.turn, link.slot, link, &h)
-        frames.bulk_up(node.turn, link.slot, link)
+        frames.link_up(node.driver, link.slot, link, &h)
+        frames.bulk_up(node.driver, link.slot, link)
         return None
 
     cdef bint is_beyond(self, MemLink link, const Frame *f) except -1:
@@ -331,14 +331,14 @@ cdef class Network(Nodes):
         self.count("removed node refused" if removed else "stranger refused")
         box.begin(FRAME_BYE, REMOVED if removed else 0, 0)
         if removed:
-            box.put_u64(node.turn.core.raft.config_index)
+            box.put_u64(node.driver.core.raft.config_index)
         box.end()
         self.give(link, PyBytes_FromStringAndSize(box.data, box.size))
         link.late_dial = True
 
     cdef object hears_bye(self, MemLink link, const Frame *f):
         cdef SimNode node = <SimNode>self.nodes[link.owner]
-        frames.farewell(node.turn, link.slot, f)
+        frames.on_bye(node.driver, link.slot, f)
         link.late_dial = True
         self.give_up(link)
         self.down(link)
@@ -348,7 +348,7 @@ cdef class Network(Nodes):
         """The first frame of each side."""
         cdef Hello h
         cdef Outbox box = Outbox()
-        frames.hello((<SimNode>self.nodes[link.owner]).turn, link.peer + 1, &h)
+        frames.hello((<SimNode>self.nodes[link.owner]).driver, link.peer + 1, &h)
         if (<SimNode>self.nodes[link.owner]).old:
             h.level = 2 if (<SimNode>self.nodes[link.owner]).old_level == 2 else 0
         box.hello(&h)
@@ -361,9 +361,9 @@ cdef class Network(Nodes):
         cdef MemLink there, back
         if not x.alive or not y.alive:
             return 0                            # its start tries again
-        if x.turn.core.slot_by_id(b + 1) < 0:        # it does not know of it; the other may
+        if x.driver.core.slot_by_id(b + 1) < 0:        # it does not know of it; the other may
             a, b, x, y = b, a, y, x
-        if x.turn.core.slot_by_id(b + 1) < 0:
+        if x.driver.core.slot_by_id(b + 1) < 0:
             return self.push(self.now_us + self.about(STRANGER_US), EV_DIAL, a, b, None)
         if x.paused or y.paused or self.cuts[a][b] or self.cuts[b][a]:
             return self.push(self.now_us + self.about(CONNECT_US), EV_DIAL, a, b, None)
@@ -378,7 +378,7 @@ cdef class Network(Nodes):
         there = new_link(self, a, b)
         back = new_link(self, b, a)
         there.dialled = True
-        there.slot = x.turn.core.slot_by_id(b + 1)
+        there.slot = x.driver.core.slot_by_id(b + 1)
         there.other = back
         back.other = there
         x.links[b] = there
@@ -407,8 +407,8 @@ cdef class Network(Nodes):
         if node.links[link.peer] is link:
             node.links[link.peer] = None
         if link.up:
-            frames.bulk_down(node.turn, link.slot, link)
-            frames.link_down(node.turn, link.slot, link)
+            frames.bulk_down(node.driver, link.slot, link)
+            frames.link_down(node.driver, link.slot, link)
         if link.late_dial and not link.dialled:
             return 0                            # the other side tries again
         a, b = min(link.owner, link.peer), max(link.owner, link.peer)

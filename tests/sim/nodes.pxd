@@ -5,7 +5,7 @@
 from libc.stdint cimport uint8_t, uint64_t
 
 from dengine._core.base.interfaces cimport Work
-from dengine._core.node.driver cimport Turn
+from dengine._core.node.driver cimport Driver
 from tests.sim.checks cimport Checks
 from tests.sim.disk cimport Disk
 from tests.sim.events cimport Event, Events
@@ -13,7 +13,7 @@ from tests.sim.events cimport Event, Events
 
 cdef class SimNode:
     cdef readonly int index
-    cdef readonly Turn turn                 # None: dead
+    cdef readonly Driver driver                 # None: dead
     cdef readonly object setup
     cdef readonly Disk disk
     cdef readonly uint64_t life             # grows with each start

@@ -25,13 +25,13 @@ PATH = "/node"                  # of a data directory, on a disk of its own
 ROLES = ("follower", "precandidate", "candidate", "leader")
 
 
-cdef bint holds_switch(Turn turn, int known) except -1:
+cdef bint holds_switch(Driver driver, int known) except -1:
     """Does the released version find something that it does not know?"""
     cdef uint64_t index
-    for index in range(turn.core.log.first(), turn.core.log.last + 1):
-        if level_of_switch(entry_of(turn.core.log, index)) > known:
+    for index in range(driver.core.log.first(), driver.core.log.last + 1):
+        if level_of_switch(entry_of(driver.core.log, index)) > known:
             return True
-    return <int>turn.core.machine.level > known
+    return <int>driver.core.machine.level > known
 
 
 cdef class Loop:
@@ -84,7 +84,7 @@ cdef class Nodes(Events):
         fields = dict(
             members=[(i + 1, b"node:%d" % (i + 1)) for i in range(self.first)], cluster=7 + seed,
             cluster_named=True, strategy=strategy, threshold=100, interval_us=20_000,
-            max_unflushed_us=200_000, segment_bytes=1 << 20, promise_ms=600, timeout_ms=1200,
+            max_unflushed_us=200_000, segment_bytes=1 << 20, min_timeout_ms=600, timeout_ms=1200,
             heartbeat_ms=100, lease_ms=500, waiting_writes=10_000,
             waiting_reads=10_000, waiting_bytes=1 << 30, idempotency_retention_ms=20_000,
             boot_id=bytes(16), first_level=1,
@@ -143,21 +143,21 @@ cdef class Nodes(Events):
             self.run_node(node)
         elif kind == EV_TURN:
             syncs = node.syncs()
-            node.turn.wake()
+            node.driver.wake()
             node.made_no_sync(syncs)
         elif kind == EV_SYNC:
             self.sync_done(node)
         elif kind == EV_PREPARE:
             node.preparing = False
             freed = node.disk.state.freed
-            node.turn.core.preparer.run_one()
+            node.driver.core.preparer.run_one()
             node.disk.state.freed = freed
             self.run_node(node)
         elif kind == EV_MAKE:
-            node.making = node.turn.core.supply.maker.ring.busy = False
+            node.making = node.driver.core.supply.maker.ring.busy = False
             if self.now_us >= node.stalled_us:
                 freed = node.disk.state.freed
-                node.turn.core.supply.maker.run_one()
+                node.driver.core.supply.maker.run_one()
                 node.disk.state.freed = freed
                 self.run_node(node)
         elif kind == EV_LATE:
@@ -194,43 +194,43 @@ cdef class Nodes(Events):
         node.works = []
         node.installed = 0
         try:
-            node.turn = open_with(&node.disk.io, PATH.encode(), has_meta, names,
+            node.driver = open_with(&node.disk.io, PATH.encode(), has_meta, names,
                                   node.disk.names(PATH + "/snapshot"), node.setup)
         except StorageError:
             node.forgot = True
             raise
-        node.turn.snapshots.on_snapshot = lambda work: self.begin_work(node, work)
+        node.driver.snapshots.on_snapshot = lambda work: self.begin_work(node, work)
         if self.on_open is not None:
-            self.on_open(i, node.turn)
-        if node.turn.core.meta.why is not None and not node.forgot:
+            self.on_open(i, node.driver)
+        if node.driver.core.meta.why is not None and not node.forgot:
             raise Violation(f"node {i + 1} is in doubt, and forgot nothing: "
-                            f"{node.turn.core.meta.why}")
+                            f"{node.driver.core.meta.why}")
         node.forgot = False
-        if node.old and holds_switch(node.turn, node.old_level):
+        if node.old and holds_switch(node.driver, node.old_level):
             self.count("newer directory refused")       # untouched: this version starts on it
             node.old = False
         if node.old:
-            node.turn.requests.levels.first = 1
+            node.driver.requests.cluster_version.first = 1
         node.switched = 0, 0
         node.alive = True
         node.paused = node.syncing = node.preparing = node.making = False
         node.late_us = node.role = node.turns = 0
         node.full = node.packed = False
         node.recycled = 0
-        node.first = node.turn.core.log.first()
+        node.first = node.driver.core.log.first()
         node.deferred = []
-        control.attach(node.turn, Loop(self, node))
-        if node.turn.core.checkpoint.base.index:
+        control.attach(node.driver, Loop(self, node))
+        if node.driver.core.checkpoint.base.index:
             self.count("start: from a snapshot")
         self.count("start: " + ("an empty directory" if not has_meta else
-                                "in doubt" if node.turn.core.raft.doubt else
-                                "nothing to repair" if not node.turn.core.notes else
+                                "in doubt" if node.driver.core.raft.recovering else
+                                "nothing to repair" if not node.driver.core.notes else
                                 "a torn tail cut"))
         if self.story is not None:
-            told = (f"node {i + 1} starts in term {node.turn.core.meta.state.term}, its log ends "
-                    f"at {node.turn.core.log.last}")
-            self.tell("; ".join([told, *node.turn.core.notes]))
-        self.checks.booted(i, node.turn)
+            told = (f"node {i + 1} starts in term {node.driver.core.meta.state.term}, its log ends "
+                    f"at {node.driver.core.log.last}")
+            self.tell("; ".join([told, *node.driver.core.notes]))
+        self.checks.booted(i, node.driver)
         self.push(self.now_us + 1 + self.vary(self.tick_us), EV_TICK, i, node.life, None)
         self.connect(i)
         self.look(node)
@@ -247,11 +247,11 @@ cdef class Nodes(Events):
             self.count("power cut in a sync")
         if node.preparing and self.draw(2):     # it dies at some call of the preparer
             arm(node.disk.state, self.draw(2) * CALL_WRITE or CALL_SYNC, 1 + self.draw(2), EIO, 0)
-            node.turn.core.preparer.run_one()
+            node.driver.core.preparer.run_one()
         elif node.making and self.draw(2):      # or of the maker
             node.disk.end(("write", "sync", "rename", "sync_dir")[self.draw(4)], 1)
-            node.turn.core.supply.maker.run_one()
-        self.checks.dies(i, node.turn, power or i in self.lying)
+            node.driver.core.supply.maker.run_one()
+        self.checks.dies(i, node.driver, power or i in self.lying)
         if power:
             self.lose_cache(node)
         else:
@@ -279,17 +279,17 @@ cdef class Nodes(Events):
         self.count("clean stop")
         if node.syncing:
             self.finish(node)
-        node.turn.core.flusher.run_inline()          # as its thread does before it ends
+        node.driver.core.flusher.run_inline()          # as its thread does before it ends
         self.checks.meta_synced(i)
         self.checks.at_rest(i, i in self.broken)
         for work in node.works:
             work.close()
         try:
-            control.close(node.turn)
+            control.close(node.driver)
         except StorageError:
             if i not in self.broken:
                 raise
-        self.checks.dies(i, node.turn, i in self.lying)
+        self.checks.dies(i, node.driver, i in self.lying)
         forget_life(node.disk.state)
         self.bury(node)
 
@@ -308,13 +308,13 @@ cdef class Nodes(Events):
         for client in list(node.open.values()):
             (<Waiter>client).done(&unknown)
         self.hang_up(node, sent)
-        node.turn.loop = None
-        node.turn.core.log.close()
-        node.turn.core.meta.close()
-        node.turn.core.transfer.close()
-        node.turn.snapshots.on_snapshot = None
+        node.driver.loop = None
+        node.driver.core.log.close()
+        node.driver.core.meta.close()
+        node.driver.core.transfer.close()
+        node.driver.snapshots.on_snapshot = None
         node.works = []
-        node.turn = None
+        node.driver = None
 
     def pause(self, int i, uint64_t us):
         """The process stands still, its clock goes on."""
@@ -390,60 +390,60 @@ cdef class Nodes(Events):
 
     cdef int run_node(self, SimNode node) except -1:
         cdef uint64_t syncs = node.syncs()
-        node.turn.run()
+        node.driver.run()
         return node.made_no_sync(syncs)
 
     cdef int look(self, SimNode node) except -1:
         """After each step: the workers' next jobs, and every check."""
-        cdef Turn turn = node.turn
+        cdef Driver driver = node.driver
         self.pump(node)
         if node.disk.state.freed_mapped:
             raise Violation(f"node {node.index + 1} frees a segment that is still mapped")
         if node.disk.state.torn_stores:
             node.disk.state.torn_stores = 0
             self.count("torn store into a mapping")
-        self.steps += turn.turns != node.turns
-        node.turns = turn.turns
-        self.compacted += turn.core.log.first() > node.first
-        self.recycled += turn.core.supply.recycled - node.recycled
-        node.recycled = turn.core.supply.recycled
-        if turn.core.transfer.installed != node.installed:
-            node.installed = turn.core.transfer.installed
+        self.steps += driver.steps != node.turns
+        node.turns = driver.steps
+        self.compacted += driver.core.log.first() > node.first
+        self.recycled += driver.core.supply.recycled - node.recycled
+        node.recycled = driver.core.supply.recycled
+        if driver.core.transfer.installed != node.installed:
+            node.installed = driver.core.transfer.installed
             self.count("snapshot installed")
-        node.first = turn.core.log.first()
-        if turn.core.supply.full != node.full:
-            node.full = turn.core.supply.full
+        node.first = driver.core.log.first()
+        if driver.core.supply.full != node.full:
+            node.full = driver.core.supply.full
             self.count("full disk noticed" if node.full else "full disk has room again")
-        if turn.core.raft.packed != node.packed:
-            node.packed = turn.core.raft.packed
+        if driver.core.raft.dropping != node.packed:
+            node.packed = driver.core.raft.dropping
             if node.packed:
                 self.count("full disk: entries left out")
-        if turn.core.failed is not None:
+        if driver.core.failed is not None:
             self.stopped(node)
             return 0
-        if turn.core.raft.role != node.role:
-            self.roles[node.role][turn.core.raft.role] += 1
+        if driver.core.raft.role != node.role:
+            self.roles[node.role][driver.core.raft.role] += 1
             if self.story is not None:
-                self.tell(f"node {node.index + 1} becomes {ROLES[turn.core.raft.role]} in term "
-                          f"{turn.core.raft.term}")
-            node.role = turn.core.raft.role
-        self.digest ^= turn.core.raft.term << 40 ^ turn.core.raft.commit << 20 ^ turn.core.raft.last
-        return self.checks.after(node.index, turn)
+                self.tell(f"node {node.index + 1} becomes {ROLES[driver.core.raft.role]} in term "
+                          f"{driver.core.raft.term}")
+            node.role = driver.core.raft.role
+        self.digest ^= driver.core.raft.term << 40 ^ driver.core.raft.commit << 20 ^ driver.core.raft.last
+        return self.checks.after(node.index, driver)
 
     def stopped(self, SimNode node not None):
         """A node that meets an error of its disk ends; any other end is a violation."""
-        why = node.turn.core.failed
+        why = node.driver.core.failed
         self.tell(f"node {node.index + 1} stops: {why}")
         if isinstance(why, RemovedError) and not self.checks.is_member(node.setup.incarnation):
             self.count("removed node stopped")
-            self.checks.dies(node.index, node.turn, node.index in self.lying)
+            self.checks.dies(node.index, node.driver, node.index in self.lying)
             forget_life(node.disk.state)
             self.bury(node)
             if self.on_stop is not None:
                 self.on_stop(node.index)
             return 0
-        full = node.turn.core.alone and node.disk.state.space != <uint64_t>-1 and (
-            node.turn.core.raft.noop == 0)      # nothing in reserve, and no room to begin a term
+        full = node.driver.core.alone and node.disk.state.space != <uint64_t>-1 and (
+            node.driver.core.raft.noop == 0)      # nothing in reserve, and no room to begin a term
         if isinstance(why, CorruptionError) and self.checks.by_all and not self.votes(node):
             self.count("learner ahead of all voters")
             node.ahead = True
@@ -452,7 +452,7 @@ cdef class Nodes(Events):
                 raise why.__cause__
             raise Violation(f"node {node.index + 1} stopped: {why!r}")
         self.count("no room to begin a term" if full else "stopped by its disk")
-        self.checks.dies(node.index, node.turn, node.index in self.lying)
+        self.checks.dies(node.index, node.driver, node.index in self.lying)
         forget_life(node.disk.state)
         self.bury(node)
         if self.on_stop is not None:
@@ -460,16 +460,16 @@ cdef class Nodes(Events):
 
     def votes(self, SimNode node not None):
         """Is it a voter, as it surely knows?"""
-        return node.turn.core.raft.surely_votes()
+        return node.driver.core.raft.is_committed_voter()
 
     cdef int checked(self) except -1:
         """At most one node says that it is primary."""
         cdef SimNode node
         cdef int n = 0
         for node in self.nodes:
-            if node.alive and not node.paused and node.turn.core.raft.role == LEADER and (
-                    node.turn.core.failed is None
-                    and node.turn.core.raft.leads(clock_us(&node.disk.state.clock))):
+            if node.alive and not node.paused and node.driver.core.raft.role == LEADER and (
+                    node.driver.core.failed is None
+                    and node.driver.core.raft.has_valid_lease(clock_us(&node.disk.state.clock))):
                 n += 1
         if n > 1:
             raise Violation("two nodes are primary at once")
@@ -479,16 +479,16 @@ cdef class Nodes(Events):
     cdef int pump(self, SimNode node) except -1:
         """A job's calls are made when it begins or when it ends; its syncs are complete, and the
         turn hears of it, when it ends."""
-        cdef Ring *r = node.turn.core.flusher.ring
-        cdef Ring *p = node.turn.core.preparer.ring
+        cdef Ring *r = node.driver.core.flusher.ring
+        cdef Ring *p = node.driver.core.preparer.ring
         cdef Job *job
         cdef uint64_t now = clock_us(&node.disk.state.clock)
         if not node.preparing and p.head > p.done:
             node.preparing = True
             self.push(self.now_us + self.about(5000), EV_PREPARE, node.index, node.life, None)
-        if not node.making and not node.turn.core.supply.maker.idle():
+        if not node.making and not node.driver.core.supply.maker.idle():
             node.making = True
-            node.turn.core.supply.maker.ring.busy = self.vary(2)    # no turn takes its job over
+            node.driver.core.supply.maker.ring.busy = self.vary(2)    # no turn takes its job over
             takes_us = self.about(5000 if self.steady else 1000)
             self.push(self.now_us + (STALL_US if self.now_us < node.stalled_us else takes_us),
                       EV_MAKE, node.index, node.life, None)
@@ -506,7 +506,7 @@ cdef class Nodes(Events):
         node.begun = self.vary(4) != 0
         if node.begun:
             node.disk.state.hold = True
-            node.turn.core.flusher.run_one()
+            node.driver.core.flusher.run_one()
             node.disk.state.hold = False
             r.done -= 1                         # not told before EV_SYNC
         node.waits += self.now_us < node.stalled_us
@@ -515,13 +515,13 @@ cdef class Nodes(Events):
 
     def finish(self, SimNode node not None):
         """The job under way ends."""
-        cdef Ring *r = node.turn.core.flusher.ring
+        cdef Ring *r = node.driver.core.flusher.ring
         node.syncing = False
         if node.begun:
             r.done += 1
             land(node.disk.state)
         else:
-            node.turn.core.flusher.run_one()
+            node.driver.core.flusher.run_one()
         if r.jobs[(r.done - 1) % JOBS].kind & JOB_META:
             self.checks.meta_synced(node.index)
 
@@ -547,11 +547,11 @@ cdef class Nodes(Events):
             self.tell(f"node {node.index + 1} has a snapshot of entry {work.index}")
         work.close()
         node.works.remove(work)
-        node.turn.snapshot_ended(work)
+        node.driver.snapshot_ended(work)
         return self.run_node(node)
 
     cdef int sync_done(self, SimNode node) except -1:
-        cdef Ring *r = node.turn.core.flusher.ring
+        cdef Ring *r = node.driver.core.flusher.ring
         if self.now_us < node.stalled_us:
             return self.push(min(node.stalled_us, self.now_us + STALL_US), EV_SYNC, node.index,
                              node.life, None)

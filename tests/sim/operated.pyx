@@ -2,7 +2,7 @@
 from libc.stdint cimport uint64_t
 
 from dengine._core.base.interfaces cimport PAGE
-from dengine._core.node.restore cimport renew
+from dengine._core.node.restore cimport recreate_meta
 from tests.sim.disk cimport Disk
 from tests.sim.nodes cimport SimNode
 
@@ -19,7 +19,7 @@ cdef class Operated(Network):
     def ask_hand_over(self, int i, uint64_t to=0):
         """Node i is asked to hand over the lead: to node id `to`, 0: to the one ahead."""
         cdef SimNode node = <SimNode>self.nodes[i]
-        to = control.hand_over(node.turn, to)
+        to = control.transfer_leadership(node.driver, to)
         self.tell(f"node {i + 1} is to hand over to node {to}")
         return self.run_node(node)
 
@@ -39,7 +39,7 @@ cdef class Operated(Network):
     def ask_change(self, int i, str what, int node, bint promote=True):
         """Node i is asked to add, promote, remove or replace the node of that index."""
         cdef SimNode asked = <SimNode>self.nodes[i]
-        change.change(asked.turn, what, node + 1, b"node:%d" % (node + 1), promote)
+        change.change(asked.driver, what, node + 1, b"node:%d" % (node + 1), promote)
         self.tell(f"node {i + 1} begins to {what} node {node + 1}")
         return self.run_node(asked)
 
@@ -59,7 +59,7 @@ cdef class Operated(Network):
     def members(self, int i):
         """{index: role} of the members as living node i knows them."""
         return {row["id"] - 1: row["role"]
-                for row in status.members((<SimNode>self.nodes[i]).turn)}
+                for row in status.members((<SimNode>self.nodes[i]).driver)}
 
     def wipe(self, int i):
         """A dead node loses its directory: it would start empty, as another incarnation."""
@@ -123,13 +123,13 @@ cdef class Operated(Network):
         term = found.term
         for other in self.nodes:
             if other is not node and self.checks.is_member(other.setup.incarnation):
-                if not other.alive or other.turn.core.raft.config_index == 0:
+                if not other.alive or other.driver.core.raft.config_index == 0:
                     return False
-                term = max(term, other.turn.core.raft.saved_term)
-                slot = other.turn.core.slot_by_id(i + 1)
+                term = max(term, other.driver.core.raft.saved_term)
+                slot = other.driver.core.slot_by_id(i + 1)
                 if slot >= 0:
-                    start = max(start, other.turn.core.contacts[slot].start)
+                    start = max(start, other.driver.core.contacts[slot].start)
         self.count("rejoined")
-        renew(&node.disk.io, PATH.encode(), node.setup, term, start)
+        recreate_meta(&node.disk.io, PATH.encode(), node.setup, term, start)
         self.checks.renewed(i, term)
         return True

@@ -60,24 +60,24 @@ class Machines:
             cluster.at(self.random.randrange(100 * MS), self.ask)
         cluster.on_open = self.open
 
-    def open(self, node: int, turn: Any) -> None:
+    def open(self, node: int, driver: Any) -> None:
         """A start of this node: its program begins anew."""
         runner = self.runners[node] = Runner({NAME: Book()})
         runner.saved_bytes = SAVED_BYTES
-        serve(turn, lambda: self.run(node, turn))
-        if orders(turn).kept:
+        serve(driver, lambda: self.run(node, driver))
+        if orders(driver).kept:
             self.cluster.count("machines: start from a saved state")
 
-    def run(self, node: int, turn: Any) -> None:
+    def run(self, node: int, driver: Any) -> None:
         quiet, log.disabled = log.disabled, True        # some commands are meant to fail
         try:
-            self.run_all(node, turn)
+            self.run_all(node, driver)
         finally:
             log.disabled = quiet
 
-    def run_all(self, node: int, turn: Any) -> None:
+    def run_all(self, node: int, driver: Any) -> None:
         for _ in range(ROUNDS):
-            if not self.runners[node].run(orders(turn), math.inf, {}, lambda *_: None):
+            if not self.runners[node].run(orders(driver), math.inf, {}, lambda *_: None):
                 return
         raise Violation(f"the machine of node {node + 1} comes to no end")
 

@@ -106,7 +106,7 @@ def plan(seed: int, **fixed: Any) -> Plan:
         options={
             "threshold": r.choice((1, 10, 100)), "interval_us": r.choice((1, 20)) * MS,
             "segment_bytes": r.choice((16, 32, 64, 1024)) << 10, "heartbeat_ms": heartbeat,
-            "promise_ms": promise, "timeout_ms": timeout, "lease_ms": lease,
+            "min_timeout_ms": promise, "timeout_ms": timeout, "lease_ms": lease,
             "waiting_writes": r.choice((4, 10_000, 10_000)),
         })
     if p.sessions > 3 and p.think_us <= 3 * MS:   # else files by the hundred

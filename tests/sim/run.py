@@ -323,7 +323,7 @@ class Run:
         heir = self._other(node, fault) if fault.other & 1 << 19 else -1
         self.cluster.hand_over(node, heir + 1)
         if heir >= 0 and fault.other & 1 << 18:
-            self._separate([(node, heir)], self.plan.options["promise_ms"] + fault.for_ms,
+            self._separate([(node, heir)], self.plan.options["min_timeout_ms"] + fault.for_ms,
                            both=False)
 
     # ------------------------------------------------------------------ changes of the membership
@@ -371,7 +371,7 @@ class Run:
         voters = [n for n, role in members.items() if role == "voter"]
         if node == c.leader() or node not in voters or len(voters) < 3 or (
                 not c.well() or c.broken or c.anything_lost()
-                or not status.settled(c.nodes[c.leader()].turn)):   # a half may have only two
+                or not status.is_settled(c.nodes[c.leader()].driver)):   # a half may have only two
             return
         c.kill(node)
         c.wipe(node)

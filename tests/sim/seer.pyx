@@ -1,14 +1,14 @@
 """A watcher of a node that nobody has to wait for: what it is given, and when it is woken."""
-from dengine._core.node.driver cimport Turn
+from dengine._core.node.driver cimport Driver
 from dengine._core.store.watchers cimport Watcher
 
 
 cdef class Seer(Watcher):
     cdef readonly int woken
 
-    def __init__(self, Turn turn not None, *, bytes key=None, bytes prefix=b"", bytes start=b"",
+    def __init__(self, Driver driver not None, *, bytes key=None, bytes prefix=b"", bytes start=b"",
                  bytes end=b"", bint previous=True, since=None):
-        self.begin(turn.core.watchers, key, prefix, start, end, previous, since)
+        self.begin(driver.core.watchers, key, prefix, start, end, previous, since)
 
     def look(self):
         """The next event, or None. Raises CompactedError."""

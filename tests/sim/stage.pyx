@@ -74,12 +74,12 @@ cdef class Stage(Cluster):
     # -------------------------------------------------------------------------------------- time
     def primary(self, int i):
         """Does a living node lead under a valid lease?"""
-        return status.is_primary((<SimNode>self.nodes[i]).turn)
+        return status.is_primary((<SimNode>self.nodes[i]).driver)
 
     def time_out(self, int i):
         """The election time-out of a node ends now, or, if it made a promise, with that."""
-        cdef Raft raft = (<SimNode>self.nodes[i]).turn.core.raft
-        raft.election_due_us = max(self.clock(i), raft.promise_until_us)
+        cdef Raft raft = (<SimNode>self.nodes[i]).driver.core.raft
+        raft.election_due_us = max(self.clock(i), raft.no_vote_until_us)
 
     def jump(self, int i, int64_t us):
         """The clock of a node jumps, as that of a machine that slept."""
@@ -88,5 +88,5 @@ cdef class Stage(Cluster):
     # -------------------------------------------------------------------------------------- logs
     def record(self, int i, uint64_t index):
         """One entry of node i, as it lies in its file."""
-        cdef const Record *r = entry_of((<SimNode>self.nodes[i]).turn.core.log, index)
+        cdef const Record *r = entry_of((<SimNode>self.nodes[i]).driver.core.log, index)
         return PyBytes_FromStringAndSize(<const char *>r, padded(r.length))

@@ -36,9 +36,9 @@ def torn(Gate gate not None):
     task.mailbox = gate.mailbox()
     task.future = expected(task.mailbox.common)
     task.deadline_us = <uint64_t>-1
-    gate.turn.submit(task)
+    gate.driver.submit(task)
     gate.core.kv.torn = True
-    gate.turn.run()
+    gate.driver.run()
     gate.core.kv.torn = False
     return task.future
 

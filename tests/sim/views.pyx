@@ -133,13 +133,13 @@ def roundtrip_members(bytes data not None):
     return encode_members(&m)
 
 
-def build_members(list members not None, uint32_t promise_ms):
+def build_members(list members not None, uint32_t min_timeout_ms):
     """The payload of a configuration entry of (id, incarnation, flags, address) rows."""
     cdef Members m
     cdef int i = 0
     memset(&m, 0, sizeof(m))
     m.count = len(members)
-    m.promise_ms = promise_ms
+    m.min_timeout_ms = min_timeout_ms
     for node, incarnation, flags, address in members:
         fill_member(&m, i, node, incarnation, flags, address)
         i += 1

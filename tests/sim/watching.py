@@ -77,7 +77,7 @@ class Program:
             return
         since = self.stretches[-1].until if self.stretches else self.random.choice(
             (None, 0, self.random.randrange(self.cluster.seen + 1)))
-        self.seer = Seer(here.turn, since=since, previous=self.previous, **self.bounds)
+        self.seer = Seer(here.driver, since=since, previous=self.previous, **self.bounds)
         self.place = node, here.life
         if self.stretches:
             self.cluster.count("watch: went on")
@@ -119,7 +119,7 @@ class Program:
             self._read(1000)
 
     def _newest(self, node: int) -> int:
-        return int(self.cluster.nodes[node].turn.core.kv.revision)
+        return int(self.cluster.nodes[node].driver.core.kv.revision)
 
     # ------------------------------------------------------------------------------ the reckoning
     def told(self) -> int:

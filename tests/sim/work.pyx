@@ -289,7 +289,7 @@ cdef class Rounds:
         cdef int i
         memset(&o, 0, sizeof(o))
         memset(&c, 0, sizeof(c))
-        o.heartbeat_us, o.promise_us = 100_000, 600_000
+        o.heartbeat_us, o.min_timeout_us = 100_000, 600_000
         o.timeout_us, o.lease_us = 1_200_000, 500_000
         c.count = NODES
         c.voters = (1 << NODES) - 1
@@ -331,7 +331,7 @@ cdef class Rounds:
         cdef int n, slot
         cdef bint said = False
         if raft.begin:
-            raft.begun(1)
+            raft.term_begun(1)
             raft.persisted(0, raft.term, raft.last, self.now)
         if raft.save:
             raft.save = False
@@ -341,7 +341,7 @@ cdef class Rounds:
         if n > MESSAGES:
             raise ValueError("more messages than three nodes send")
         memcpy(out, raft.out, n * sizeof(Message))
-        raft.taken()
+        raft.clear_ready()
         for slot in range(n):
             said = True
             self.hear(i, &out[slot])

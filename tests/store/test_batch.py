@@ -59,16 +59,16 @@ def test_all_at_one_revision(store: Store, tmp_path: Path) -> None:
     with dengine.open(tmp_path / "s") as again:
         assert dict(again) == want | {b"k": b"after"}
         assert again.revision == 4
-        assert [again.turn.core.kv.lookup(key)[1:] for key in (b"k", "schlüssel".encode())] == [
+        assert [again.driver.core.kv.lookup(key)[1:] for key in (b"k", "schlüssel".encode())] == [
             (3, 4, 3), (3, 3, 1)]
 
 
 def test_what_changes_nothing_takes_no_revision(store: Store) -> None:
     store["k"] = "v"
-    last = status.report(store.turn)["last"]
+    last = status.report(store.driver)["last"]
     with store.batch() as b:
         pass
-    assert (b.revision, status.report(store.turn)["last"]) == (0, last)
+    assert (b.revision, status.report(store.driver)["last"]) == (0, last)
     with store.batch() as b:
         del b["none"]
     assert (b.revision, store.revision) == (1, 1)
@@ -85,12 +85,12 @@ def test_a_body_that_raises_writes_nothing(store: Store) -> None:
 def test_one_sync_for_all(tmp_path: Path) -> None:
     """It returns when that is done, as a put does."""
     with dengine.open(tmp_path / "s") as store:
-        before = status.report(store.turn)["counters"]["syncs"]
+        before = status.report(store.driver)["counters"]["syncs"]
         for i in range(10):
             with store.batch() as b:
                 for j in range(100):
                     b[f"{i}/{j}"] = "v"
-            assert i < status.report(store.turn)["counters"]["syncs"] - before < 30
+            assert i < status.report(store.driver)["counters"]["syncs"] - before < 30
 
 
 # ------------------------------------------------------------------------------------------ limits
@@ -203,7 +203,7 @@ def test_half_made_objects_are_harmless() -> None:
 def test_no_copy_shares_what_it_holds(store: Store) -> None:
     with store.batch() as b:
         b["k"] = "v"
-        for thing in (b, store.turn, store.turn.core.kv):
+        for thing in (b, store.driver, store.driver.core.kv):
             with pytest.raises(TypeError, match="cannot pickle"):
                 copy.copy(thing)
 
@@ -218,7 +218,7 @@ def test_nobody_reads_half_of_a_batch_where_memory_is_out(store: Store) -> None:
                 read.append(call())
         read.append("looked")
 
-    store.turn.on_fatal = look
+    store.driver.on_fatal = look
     b = store.batch().__enter__()
     for i in range(1000):
         b[f"{i}"] = "v"

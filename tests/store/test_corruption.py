@@ -98,6 +98,6 @@ def test_the_bench_notices(tmp_path: Path) -> None:
     v.digests[-1] ^= 1
     v.records[3] = v.records[3][:-1] + b"?"
     assert Bench(v).run(nothing)[0] == "silent"
-    v.setup.promise_ms = 0
+    v.setup.min_timeout_ms = 0
     v.setup.from_directory = False
     assert Bench(v).run(nothing)[0] == "crash"

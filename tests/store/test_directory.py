@@ -55,7 +55,7 @@ def open_as(settings: config.Config) -> Callable[[], object]:
     """What a node with these settings does first with its directory."""
     def opening() -> None:
         with contextlib.closing(Directory(settings.cluster.db_root_dir)) as opened:
-            control.close(opened.open_turn(setup_of(settings)))
+            control.close(opened.open_driver(setup_of(settings)))
     return opening
 
 
@@ -79,14 +79,14 @@ def test_the_node_of_a_directory_is_the_one_that_lies_there(directory: Path) -> 
     """One voter, of any id and promise, as `dengine serve` made it, opens as a Store."""
     settings = lone_node(directory, 7, "[raft.election]\nelection_timeout_min_ms = 900\n")
     with contextlib.closing(Directory(directory)) as opened:
-        turn = opened.open_turn(setup_of(settings))
-        control.start(turn, -1)
-        eventually("it leads", lambda: turn.run() or status.report(turn)["applied"] == 3, WAIT_S)
-        control.close(turn)
+        driver = opened.open_driver(setup_of(settings))
+        control.start(driver, -1)
+        eventually("it leads", lambda: driver.run() or status.report(driver)["applied"] == 3, WAIT_S)
+        control.close(driver)
     with dengine.open(directory) as store:
         store["k"] = "v"
-        assert status.report(store.turn)["node_id"] == 7
-    with pytest.raises(FormatError, match="s belongs to node 7, not to node 8: nothing was"):
+        assert status.report(store.driver)["node_id"] == 7
+    with pytest.raises(FormatError, match="s belongs to node 7, not to node 8; use"):
         open_as(lone_node(directory, 8))()
 
 
@@ -99,9 +99,9 @@ def test_a_node_that_joins_is_of_the_cluster_it_was_told(directory: Path) -> Non
                             f"initial_cluster = [{members}]\n", "test")
     for to_join in (0x0123456789ABCDEF, 0):     # of 0 to join: it has a directory
         with contextlib.closing(Directory(directory)) as opened:
-            turn = opened.open_turn(setup_of(settings, to_join=to_join))
-            assert status.report(turn)["cluster_id"] == "0123456789abcdef"
-            control.close(turn)
+            driver = opened.open_driver(setup_of(settings, to_join=to_join))
+            assert status.report(driver)["cluster_id"] == "0123456789abcdef"
+            control.close(driver)
 
 
 def test_a_directory_of_several_voters(tmp_path: Path) -> None:
@@ -128,7 +128,7 @@ def test_an_empty_directory_of_another_cluster(tmp_path: Path) -> None:
         for path in (*node.data.glob("log/*"), *node.data.glob("meta")):
             path.unlink()
         open_as(config.load(node.config))()
-        with pytest.raises(FormatError, match="belongs to another cluster: nothing was changed"):
+        with pytest.raises(FormatError, match="belongs to another cluster; check"):
             open_as(config.load(node.config, {"cluster.name": "other"}))()
 
 
@@ -138,7 +138,7 @@ def test_a_directory_of_a_node_alone_is_none_of_a_cluster(directory: Path) -> No
     several = ", ".join(f'{{ id = {i}, address = "127.0.0.1:908{i}" }}' for i in (1, 2, 3))
     settings = config.loads(f'[cluster]\nnode_id = 1\ndb_root_dir = "{directory}"\n'
                             f"initial_cluster = [{several}]\n", "test")
-    with pytest.raises(FormatError, match="of this node alone: nothing was changed"):
+    with pytest.raises(FormatError, match=r"another cluster \(single-node\)"):
         open_as(settings)()
     with dengine.open(directory) as store:
         assert len(store) == 100
@@ -169,7 +169,7 @@ def test_a_lost_meta(directory: Path) -> None:
     filled(directory)
     meta = (directory / "meta").read_bytes()
     (directory / "meta").unlink()
-    with pytest.raises(CorruptionError, match=r"no file `meta`.*vote is lost.*put the file back"):
+    with pytest.raises(CorruptionError, match=r"no `meta` file.*vote is lost.*restore the file"):
         dengine.open(directory)
     (directory / "meta").write_bytes(bytes(len(meta)))
     with pytest.raises(CorruptionError, match=r"meta: both copies.*let `dengine repair`"):

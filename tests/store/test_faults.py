@@ -250,10 +250,10 @@ def test_exit_without_close_leaves_a_clean_directory(directory: Path, ending: st
     assert "ZeroDivisionError" in err if code == 1 else err == ""
     assert sorted(p.name for p in directory.iterdir()) == ["lock", "log", "meta", "snapshot"]
     with contextlib.closing(Directory(directory)) as opened:
-        turn = opened.open_turn(setup_of(config.single(directory), from_directory=True))
-        assert not turn.core.notes
-        assert status.report(turn)["last"] == 103
-        control.close(turn)
+        driver = opened.open_driver(setup_of(config.single(directory), from_directory=True))
+        assert not driver.core.notes
+        assert status.report(driver)["last"] == 103
+        control.close(driver)
 
 
 def test_exit_while_daemon_threads_write(directory: Path) -> None:

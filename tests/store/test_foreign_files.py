@@ -176,7 +176,7 @@ def test_a_log_that_is_cut_short_while_it_is_open(tmp_path: Path) -> None:
         assert cluster.leader() == leader
         log = cluster.nodes[leader].log         # notes of the core are written a moment later
         eventually("the leader says why", lambda: (
-            "a node that needs them gets a snapshot" in log.read_text()), 20)
+            "followers that need them will get a snapshot" in log.read_text()), 20)
 
 
 def test_a_new_node_in_a_volume_of_its_own(tmp_path: Path) -> None:

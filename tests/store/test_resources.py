@@ -81,7 +81,7 @@ store.close()
 print(refused > 0)
 """, directory))
     assert (code, out) == (0, "True\n")
-    assert all("came to nothing" in line for line in err.splitlines()), err     # snapshots
+    assert all("snapshot at entry" in line and "failed" in line for line in err.splitlines()), err     # snapshots
 
 
 def test_opening_leaves_nothing_behind(directory: Path, tmp_path: Path) -> None:

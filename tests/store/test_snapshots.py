@@ -54,7 +54,7 @@ def test_a_fork_while_it_opens_does_not_keep_the_directory(tmp_path: Path) -> No
 def test_a_small_one_fits_on_a_disk_nearly_full(store: Store,
                                                 monkeypatch: pytest.MonkeyPatch) -> None:
     """The log gets more room by it than it takes; a large one might take what the log needs."""
-    monkeypatch.setattr(Directory, "_free", lambda self: 1 << 20)
+    monkeypatch.setattr(Directory, "_free_bytes", lambda self: 1 << 20)
     store["small"] = "v"
     assert Path(store.snapshot()).exists()
     for n in range(64):
@@ -68,7 +68,7 @@ def test_a_small_one_fits_on_a_disk_nearly_full(store: Store,
 @pytest.mark.parametrize("late", [False, True])
 def test_a_signal_where_it_begins(store: Store, late: bool) -> None:
     """Its handler raises there: the next call begins again, or sees that it was begun."""
-    begin, interrupts = store.turn.snapshots.on_snapshot, [KeyboardInterrupt()]
+    begin, interrupts = store.driver.snapshots.on_snapshot, [KeyboardInterrupt()]
 
     def interrupted(work: Any) -> None:
         if late:
@@ -77,7 +77,7 @@ def test_a_signal_where_it_begins(store: Store, late: bool) -> None:
             raise interrupts.pop()
         begin(work)
 
-    store.turn.snapshots.on_snapshot = interrupted
+    store.driver.snapshots.on_snapshot = interrupted
     store["k"] = "v"
     with pytest.raises(KeyboardInterrupt):
         store.snapshot()
@@ -95,10 +95,10 @@ def test_a_store_that_is_forgotten_in_its_own_thread(tmp_path: Path,
         held.clear()
         forgotten.set()
 
-    monkeypatch.setattr(Directory, "_look_for_room", forget)
+    monkeypatch.setattr(Directory, "_require_space", forget)
     held[0]["k"] = "v"
-    control.ask_snapshot(held[0].turn)
-    held[0].turn.run()
+    control.request_snapshot(held[0].driver)
+    held[0].driver.run()
     assert forgotten.wait(10)
 
     def opens() -> bool:

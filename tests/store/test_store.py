@@ -224,7 +224,7 @@ def test_eight_threads_against_a_locked_dict(store: Store) -> None:
 
 def test_one_sync_serves_all_who_wait(tmp_path: Path) -> None:
     with dengine.open(tmp_path / "s") as store:
-        before = status.report(store.turn)["counters"]["syncs"]
+        before = status.report(store.driver)["counters"]["syncs"]
         start = threading.Barrier(100)
 
         def write(number: int) -> None:
@@ -238,7 +238,7 @@ def test_one_sync_serves_all_who_wait(tmp_path: Path) -> None:
         for thread in threads:
             thread.join(WAIT_S)
         assert len(store) == 500
-        assert status.report(store.turn)["counters"]["syncs"] - before < 250
+        assert status.report(store.driver)["counters"]["syncs"] - before < 250
 
 
 SLOW_THREAD = """
@@ -246,12 +246,12 @@ import sys, threading
 import dengine
 with dengine.open(sys.argv[1], strategy=sys.argv[2]) as s:
     s["a"] = "1"
-    begin, begins, written = s.turn.snapshots.on_snapshot, threading.Event(), threading.Event()
+    begin, begins, written = s.driver.snapshots.on_snapshot, threading.Event(), threading.Event()
     def slowly(work):
         begins.set()
         print(written.wait(10))
         begin(work)
-    s.turn.snapshots.on_snapshot = slowly
+    s.driver.snapshots.on_snapshot = slowly
     thread = threading.Thread(target=s.snapshot)
     thread.start()
     begins.wait()

@@ -30,7 +30,7 @@ def memory(tmp_path: Path) -> Iterator[Store]:
 
 
 def counted(of: Store | Engine, name: str) -> int:
-    count: int = status.report(of.turn)["counters"][name]
+    count: int = status.report(of.driver)["counters"][name]
     return count
 
 

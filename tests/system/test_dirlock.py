@@ -55,17 +55,17 @@ def leave(process: "subprocess.Popen[bytes]") -> None:
 def test_a_store_waits_for_the_process_before_it(tmp_path: Path, caplog: pytest.LogCaptureFixture,
                                                  monkeypatch: pytest.MonkeyPatch) -> None:
     with held(tmp_path / "s") as old, caplog.at_level("INFO", "dengine"):
-        again = dirlock.Patience.again
+        again = dirlock.LockTimeout.next_delay
 
-        def while_it_waits(patience: dirlock.Patience, error: LockedError) -> float:
+        def while_it_waits(patience: dirlock.LockTimeout, error: LockedError) -> float:
             if not caplog.records:
                 leave(old)
             return again(patience, error)
 
-        monkeypatch.setattr(dirlock.Patience, "again", while_it_waits)
+        monkeypatch.setattr(dirlock.LockTimeout, "next_delay", while_it_waits)
         with dengine.open(tmp_path / "s") as store:
             assert store["from"] == b"the old one"
-    said = [r.getMessage() for r in caplog.records if "waits for it, up to 10 s" in r.getMessage()]
+    said = [r.getMessage() for r in caplog.records if "waiting up to 10 s" in r.getMessage()]
     assert len(said) == 1
     assert f"s is open in another process (pid {old.pid})" in said[0]
 
@@ -76,7 +76,7 @@ def test_an_engine_waits_and_its_loop_goes_on(tmp_path: Path, loop: Loop) -> Non
             engine = Engine.open(tmp_path / "s", loop=loop)
             starting = asyncio.ensure_future(engine.start())
             for _ in range(5):                  # several attempts, and this loop is free
-                await asyncio.wait([starting], timeout=dirlock.AGAIN_S)
+                await asyncio.wait([starting], timeout=dirlock.RETRY_S)
             assert not starting.done()
             leave(old)
             await starting
@@ -107,15 +107,15 @@ def test_the_time_is_an_argument_and_a_setting(tmp_path: Path, loop: Loop) -> No
             pass
 
     with held(tmp_path / "s"):
-        with pytest.raises(LockedError, match=r"other process \(pid \d+\): nothing was changed"):
+        with pytest.raises(LockedError, match=r"other process \(pid \d+\); close it there"):
             dengine.open(tmp_path / "s", lock_timeout=0)
-        with pytest.raises(LockedError, match=r"it was waited for 0.1 s"):
+        with pytest.raises(LockedError, match=r"gave up after 0.1 s"):
             dengine.open(tmp_path / "s", lock_timeout=0.1)
         for how in ({"lock_timeout": 0.1}, {"overrides": {"cluster.lock_timeout_ms": 100}}):
-            with pytest.raises(LockedError, match=r"it was waited for 0.1 s"):
+            with pytest.raises(LockedError, match=r"gave up after 0.1 s"):
                 run(enter(**how))
     for wrong in (-1, float("nan")):
-        with pytest.raises(ValueError, match="lock_timeout is a number of seconds"):
+        with pytest.raises(ValueError, match="lock_timeout must be a number of seconds"):
             dengine.open(tmp_path / "s", lock_timeout=wrong)
 
 
@@ -146,7 +146,7 @@ def test_a_file_system_without_locks(tmp_path: Path, monkeypatch: pytest.MonkeyP
         raise OSError(error, os.strerror(error))
 
     monkeypatch.setattr(fcntl, "flock", refuse)
-    with pytest.raises(StorageError, match=r"the file system of .* cannot hold a store") as e:
+    with pytest.raises(StorageError, match=r"the file system of .* does not support locks") as e:
         dengine.open(tmp_path / "s")
     assert "permission" not in str(e.value)
 
@@ -166,17 +166,17 @@ def test_two_processes_make_it_at_once(tmp_path: Path, monkeypatch: pytest.Monke
 def test_what_is_no_folder(tmp_path: Path) -> None:
     (tmp_path / "file.db").write_text("SQLite format 3")
     (tmp_path / "link").symlink_to(tmp_path / "nowhere")
-    for path, why in ((tmp_path / "file.db", "file.db is a file, a store is a folder"),
-                      (tmp_path / "file.db" / "below", "file.db is a file, a store is a folder"),
-                      (tmp_path / "link", "link is a link to a place that is not there, a store")):
-        with pytest.raises(StorageError, match=f"{why}.*; nothing was changed; name another path"):
+    for path, why in ((tmp_path / "file.db", "file.db is a file, not a directory"),
+                      (tmp_path / "file.db" / "below", "file.db is a file, not a directory"),
+                      (tmp_path / "link", "link is a broken symbolic link, not a")):
+        with pytest.raises(StorageError, match=f"{why}.*; use another path"):
             dengine.open(path)
 
 
 @pytest.mark.parametrize(("number", "why"), [
-    (errno.EACCES, r"user \d+ may not make /d/log; .*chown"),
+    (errno.EACCES, r"user \d+ may not create /d/log; .*chown"),
     (errno.EROFS, "is on a read-only file system"),
-    (errno.ENOSPC, "no room for /d/log"),
+    (errno.ENOSPC, "no space for /d/log"),
     (errno.ENAMETOOLONG, r"File name too long \(/d/log\)"),
 ])
 def test_what_cannot_be_used(number: int, why: str) -> None:
@@ -231,7 +231,7 @@ def test_a_path_as_people_write_it(tmp_path: Path, monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.parametrize(("path", "why"), [
-    ("", "is empty: nothing was opened"), (b"", "is empty"), (" ", "is empty"),
+    ("", "is empty; check"), (b"", "is empty"), (" ", "is empty"),
     ("a\0b", "zero byte"), ("~no-such-user/data", "there is no home directory ~no-such-user"),
 ])
 def test_a_path_that_is_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, path: str,

@@ -46,7 +46,7 @@ def slow() -> Iterator[Slow]:
     handler.go_on.set()
     logger.removeHandler(handler)
     logger.setLevel(before)
-    eventually("all is delivered", lambda: not logs._spool.behind, 10)
+    eventually("all is delivered", lambda: not logs._queue.behind, 10)
 
 
 def in_loop(say: Callable[[], None]) -> float:
@@ -60,13 +60,13 @@ def in_loop(say: Callable[[], None]) -> float:
 
 
 def test_a_handler_that_blocks_holds_up_no_loop_and_little_memory(slow: Slow) -> None:
-    count = log_queue.MOST + 50
+    count = log_queue.MAX_LINES + 50
     assert in_loop(lambda: LOG.info("first")) < 0.5
     assert slow.begun.wait(10)
     assert in_loop(lambda: [LOG.info("line %d", i) for i in range(count)] and None) < 5
-    assert len(logs._spool._lines) == log_queue.MOST
+    assert len(logs._queue._lines) == log_queue.MAX_LINES
     slow.go_on.set()
-    eventually("all is delivered", lambda: not logs._spool.behind, 10)
+    eventually("all is delivered", lambda: not logs._queue.behind, 10)
     first, missing, *rest = slow.texts
     assert (first, missing.split()[0]) == ("first", "50")
     assert rest == [f"line {i}" for i in range(50, count)]
@@ -80,7 +80,7 @@ def test_a_blocking_call_finds_its_lines_handled_or_goes_on(slow: Slow) -> None:
     began = time.monotonic()
     for i in range(5):
         LOG.info("waits %d", i)
-    assert time.monotonic() - began < 2 * logs.PATIENCE_S       # once, not for each
+    assert time.monotonic() - began < 2 * logs.FLUSH_TIMEOUT_S       # once, not for each
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
@@ -92,7 +92,7 @@ def test_a_thread_that_was_ended_is_replaced() -> None:
         if line == "exit":
             raise SystemExit
 
-    lines = log_queue.Spool(deliver, "dengine-test")
+    lines = log_queue.LogQueue(deliver, "dengine-test")
     lines.put("exit")
     assert lines.wait(10)
     threads[0].join()
@@ -174,38 +174,38 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> list[float]:
 
 
 def test_the_same_is_said_once_then_rarely_with_a_count(clock: list[float]) -> None:
-    seldom, said = logs.Seldom(), []
+    seldom, said = logs.LogRateLimiter(), []
     for second in range(3600):
         times = seldom.due("a stranger", second)
-        said += [(second, times)] if times else [(second, n) for _, n in seldom.late()]
+        said += [(second, times)] if times else [(second, n) for _, n in seldom.overdue()]
         clock[0] += 1
     assert said == [(0, 1), (60, 60), (180, 120), (420, 240), (900, 480), (1860, 960)]
     clock[0] += 3600
-    assert [line for line, _ in seldom.late()] == [3599]        # what came last is not lost
+    assert [line for line, _ in seldom.overdue()] == [3599]        # what came last is not lost
     clock[0] += 7200
     assert (seldom.due("a stranger"), seldom.due("another")) == (1, 1)
 
 
 def test_changes_are_followed_unless_there_are_too_many(clock: list[float]) -> None:
-    seldom = logs.Seldom()
-    assert [seldom.due("link", i, often=3) for i in range(5)] == [1, 1, 1, None, None]
-    assert seldom.late() == []
+    seldom = logs.LogRateLimiter()
+    assert [seldom.due("link", i, burst=3) for i in range(5)] == [1, 1, 1, None, None]
+    assert seldom.overdue() == []
     clock[0] += logs.PAUSE_S
-    assert seldom.late() == [(4, 2)]
+    assert seldom.overdue() == [(4, 2)]
     seldom.due("link")
-    seldom.over("link")
+    seldom.forget("link")
     clock[0] += logs.PAUSE_S
-    assert seldom.late() == []
-    for i in range(3 * logs.KEPT):
+    assert seldom.overdue() == []
+    for i in range(3 * logs.MAX_KEYS):
         seldom.due(i)
-    assert len(seldom._said) <= logs.KEPT
+    assert len(seldom._entries) <= logs.MAX_KEYS
 
 
 def test_a_warning_of_any_module_does_not_flood(slow: Slow) -> None:
     slow.go_on.set()
     for _ in range(100):
         logging.getLogger("dengine.http").error("a request was not taken: %s", "no memory")
-    assert len(slow.texts) == logs.OFTEN
+    assert len(slow.texts) == logs.BURST
 
 
 def test_an_error_that_no_task_took_is_a_line_too(slow: Slow) -> None:
@@ -213,7 +213,7 @@ def test_an_error_that_no_task_took_is_a_line_too(slow: Slow) -> None:
 
     async def main() -> None:
         loop = asyncio.get_running_loop()
-        loop.set_exception_handler(logs.loop_fault)
+        loop.set_exception_handler(logs.log_loop_error)
         loop.call_soon(lambda: 1 / 0)
         await asyncio.sleep(0)
 

@@ -56,15 +56,15 @@ def test_the_watchdog_is_fed_while_the_loop_turns(manager: Manager) -> None:
                    "WATCHDOG_PID": str(os.getpid()), "HOME": "/"}
         speaker = Systemd(environ, asyncio.get_running_loop())
         assert environ == {"HOME": "/"}, "what is started from here could speak for this process"
-        speaker.serves()
+        speaker.notify_ready()
         await until("it is fed", lambda: manager.read().count("WATCHDOG=1") > 2)
         manager.told.clear()
         Event().wait(0.1)                       # the loop stands still
         assert manager.read() == []
         await until("it is fed again", lambda: "WATCHDOG=1" in manager.read())
-        speaker.is_now("leader")
-        speaker.is_now("leader")
-        speaker.stops()
+        speaker.set_status("leader")
+        speaker.set_status("leader")
+        speaker.notify_stopping()
         assert [line for line in manager.read() if "WATCHDOG" not in line] == [
             "STATUS=leader", "STOPPING=1"]
         speaker.close()
@@ -74,12 +74,12 @@ def test_the_watchdog_is_fed_while_the_loop_turns(manager: Manager) -> None:
 
 def test_a_long_start_is_given_time(manager: Manager, monkeypatch: pytest.MonkeyPatch) -> None:
     """The loop stands still while it reads a log."""
-    monkeypatch.setattr(systemd, "ALIVE_S", 0.01)
+    monkeypatch.setattr(systemd, "EXTEND_S", 0.01)
 
     async def main() -> None:
         speaker = Systemd({"NOTIFY_SOCKET": manager.name}, asyncio.get_running_loop())
         manager.wait("EXTEND_TIMEOUT_USEC=30000")
-        speaker.serves()
+        speaker.notify_ready()
         assert "READY=1" in manager.read()
         speaker.close()
 
@@ -88,7 +88,7 @@ def test_a_long_start_is_given_time(manager: Manager, monkeypatch: pytest.Monkey
 
 def test_nothing_is_lost_while_systemd_does_not_listen(
         manager: Manager, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(systemd, "AGAIN_S", 0.0)
+    monkeypatch.setattr(systemd, "RETRY_S", 0.0)
 
     async def main() -> None:
         speaker = Systemd({"NOTIFY_SOCKET": manager.name}, asyncio.get_running_loop())
@@ -96,9 +96,9 @@ def test_nothing_is_lost_while_systemd_does_not_listen(
                 socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as other:
             while True:                         # until its queue is full
                 other.sendto(b"X=1", manager.name.replace("@", "\0"))
-        speaker.is_now("candidate")
-        speaker.serves()
-        speaker.is_now("leader")
+        speaker.set_status("candidate")
+        speaker.notify_ready()
+        speaker.set_status("leader")
         assert {*manager.read()} == {"X=1"}
         await until("it is told", lambda: "READY=1" in manager.read())
         assert [line for line in manager.told if line != "X=1"] == ["STATUS=leader", "READY=1"]
@@ -111,8 +111,8 @@ def test_nothing_is_lost_while_systemd_does_not_listen(
 def test_without_systemd_a_node_goes_on(where: str, caplog: pytest.LogCaptureFixture) -> None:
     async def main() -> None:
         speaker = Systemd({"NOTIFY_SOCKET": where}, asyncio.get_running_loop())
-        speaker.serves()
-        speaker.stops()
+        speaker.notify_ready()
+        speaker.notify_stopping()
         speaker.close()
 
     asyncio.run(main())

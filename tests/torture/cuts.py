@@ -19,7 +19,7 @@ MOMENT_S = 0.25
 ENDS_S = 5.0                # a node whose disk refuses everything
 UNFLUSHED_MS = 200          # 10 intervals of 20 ms, as shipped
 ARRIVES_MS = 150            # an acknowledgement, at a client of a busy machine
-TOLD = "may have forgotten"
+TOLD = "may have lost acknowledged"
 
 
 class Cuts(Run):

@@ -124,8 +124,8 @@ def compacted(path: Path, strategy: config.Strategy, puts: int) -> dict[str, byt
         fill(store, puts, 2)
         store.snapshot()
         fill(store, puts + 2, 2)
-        eventually("the log is compacted", lambda: (store.turn.run(), status.report(
-            store.turn)["first"] > 1)[1], WAIT_S)
+        eventually("the log is compacted", lambda: (store.driver.run(), status.report(
+            store.driver)["first"] > 1)[1], WAIT_S)
     eventually("its files are gone", lambda: f"{PATH}/log/{1:016x}.seg" not in contents(path),
                WAIT_S)
     WHOLE[path] = whole

@@ -21,7 +21,7 @@ ALONE_S = 2.5               # more than two of the longest election time-outs
 GONE_S = 60.0               # to write two segments full, and a snapshot behind each
 BLOCK = 512
 PAGE = 4096
-REPAIRED = "comes from the leader again"
+REPAIRED = "will be fetched from the leader"
 
 
 def flip(data: bytearray, at: int, rng: Random) -> None:

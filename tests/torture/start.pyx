@@ -8,7 +8,7 @@ from libc.string cimport memcmp
 from dengine._core.disk.record cimport Record
 from dengine._core.inspect.reader cimport Reader
 from dengine._core.node.open cimport open_with
-from dengine._core.node.driver cimport Turn
+from dengine._core.node.driver cimport Driver
 from dengine._core.store.kv cimport KV
 from dengine._core.store.machine cimport Machine
 from dengine._core.store.results cimport Results
@@ -47,48 +47,48 @@ cdef class Started:
 
 def start(Disk disk not None, setup, list reference not None) -> Started:
     """Opens, leads and applies as a Store does. Raises what the start raises."""
-    cdef Turn turn
+    cdef Driver driver
     cdef Started found = Started()
     has_meta, names, snapshots = names_of(disk)
-    turn = open_with(&disk.io, PATH.encode(), has_meta, names, snapshots, setup)
+    driver = open_with(&disk.io, PATH.encode(), has_meta, names, snapshots, setup)
     try:
-        found.last = turn.core.log.last
-        found.term = turn.core.meta.state.term
-        found.vote = turn.core.meta.state.vote
-        found.notes = turn.core.notes
-        found.rolls = turn.core.log.must_roll
-        found.same = same_records(turn, reference)
-        lead(turn, disk)
-        found.digest = turn.core.kv.digest()
+        found.last = driver.core.log.last
+        found.term = driver.core.meta.state.term
+        found.vote = driver.core.meta.state.vote
+        found.notes = driver.core.notes
+        found.rolls = driver.core.log.must_roll
+        found.same = same_records(driver, reference)
+        lead(driver, disk)
+        found.digest = driver.core.kv.digest()
     finally:
-        turn.core.log.close()
-        turn.core.meta.close()
+        driver.core.log.close()
+        driver.core.meta.close()
     return found
 
 
-cdef bint same_records(Turn turn, list reference) except -1:
+cdef bint same_records(Driver driver, list reference) except -1:
     """Up to the shorter one's end; padding does not count."""
     cdef const Record *r
     cdef bytes expected
     cdef uint64_t i
-    for i in range(turn.core.log.first(), min(turn.core.log.last, <uint64_t>len(reference)) + 1):
-        r = <const Record *>turn.core.log.record(i)
+    for i in range(driver.core.log.first(), min(driver.core.log.last, <uint64_t>len(reference)) + 1):
+        r = <const Record *>driver.core.log.record(i)
         expected = reference[i - 1]
         if r.length != <uint64_t>len(expected) or memcmp(r, <const char *>expected, r.length):
             return False
     return True
 
 
-cdef int lead(Turn turn, Disk disk) except -1:
+cdef int lead(Driver driver, Disk disk) except -1:
     cdef int _i
     for _i in range(TURNS):
-        turn.run()
-        if turn.core.failed is not None:
-            raise turn.core.failed
-        turn.core.flusher.run_inline()
-        turn.core.supply.maker.run_inline()
-        turn.core.preparer.run_inline()
-        if turn.core.may_read(0) and turn.core.machine.applied == turn.core.raft.commit:
+        driver.run()
+        if driver.core.failed is not None:
+            raise driver.core.failed
+        driver.core.flusher.run_inline()
+        driver.core.supply.maker.run_inline()
+        driver.core.preparer.run_inline()
+        if driver.core.may_read(0) and driver.core.machine.applied == driver.core.raft.commit:
             return 0
         disk.state.clock.offset_us += TURN_US
     raise AssertionError("the node does not lead")
@@ -96,17 +96,17 @@ cdef int lead(Turn turn, Disk disk) except -1:
 
 def records_of(Disk disk not None, setup) -> list[bytes]:
     """Every record that the log on this disk holds, without padding."""
-    cdef Turn turn
+    cdef Driver driver
     cdef const char *at
     cdef uint64_t i
     has_meta, names, snapshots = names_of(disk)
-    turn = open_with(&disk.io, PATH.encode(), has_meta, names, snapshots, setup)
+    driver = open_with(&disk.io, PATH.encode(), has_meta, names, snapshots, setup)
     found = []
-    for i in range(turn.core.log.first(), turn.core.log.last + 1):
-        at = turn.core.log.record(i)
+    for i in range(driver.core.log.first(), driver.core.log.last + 1):
+        at = driver.core.log.record(i)
         found.append(at[:(<const Record *>at).length])
-    turn.core.log.close()
-    turn.core.meta.close()
+    driver.core.log.close()
+    driver.core.meta.close()
     return found
 
 

@@ -5,7 +5,7 @@ from libc.stdint cimport uint8_t, uint64_t
 from dengine._core.base.interfaces cimport Outcome, Waiter
 from dengine._core.calls.future cimport Common, Expected
 from dengine._core.node.core cimport Core
-from dengine._core.node.driver cimport Turn
+from dengine._core.node.driver cimport Driver
 from dengine._core.store.batch cimport Changes
 from dengine._core.store.kv cimport KV
 
@@ -18,7 +18,7 @@ cdef class Mailbox:
     cdef readonly object loop
     cdef object note            # of `running` when the loop was last seen to run
     cdef Common common          # of its futures
-    cdef Turn turn
+    cdef Driver driver
     cdef bint direct            # the turn runs in this loop, which needs no wake-up
     cdef bint called            # the loop is going to call `deliver`
     cdef list futures
@@ -39,7 +39,7 @@ cdef class Post:
     cdef dict boxes             # loop -> Mailbox; never changed, only replaced, under the lock
     cdef object lock
 
-    cdef Mailbox box_of(self, Turn turn, object loop)
+    cdef Mailbox box_of(self, Driver driver, object loop)
 
 
 cdef class Task(Waiter):
@@ -73,7 +73,7 @@ cdef class Sight(Task):
 cdef class Gate:
     # The calls of an Engine: a future per call, one wake-up per loop and turn.
     cdef object __weakref__
-    cdef readonly Turn turn     # None before `attach`
+    cdef readonly Driver driver     # None before `attach`
     cdef Core core             # of the turn
     cdef Post post
     cdef Mailbox last           # the one used last

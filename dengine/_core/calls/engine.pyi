@@ -5,7 +5,7 @@ from typing import Any, Literal, Self, TypeVar, overload
 
 from dengine._core.base.interfaces import Entry
 from dengine._core.calls.writes import Write
-from dengine._core.node.driver import Turn
+from dengine._core.node.driver import Driver
 from dengine._core.store.batch import Changes, _Bytes
 from dengine._core.store.kv import Pin
 
@@ -19,9 +19,9 @@ class Gate:
     Keys and values may be str (UTF-8). Each may raise what `refusal()` returns.
     """
 
-    turn: Turn
+    driver: Driver
     def attach(
-        self, turn: Turn, home: asyncio.AbstractEventLoop, timeout: float, policy: str
+        self, driver: Driver, home: asyncio.AbstractEventLoop, timeout: float, policy: str
     ) -> None:
         """Opens the gate. `home`: the loop that runs the turn, where results need no wake-up."""
     def shut(self) -> None:

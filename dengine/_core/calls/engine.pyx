@@ -68,8 +68,8 @@ cdef int policy_of(object name) except -1:
 
 
 cdef class Mailbox:
-    def __init__(self, Turn turn, loop, bint direct):
-        self.turn = turn
+    def __init__(self, Driver driver, loop, bint direct):
+        self.driver = driver
         self.loop = loop
         self.common = Common(loop)
         self.direct = direct
@@ -93,7 +93,7 @@ cdef class Mailbox:
     def deliver(self):
         """Runs in its loop. The calls of a node that has stopped end together."""
         cdef Py_ssize_t n = 0, calls = 0
-        while n < len(self.futures) and (calls < AT_ONCE or self.turn.core.failed is not None):
+        while n < len(self.futures) and (calls < AT_ONCE or self.driver.core.failed is not None):
             calls += 1 + ((<Readers>self.values[n]).others if self.futures[n] is None else 0)
             n += 1
         self.called = False
@@ -134,9 +134,9 @@ cdef class Task(Waiter):
         elif outcome.status == CONFLICT:
             value = Failure(conflict(self.key, self.want, outcome.revision))
         elif outcome.status > MISSING:
-            value = Failure(error_of(self.mailbox.turn.core, outcome.status))
+            value = Failure(error_of(self.mailbox.driver.core, outcome.status))
         elif self.op == GET:
-            value = self.read(self.mailbox.turn.core.kv)
+            value = self.read(self.mailbox.driver.core.kv)
         elif self.op == DELETE or self.op == DELETE_IF:
             value = outcome.status == OK
         else:
@@ -162,7 +162,7 @@ cdef class Task(Waiter):
 
 
 cdef object error_of(Core core, int status):
-    return failure(NAMES[status], core.failed, core.words(status))
+    return failure(NAMES[status], core.failed, core.error_detail(status))
 
 
 cdef class Readers(Waiter):
@@ -170,12 +170,12 @@ cdef class Readers(Waiter):
         if outcome.status == OK:
             return self.mailbox.add(None, self)
         for future in self.futures:
-            self.mailbox.add(future, Failure(error_of(self.mailbox.turn.core, outcome.status)))
+            self.mailbox.add(future, Failure(error_of(self.mailbox.driver.core, outcome.status)))
         return 0
 
     cdef int read(self, list finished) except -1:
         """What the store holds by now is no older than what their policy asked for."""
-        cdef Core core = self.mailbox.turn.core
+        cdef Core core = self.mailbox.driver.core
         cdef Place places[AT_ONCE]
         cdef Py_ssize_t i, n = len(self.futures), size = 0
         cdef const Item *item
@@ -215,9 +215,9 @@ cdef class Sight(Task):
 
 
 cdef class Post:
-    def __init__(self, Turn turn, home):
+    def __init__(self, Driver driver, home):
         self.lock = Lock()
-        self.boxes = {home: Mailbox(turn, home, True)}
+        self.boxes = {home: Mailbox(driver, home, True)}
 
     def flush(self):
         """After each batch of results: one call into each loop that has any."""
@@ -226,17 +226,17 @@ cdef class Post:
             if not box.futures:
                 continue
             try:
-                if box.direct and unlikely(box.turn.core.failed is not None):
+                if box.direct and unlikely(box.driver.core.failed is not None):
                     box.loop.call_soon(call_back, box.finish(len(box.futures)))     # it may end
                 elif not box.called:
                     box.call(box.direct)
             except RuntimeError:                # that loop was closed: nobody waits any more
                 box.futures, box.values = [], []
 
-    cdef Mailbox box_of(self, Turn turn, object loop):
+    cdef Mailbox box_of(self, Driver driver, object loop):
         cdef Mailbox box = self.boxes.get(loop)
         if box is None:
-            box = Mailbox(turn, loop, False)
+            box = Mailbox(driver, loop, False)
             with self.lock:                     # a new dict: flush may be iterating over the old
                 boxes = {k: v for k, v in self.boxes.items() if not k.is_closed()}
                 boxes[loop] = box
@@ -247,13 +247,13 @@ cdef class Post:
 cdef class Gate:
     """The calls of an Engine, which may come from any event loop and thread."""
 
-    def attach(self, Turn turn not None, home, double timeout, str policy):
+    def attach(self, Driver driver not None, home, double timeout, str policy):
         """Opens the gate. `home`: the loop that runs the turn, where results need no wake-up."""
-        self.turn = turn
-        self.core = turn.core
-        if turn.post is None:
-            turn.post = Post(turn, home)
-        self.post = turn.post
+        self.driver = driver
+        self.core = driver.core
+        if driver.post is None:
+            driver.post = Post(driver, home)
+        self.post = driver.post
         self.timeout_us = <uint64_t>(timeout * 1e6)
         self.policy = policy_of(policy)
         self.usable = True
@@ -286,7 +286,7 @@ cdef class Gate:
         except RuntimeError:
             raise RuntimeError("no running event loop: nothing was changed; call an Engine in an "
                                "`async def`, or use a Store or a Client, which block") from None
-        box = self.post.box_of(self.turn, loop)
+        box = self.post.box_of(self.driver, loop)
         box.note = note
         self.last = box
         return box
@@ -305,19 +305,19 @@ cdef class Gate:
         return task.future
 
     cdef int submit(self, Waiter waiter, uint64_t timeout_us) except -1:
-        if unlikely(self.turn.on_results is None):      # a node that only serves HTTP has none
-            self.turn.on_results = self.post.flush
+        if unlikely(self.driver.on_results is None):      # a node that only serves HTTP has none
+            self.driver.on_results = self.post.flush
         self.check()                            # again: making a future may have run other threads
         waiter.begun_us = self.core.io.now_us(self.core.io.ctx)
         waiter.deadline_us = waiter.begun_us + timeout_us
-        return self.turn.submit(waiter)
+        return self.driver.submit(waiter)
 
     cdef object join(self, bytes k, object default, uint8_t policy):
         """A read waits with those before it, while no turn has taken them: so their round begins
         after it, too. Near the limit of waiting reads each is taken or refused by itself."""
         cdef Mailbox box = self.mailbox()
         cdef Expected future = expected(box.common)
-        cdef const Queue *inbox = &self.turn.requests.inbox
+        cdef const Queue *inbox = &self.driver.requests.inbox
         cdef uint64_t now = coarse_us(self.core.io)
         cdef Waiter last = newest(inbox) if inbox.count else None
         cdef Readers readers = <Readers>last if type(last) is Readers else None
@@ -326,7 +326,7 @@ cdef class Gate:
         if (readers is not None and readers.mailbox is box and readers.policy == policy
                 and readers.coarse_us == now and readers.others + 1 < AT_ONCE
                 and self.core.reads.waiting + inbox.count * AT_ONCE
-                <= self.turn.requests.waiting_reads):
+                <= self.driver.requests.waiting_reads):
             readers.futures.append(future)
             readers.others += 1
             return future

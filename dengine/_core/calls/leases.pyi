@@ -3,7 +3,7 @@ from collections.abc import Iterable
 
 from dengine._core.calls.engine import Consistency, Gate
 from dengine._core.calls.store import LocalStore
-from dengine._core.node.driver import Turn
+from dengine._core.node.driver import Driver
 from dengine._core.store.batch import _Bytes
 from dengine._core.store.kv import Pin
 
@@ -65,6 +65,6 @@ def item_here(store: LocalStore, key: _Bytes) -> _Item | None: ...
 def has_deadline(store: LocalStore) -> bool: ...
 def is_expiring(store: LocalStore) -> bool: ...
 def predecessor(
-    turn: Turn, pin: Pin, prefix: bytes, key: bytes, token: int
+    driver: Driver, pin: Pin, prefix: bytes, key: bytes, token: int
 ) -> tuple[bytes | None, int, bool]:
     """Returns the fields of a Place (dengine/_recipes/locks.py) for `key` in the queue of a lock."""

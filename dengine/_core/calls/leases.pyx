@@ -13,7 +13,7 @@ from dengine._core.calls.future cimport answered
 from dengine._core.calls.store cimport Call, LocalStore
 from dengine._core.http.request cimport under
 from dengine._core.node.core cimport Core
-from dengine._core.node.driver cimport Turn
+from dengine._core.node.driver cimport Driver
 from dengine._core.store.command cimport (DELETE, GET, GRANT, encode_grant, encode_revoke, text)
 from dengine._core.store.kv cimport KV, Pin, value_of
 from dengine._core.store.leases cimport deadline_of, id_of, keys_of, ttl_of
@@ -82,7 +82,7 @@ cdef list gone_of(Machine machine, bytes ids):
     return out
 
 
-def predecessor(Turn turn not None, Pin pin not None, bytes prefix not None, bytes key not None,
+def predecessor(Driver driver not None, Pin pin not None, bytes prefix not None, bytes key not None,
                 uint64_t token):
     """Returns the fields of a Place (dengine/_recipes/locks.py) for `key` in the queue of a lock."""
     cdef Scan scan = scan_of(pin.root, prefix, b"", None, None, False, KEYS)
@@ -99,7 +99,7 @@ def predecessor(Turn turn not None, Pin pin not None, bytes prefix not None, byt
     if not queued or found == NULL:
         return b"" if queued else None, pin.revision, False
     # Below level 3 a write can take the key of a live holder off its lease.
-    return (found.data[:found.key_size], pin.revision, turn.core.machine.level >= 3
+    return (found.data[:found.key_size], pin.revision, driver.core.machine.level >= 3
             and found.lease == 0 and found.key_size == len(key))
 
 
@@ -140,7 +140,7 @@ cdef class Look(Task):
     cdef uint64_t most
 
     cdef object read(self, KV kv):
-        return self.what(self, self.mailbox.turn.core.machine)
+        return self.what(self, self.mailbox.driver.core.machine)
 
 
 cdef object look_at_key(Look look, Machine machine):

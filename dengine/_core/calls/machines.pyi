@@ -4,7 +4,7 @@ from typing import Any
 
 from dengine._core.calls.engine import Gate
 from dengine._core.calls.store import LocalStore
-from dengine._core.node.driver import Turn
+from dengine._core.node.driver import Driver
 from dengine._core.store.machine_log import Orders
 
 def order(
@@ -29,23 +29,23 @@ def made(
     """An order of this moment, with a random number for its command; or of another, with this one.
     """
 
-def serve(turn: Turn, told: Callable[[], object]) -> None:
+def serve(driver: Driver, told: Callable[[], object]) -> None:
     """This program has the machines: `told` is called when there are orders, from the turn."""
 
-def give_up(turn: Turn, error: BaseException) -> None:
+def give_up(driver: Driver, error: BaseException) -> None:
     """The machines cannot go on as those of the other nodes do: the node stops. From any thread."""
 
-def orders(turn: Turn) -> Orders:
+def orders(driver: Driver) -> Orders:
     """Those of the log. Another object after the node has taken a leader's snapshot."""
 
-def members(turn: Turn) -> list[int]:
+def members(driver: Driver) -> list[int]:
     """The ids of all members."""
 
-def voters(turn: Turn) -> dict[int, bool]:
+def voters(driver: Driver) -> dict[int, bool]:
     """Returns the ids of the voting members, and whether this node is connected to each."""
 
-def level(turn: Turn) -> int:
+def level(driver: Driver) -> int:
     """Returns the cluster level."""
 
-def has_locks(turn: Turn) -> bool:
+def has_locks(driver: Driver) -> bool:
     """Returns whether any lock is held."""

@@ -11,7 +11,7 @@ from posix.time cimport CLOCK_REALTIME, clock_gettime, timespec
 from dengine._core.base.interfaces cimport OK, Outcome, unlikely
 from dengine._core.calls.engine cimport Gate, Task
 from dengine._core.calls.store cimport Call, LocalStore
-from dengine._core.node.driver cimport Turn
+from dengine._core.node.driver cimport Driver
 from dengine._core.raft.members cimport VOTER
 from dengine._core.store.command cimport ORDER, encode_keyed, encode_order
 from dengine._core.store.machine_log cimport HEAD, SETTLED, Orders
@@ -25,11 +25,11 @@ cdef class Awaited(Task):
     cdef dict results                           # number of an order: the future of its result
 
     cdef int done(self, const Outcome *outcome) except -1:
-        cdef Turn turn = self.mailbox.turn
+        cdef Driver driver = self.mailbox.driver
         if outcome.status == OK:                # the runner goes on from here
             self.results[outcome.number] = self.future
-            if unlikely(outcome.number <= turn.core.machine.orders.told):   # it was run already
-                turn.on_orders()
+            if unlikely(outcome.number <= driver.core.machine.orders.told):   # it was run already
+                driver.on_orders()
             return 0
         return Task.done(self, outcome)
 
@@ -102,48 +102,48 @@ def made(bytes key not None, bytes args not None, bint is_kept=False, uint64_t a
     return out
 
 
-def serve(Turn turn not None, told) -> None:
+def serve(Driver driver not None, told) -> None:
     """This program has the machines: `told` is called when there are orders, from the turn."""
-    turn.core.machine.runs = True
-    turn.on_orders = told
+    driver.core.machine.runs = True
+    driver.on_orders = told
 
 
-def give_up(Turn turn not None, error) -> None:
+def give_up(Driver driver not None, error) -> None:
     """The machines cannot go on as those of the other nodes do: the node stops. From any thread."""
-    if turn.loop is None:
-        turn.stop(error)
+    if driver.loop is None:
+        driver.stop(error)
     else:
-        turn.loop.call_soon_threadsafe(stop, turn, error)
+        driver.loop.call_soon_threadsafe(stop, driver, error)
 
 
-def stop(Turn turn not None, error):
-    turn.stop(error)
+def stop(Driver driver not None, error):
+    driver.stop(error)
 
 
-def orders(Turn turn not None) -> Orders:
+def orders(Driver driver not None) -> Orders:
     """Those of the log. Another object after the node has taken a leader's snapshot."""
-    return turn.core.machine.orders
+    return driver.core.machine.orders
 
 
-def members(Turn turn not None) -> list[int]:
+def members(Driver driver not None) -> list[int]:
     """The ids of all members."""
     cdef int i
-    return [turn.core.members.id[i] for i in range(turn.core.members.count)
-            if turn.core.members.flags[i]]
+    return [driver.core.members.id[i] for i in range(driver.core.members.count)
+            if driver.core.members.flags[i]]
 
 
-def voters(Turn turn not None) -> dict[int, bool]:
+def voters(Driver driver not None) -> dict[int, bool]:
     """Returns the ids of the voting members, and whether this node is connected to each."""
     cdef int i
-    return {turn.core.members.id[i]: bool(turn.core.contacts[i].up)
-            for i in range(turn.core.members.count) if turn.core.members.flags[i] & VOTER}
+    return {driver.core.members.id[i]: bool(driver.core.contacts[i].up)
+            for i in range(driver.core.members.count) if driver.core.members.flags[i] & VOTER}
 
 
-def level(Turn turn not None) -> int:
+def level(Driver driver not None) -> int:
     """Returns the cluster level."""
-    return turn.core.machine.level
+    return driver.core.machine.level
 
 
-def has_locks(Turn turn not None) -> bool:
+def has_locks(Driver driver not None) -> bool:
     """Returns whether any lock is held."""
-    return turn.core.machine.leases.locks != 0
+    return driver.core.machine.leases.locks != 0

@@ -6,7 +6,7 @@ from libc.stdint cimport uint8_t, uint64_t
 from dengine._core.base.interfaces cimport Item, Outcome, Waiter
 from dengine._core.disk.worker cimport Worker
 from dengine._core.node.core cimport Core
-from dengine._core.node.driver cimport Turn
+from dengine._core.node.driver cimport Driver
 from dengine._core.store.batch cimport Changes
 
 cdef extern from "<semaphore.h>" nogil:
@@ -23,13 +23,13 @@ cdef class Call(Waiter):
 
 
 cdef class LocalStore:
-    cdef readonly Turn turn
+    cdef readonly Driver driver
     cdef Core core             # of the turn
     cdef bint usable            # False: closed, failed or forked; `refuse` says which
     cdef bint forked
     cdef bint syncs             # DiskFirst: each write waits for the disk
     cdef public bint ticking           # a thread runs turns, see `needs_ticks`
-    cdef object driver          # the Call whose thread waits for the flusher
+    cdef object syncer          # the Call whose thread waits for the flusher
     cdef unsigned long driving  # that thread
     cdef Call last              # used again, once nobody else refers to it
     cdef list waiting           # Calls that wait and do not drive

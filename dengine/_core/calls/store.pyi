@@ -4,7 +4,7 @@ from typing import Any, Self, TypeVar, overload
 
 from dengine._core.base.interfaces import Entry
 from dengine._core.calls.writes import Write
-from dengine._core.node.driver import Turn
+from dengine._core.node.driver import Driver
 from dengine._core.store.batch import Changes, _Bytes
 from dengine._core.store.kv import Pin
 
@@ -16,8 +16,8 @@ class LocalStore:
     Every call may raise ClosedError, ForkedError or what stopped the node (StorageError).
     """
 
-    turn: Turn
-    def __init__(self, turn: Turn) -> None:
+    driver: Driver
+    def __init__(self, driver: Driver) -> None:
         """Takes over a started turn; returns when all that the log holds is applied."""
     @overload
     def get(self, key: _Bytes, default: None = None) -> bytes | None:

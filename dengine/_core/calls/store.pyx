@@ -78,26 +78,26 @@ cdef class Call(Waiter):
 cdef class LocalStore:
     """Point reads, writes and scans of one node in this process. Keys: bytes, or str as UTF-8."""
 
-    def __init__(self, Turn turn not None):
+    def __init__(self, Driver driver not None):
         """Takes over a started turn; returns when all that the log holds is applied."""
         cdef Worker worker
-        cdef uint64_t begun_us = turn.core.io.now_us(turn.core.io.ctx)
-        self.turn = turn
-        self.core = turn.core
+        cdef uint64_t begun_us = driver.core.io.now_us(driver.core.io.ctx)
+        self.driver = driver
+        self.core = driver.core
         # as many as there are threads
-        turn.requests.waiting_writes = turn.requests.waiting_bytes = SIZE_MAX
+        driver.requests.waiting_writes = driver.requests.waiting_bytes = SIZE_MAX
         self.waiting = []
         self.usable = True
-        self.syncs = turn.core.log.strategy == DISK_FIRST
-        while not (turn.core.may_read(0) and turn.core.machine.applied == turn.core.raft.commit):
-            turn.run()
-            if turn.core.failed is not None:
+        self.syncs = driver.core.log.strategy == DISK_FIRST
+        while not (driver.core.may_read(0) and driver.core.machine.applied == driver.core.raft.commit):
+            driver.run()
+            if driver.core.failed is not None:
                 self.refuse()
-            worker = turn.core.supply.awaited() or turn.core.flusher
+            worker = driver.core.supply.awaited() or driver.core.flusher
             if not worker.idle():
                 self.sleep_for(worker, WAIT_US)
-            elif turn.core.supply.full and turn.core.machine.applied == turn.core.raft.commit:
-                if turn.last_us > begun_us + FULL_US:
+            elif driver.core.supply.full and driver.core.machine.applied == driver.core.raft.commit:
+                if driver.last_us > begun_us + FULL_US:
                     raise NoSpaceError("the disk is too full to open the store: nothing was "
                                        "changed; free some space and open it again")
                 self.pause()
@@ -225,9 +225,9 @@ cdef class LocalStore:
         see_that_it_answers(self)
         if unlikely(self.core.supply.full) and not only_deletes(command, len(command), True):
             self.look_for_room()
-        self.turn.submit(call)
-        self.core.flusher.quiet = self.syncs and self.driver is None
-        self.turn.run()
+        self.driver.submit(call)
+        self.core.flusher.quiet = self.syncs and self.syncer is None
+        self.driver.run()
         if not call.finished:
             self.wait(call)
         elif self.syncs:
@@ -241,7 +241,7 @@ cdef class LocalStore:
         return call
 
     cdef int rest(self, Call call) except -1:
-        self.turn.submit(call)
+        self.driver.submit(call)
         self.tick()
         while not call.finished:
             time.sleep(TICK_S)                      # gevent switches here
@@ -260,7 +260,7 @@ cdef class LocalStore:
     def tick(self) -> bool:
         """Runs a turn because time goes on. Returns whether more are needed."""
         self.core.flusher.quiet = False
-        self.turn.run()
+        self.driver.run()
         self.core.flusher.kick()
         if self.ticking and self.needs_ticks():
             return True
@@ -282,9 +282,9 @@ cdef class LocalStore:
         cdef Core core = self.core
         cdef uint64_t end_us = core.io.now_us(core.io.ctx) + FULL_US
         cdef int idle = 0
-        while core.supply.full and idle < IDLE_TURNS and self.turn.last_us < end_us:
+        while core.supply.full and idle < IDLE_TURNS and self.driver.last_us < end_us:
             core.supply.budget.due_us = 0
-            self.turn.run()
+            self.driver.run()
             idle += 1
             if (core.checkpoint.writer is not None or not core.preparer.settled()
                     or not core.supply.maker.settled()):
@@ -295,7 +295,7 @@ cdef class LocalStore:
 
     cdef int shorten_waits(self, Call call) except -1:
         """The disk is full: no write waits long for it."""
-        cdef uint64_t end_us = self.turn.last_us + FULL_US
+        cdef uint64_t end_us = self.driver.last_us + FULL_US
         cdef Call other
         for other in [call, *self.waiting]:
             other.deadline_us = min(other.deadline_us, end_us)
@@ -308,7 +308,7 @@ cdef class LocalStore:
         if call.outcome.status == STOPPED or self.forked:
             self.refuse()
         raise failure(NAMES[call.outcome.status], stopped,
-                      self.core.words(call.outcome.status)) from stopped
+                      self.core.error_detail(call.outcome.status)) from stopped
 
     cdef int wait(self, Call call) except -1:
         """Until `call` is done: this thread drives the turn, or waits for the one that does."""
@@ -317,13 +317,13 @@ cdef class LocalStore:
         call.deadline_us = self.core.io.now_us(self.core.io.ctx) + WRITE_US
         try:
             while not call.finished:
-                if self.driver is None:
-                    self.driver = call
+                if self.syncer is None:
+                    self.syncer = call
                     self.driving = PyThread_get_thread_ident()
                     try:
                         self.drive(call)
                     finally:
-                        self.driver = None
+                        self.syncer = None
                     break
                 if self.driving == PyThread_get_thread_ident():
                     self.drive(call)            # in a signal handler, while this thread drives
@@ -337,7 +337,7 @@ cdef class LocalStore:
                 PyErr_CheckSignals()
         finally:
             self.core.flusher.kick()
-            if self.driver is None and self.waiting:
+            if self.syncer is None and self.waiting:
                 sem_post(&(<Call>self.waiting[0]).told)
         return 0
 
@@ -364,10 +364,10 @@ cdef class LocalStore:
             elif unlikely(idle > IDLE_TURNS):
                 self.pause()
             self.core.flusher.quiet = self.syncs and not self.waiting
-            if unlikely(self.turn.in_turn):     # of another thread, which needs the GIL to end it
+            if unlikely(self.driver.in_step):     # of another thread, which needs the GIL to end it
                 with nogil:
                     sched_yield()
-            self.turn.run()
+            self.driver.run()
         return 0
 
     cdef bint flush_alone(self) except -1:

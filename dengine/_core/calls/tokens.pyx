@@ -2,7 +2,7 @@
 from dengine._core.base.interfaces cimport CONFLICT, MISSING
 from dengine._core.calls.engine cimport Gate
 from dengine._core.calls.machines cimport Numbered
-from dengine._core.node.driver cimport Turn
+from dengine._core.node.driver cimport Driver
 from dengine._core.store.command cimport TOKEN, encode_token
 from dengine._core.store.tokens cimport MAKE, REPLACE, SWAP, digest_of
 
@@ -32,6 +32,6 @@ cdef object change(Gate gate, int way, bytes name, bytes record, object timeout)
     return gate.begin(task, timeout)
 
 
-def records(Turn turn not None) -> dict:
+def records(Driver driver not None) -> dict:
     """Of all tokens, by name, as this node knows them: another dict after each change."""
-    return turn.core.machine.tokens.records
+    return driver.core.machine.tokens.records

@@ -160,12 +160,12 @@ cdef class TaskWatcher(Watcher):
         event = self.take()
         if event is not None or self.searching:
             return event
-        if self.gate.turn.is_cut_off():
+        if self.gate.driver.is_cut_off():
             raise cut_off()
         box = self.gate.mailbox()
         waiter = (box, expected(box.common))
-        if self.gate.turn.on_results is None:
-            self.gate.turn.on_results = self.gate.post.flush
+        if self.gate.driver.on_results is None:
+            self.gate.driver.on_results = self.gate.post.flush
         self.waiters.append(waiter)                 # first: another thread may run the turn
         if self.all is not None and self.wait():
             return waiter[1]

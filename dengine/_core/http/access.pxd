@@ -5,7 +5,7 @@ from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport likely
 from dengine._core.http.response cimport NONE
-from dengine._core.node.driver cimport Turn
+from dengine._core.node.driver cimport Driver
 
 cpdef enum Right:
     READ = 1                    # values
@@ -21,7 +21,7 @@ cdef class Holder:
     cdef readonly str name      # of the token; "": nobody knows him
     cdef readonly uint8_t rights
     cdef readonly tuple prefixes        # of the keys that they are for
-    cdef Turn turn              # has the leases; set by Guard.ask
+    cdef Driver driver              # has the leases; set by Guard.ask
 
     cpdef bint may(self, uint8_t right, bytes key) except -1
     cdef bint equals(self, Holder other) except -1
@@ -38,7 +38,7 @@ cdef class Holder:
 @cython.final
 cdef class Guard:
     # What a port with access control asks. Its owner gives the functions.
-    cdef Turn turn              # it has the tokens
+    cdef Driver driver              # it has the tokens
     cdef object find            # (records of all tokens, Authorization or None, names) -> Holder
     cdef readonly object names_of       # of a transport: the names in the certificate of its client
     cdef readonly object refuse         # answers a request for a key of somebody who is not known

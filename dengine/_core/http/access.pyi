@@ -3,7 +3,7 @@ from collections.abc import Callable, Coroutine, Set
 from enum import IntFlag
 from typing import Any
 
-from dengine._core.node.driver import Turn
+from dengine._core.node.driver import Driver
 
 class Right(IntFlag):
     """What somebody may do."""
@@ -51,7 +51,7 @@ class Guard:
 
     def __init__(
         self,
-        turn: Turn,
+        driver: Driver,
         find: Callable[[dict[bytes, bytes], bytes | None, tuple[str, ...]], Holder],
         names_of: Callable[[asyncio.BaseTransport], tuple[str, ...]],
         refuse: Callable[[Any], Coroutine[None, None, None]],

@@ -70,9 +70,9 @@ cdef class Holder:
         cdef list keys
         if self.may_all(right, b"", None):
             return True
-        if not self.rights & right or self.turn is None:
+        if not self.rights & right or self.driver is None:
             return False
-        while keys := self.turn.core.machine.leases.some_keys(id, above, 1):
+        while keys := self.driver.core.machine.leases.some_keys(id, above, 1):
             for prefix in self.prefixes:
                 if keys[0].startswith(prefix):
                     above = prefix.ljust(MAX_KEY, b"\xff")      # skips all keys with this prefix
@@ -116,8 +116,8 @@ EVERYBODY = Holder("", ADMIN, (b"",))
 
 @cython.final
 cdef class Guard:
-    def __init__(self, Turn turn not None, find, names_of, refuse):
-        self.turn = turn
+    def __init__(self, Driver driver not None, find, names_of, refuse):
+        self.driver = driver
         self.find = find
         self.names_of = names_of
         self.refuse = refuse
@@ -133,10 +133,10 @@ cdef class Guard:
 
     def ask(self, bytes authorization, tuple certificate not None) -> Holder:
         """Who says this, and shows a certificate with these names."""
-        cdef Holder found = self.find(self.turn.core.machine.tokens.records, authorization,
+        cdef Holder found = self.find(self.driver.core.machine.tokens.records, authorization,
                                       certificate)
         found = Holder(found.name, found.rights, found.prefixes)    # nodes may share the original
-        found.turn = self.turn
+        found.driver = self.driver
         return found
 
 
@@ -148,7 +148,7 @@ cdef class Asker:
         self.certificate = ()
 
     cdef Holder who(self):
-        cdef dict records = self.guard.turn.core.machine.tokens.records
+        cdef dict records = self.guard.driver.core.machine.tokens.records
         if self.records is not records or self.said != self.authorization:
             self.holder = self.guard.ask(self.authorization, self.certificate)
             self.said = self.authorization

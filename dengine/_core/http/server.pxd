@@ -8,7 +8,7 @@ from dengine._core.http.access cimport Asker, Guard, Holder
 from dengine._core.http.response cimport PROBLEMS, Large, Out, Shape
 from dengine._core.http.request cimport KINDS, Limits, Listener, RequestReader
 from dengine._core.node.core cimport Core
-from dengine._core.node.driver cimport Turn
+from dengine._core.node.driver cimport Driver
 
 cdef extern from "<time.h>" nogil:
     int CLOCK_BOOTTIME
@@ -162,7 +162,7 @@ cdef class Connection(Listener):
 
 @cython.final
 cdef class HttpServer:
-    cdef Turn turn              # None: the port has no keys
+    cdef Driver driver              # None: the port has no keys
     cdef Core core              # of the turn
     cdef object loop
     cdef Out out                # answers of the connection at work, in order

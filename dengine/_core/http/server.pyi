@@ -3,7 +3,7 @@ from collections.abc import Callable, Coroutine, Set
 from socket import socket
 
 from dengine._core.http.access import Guard, Holder
-from dengine._core.node.driver import Turn
+from dengine._core.node.driver import Driver
 
 _Respond = Callable[["Reply"], Coroutine[None, None, None]]
 # Of one request: when its head was complete, method, target, headers; when it was answered, both as
@@ -90,7 +90,7 @@ class HttpServer:
 
     def __init__(
         self,
-        turn: Turn | None,
+        driver: Driver | None,
         *,
         find: Callable[[bytes, bytes, list[tuple[bytes, bytes]]], _Respond | None] | None = None,
         brief: bool = False,

@@ -101,7 +101,7 @@ cdef class Reply:
 
     cdef int look_at_rights(self) except -1:
         """Ends an answer that goes on, if a change of the tokens took its reader's rights."""
-        cdef dict records = self.asker.guard.turn.core.machine.tokens.records
+        cdef dict records = self.asker.guard.driver.core.machine.tokens.records
         if self.records is not records and (self.endless or self.begun):
             self.records = records
             if not self.holder.equals(self.who()):
@@ -594,7 +594,7 @@ cdef class Connection(Listener):
                 if unlikely(slot.deadline_us <= now):
                     return self.finish(slot, NOT_PROPOSED, 0)
         try:
-            server.turn.submit(slot)
+            server.driver.submit(slot)
         except Exception as error:
             logger.error("a request was not taken: %s", error)
             self.finish(slot, STOPPED, 0)
@@ -618,9 +618,9 @@ cdef class Connection(Listener):
         """The tokens may have changed since the head of the request came."""
         cdef Guard guard = self.server.guard
         cdef Holder holder
-        if slot.records is guard.turn.core.machine.tokens.records:
+        if slot.records is guard.driver.core.machine.tokens.records:
             return NONE
-        slot.records = guard.turn.core.machine.tokens.records
+        slot.records = guard.driver.core.machine.tokens.records
         holder = guard.ask(slot.authorization, self.reader.asker.certificate)
         if not holder.name:
             return NO_TOKEN
@@ -709,7 +709,7 @@ cdef class Connection(Listener):
         elif unlikely(item != NULL and item.value_size > LARGE and not slot.shape.bare):
             slot.large = large(item, revision)
             self.held += item.value_size
-        elif unlikely(status == NOT_UPGRADED) and (what := server.core.words(status)):
+        elif unlikely(status == NOT_UPGRADED) and (what := server.core.error_detail(status)):
             problem = put_told(out, slot.shape, status, what)
         else:
             problem = put_outcome(out, slot.shape, slot.op, status, revision, item)
@@ -855,7 +855,7 @@ cdef int put_unmet(Out *out, Shape shape, tuple conditions, uint64_t revision,
 @cython.final
 cdef class HttpServer:
     def __init__(
-            self, Turn turn, *, object find=None, bint brief=False, int default_policy=0,
+            self, Driver driver, *, object find=None, bint brief=False, int default_policy=0,
             uint64_t request_timeout_us=5000000, uint64_t idle_timeout_ms=60000,
             uint64_t header_timeout_ms=10000, uint64_t stalled_timeout_ms=0,
             uint32_t max_connections=1024, uint32_t max_pipeline=64, uint32_t max_headers=64,
@@ -868,8 +868,8 @@ cdef class HttpServer:
             <uint64_t>10, min(<uint64_t>1000, header_timeout_ms // 8, idle_timeout_ms // 8))
         if guard is not None:                   # a token that is revoked ends its watches soon
             sweep_ms = min(sweep_ms, <uint64_t>250)
-        self.turn = turn
-        self.core = None if turn is None else turn.core
+        self.driver = driver
+        self.core = None if driver is None else driver.core
         self.find = find
         self.brief = brief
         self.handled = Counter()
@@ -881,7 +881,7 @@ cdef class HttpServer:
             max_line_bytes, max_header_bytes, max_headers, max_body_bytes,
             max(waiting_bytes, max_body_bytes),
             min(max_key_bytes, <size_t>MAX_KEY), min(max_value_bytes, <size_t>MAX_VALUE),
-            default_policy, brief, turn is not None, trace is not None)
+            default_policy, brief, driver is not None, trace is not None)
         self.trace = trace
         self.traces = []
         self.request_timeout_us = request_timeout_us
@@ -983,7 +983,7 @@ cdef class HttpServer:
             probe.policy = LINEARIZABLE
             probe.key = b"\0"
             probe.deadline_us = now_us() + self.request_timeout_us
-            self.turn.submit(probe)
+            self.driver.submit(probe)
         return 0
 
     cdef int proved(self, Probe probe, bint good) except -1:

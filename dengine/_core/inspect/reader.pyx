@@ -290,7 +290,7 @@ cdef dict decoded(const char *record, uint64_t offset):
             out["idempotency"] = f"{c.idempotency[0]:016x}{c.idempotency[1]:016x}"
     elif r.kind == ENTRY_CONFIG:
         members_decode(record + RECORD_HEADER, r.length - RECORD_HEADER, &m)
-        out["promise_ms"] = m.promise_ms
+        out["promise_ms"] = m.min_timeout_ms
         out["members"] = [
             {"id": m.id[i], "incarnation": m.incarnation[i], "flags": m.flags[i],
              "address": m.address[i][:m.address_size[i]]} for i in range(m.count)]

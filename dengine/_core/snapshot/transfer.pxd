@@ -106,7 +106,7 @@ cdef class Transfer:
     # Borrowed from the job; NULL: it failed.
     cdef Piece *was_read(self, const Job *job) except? NULL
     # Of its file, unless it is being read: it may be unlinked.
-    cdef int let_go(self, int slot) except -1
+    cdef int drop_sockets(self, int slot) except -1
     # The follower's side, whose log is committed so far. True: ask for the piece at `have`.
     cdef int reconnected(self) noexcept     # what was asked for may be lost
     cdef bint offered(self, const Offer *offer, uint64_t commit, uint64_t now_us) except -1

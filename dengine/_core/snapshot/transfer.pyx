@@ -213,7 +213,7 @@ cdef class Transfer:
         cdef int64_t size
         cdef bytes path
         if s.index != s.asked.index or s.header_crc != s.asked.header_crc:
-            self.let_go(slot)
+            self.drop_sockets(slot)
         if s.fd >= 0:
             return True
         path = self.directory + b"/" + snapshot_name(s.asked.index).encode()
@@ -223,7 +223,7 @@ cdef class Transfer:
                 or self.io.pread(self.io.ctx, s.fd, &h, sizeof(h), 0) != sizeof(h)
                 or h.crc != s.asked.header_crc):        # that of another node has this index too
             self.suspect(&s.asked)
-            self.let_go(slot)
+            self.drop_sockets(slot)
             return False
         s.index = s.asked.index
         s.header_crc = h.crc
@@ -236,10 +236,10 @@ cdef class Transfer:
         self.sources[p.slot].sent += p.offset + p.size == self.sources[p.slot].size
         if job.error:
             self.suspect(&self.sources[p.slot].asked)
-            self.let_go(p.slot)
+            self.drop_sockets(p.slot)
         return NULL if job.error else p
 
-    cdef int let_go(self, int slot) except -1:
+    cdef int drop_sockets(self, int slot) except -1:
         cdef Source *s = &self.sources[slot]
         if s.reading:
             return 0

@@ -47,7 +47,7 @@ class Members:
 
     async def status(self, _: Any) -> dict[str, Any]:
         state = self.node.status()
-        size = status.next_snapshot(self.node.turn)
+        size = status.next_snapshot(self.node.driver)
         return {"version": SERVER, "dbSize": size, "dbSizeInUse": size,
                 "leader": state["leader"], "raftIndex": state["commit"], "raftTerm": state["term"],
                 "raftAppliedIndex": state["applied"]}

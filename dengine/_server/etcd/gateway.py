@@ -218,7 +218,7 @@ class Gateway:
             # A watch from now on begins after all writes that were acknowledged, by any node.
             await self.gate.pin(consistency="linearizable")
             wanted = max(1, sum(each.create_request is not None for each in requests))
-            if self.gate.turn.core.watchers.count + wanted > self.most:
+            if self.gate.driver.core.watchers.count + wanted > self.most:
                 return Problem.TOO_MANY_WATCHES
             stream = self.watches.begin(requests)
         except Refused as refusal:

@@ -296,7 +296,7 @@ class Plan:
         """The answer. None: what is to be kept was changed meanwhile, and nothing was done."""
         command, branches = await offload(size, self.command, txn)
         try:
-            found: Told = (Told(*evaluate(self.gate.turn.core.kv, command)) if self.policy else
+            found: Told = (Told(*evaluate(self.gate.driver.core.kv, command)) if self.policy else
                            await self.gate.commit(Write(command, lambda told: told)))
         except RequestError as error:
             if error.outcome == "NOT_A_NUMBER" and self.inner:

@@ -45,7 +45,7 @@ class Admission:
         self.gate = gate
         self.own = own
         self.eventual = eventual
-        self.guard = Guard(gate.turn, self.holder_of, names_of, self.refuse)
+        self.guard = Guard(gate.driver, self.holder_of, names_of, self.refuse)
 
     def holder_of(self, records: dict[bytes, bytes], authorization: bytes | None,
                   certificate: tuple[str, ...]) -> Holder:

@@ -18,7 +18,7 @@ when, and in how many pieces. So that nobody is refused for a pause, a connectio
 nothing came for `idle`, which is less. Both are parts of the retention: who shortens it must
 shorten the time-outs before the node too.
 
-A node that stood still itself takes care of what lay in its sockets (Requests.wake_up). A client
+A node that stood still itself takes care of what lay in its sockets (Requests.after_pause). A client
 that gives up a request which it sent to a proxy resets the connection (SO_LINGER of 0 s), so that
 nothing of it is left in its own kernel. While a flood of new connections makes the kernel answer
 with SYN cookies, a handshake may take two minutes.

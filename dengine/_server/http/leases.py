@@ -136,7 +136,7 @@ def only_post(_: Request) -> Answer:
 
 def revision(gate: Gate) -> dict[str, str]:
     """The header by which clients know an answer of a node."""
-    return {"Dengine-Revision": str(gate.turn.core.kv.revision)}
+    return {"Dengine-Revision": str(gate.driver.core.kv.revision)}
 
 
 def missing(what: str, gate: Gate) -> Answer:

@@ -21,7 +21,7 @@ class Limits:
         self.config = config
 
     def __call__(self, request: Request) -> Answer:
-        state = status.report(self.gate.turn)
+        state = status.report(self.gate.driver)
         limits = {"key_bytes": self.config.limits.key_bytes,
                   "value_bytes": self.config.limits.value_bytes,
                   "body_bytes": self.config.http.max_body_bytes, "level": state["level"]}

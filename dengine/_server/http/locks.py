@@ -37,7 +37,7 @@ class Waiters:
             pin = await self.gate.pin(consistency="linearizable")
         except Error as error:
             return refused(error, "bad_query")
-        ahead, revision, orphan = predecessor(self.gate.turn, pin, prefix, key, token)
+        ahead, revision, orphan = predecessor(self.gate.driver, pin, prefix, key, token)
         place = {"queued": ahead is not None,
                  "ahead": quote(ahead[len(prefix):]) if ahead else None, "orphan": orphan}
         return Answer(msgspec.json.encode(place), headers={"Dengine-Revision": str(revision)})

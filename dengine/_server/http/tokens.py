@@ -68,7 +68,7 @@ class Tokens:
 
     @property
     def records(self) -> dict[bytes, bytes]:
-        return tokens.records(self.gate.turn)
+        return tokens.records(self.gate.driver)
 
     async def make(self, request: Request) -> Answer:
         """Without a hash and without a certificate the answer has the new token, once."""
@@ -105,7 +105,7 @@ class Tokens:
                 wanted(said, "", () if "admin" in said.rights else old.prefixes), hash=old.hash,
                 made=old.made, certificate=said.certificate or old.certificate)
             await self.prepare(record)
-            if level(self.gate.turn) >= NEW_LEVEL:
+            if level(self.gate.driver) >= NEW_LEVEL:
                 failed = await tokens.swap(self.gate, name.encode(), before, record.encode())
             else:
                 failed = await tokens.replace(self.gate, name.encode(), record.encode())
@@ -123,7 +123,7 @@ class Tokens:
 
     async def prepare(self, record: Record) -> None:
         """Raises the cluster level if nodes of an older version would not honour the record."""
-        if "backup" in record.rights and level(self.gate.turn) < NEW_LEVEL:
+        if "backup" in record.rights and level(self.gate.driver) < NEW_LEVEL:
             await rise(self.gate)
 
     async def revoke(self, request: Request) -> Answer:

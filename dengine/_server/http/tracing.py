@@ -18,7 +18,7 @@ from opentelemetry.sdk.trace.export import BatchSpanProcessor
 from opentelemetry.util.types import AttributeValue
 
 from dengine._model.names import route_of
-from dengine._system.logs import Seldom, counted
+from dengine._system.logs import LogRateLimiter, with_count
 from dengine.version import VERSION
 
 CLOSE_S = 2.0
@@ -59,12 +59,12 @@ class Complaints(logging.Handler):
 
     def __init__(self) -> None:
         super().__init__(logging.WARNING)
-        self.seldom = Seldom()
+        self.seldom = LogRateLimiter()
 
     def emit(self, record: logging.LogRecord) -> None:
         times = self.seldom.due(record.msg)
         if times is not None:
-            logger.warning("spans: %s", counted(record.getMessage(), times))
+            logger.warning("spans: %s", with_count(record.getMessage(), times))
 
 
 class Spans:

@@ -62,9 +62,9 @@ class Watching:
         try:
             asked = read(request)
             permit_watch(request.holder, asked)
-            if self.gate.turn.core.watchers.count >= self.most:
+            if self.gate.driver.core.watchers.count >= self.most:
                 return Problem.TOO_MANY_WATCHES
-            if self.gate.turn.is_cut_off():
+            if self.gate.driver.is_cut_off():
                 return Problem.NO_LEADER
             watch = await AsyncWatch(self.gate, **asked).begin()
         except RequestError as error:
