@@ -35,7 +35,7 @@ from dengine.errors import CLOSED, ClosedError, Error, RequestError, Unavailable
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Consistency, EngineBase
-    from dengine._core.node.driver import Turn
+    from dengine._core.node.driver import Driver
 
 SLICE_S = 0.005                 # run commands this long before yielding to the event loop
 VERSIONS_TTL_S = 1.0            # how long the agreed command versions are cached
@@ -67,23 +67,23 @@ class AsyncRunner:
         self.error: Exception | None = None     # the error that stopped the node
 
     # ---------------------------------------------------------------------------------- life cycle
-    def attach(self, turn: Turn) -> None:
-        self.turn = self.agreement.turn = turn
-        attach_runner(turn, self.schedule_step)
+    def attach(self, driver: Driver) -> None:
+        self.driver = self.agreement.driver = driver
+        attach_runner(driver, self.schedule_step)
 
     async def replay(self, gate: EngineBase) -> None:
         """Run the commands that the node has applied. Raise if the program cannot replay them."""
-        if len(members(self.turn)) < 2:         # a single node commits its whole log right away
+        if len(members(self.driver)) < 2:         # a single node commits its whole log right away
             with contextlib.suppress(UnavailableError):
                 await gate.pin(consistency="linearizable")
-        count = get_machine_log(self.turn).count
+        count = get_machine_log(self.driver).count
         while self.runner.number < count and not (self.error or self.ended or self.runner.stuck
                                                   or self.runner.missing[0]):
             self.step()
             await asyncio.sleep(0)
         if self.error is not None:
             raise self.error
-        if self.runner.stuck and len(members(self.turn)) < 2:
+        if self.runner.stuck and len(members(self.driver)) < 2:
             self.step()                         # the log may contain a state that unblocks it
             if self.runner.stuck:
                 raise self.runner.replay_error()
@@ -92,11 +92,11 @@ class AsyncRunner:
         """Announce this program's commands and start comparing states, once the node serves."""
         self._gate = weakref.ref(gate)          # weak, so that a dropped engine stops its node
         self.node = self.agreement.node = node
-        self.runner.peers = lambda: [each for each in members(self.turn) if each != node]
+        self.runner.peers = lambda: [each for each in members(self.driver) if each != node]
         self.announcing = asyncio.ensure_future(self.announce())
         self.detector = DivergenceDetector(
             self.runner, node, self.agreement.report, partial(run_in_child, self.loop),
-            is_alone=lambda: len(members(self.turn)) < 2)
+            is_alone=lambda: len(members(self.driver)) < 2)
 
     async def announce(self) -> None:
         announcement = self.versions.announcement()
@@ -125,7 +125,7 @@ class AsyncRunner:
             return self.runner.number
 
         number, end = await self.in_loop(begin), time.monotonic() + STUCK_S
-        while get_machine_log(self.turn).state_number < number and not self.runner.save_error and (  # noqa: ASYNC110
+        while get_machine_log(self.driver).state_number < number and not self.runner.save_error and (  # noqa: ASYNC110
                 self.runner.saving or time.monotonic() < end) and not self.ended:
             await asyncio.sleep(POLL_S)
 
@@ -247,7 +247,7 @@ class AsyncRunner:
         agreed = self.versions.agreed
         if agreed is not self.agreed or not agreed or time.monotonic() > self.fresh_until:
             self.fresh_until, self.chosen = time.monotonic() + VERSIONS_TTL_S, {}
-            agreed = self.agreed = self.versions.agree(self.node, members(self.turn))
+            agreed = self.agreed = self.versions.agree(self.node, members(self.driver))
         if (found := self.chosen.get((machine, method))) is not None:
             return found
         for name in (method.name, *method.formerly):
@@ -309,7 +309,7 @@ class AsyncRunner:
         if consistency == "eventual":
             return
         await self.gate.pin(consistency=consistency, timeout=timeout)
-        await self.wait_settled(get_machine_log(self.turn).count)
+        await self.wait_settled(get_machine_log(self.driver).count)
 
     async def wait_settled(self, number: int) -> None:
         """Wait until the outcome of command `number` is final. Raise if the node stops first."""

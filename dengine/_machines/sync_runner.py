@@ -18,7 +18,7 @@ from dengine.errors import Error, RequestError
 
 if TYPE_CHECKING:
     from dengine._core.calls.store import LocalStore
-    from dengine._core.node.driver import Turn
+    from dengine._core.node.driver import Driver
 
 
 class AllWaiters(dict[int, Any]):
@@ -51,9 +51,9 @@ class ThreadRunner:
         self.waiters: AllWaiters | None = None  # None until the log has been replayed
         self.results: dict[int, tuple[Any, bool]] = {}      # not yet collected by their callers
 
-    def attach(self, turn: Turn) -> None:
-        self.turn = turn
-        attach_runner(turn, self.on_commands)
+    def attach(self, driver: Driver) -> None:
+        self.driver = driver
+        attach_runner(driver, self.on_commands)
 
     def on_commands(self) -> None:
         """Called by the node when it has queued commands.
@@ -74,7 +74,7 @@ class ThreadRunner:
 
     def encode(self, key: bytes, args: bytes) -> bytes:
         """Build the log payload of a command."""
-        return build_command(key, args, False, 0, 0, self.runner.settled if level(self.turn) >= 3 else None)
+        return build_command(key, args, False, 0, 0, self.runner.settled if level(self.driver) >= 3 else None)
 
     def confirm(self, store: LocalStore) -> None:
         """Record in the log that the commands so far have succeeded. May fail like any write."""
@@ -118,7 +118,7 @@ class ThreadRunner:
             self.run(number)
             while store is not None and self.runner.undecided:
                 if self.runner.stuck:
-                    stop_node(self.turn, error := self.runner.replay_error())
+                    stop_node(self.driver, error := self.runner.replay_error())
                     raise error
                 try:
                     number = propose_sync(store, self.encode(
@@ -134,11 +134,11 @@ class ThreadRunner:
         runner = self.runner
         self.running_thread = get_ident()
         try:
-            while (runner.run(get_machine_log(self.turn), math.inf, self.waiters or {}, store_result)
+            while (runner.run(get_machine_log(self.driver), math.inf, self.waiters or {}, store_result)
                    or runner.verdicts.read < number):
                 pass
         except Exception as error:
-            stop_node(self.turn, error)
+            stop_node(self.driver, error)
             raise
         except BaseException:                   # Ctrl-C: the next caller resumes the work
             delivered = runner.invalidate()

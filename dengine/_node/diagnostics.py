@@ -1,8 +1,7 @@
-"""What the operator of a node should know, and how often: who is not reached and why, a slow disk,
-a process that stood still.
+"""Reports problems to the operator: unreachable peers, a slow disk and a paused process.
 
-Each thing is said at once and then rarely, in the log and among the events of /admin/status. It
-changes nothing.
+Each problem is reported immediately and then at increasing intervals, both in the log and in the
+events of /admin/status.
 """
 from __future__ import annotations
 
@@ -14,28 +13,28 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from dengine._system.logs import Seldom, counted
+from dengine._system.logs import LogRateLimiter, with_count
 
 if TYPE_CHECKING:
     from collections.abc import Hashable, Iterator
 
 log = logging.getLogger("dengine.node")
 
-EVENTS = 32  # kept for /admin/status; older ones are in the log
-PATIENCE_S = 3.0  # for a node that starts, or starts again: then its absence is a trouble
-SLOW_S = 1.0  # a sync of the disk, or a pause of the process, that is one
-CHANGES = 6  # of who leads, or of one connection, that are said in a minute
+EVENTS = 32  # number of events kept for /admin/status
+GRACE_S = 3.0  # grace period before a slow start or an unreachable peer is reported
+SLOW_S = 1.0  # threshold for reporting a disk sync or a process pause
+CHANGES = 6  # changes of leader, or of one connection, that are logged per minute
 
 
 @contextmanager
 def opening(where: str) -> Iterator[None]:
-    """Around what opens a directory, and cannot speak meanwhile."""
-    late = threading.Timer(PATIENCE_S, log.warning, [
-        "%s has been opened for %d s, and is not open yet: its disk needs long for each sync, or "
-        "there is much to read; the node serves when that is done", where, PATIENCE_S])
+    """Log a warning from a timer thread if opening the directory takes a long time."""
+    late = threading.Timer(GRACE_S, log.warning, [
+        "still opening %s after %d s: either syncs are slow or there is a lot to read; the node "
+        "will serve requests when it is done", where, GRACE_S])
     late.daemon = True
     late.name = "dengine-opening"
-    with suppress(RuntimeError):  # no more threads: then it is not said
+    with suppress(RuntimeError):  # out of threads: skip the warning
         late.start()
     try:
         yield
@@ -46,91 +45,97 @@ def opening(where: str) -> Iterator[None]:
 
 
 @dataclass
-class _Away:
+class _Unreachable:
     since: float  # monotonic
     address: str
     why: str
 
 
-class Troubles:
-    """Of one node; called in its loop."""
+class Diagnostics:
+    """The diagnostics of one node. Must be used from its event loop."""
 
     def __init__(self) -> None:
-        self.events: deque[tuple[float, str]] = deque(maxlen=EVENTS)  # wall clock, what happened
-        self._away: dict[int, _Away] = {}
-        self._seldom = Seldom()
-        self._looked = 0.0
-        self._slow = False  # the disk, at the last look
+        self.events: deque[tuple[float, str]] = deque(maxlen=EVENTS)  # (wall clock, text)
+        self._unreachable: dict[int, _Unreachable] = {}
+        self._limiter = LogRateLimiter()
+        self._checked = 0.0
+        self._slow = False  # whether the disk was slow at the last check
 
-    def say(self, level: int, text: str, thing: Hashable = None, often: int = 1,
-            event: str = "") -> None:
-        """`thing`: what it is about, where the text has numbers that change each time."""
+    def report(self, level: int, text: str, key: Hashable = None, burst: int = 1,
+               event: str = "") -> None:
+        """Log `text` with rate limiting. Pass `key` to group texts that differ in details."""
         line = level, text, event or text
-        times = self._seldom.due(thing or text, line, often)
+        times = self._limiter.due(key or text, line, burst)
         if times is not None:
             self._write(*line, times=times)
 
-    def change(self, text: str, thing: Hashable, event: str = "") -> None:
-        """A reader follows these; but for some that come and go all the time."""
-        self.say(logging.INFO, text, thing, CHANGES, event)
+    def change(self, text: str, key: Hashable, event: str = "") -> None:
+        """Log a state change. These are only suppressed if the state keeps flapping."""
+        self.report(logging.INFO, text, key, CHANGES, event)
 
     def _write(self, level: int, text: str, event: str, *, times: int) -> None:
-        log.log(level, "%s", counted(text, times))
+        log.log(level, "%s", with_count(text, times))
         self.events.append((time.time(), event))
 
     # ------------------------------------------------------------------------------ other nodes
     def lost(self, node: int, address: str) -> None:
-        """A connection ended."""
-        self._away[node] = _Away(time.monotonic(), address, "the connection ended")
+        """Record that the connection to a peer was lost."""
+        self._unreachable[node] = _Unreachable(time.monotonic(), address, "connection closed")
 
     def failed(self, node: int, address: str, why: str, *, formed: bool) -> None:
-        """It was dialled once more, and not reached."""
-        if self._note(node, address, why) > PATIENCE_S:
-            goes_on = ("the others go on if they are a majority" if formed else
-                       "the cluster begins when all its first nodes are connected")
-            self.say(logging.WARNING, f"node {node} is not reached at {address}: {why}; {goes_on}; "
-                     "is it started, and is this its address?", ("away", node))
+        """Record a failed connection attempt."""
+        if self._record(node, address, why) > GRACE_S:
+            effect = ("the other nodes continue if they form a majority" if formed else
+                      "the cluster starts when all initial nodes are connected")
+            self.report(logging.WARNING,
+                        f"node {node} is unreachable at {address}: {why}; {effect}; check that it "
+                        "is running and that the address is correct", ("unreachable", node))
 
     def refused(self, node: int, address: str, why: str) -> None:
-        """It was reached, but one of the two does not take the other for a node of its cluster."""
-        self._note(node, address, why)
-        self.say(logging.WARNING, f"node {node} ({address}) is not connected: {why}",
-                 ("refused", node))
+        """Record that a peer was reached, but one side rejected the handshake."""
+        self._record(node, address, why)
+        self.report(logging.WARNING, f"node {node} ({address}) is not connected: {why}",
+                    ("refused", node))
 
-    def _note(self, node: int, address: str, why: str) -> float:
-        """For how long it has been away."""
-        away = self._away.setdefault(node, _Away(time.monotonic(), address, why))
-        away.address, away.why = address, why
-        return time.monotonic() - away.since
+    def _record(self, node: int, address: str, why: str) -> float:
+        """Record the reason, and return how many seconds the peer has been unreachable."""
+        peer = self._unreachable.setdefault(node, _Unreachable(time.monotonic(), address, why))
+        peer.address, peer.why = address, why
+        return time.monotonic() - peer.since
 
     def reached(self, node: int) -> None:
-        """It is connected, or no member any more."""
-        if self._away.pop(node, None):
-            self._seldom.over(("away", node))
-            self._seldom.over(("refused", node))
+        """Clear a peer's problems because it has connected or is no longer a member."""
+        if self._unreachable.pop(node, None):
+            self._limiter.forget(("unreachable", node))
+            self._limiter.forget(("refused", node))
 
-    def unreached(self) -> list[dict[str, Any]]:
-        """The nodes that this one has no connection to: since when, where, and why."""
+    def unreachable(self) -> list[dict[str, Any]]:
+        """Return the address, reason and duration for each unreachable peer."""
         now = time.monotonic()
-        return [{"id": node, "address": away.address, "why": away.why,
-                 "for_s": round(now - away.since, 1)} for node, away in sorted(self._away.items())]
+        return [{"id": node, "address": peer.address, "why": peer.why,
+                 "for_s": round(now - peer.since, 1)}
+                for node, peer in sorted(self._unreachable.items())]
 
     # ---------------------------------------------------------------------------- disk and time
-    def look(self, expected_s: float, disk_s: float, where: str) -> None:
-        """Called every `expected_s`; the disk has been busy with one write or sync for `disk_s`."""
+    def check(self, expected_s: float, disk_s: float, where: str) -> None:
+        """Detect pauses and a slow disk.
+
+        Must be called every `expected_s`. `disk_s` is how long the pending sync has taken so far.
+        """
         now = time.monotonic()
-        still = now - self._looked - expected_s
-        if self._looked and still > SLOW_S:
-            self.say(logging.WARNING, f"this node stood still for {still:.1f} s, and heard and "
-                     "answered nobody meanwhile: its process or machine was stopped or overloaded, "
-                     "its disk blocked, or other code held its thread or the GIL", "still")
-            disk_s -= still  # the disk may have been done long ago
-        self._looked = now
+        paused = now - self._checked - expected_s
+        if self._checked and paused > SLOW_S:
+            self.report(logging.WARNING, f"this node was paused for {paused:.1f} s and could not "
+                        "respond: its process or machine was suspended or overloaded, its disk "
+                        "blocked, or other code held its thread or the GIL", "paused")
+            disk_s -= paused  # the sync may have finished during the pause
+        self._checked = now
         before, self._slow = self._slow, disk_s > SLOW_S
         if self._slow and not before:
-            self.say(logging.WARNING, f"the disk of {where} is slow: a sync takes {disk_s:.1f} s "
-                     "so far; until it ends, this node confirms no write and votes for nobody, so "
-                     "there may be no leader; does something else write much there, or is the "
-                     "volume throttled?", "disk")
-        for line, times in self._seldom.late():
+            self.report(logging.WARNING,
+                        f"the disk of {where} is slow: a sync has taken {disk_s:.1f} s so far; "
+                        "until it completes, this node cannot acknowledge writes or vote, so there "
+                        "may be no leader; check for other heavy writers or a throttled volume",
+                        "disk")
+        for line, times in self._limiter.overdue():
             self._write(*line, times=times)

@@ -14,7 +14,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from dengine._system.logs import Seldom, counted
+from dengine._system.logs import LogRateLimiter, with_count
 from dengine.config._schema import split_address
 from dengine.errors import ConfigError
 
@@ -73,7 +73,7 @@ class Identity:
         self.settings = settings
         self.host = host
         self.mixed = settings.mixed
-        self._limiter = Seldom()
+        self._limiter = LogRateLimiter()
         self._fingerprint = self._hash_files()
         self.now = self._load()
 
@@ -102,7 +102,7 @@ class Identity:
 
     def _warn(self, what: str, key: str = "files") -> None:
         if times := self._limiter.due(key):
-            log.warning("%s", counted(what, times))
+            log.warning("%s", with_count(what, times))
 
     def _hash_files(self) -> bytes:
         found = hashlib.sha256()

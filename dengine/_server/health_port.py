@@ -12,8 +12,8 @@ from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
 from dengine._core.calls.engine import EngineBase
-from dengine._node.ports import let_go
-from dengine._node.transport import open_door
+from dengine._node.ports import drop_sockets
+from dengine._node.transport import listen
 from dengine._security.audit import Audit
 from dengine._security.tokens import create_operator_token
 from dengine._server.http.admission import Admission
@@ -24,7 +24,7 @@ from dengine.config import Config, split_address
 if TYPE_CHECKING:
     from dengine._core.http.server import HttpServer
     from dengine._node.node import Node
-    from dengine._node.transport import Door
+    from dengine._node.transport import Listener
 
 log = logging.getLogger("dengine.server")
 
@@ -47,7 +47,7 @@ class HealthPort:
                              Audit(config.cluster.node_id, config.access.audit_file),
                              config.cluster.name)
         self.node = node
-        self.listener: Door | asyncio.Server | None = None
+        self.listener: Listener | asyncio.Server | None = None
         self.timer: asyncio.TimerHandle | None = None
 
     async def listen(self, port: socket.socket) -> None:
@@ -56,7 +56,7 @@ class HealthPort:
         with suppress(OSError):                 # a sandbox may not support this option
             # Otherwise a status page stream to a dead machine lingers for 15 minutes.
             port.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, STALLED_MS)
-        self.listener = await open_door(port, self.health, self.node.identity, backlog=BACKLOG)
+        self.listener = await listen(port, self.health, self.node.identity, backlog=BACKLOG)
         self.node.failed.add_done_callback(lambda _: self.close())
         self.sample()
 
@@ -80,13 +80,13 @@ class HealthPort:
     def detach(self) -> None:
         """Release the sockets without using the event loop: after a fork, or if it is blocked."""
         listening = [] if self.listener is None else list(self.listener.sockets)
-        let_go([*listening, *self.health.server.sockets()])
+        drop_sockets([*listening, *self.health.server.sockets()])
 
 
 def create_gate(node: Node, config: Config, max_timeout_s: float = 1e6) -> EngineBase:
     """Return the interface through which handlers call the node, as an Engine's tasks do."""
     gate = EngineBase()
-    gate.attach(node.turn, asyncio.get_running_loop(),
+    gate.attach(node.driver, asyncio.get_running_loop(),
                 min(config.http.request_timeout_ms / 1000, max_timeout_s),
                 CONSISTENCY[POLICIES[config.raft.read_consistency.default_policy]])
     return gate

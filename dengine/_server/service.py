@@ -16,12 +16,12 @@ import uvloop
 
 from dengine._core.http.access import Guard
 from dengine._core.http.server import HttpServer
-from dengine._core.node.driver import Turn
+from dengine._core.node.driver import Driver
 from dengine._node import ports
-from dengine._node.datadir import allow_files
+from dengine._node.datadir import raise_file_limit
 from dengine._node.join import cluster_to_join
 from dengine._node.node import Node
-from dengine._node.transport import open_door
+from dengine._node.transport import listen
 from dengine._security.tls import identity_of
 from dengine._server.health_port import (
     BACKLOG,
@@ -35,7 +35,7 @@ from dengine._server.http.application import routes
 from dengine._server.http.idempotency import HANDSHAKES, safe_timeouts
 from dengine._server.http.routes import Routes
 from dengine._system import logs
-from dengine._system.dirlock import Patience
+from dengine._system.dirlock import LockTimeout
 from dengine._system.stdio import has_terminal
 from dengine._system.systemd import Systemd
 from dengine.config import Config
@@ -43,7 +43,7 @@ from dengine.errors import ConfigError, Error, LockedError, RemovedError
 
 if TYPE_CHECKING:
     from dengine._machines.async_runner import AsyncRunner
-    from dengine._node.transport import Door
+    from dengine._node.transport import Listener
     from dengine._server.http.tracing import Spans
 
 KEEPALIVE_S = 15            # idle time before the first TCP keep-alive probe, and between probes
@@ -62,7 +62,7 @@ logger = logging.getLogger("dengine.server")
 def run(config: Config, log_level: str) -> int:
     """Serve until a signal or a fatal error. Return the exit status."""
     logs.setup(log_level, config.cluster.node_id)
-    allow_files()
+    raise_file_limit()
     gc.freeze()                                 # exclude imported modules from collection
     gc.set_threshold(GC_THRESHOLD, 10, 10)
     return uvloop.run(serve(config))
@@ -103,7 +103,7 @@ class Service:
     def __init__(self, config: Config) -> None:
         self.config = config
         self.loop = asyncio.get_running_loop()
-        self.loop.set_exception_handler(logs.loop_fault)
+        self.loop.set_exception_handler(logs.log_loop_error)
         self.systemd = Systemd(os.environ, self.loop)
         self.stop: asyncio.Future[None] = self.loop.create_future()         # the first signal
         self.stop_now: asyncio.Future[None] = self.loop.create_future()     # the second
@@ -117,7 +117,7 @@ class Service:
             if not future.done():
                 logger.info("%s: %s", number.name, message)
                 future.set_result(None)
-                self.systemd.stops()
+                self.systemd.notify_stopping()
                 return
 
     def on_hangup(self, on_terminal: bool) -> None:
@@ -169,14 +169,14 @@ class Service:
             raft = [stack.enter_context(each)
                     for each in await ports.hold(ports.raft_port(self.config))]
         to_join = await cluster_to_join(self.config)
-        patience = Patience(self.config.cluster.lock_timeout_ms / 1000)
+        patience = LockTimeout(self.config.cluster.lock_timeout_ms / 1000)
         while True:
             try:
                 self.node = Node(self.config, self.loop, to_join=to_join, raft_port=raft,
                                  machines=self.runner)
                 return serving
             except LockedError as error:
-                await asyncio.sleep(patience.again(error))
+                await asyncio.sleep(patience.next_delay(error))
 
     async def serve_clients(self, application: socket.socket, health: socket.socket,
                             *etcd: socket.socket) -> None:
@@ -188,16 +188,16 @@ class Service:
             self.runner.start(gate, self.config.cluster.node_id)
         admission = create_admission(gate, self.node, self.config)
         guard = None if admission is None else admission.guard
-        gate.turn.requests.value_bytes = self.config.limits.value_bytes
+        gate.driver.requests.value_bytes = self.config.limits.value_bytes
         find = Routes(routes(gate, self.config, max_watches, self.runner), admission=admission).find
-        http = http_server(self.config, limit, find, gate.turn, guard, self.spans)
+        http = http_server(self.config, limit, find, gate.driver, guard, self.spans)
         servers = [http]
         health_port = HealthPort(self.node, self.config, http, gate, admission)
         for each in (application, *etcd):
             set_client_timeouts(each, self.config.http.idle_timeout_ms)
-        listeners: list[Door | asyncio.Server] = []
+        listeners: list[Listener | asyncio.Server] = []
         try:
-            listeners.append(await open_door(application, http, self.node.identity,
+            listeners.append(await listen(application, http, self.node.identity,
                                              backlog=BACKLOG))
             await health_port.listen(health)
             for each in etcd:
@@ -207,7 +207,7 @@ class Service:
                                   self.config, max_watches, admission)
                 servers.append(http_server(self.config, limit, gateway.find, guard=guard))
                 servers[-1].translate = gateway.translate
-                listeners.append(await open_door(each, servers[-1], self.node.identity,
+                listeners.append(await listen(each, servers[-1], self.node.identity,
                                                  backlog=BACKLOG))
                 logger.info("serving the etcd gateway on port %d", each.getsockname()[1])
             self.announce_ports(application, health)
@@ -215,7 +215,7 @@ class Service:
             if not self.node.failed.done():
                 logger.info("stopping: finishing requests in progress")
                 health_port.mark_stopping()
-                await wait_first(self.loop.create_task(self.node.hand_over()), self.stop_now)
+                await wait_first(self.loop.create_task(self.node.resign()), self.stop_now)
                 for listener in listeners:
                     listener.close()
                 await wait_first(asyncio.gather(*(server.drain() for server in servers)),
@@ -238,13 +238,13 @@ class Service:
                     application.getsockname()[1], health.getsockname()[1])
         self.node.on_role.append(self.report_role)
         self.report_role()
-        self.systemd.serves()
+        self.systemd.notify_ready()
 
     def report_role(self) -> None:
         """Report the node's role for `systemctl status`."""
         state = self.node.status()
         role, leader = state["role"], state["leader"]
-        self.systemd.is_now(role if role == "leader" else f"{role}, node {leader} leads" if leader
+        self.systemd.set_status(role if role == "leader" else f"{role}, node {leader} leads" if leader
                             else f"{role}, no leader known")
 
 
@@ -311,7 +311,7 @@ def start_tracing(config: Config, stack: contextlib.ExitStack) -> "Spans":
     return Spans(provider.tracer)
 
 
-def http_server(config: Config, limit: int, find: Any, turn: Turn | None = None,
+def http_server(config: Config, limit: int, find: Any, driver: Driver | None = None,
                 guard: Guard | None = None, spans: "Spans | None" = None) -> HttpServer:
     """Build an HttpServer from the configuration. With a driver it also serves single keys."""
     http, limits = config.http, config.limits
@@ -322,7 +322,7 @@ def http_server(config: Config, limit: int, find: Any, turn: Turn | None = None,
                     "delayed write be applied twice",
                     idle, http.idle_timeout_ms, http.idempotency_retention_ms)
     return HttpServer(
-        turn,
+        driver,
         find=find,
         default_policy=POLICIES[config.raft.read_consistency.default_policy],
         request_timeout_us=http.request_timeout_ms * 1000,

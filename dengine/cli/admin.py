@@ -94,9 +94,9 @@ def failure_reason(error: Exception) -> str:
     """Return a short description of why a node could not be reached."""
     reason = getattr(error, "reason", error)
     if isinstance(reason, OSError) and hasattr(reason, "library"):  # only ssl.SSLError has it
-        from dengine._system.tls_errors import meant
+        from dengine._system.tls_errors import explain_tls_error
 
-        return meant(reason)  # type: ignore[arg-type]
+        return explain_tls_error(reason)  # type: ignore[arg-type]
     return str(getattr(reason, "strerror", None) or reason)
 
 

@@ -22,10 +22,10 @@ from dengine._core.inspect.reader import Reader
 from dengine._core.node import control
 from dengine._core.node.restore import restore as restore_snapshot
 from dengine._fsck.scan import lock_holder
-from dengine._node.datadir import Directory, Saving, Setup, setup_of
+from dengine._node.datadir import Directory, SnapshotRequest, Setup, setup_of
 from dengine._system import stdio
 from dengine._system.dirlock import FILE_MODE, sync_directory
-from dengine._system.paths import typed
+from dengine._system.paths import user_path
 from dengine.cli.admin import open_response, refuse_password, url_of
 from dengine.cli.arguments import SECONDS
 from dengine.cli.directory import signals_raise, writable
@@ -88,7 +88,7 @@ def backup(source: str, file: str, timeout: float) -> None:
     if file == "-":
         to_output(source, timeout)
         return
-    file = typed(file, "backup")
+    file = user_path(file, "backup")
     if os.path.isdir(file):
         raise errors.StorageError(f"{file} is a directory; specify a new file, such as "
                                   f"{os.path.join(file, 'dengine.backup')}")
@@ -176,11 +176,11 @@ def from_directory(directory: str, new: str) -> None:
 def snapshot_of(directory: str) -> Iterator[str]:
     """Take a snapshot and yield its path, keeping the directory open meanwhile."""
     with open_store(directory) as (data_dir, store):
-        saving = Saving(store.turn)
+        saving = SnapshotRequest(store.driver)
         while not saving.done():
-            store.turn.run()
+            store.driver.run()
             time.sleep(SAVING_S)
-        yield data_dir.newest_snapshot(store.turn)
+        yield data_dir.newest_snapshot(store.driver)
 
 
 @contextmanager
@@ -200,16 +200,16 @@ def open_store(directory: str) -> Iterator[tuple[Directory, LocalStore]]:
         raise errors.StorageError(f"{directory} is not a data directory; specify the directory "
                                   "that contains `meta` and `log`")
     with writable(directory) as data_dir:
-        turn = data_dir.open_turn(setup_of(configuration.single(directory), from_directory=True))
+        driver = data_dir.open_driver(setup_of(configuration.single(directory), from_directory=True))
         try:
-            for note in turn.core.notes:
+            for note in driver.core.notes:
                 print_error(note)
             # Drain the command queue, because the core stops applying the log when it is full.
-            attach_runner(turn, lambda: get_machine_log(turn).take(get_machine_log(turn).count))
-            control.start(turn, -1)
-            yield data_dir, LocalStore(turn)
+            attach_runner(driver, lambda: get_machine_log(driver).take(get_machine_log(driver).count))
+            control.start(driver, -1)
+            yield data_dir, LocalStore(driver)
         finally:
-            control.close(turn)
+            control.close(driver)
 
 
 def from_node(url: str, new: str, timeout: float) -> None:
@@ -252,7 +252,7 @@ def fsync_file(file: str) -> None:
 
 
 election_timeout_option = click.option(
-    "--election-timeout-min-ms", "promise_ms", metavar="MS", type=click.IntRange(10, 3_600_000),
+    "--election-timeout-min-ms", "min_timeout_ms", metavar="MS", type=click.IntRange(10, 3_600_000),
     help="Minimum election timeout of the new cluster. Must match the new node's configuration.  "
          "[default: 600]")
 
@@ -261,7 +261,7 @@ election_timeout_option = click.option(
 @click.argument("file", type=click.Path())
 @click.argument("directory", metavar="DIR", type=click.Path())
 @election_timeout_option
-def restore(file: str, directory: str, promise_ms: int | None) -> None:
+def restore(file: str, directory: str, min_timeout_ms: int | None) -> None:
     """Restore a backup into a new data directory.
 
     Reads FILE (- for standard input) and creates a single-node cluster in DIR, which must be empty
@@ -272,7 +272,7 @@ def restore(file: str, directory: str, promise_ms: int | None) -> None:
     Start each node with `join = true` in [cluster], or with `role = 4` in its own entry of
     cluster.initial_cluster. Then add the others with `dengine member add ID HOST:PORT --promote`.
     """
-    directory = typed(directory, "data directory")
+    directory = user_path(directory, "data directory")
     if os.path.isfile(directory):
         raise errors.StorageError(f"{directory} is a file; specify the backup first, then the new "
                                   "directory")
@@ -286,7 +286,7 @@ def restore(file: str, directory: str, promise_ms: int | None) -> None:
         raise errors.StorageError(f"{file} {what}; specify a file created by `dengine backup`, "
                                   "then the new directory")
     setup = setup_of(configuration.single(directory), from_directory=True)
-    setup.promise_ms = promise_ms or setup.promise_ms
+    setup.min_timeout_ms = min_timeout_ms or setup.min_timeout_ms
     with writable(directory) as data_dir:
         require_empty(directory)  # check again while holding the lock
         with standard_input(data_dir.path) if file == "-" else nullcontext(file) as source:

@@ -19,7 +19,7 @@ from dengine import config
 from dengine._model.names import ADMIN_TOKEN_FILE
 from dengine._node import ports
 from dengine._system import systemd
-from dengine._system.log_queue import Spool
+from dengine._system.log_queue import LogQueue
 from dengine._system.stdio import has_terminal, write
 from dengine.errors import ConfigError
 
@@ -82,7 +82,7 @@ def show(line: str, lost: int) -> None:
         write(1, f"{line}\n".encode())
 
 
-output = Spool(show, "dengine-lines")
+output = LogQueue(show, "dengine-lines")
 
 
 class Node:

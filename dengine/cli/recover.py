@@ -9,7 +9,7 @@ from dengine import config as configuration
 from dengine import errors
 from dengine._fsck.scan import total_bytes, scan_directory, lock_holder
 from dengine._node.datadir import Setup, setup_of
-from dengine._system.paths import typed
+from dengine._system.paths import user_path
 from dengine.cli.backup import election_timeout_option, require_empty
 from dengine.cli.directory import writable
 from dengine.cli.folder import diagnose_path
@@ -21,7 +21,7 @@ from dengine.cli.progress import Bar
 @click.argument("new", metavar="[NEW]", type=click.Path(), required=False)
 @click.option("--yes", is_flag=True, help="Do not prompt for confirmation.")
 @election_timeout_option
-def recover(directory: str, new: str | None, yes: bool, promise_ms: int | None) -> None:
+def recover(directory: str, new: str | None, yes: bool, min_timeout_ms: int | None) -> None:
     """Rebuild a cluster from one node after losing quorum.
 
     Creates a single-node cluster in NEW from all data in DIR. Use this only if a majority of the
@@ -35,11 +35,11 @@ def recover(directory: str, new: str | None, yes: bool, promise_ms: int | None) 
     if running := lock_holder(directory):
         raise errors.LockedError(f"{directory} is open in process {running}; stop it first")
     if new is not None:
-        new = typed(new, "new data directory")
+        new = user_path(new, "new data directory")
         require_empty(new)
     setup = setup_to_read(directory)
     with writable(directory) as old:  # only to hold the lock
-        holds = old.holds(setup)
+        holds = old.describe(setup)
         for note in holds["notes"]:
             click.echo(note)
         click.echo(describe(holds))
@@ -50,7 +50,7 @@ def recover(directory: str, new: str | None, yes: bool, promise_ms: int | None) 
             click.confirm("Are the other nodes permanently lost?", abort=True)
         fresh = setup_of(configuration.single(new), from_directory=True)
         fresh.node = setup.node
-        fresh.promise_ms = promise_ms or fresh.promise_ms
+        fresh.min_timeout_ms = min_timeout_ms or fresh.min_timeout_ms
         with writable(new, like=directory) as to:
             require_empty(new)  # check again while holding the lock
             with Bar("recover", holds["last"]) as bar:

@@ -19,7 +19,7 @@ from dengine._fsck.findings import END, Severity
 from dengine._fsck.scan import total_bytes, scan_directory, lock_holder
 from dengine._fsck.verify import Verification
 from dengine._node.datadir import Setup, setup_of
-from dengine._system.paths import typed
+from dengine._system.paths import user_path
 from dengine.cli.backup import fsync_file
 from dengine.cli.check import line
 from dengine.cli.directory import writable
@@ -39,7 +39,7 @@ def repair(directory: str, yes: bool) -> None:
     Nodes of a multi-node cluster do not need this, because they recover lost entries from their
     peers.
     """
-    directory = typed(directory, "data directory")
+    directory = user_path(directory, "data directory")
     if running := lock_holder(directory):
         raise errors.LockedError(f"{directory} is open in process {running}; stop it first")
     with Bar("check", total_bytes(directory)) as bar:
@@ -55,14 +55,14 @@ def repair(directory: str, yes: bool) -> None:
     with writable(directory) as opened:
         setup = setup_of(configuration.single(directory), from_directory=True)
         setup.repair = True
-        left = opened.left(setup) if found.meta else identify(directory, found, setup)
+        left = opened.last_intact_index(setup) if found.meta else identify(directory, found, setup)
         click.echo(describe_loss(found, left))
         if not yes:
             click.confirm("Continue without them?" if found.meta else "Rebuild it?", abort=True)
         back_up_segments(found, left)
         if found.meta is None:
             restore.rejoin(os.fsencode(opened.path), setup, newest_term(found), 0)
-        control.close(opened.open_turn(setup))
+        control.close(opened.open_driver(setup))
     click.echo(f"{directory} is repaired and can be opened; run `dengine check {directory}` to see "
                "its contents")
 
@@ -98,7 +98,7 @@ def read_without_meta(directory: str, found: Verification, setup: Setup) -> dict
         restore.rejoin(os.fsencode(scratch), setup, newest_term(found), 0)
         names, snapshots = (sorted(os.listdir(os.path.join(scratch, name)))
                             for name in ("log", "snapshot"))
-        return restore.holds(os.fsencode(scratch), names, snapshots,
+        return restore.describe(os.fsencode(scratch), names, snapshots,
                              dataclasses.replace(setup, from_directory=False))
 
 

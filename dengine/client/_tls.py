@@ -5,7 +5,7 @@ import socket
 import ssl
 from contextlib import suppress
 
-from dengine._system.tls_errors import meant
+from dengine._system.tls_errors import explain_tls_error
 
 CHUNK_BYTES = 1 << 16  # bytes to encrypt or read at a time
 # Alerts with which a server rejects the client. It has read no request in that case.
@@ -54,7 +54,7 @@ class TlsSocket:
             except ssl.SSLError as error:
                 with suppress(OSError):
                     self.flush()  # sends the alert to the server
-                raise HandshakeError(0, meant(error)) from None
+                raise HandshakeError(0, explain_tls_error(error)) from None
             else:
                 self.connected = True
                 return
@@ -76,8 +76,8 @@ class TlsSocket:
                 return b"".join(parts)
             except ssl.SSLError as error:
                 if any(word in str(error.reason) for word in REJECTION_ALERTS):
-                    raise HandshakeError(0, meant(error)) from None
-                raise OSError(0, meant(error)) from None
+                    raise HandshakeError(0, explain_tls_error(error)) from None
+                raise OSError(0, explain_tls_error(error)) from None
 
     def flush(self) -> None:
         self.pending += self.outgoing.read()

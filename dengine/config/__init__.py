@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from dengine._system.paths import typed
+from dengine._system.paths import user_path
 from dengine.config._normalize import coerce, decode_file, normalize_key, parse_toml, toml_value
 from dengine.config._reference import reference
 from dengine.config._schema import (
@@ -71,7 +71,7 @@ def load(path: str | bytes | os.PathLike[str] | os.PathLike[bytes],
     default `os.environ`) override the file. `overrides`, such as `{"http.port": 8081}`, override
     both; entries whose value is None are ignored.
     """
-    file = Path(typed(path, "configuration"))
+    file = Path(user_path(path, "configuration"))
     try:
         if not file.is_file():
             if file.is_dir():
@@ -113,7 +113,7 @@ def single(directory: str | bytes | os.PathLike[str] | os.PathLike[bytes], *,
     # pages under writeback: a put takes 3.0 us with a threshold of 100, and 1.8 us with this one.
     if flush_policy is None and strategy == "MemFirst":
         flush_policy = {"Batch": {"threshold": 10_000, "interval_ms": 20}}
-    name = typed(directory, "data directory")
+    name = user_path(directory, "data directory")
     table = {"cluster": {"node_id": 1, "db_root_dir": name,
                          "initial_cluster": [{"id": 1, "address": "127.0.0.1:9081"}]}}
     given = {"raft.persistence.strategy": strategy, FLUSH: flush_policy}
@@ -150,7 +150,7 @@ def _check(name: str, table: Mapping[str, object], overrides: Mapping[str, objec
         setting = settings[path] = setting._replace(value=coerce(setting.value, path))
         _check_type(path, setting)
         if path == "cluster.db_root_dir":
-            setting = setting._replace(value=typed(str(setting.value), "data directory"))
+            setting = setting._replace(value=user_path(str(setting.value), "data directory"))
         *sections, key = path.split(".")
         node = nested
         for section in sections:

@@ -57,8 +57,8 @@ from dengine._recipes.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWat
 from dengine._recipes.locks import RECHECK_S, QueuePosition, fenced
 from dengine._recipes.mirrors import IDLE_CHECK_S, AsyncMirror, State
 from dengine._recipes.transact import AsyncTransaction
-from dengine._system.dirlock import Patience, shown
-from dengine._system.paths import typed
+from dengine._system.dirlock import LockTimeout, printable
+from dengine._system.paths import user_path
 from dengine.engine._thread import EngineThread
 from dengine.errors import (
     CLOSED,
@@ -110,14 +110,14 @@ def _settings(where: str | bytes | os.PathLike[str] | os.PathLike[bytes] | confi
             raise ConfigError("overrides cannot be combined with a Config; set the values in the "
                               "Config instead")
         return configuration.checked(where), False
-    path = Path(typed(where, "configuration or directory"))
+    path = Path(user_path(where, "configuration or directory"))
     if path.is_file() or (not path.is_dir() and (
             path.suffix == ".toml" or Path(f"{path}.toml").is_file())):
         return configuration.load(path, overrides), False
     if not path.is_dir() and (path.name[-1:].isdigit() or not path.parent.is_dir()):  # like n1
         log.warning("%s is neither a configuration nor a directory yet, so a new single-node "
                     "cluster is created there; for a cluster member, pass its .toml file",
-                    shown(str(path)))
+                    printable(str(path)))
     return configuration.single(path, overrides=overrides), True
 
 
@@ -148,7 +148,7 @@ class Engine(EngineBase):
         self._engine_thread = EngineThread(
             settings, from_directory=from_directory, health_port=health_port,
             opened=self._opened, changed=self._role_changed, ended=self._ended,
-            patience=Patience(settings.cluster.lock_timeout_ms / 1000 if lock_timeout is None
+            patience=LockTimeout(settings.cluster.lock_timeout_ms / 1000 if lock_timeout is None
                               else lock_timeout))
 
     @classmethod
@@ -204,7 +204,7 @@ class Engine(EngineBase):
 
     def _opened(self, node: Node) -> None:
         policy = POLICIES[self.config.raft.read_consistency.default_policy]
-        self.attach(node.turn, node.loop, self.config.http.request_timeout_ms / 1000, policy)
+        self.attach(node.driver, node.loop, self.config.http.request_timeout_ms / 1000, policy)
 
     def _ended(self) -> None:
         self.disable()
@@ -275,7 +275,7 @@ class Engine(EngineBase):
         """Return the error that calls raise while the engine is not running."""
         if self._engine_thread.forked:
             return forked("engine")
-        failed = self._node.turn.core.failed if self._node is not None else None
+        failed = self._node.driver.core.failed if self._node is not None else None
         if isinstance(failed, Error) and not isinstance(failed, ClosedError):
             return failed.again()
         if not self._started and not self._engine_thread.closed:
@@ -446,7 +446,7 @@ class Engine(EngineBase):
     async def _lock_position(self, prefix: bytes, key: bytes, token: int,
                              timeout: float) -> QueuePosition:  # noqa: ASYNC109
         pin = await self.pin(consistency="linearizable", timeout=min(timeout, RECHECK_S))
-        return QueuePosition(*leases.predecessor(self.turn, pin, prefix, key, token))
+        return QueuePosition(*leases.predecessor(self.driver, pin, prefix, key, token))
 
     def _watch_key(self, key: bytes, since: int, timeout: float) -> AsyncWatch:
         return self.watch(key, since=since, timeout=timeout)
@@ -460,7 +460,7 @@ class Engine(EngineBase):
         """The node id of the Raft leader, or None while no leader is known."""
         if self._node is None or not self.is_open:
             return None
-        return self._node.turn.core.raft.leader or None
+        return self._node.driver.core.raft.leader or None
 
     @property
     def is_leader(self) -> bool:
@@ -548,7 +548,7 @@ class Engine(EngineBase):
             raise refusal
 
     def _leadership(self, node: Node) -> Leadership:
-        raft = node.turn.core.raft
+        raft = node.driver.core.raft
         return Leadership(raft.term, raft.leader or None, raft.leader == node.id)
 
     def _role_changed(self) -> None:
@@ -561,7 +561,7 @@ class Engine(EngineBase):
         """Return this node's role, term, commit index, applied index and counters."""
         if self._node is None or not self.is_open:
             raise self.closed_error()
-        return status.report(self._node.turn)
+        return status.report(self._node.driver)
 
 
 async def _read_pinned(read: Callable[[Pin], T], pinned: Awaitable[Pin]) -> T:

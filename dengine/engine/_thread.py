@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
     from dengine._node.ports import Port
     from dengine._server.health_port import HealthPort
-    from dengine._system.dirlock import Patience
+    from dengine._system.dirlock import LockTimeout
     from dengine.config import Config
 
 EXIT_S = 10.0  # time for a node to close at interpreter exit; its log is crash-safe anyway
@@ -50,7 +50,7 @@ class EngineThread:
     serving, `changed` when its role, term or leader changes, and `ended` when it stops serving.
     """
 
-    def __init__(self, config: Config, *, from_directory: bool, patience: Patience,
+    def __init__(self, config: Config, *, from_directory: bool, patience: LockTimeout,
                  health_port: Port | None,
                  opened: Callable[[Node], None], changed: Callable[[], None],
                  ended: Callable[[], None]) -> None:
@@ -108,7 +108,7 @@ class EngineThread:
         self._stop = asyncio.Event()
         self._loop = asyncio.get_running_loop()
         if own:
-            self._loop.set_exception_handler(logs.loop_fault)
+            self._loop.set_exception_handler(logs.log_loop_error)
         try:
             with await self._bind_health_port() as port:
                 node = self.node = await self._open()
@@ -119,7 +119,7 @@ class EngineThread:
                         if self._checks is not None:
                             self._checks.mark_stopping()
                         if not node.failed.done():
-                            await node.hand_over()
+                            await node.resign()
                     finally:  # also when the loop cancels this task
                         self._on_ended()
                         if self._checks is not None:
@@ -165,7 +165,7 @@ class EngineThread:
                 return Node(self._config, self._loop, from_directory=self._from_directory,
                             to_join=to_join, machines=self.machines)
             except LockedError as error:
-                wait = self._patience.again(error)
+                wait = self._patience.next_delay(error)
             await self._unless_closed(asyncio.sleep(wait))
 
     async def _unless_closed(self, work: Coroutine[None, None, T]) -> T:
@@ -199,7 +199,7 @@ class EngineThread:
         """Ask the node to stop, without waiting. Safe in any thread and in finalizers."""
         self.closed = True
         if self.node is not None:
-            self.node.directory.give_up()
+            self.node.directory.mark_closing()
         if self._loop is not None:
             with contextlib.suppress(RuntimeError):  # the loop is closed
                 self._loop.call_soon_threadsafe(self._stop.set)

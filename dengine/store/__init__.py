@@ -40,16 +40,16 @@ from dengine._local.watches import StoreWatch
 from dengine._model.arguments import check_watch
 from dengine._model.outcomes import Operations, Outcome, partial_delete_error
 from dengine._model.types import MAX_PAGE_ITEMS, PAGE_BYTES, PAGE_ITEMS, Item, Page, item_of, public
-from dengine._node.datadir import Directory, Saving, setup_of, waiting_fixes
+from dengine._node.datadir import Directory, SnapshotRequest, setup_of, upgrade_warning
 from dengine._recipes import transact
 from dengine._recipes.interfaces import Batch, MachineProxy, Watch
 from dengine._recipes.leases import Lease, Renewer
 from dengine._recipes.locks import WAITERS, Lock, QueuePosition, fenced, is_lock_key, lead
 from dengine._recipes.mirrors import IDLE_CHECK_S, Mirror, State
 from dengine._recipes.transact import Transaction
-from dengine._system.dirlock import Patience
+from dengine._system.dirlock import LockTimeout
 from dengine._system.exit_hooks import after_exit_handlers
-from dengine._system.paths import typed
+from dengine._system.paths import user_path
 from dengine.errors import (
     BatchFullError,
     ConflictError,
@@ -102,28 +102,28 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
         """Open the store here, because using an instance without a core would crash Python."""
         if settings is None:
             raise TypeError("use dengine.open(directory) to create a Store")
-        turn = directory.open_turn(setup_of(settings, from_directory=True))
+        driver = directory.open_driver(setup_of(settings, from_directory=True))
         runner = None
         try:
-            for note in turn.core.notes:
+            for note in driver.core.notes:
                 log.warning("%s", note)
             if machines is not None:
                 from dengine._machines.sync_runner import ThreadRunner  # lazy: rarely needed
 
                 runner = ThreadRunner(machines)
-                runner.attach(turn)
-            elif get_machine_log(turn).count:
+                runner.attach(driver)
+            elif get_machine_log(driver).count:
                 raise without_machines(settings.cluster.db_root_dir)
-            control.start(turn, -1)
+            control.start(driver, -1)
             self = super().__new__(cls)
             self._ticker = None
-            LocalStore.__init__(self, turn)
+            LocalStore.__init__(self, driver)
             if runner is not None:
                 runner.begin(self)
         except BaseException:
             if runner is not None:
                 runner.close()
-            control.close(turn)
+            control.close(driver)
             raise
         self._directory = directory
         self._closed = False
@@ -131,12 +131,12 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
         self._runner = runner
         _open.add(self)
         self._warn_of_level()
-        if not self.ticking and (leases.has_deadline(self) or status.report(turn)["disk_full"]):
+        if not self.ticking and (leases.has_deadline(self) or status.report(driver)["disk_full"]):
             self.start_ticking()
         return self
 
     def _warn_of_level(self) -> None:
-        if not self._warned and (note := waiting_fixes(self.turn)):
+        if not self._warned and (note := upgrade_warning(self.driver)):
             self._warned = True
             log.warning("%s", note)
 
@@ -329,7 +329,7 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
     def _lock_position(self, prefix: bytes, key: bytes, token: int,
                        timeout: float) -> QueuePosition:
         self._warn_of_level()
-        return QueuePosition(*leases.predecessor(self.turn, self.pin(), prefix, key, token))
+        return QueuePosition(*leases.predecessor(self.driver, self.pin(), prefix, key, token))
 
     def _watch_key(self, key: bytes, since: int, timeout: float) -> Watch:
         return self.watch(key, since=since, timeout=timeout)
@@ -431,15 +431,15 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
         self.check()
         if self._runner is not None:
             self._runner.save(self)
-        saving = Saving(self.turn)
+        saving = SnapshotRequest(self.driver)
         try:
             while not saving.done():
-                self.turn.run()
+                self.driver.run()
                 time.sleep(SNAPSHOT_POLL_S)
         except StorageError:
             self.check()  # raises ClosedError if the store was closed meanwhile
             raise
-        return self._directory.newest_snapshot(self.turn)
+        return self._directory.newest_snapshot(self.driver)
 
     @overload
     def machine(self, name: str) -> MachineProxy: ...
@@ -472,7 +472,7 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
         if self._runner is not None:
             self._runner.close()
         try:
-            control.close(self.turn)
+            control.close(self.driver)
         finally:
             self._directory.close()
 
@@ -511,17 +511,17 @@ def open_store(directory: str | bytes | os.PathLike[str] | os.PathLike[bytes], *
 
     Raises LockedError, FormatError, CorruptionError, StorageError or ConfigError.
     """
-    path = typed(directory, "store")
+    path = user_path(directory, "store")
     settings = configuration.single(path, strategy=strategy, flush_policy=flush_policy,
                                     overrides={"log.mmap": mmap})
-    patience = Patience(settings.cluster.lock_timeout_ms / 1000 if lock_timeout is None
+    patience = LockTimeout(settings.cluster.lock_timeout_ms / 1000 if lock_timeout is None
                         else lock_timeout)
     while True:
         try:
             opened = Directory(path)
             break
         except LockedError as error:
-            time.sleep(patience.again(error))
+            time.sleep(patience.next_delay(error))
     try:
         return Store(opened, settings, machines)
     except BaseException:

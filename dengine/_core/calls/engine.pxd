@@ -5,7 +5,7 @@ from libc.stdint cimport uint8_t, uint64_t
 from dengine._core.base.interfaces cimport Outcome, Waiter
 from dengine._core.calls.future cimport LoopState, PendingFuture
 from dengine._core.node.core cimport Core
-from dengine._core.node.driver cimport Turn
+from dengine._core.node.driver cimport Driver
 from dengine._core.store.batch cimport Changes
 from dengine._core.store.kv cimport KV
 
@@ -18,7 +18,7 @@ cdef class Mailbox:
     cdef readonly object loop
     cdef object marker          # `running_loop_marker()` when the loop was last seen running
     cdef LoopState loop_state   # shared by the loop's futures
-    cdef Turn turn
+    cdef Driver driver
     cdef bint direct            # the node runs in this loop, so no wake-up is needed
     cdef bint scheduled         # a call of `deliver` is scheduled
     cdef list futures
@@ -39,7 +39,7 @@ cdef class Mailboxes:
     cdef dict boxes             # loop -> Mailbox; copy-on-write, replaced under the lock
     cdef object lock
 
-    cdef Mailbox mailbox_for(self, Turn turn, object loop)
+    cdef Mailbox mailbox_for(self, Driver driver, object loop)
 
 
 cdef class AsyncCall(Waiter):
@@ -73,7 +73,7 @@ cdef class PinCall(AsyncCall):
 cdef class EngineBase:
     # Base class of Engine: one future per call, one wake-up per event loop and step.
     cdef object __weakref__
-    cdef readonly Turn turn     # None before `attach`
+    cdef readonly Driver driver     # None before `attach`
     cdef Core core              # the driver's core
     cdef Mailboxes post
     cdef Mailbox last           # the most recently used mailbox

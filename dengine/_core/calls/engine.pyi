@@ -5,7 +5,7 @@ from typing import Any, Literal, Self, TypeVar, overload
 
 from dengine._core.base.interfaces import Entry
 from dengine._core.calls.writes import Write
-from dengine._core.node.driver import Turn
+from dengine._core.node.driver import Driver
 from dengine._core.store.batch import Changes, _Bytes
 from dengine._core.store.kv import Pin
 
@@ -20,9 +20,9 @@ class EngineBase:
     `ClosedError` if the engine is not open.
     """
 
-    turn: Turn
+    driver: Driver
     def attach(
-        self, turn: Turn, node_loop: asyncio.AbstractEventLoop, timeout: float, policy: str
+        self, driver: Driver, node_loop: asyncio.AbstractEventLoop, timeout: float, policy: str
     ) -> None:
         """Start accepting calls. `node_loop` runs the driver, so its results need no wake-up."""
     def disable(self) -> None:

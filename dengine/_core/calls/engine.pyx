@@ -69,8 +69,8 @@ cdef int parse_policy(object name) except -1:
 
 
 cdef class Mailbox:
-    def __init__(self, Turn turn, loop, bint direct):
-        self.turn = turn
+    def __init__(self, Driver driver, loop, bint direct):
+        self.driver = driver
         self.loop = loop
         self.loop_state = LoopState(loop)
         self.direct = direct
@@ -94,7 +94,7 @@ cdef class Mailbox:
     def deliver(self):
         """Resolve a batch of futures, or all if the node has stopped. Runs in their loop."""
         cdef Py_ssize_t n = 0, calls = 0
-        while n < len(self.futures) and (calls < MAX_GROUP or self.turn.core.failed is not None):
+        while n < len(self.futures) and (calls < MAX_GROUP or self.driver.core.failed is not None):
             calls += 1 + ((<ReadGroup>self.values[n]).others if self.futures[n] is None else 0)
             n += 1
         self.scheduled = False
@@ -135,9 +135,9 @@ cdef class AsyncCall(Waiter):
         elif outcome.status == CONFLICT:
             value = Failure(conflict(self.key, self.argument, outcome.revision))
         elif outcome.status > MISSING:
-            value = Failure(error_of(self.mailbox.turn.core, outcome.status))
+            value = Failure(error_of(self.mailbox.driver.core, outcome.status))
         elif self.op == GET:
-            value = self.read(self.mailbox.turn.core.kv)
+            value = self.read(self.mailbox.driver.core.kv)
         elif self.op == DELETE or self.op == DELETE_IF:
             value = outcome.status == OK
         else:
@@ -163,7 +163,7 @@ cdef class AsyncCall(Waiter):
 
 
 cdef object error_of(Core core, int status):
-    return failure(OUTCOME_NAMES[status], core.failed, core.words(status))
+    return failure(OUTCOME_NAMES[status], core.failed, core.error_detail(status))
 
 
 cdef class ReadGroup(Waiter):
@@ -171,12 +171,12 @@ cdef class ReadGroup(Waiter):
         if outcome.status == OK:
             return self.mailbox.add(None, self)
         for future in self.futures:
-            self.mailbox.add(future, Failure(error_of(self.mailbox.turn.core, outcome.status)))
+            self.mailbox.add(future, Failure(error_of(self.mailbox.driver.core, outcome.status)))
         return 0
 
     cdef int read(self, list finished) except -1:
         """Read all keys of the group. The store is now at least as fresh as they require."""
-        cdef Core core = self.mailbox.turn.core
+        cdef Core core = self.mailbox.driver.core
         cdef Lookup lookups[MAX_GROUP]
         cdef Py_ssize_t i, n = len(self.futures), size = 0
         cdef const Item *item
@@ -216,9 +216,9 @@ cdef class PinCall(AsyncCall):
 
 
 cdef class Mailboxes:
-    def __init__(self, Turn turn, node_loop):
+    def __init__(self, Driver driver, node_loop):
         self.lock = Lock()
-        self.boxes = {node_loop: Mailbox(turn, node_loop, True)}
+        self.boxes = {node_loop: Mailbox(driver, node_loop, True)}
 
     def flush(self):
         """Schedule one callback in each loop that has results. Called after each batch."""
@@ -227,7 +227,7 @@ cdef class Mailboxes:
             if not box.futures:
                 continue
             try:
-                if box.direct and unlikely(box.turn.core.failed is not None):
+                if box.direct and unlikely(box.driver.core.failed is not None):
                     # The loop may be about to stop, so resolve everything now.
                     box.loop.call_soon(run_callbacks, box.finish(len(box.futures)))
                 elif not box.scheduled:
@@ -235,10 +235,10 @@ cdef class Mailboxes:
             except RuntimeError:                # the loop is closed, so nothing is waiting
                 box.futures, box.values = [], []
 
-    cdef Mailbox mailbox_for(self, Turn turn, object loop):
+    cdef Mailbox mailbox_for(self, Driver driver, object loop):
         cdef Mailbox box = self.boxes.get(loop)
         if box is None:
-            box = Mailbox(turn, loop, False)
+            box = Mailbox(driver, loop, False)
             with self.lock:                     # copy: `flush` may be iterating over the old dict
                 boxes = {k: v for k, v in self.boxes.items() if not k.is_closed()}
                 boxes[loop] = box
@@ -249,13 +249,13 @@ cdef class Mailboxes:
 cdef class EngineBase:
     """Base class of Engine with its key-value calls, usable from any event loop and thread."""
 
-    def attach(self, Turn turn not None, node_loop, double timeout, str policy):
+    def attach(self, Driver driver not None, node_loop, double timeout, str policy):
         """Start accepting calls. `node_loop` runs the driver, so its results need no wake-up."""
-        self.turn = turn
-        self.core = turn.core
-        if turn.post is None:
-            turn.post = Mailboxes(turn, node_loop)
-        self.post = turn.post
+        self.driver = driver
+        self.core = driver.core
+        if driver.post is None:
+            driver.post = Mailboxes(driver, node_loop)
+        self.post = driver.post
         self.timeout_us = <uint64_t>(timeout * 1e6)
         self.policy = parse_policy(policy)
         self.usable = True
@@ -288,7 +288,7 @@ cdef class EngineBase:
         except RuntimeError:
             raise RuntimeError("no running event loop; call an Engine from an `async def`, or use "
                                "a blocking Store or Client") from None
-        box = self.post.mailbox_for(self.turn, loop)
+        box = self.post.mailbox_for(self.driver, loop)
         box.marker = marker
         self.last = box
         return box
@@ -307,12 +307,12 @@ cdef class EngineBase:
         return task.future
 
     cdef int submit(self, Waiter waiter, uint64_t timeout_us) except -1:
-        if unlikely(self.turn.on_results is None):      # unset on a node that only serves HTTP
-            self.turn.on_results = self.post.flush
+        if unlikely(self.driver.on_results is None):      # unset on a node that only serves HTTP
+            self.driver.on_results = self.post.flush
         self.check()                                   # again: other threads may have run meanwhile
         waiter.begun_us = self.core.io.now_us(self.core.io.ctx)
         waiter.deadline_us = waiter.begun_us + timeout_us
-        return self.turn.submit(waiter)
+        return self.driver.submit(waiter)
 
     cdef object join_read_group(self, bytes k, object default, uint8_t policy):
         """Add a read to the newest ReadGroup, or start a new group, and return its future.
@@ -322,7 +322,7 @@ cdef class EngineBase:
         """
         cdef Mailbox box = self.mailbox()
         cdef PendingFuture future = pending_future(box.loop_state)
-        cdef const Queue *inbox = &self.turn.requests.inbox
+        cdef const Queue *inbox = &self.driver.requests.inbox
         cdef uint64_t now = coarse_us(self.core.io)
         cdef Waiter last = newest(inbox) if inbox.count else None
         cdef ReadGroup group = <ReadGroup>last if type(last) is ReadGroup else None
@@ -331,7 +331,7 @@ cdef class EngineBase:
         if (group is not None and group.mailbox is box and group.policy == policy
                 and group.coarse_us == now and group.others + 1 < MAX_GROUP
                 and self.core.reads.waiting + inbox.count * MAX_GROUP
-                <= self.turn.requests.waiting_reads):
+                <= self.driver.requests.waiting_reads):
             group.futures.append(future)
             group.others += 1
             return future

@@ -12,7 +12,7 @@ from dengine._core.calls.future cimport done_future
 from dengine._core.calls.store cimport Call, LocalStore
 from dengine._core.http.request cimport with_idempotency_key
 from dengine._core.node.core cimport Core
-from dengine._core.node.driver cimport Turn
+from dengine._core.node.driver cimport Driver
 from dengine._core.store.command cimport DELETE, GET, GRANT, encode_grant, encode_revoke, text
 from dengine._core.store.kv cimport KV, Pin, value_of
 from dengine._core.store.leases cimport deadline_of, id_of, keys_of, ttl_of
@@ -81,7 +81,7 @@ cdef list ended_leases(Machine machine, bytes ids):
     return out
 
 
-def predecessor(Turn turn not None, Pin pin not None, bytes prefix not None, bytes key not None,
+def predecessor(Driver driver not None, Pin pin not None, bytes prefix not None, bytes key not None,
                 uint64_t token):
     """Return the fields of a Place (_recipes/locks.py) for `key` in a lock's queue."""
     cdef Scan scan = scan_of(pin.root, prefix, b"", None, None, False, KEYS)
@@ -98,7 +98,7 @@ def predecessor(Turn turn not None, Pin pin not None, bytes prefix not None, byt
     if not queued or found == NULL:
         return b"" if queued else None, pin.revision, False
     # Below cluster version 3, a write can detach a live holder's key from its lease.
-    return (found.data[:found.key_size], pin.revision, turn.core.machine.level >= 3
+    return (found.data[:found.key_size], pin.revision, driver.core.machine.level >= 3
             and found.lease == 0 and found.key_size == len(key))
 
 
@@ -139,7 +139,7 @@ cdef class StateRead(AsyncCall):
     cdef uint64_t limit
 
     cdef object read(self, KV kv):
-        return self.reader(self, self.mailbox.turn.core.machine)
+        return self.reader(self, self.mailbox.driver.core.machine)
 
 
 cdef object read_item(StateRead task, Machine machine):

@@ -4,7 +4,7 @@ from typing import Any
 
 from dengine._core.calls.engine import EngineBase
 from dengine._core.calls.store import LocalStore
-from dengine._core.node.driver import Turn
+from dengine._core.node.driver import Driver
 from dengine._core.store.machine_log import MachineLog
 
 def propose(
@@ -36,23 +36,23 @@ def build_command(
 ) -> bytes:
     """Encode a command. `at_ms` defaults to the current time, and `number` to a random seed."""
 
-def attach_runner(turn: Turn, on_commands: Callable[[], object]) -> None:
+def attach_runner(driver: Driver, on_commands: Callable[[], object]) -> None:
     """Register the runner. The driver calls `on_commands` when new commands are available."""
 
-def stop_node(turn: Turn, error: BaseException) -> None:
+def stop_node(driver: Driver, error: BaseException) -> None:
     """Stop the node because its state machines cannot follow the other nodes. Thread-safe."""
 
-def get_machine_log(turn: Turn) -> MachineLog:
+def get_machine_log(driver: Driver) -> MachineLog:
     """Return the command log. The object is replaced when the node installs a leader's snapshot."""
 
-def members(turn: Turn) -> list[int]:
+def members(driver: Driver) -> list[int]:
     """Return the IDs of all members."""
 
-def voters(turn: Turn) -> dict[int, bool]:
+def voters(driver: Driver) -> dict[int, bool]:
     """Map each voter's ID to whether this node is connected to it."""
 
-def level(turn: Turn) -> int:
+def level(driver: Driver) -> int:
     """Return the cluster version."""
 
-def has_locks(turn: Turn) -> bool:
+def has_locks(driver: Driver) -> bool:
     """Return whether any lock is held."""

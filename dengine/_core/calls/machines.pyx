@@ -11,7 +11,7 @@ from posix.time cimport CLOCK_REALTIME, clock_gettime, timespec
 from dengine._core.base.interfaces cimport OK, Outcome, unlikely
 from dengine._core.calls.engine cimport AsyncCall, EngineBase
 from dengine._core.calls.store cimport Call, LocalStore
-from dengine._core.node.driver cimport Turn
+from dengine._core.node.driver cimport Driver
 from dengine._core.raft.members cimport VOTER
 from dengine._core.store.command cimport MACHINE_COMMAND, encode_keyed, encode_machine_command
 from dengine._core.store.machine_log cimport HEADER_SIZE, SETTLED, MachineLog
@@ -25,12 +25,12 @@ cdef class MachineCall(AsyncCall):
     cdef dict results                           # command number -> future of its result
 
     cdef int done(self, const Outcome *outcome) except -1:
-        cdef Turn turn = self.mailbox.turn
+        cdef Driver driver = self.mailbox.driver
         if outcome.status == OK:                # the runner resolves the future
             self.results[outcome.number] = self.future
             # The command may have run already.
-            if unlikely(outcome.number <= turn.core.machine.machine_log.released):
-                turn.on_orders()
+            if unlikely(outcome.number <= driver.core.machine.machine_log.released):
+                driver.on_orders()
             return 0
         return AsyncCall.done(self, outcome)
 
@@ -102,48 +102,48 @@ def build_command(bytes key not None, bytes args not None, bint keep_result=Fals
     return out
 
 
-def attach_runner(Turn turn not None, on_commands) -> None:
+def attach_runner(Driver driver not None, on_commands) -> None:
     """Register the runner. The driver calls `on_commands` when new commands are available."""
-    turn.core.machine.has_runner = True
-    turn.on_orders = on_commands
+    driver.core.machine.has_runner = True
+    driver.on_orders = on_commands
 
 
-def stop_node(Turn turn not None, error) -> None:
+def stop_node(Driver driver not None, error) -> None:
     """Stop the node because its state machines cannot follow the other nodes. Thread-safe."""
-    if turn.loop is None:
-        turn.stop(error)
+    if driver.loop is None:
+        driver.stop(error)
     else:
-        turn.loop.call_soon_threadsafe(stop, turn, error)
+        driver.loop.call_soon_threadsafe(stop, driver, error)
 
 
-def stop(Turn turn not None, error):
-    turn.stop(error)
+def stop(Driver driver not None, error):
+    driver.stop(error)
 
 
-def get_machine_log(Turn turn not None) -> MachineLog:
+def get_machine_log(Driver driver not None) -> MachineLog:
     """Return the command log. The object is replaced when the node installs a leader's snapshot."""
-    return turn.core.machine.machine_log
+    return driver.core.machine.machine_log
 
 
-def members(Turn turn not None) -> list[int]:
+def members(Driver driver not None) -> list[int]:
     """Return the IDs of all members."""
     cdef int i
-    return [turn.core.members.id[i] for i in range(turn.core.members.count)
-            if turn.core.members.flags[i]]
+    return [driver.core.members.id[i] for i in range(driver.core.members.count)
+            if driver.core.members.flags[i]]
 
 
-def voters(Turn turn not None) -> dict[int, bool]:
+def voters(Driver driver not None) -> dict[int, bool]:
     """Map each voter's ID to whether this node is connected to it."""
     cdef int i
-    return {turn.core.members.id[i]: bool(turn.core.contacts[i].up)
-            for i in range(turn.core.members.count) if turn.core.members.flags[i] & VOTER}
+    return {driver.core.members.id[i]: bool(driver.core.contacts[i].up)
+            for i in range(driver.core.members.count) if driver.core.members.flags[i] & VOTER}
 
 
-def level(Turn turn not None) -> int:
+def level(Driver driver not None) -> int:
     """Return the cluster version."""
-    return turn.core.machine.level
+    return driver.core.machine.level
 
 
-def has_locks(Turn turn not None) -> bool:
+def has_locks(Driver driver not None) -> bool:
     """Return whether any lock is held."""
-    return turn.core.machine.leases.locks != 0
+    return driver.core.machine.leases.locks != 0

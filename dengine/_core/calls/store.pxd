@@ -6,7 +6,7 @@ from libc.stdint cimport uint8_t, uint64_t
 from dengine._core.base.interfaces cimport Item, Outcome, Waiter
 from dengine._core.disk.worker cimport Worker
 from dengine._core.node.core cimport Core
-from dengine._core.node.driver cimport Turn
+from dengine._core.node.driver cimport Driver
 from dengine._core.store.batch cimport Changes
 
 cdef extern from "<semaphore.h>" nogil:
@@ -23,7 +23,7 @@ cdef class Call(Waiter):
 
 
 cdef class LocalStore:
-    cdef readonly Turn turn
+    cdef readonly Driver driver
     cdef Core core              # the driver's core
     cdef bint usable            # False if closed, failed or forked; see `raise_unusable`
     cdef bint forked

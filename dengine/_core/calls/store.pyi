@@ -4,7 +4,7 @@ from typing import Any, Self, TypeVar, overload
 
 from dengine._core.base.interfaces import Entry
 from dengine._core.calls.writes import Write
-from dengine._core.node.driver import Turn
+from dengine._core.node.driver import Driver
 from dengine._core.store.batch import Changes, _Bytes
 from dengine._core.store.kv import Pin
 
@@ -17,8 +17,8 @@ class LocalStore:
     `ForkedError`, or the error that stopped the node, such as `StorageError`.
     """
 
-    turn: Turn
-    def __init__(self, turn: Turn) -> None:
+    driver: Driver
+    def __init__(self, driver: Driver) -> None:
         """Take over a started driver, and block until the whole log is applied."""
     @overload
     def get(self, key: _Bytes, default: None = None) -> bytes | None:

@@ -79,26 +79,26 @@ cdef class Call(Waiter):
 cdef class LocalStore:
     """Base class of Store with its key-value calls on a single in-process node."""
 
-    def __init__(self, Turn turn not None):
+    def __init__(self, Driver driver not None):
         """Take over a started driver, and block until the whole log is applied."""
         cdef Worker worker
-        cdef uint64_t begun_us = turn.core.io.now_us(turn.core.io.ctx)
-        self.turn = turn
-        self.core = turn.core
+        cdef uint64_t begun_us = driver.core.io.now_us(driver.core.io.ctx)
+        self.driver = driver
+        self.core = driver.core
         # The number of threads already bounds the waiting writes.
-        turn.requests.waiting_writes = turn.requests.waiting_bytes = SIZE_MAX
+        driver.requests.waiting_writes = driver.requests.waiting_bytes = SIZE_MAX
         self.waiting = []
         self.usable = True
-        self.syncs = turn.core.log.strategy == DISK_FIRST
-        while not (turn.core.may_read(0) and turn.core.machine.applied == turn.core.raft.commit):
-            turn.run()
-            if turn.core.failed is not None:
+        self.syncs = driver.core.log.strategy == DISK_FIRST
+        while not (driver.core.may_read(0) and driver.core.machine.applied == driver.core.raft.commit):
+            driver.run()
+            if driver.core.failed is not None:
                 self.raise_unusable()
-            worker = turn.core.prealloc.blocking_worker() or turn.core.flusher
+            worker = driver.core.prealloc.blocking_worker() or driver.core.flusher
             if not worker.idle():
                 self.wait_for_worker(worker, WAIT_US)
-            elif turn.core.prealloc.full and turn.core.machine.applied == turn.core.raft.commit:
-                if turn.last_us > begun_us + DISK_FULL_TIMEOUT_US:
+            elif driver.core.prealloc.full and driver.core.machine.applied == driver.core.raft.commit:
+                if driver.last_us > begun_us + DISK_FULL_TIMEOUT_US:
                     raise NoSpaceError("the disk is too full to open the store; free some space "
                                        "and try again")
                 self.pause()
@@ -221,9 +221,9 @@ cdef class LocalStore:
         check_usable(self)
         if unlikely(self.core.prealloc.full) and not only_deletes(command, len(command), True):
             self.wait_for_space()
-        self.turn.submit(call)
+        self.driver.submit(call)
         self.core.flusher.quiet = self.syncs and self.active_call is None
-        self.turn.run()
+        self.driver.run()
         if not call.finished:
             self.wait(call)
         elif self.syncs:
@@ -237,7 +237,7 @@ cdef class LocalStore:
         return call
 
     cdef int wait_ticking(self, Call call) except -1:
-        self.turn.submit(call)
+        self.driver.submit(call)
         self.tick()
         while not call.finished:
             time.sleep(TICK_S)                      # gevent switches here
@@ -256,7 +256,7 @@ cdef class LocalStore:
     def tick(self) -> bool:
         """Run one step to advance time, and return whether more ticks are needed."""
         self.core.flusher.quiet = False
-        self.turn.run()
+        self.driver.run()
         self.core.flusher.kick()
         if self.ticking and self.needs_ticks():
             return True
@@ -277,9 +277,9 @@ cdef class LocalStore:
         cdef Core core = self.core
         cdef uint64_t end_us = core.io.now_us(core.io.ctx) + DISK_FULL_TIMEOUT_US
         cdef int idle = 0
-        while core.prealloc.full and idle < MAX_IDLE_STEPS and self.turn.last_us < end_us:
+        while core.prealloc.full and idle < MAX_IDLE_STEPS and self.driver.last_us < end_us:
             core.prealloc.budget.due_us = 0
-            self.turn.run()
+            self.driver.run()
             idle += 1
             if (core.checkpoint.writer is not None or not core.background.is_drained()
                     or not core.prealloc.allocator.is_drained()):
@@ -290,7 +290,7 @@ cdef class LocalStore:
 
     cdef int shorten_waits(self, Call call) except -1:
         """Shorten the deadlines of all waiting writes because the disk is full."""
-        cdef uint64_t end_us = self.turn.last_us + DISK_FULL_TIMEOUT_US
+        cdef uint64_t end_us = self.driver.last_us + DISK_FULL_TIMEOUT_US
         cdef Call other
         for other in [call, *self.waiting]:
             other.deadline_us = min(other.deadline_us, end_us)
@@ -303,7 +303,7 @@ cdef class LocalStore:
         if call.outcome.status == STOPPED or self.forked:
             self.raise_unusable()
         raise failure(OUTCOME_NAMES[call.outcome.status], stopped,
-                      self.core.words(call.outcome.status)) from stopped
+                      self.core.error_detail(call.outcome.status)) from stopped
 
     cdef int wait(self, Call call) except -1:
         """Block until `call` finishes, driving the node unless another thread already does."""
@@ -359,10 +359,10 @@ cdef class LocalStore:
             elif unlikely(idle > MAX_IDLE_STEPS):
                 self.pause()
             self.core.flusher.quiet = self.syncs and not self.waiting
-            if unlikely(self.turn.in_turn):     # another thread needs the GIL to finish its step
+            if unlikely(self.driver.in_step):     # another thread needs the GIL to finish its step
                 with nogil:
                     sched_yield()
-            self.turn.run()
+            self.driver.run()
         return 0
 
     cdef bint flush_inline(self) except -1:

@@ -1,7 +1,7 @@
 from asyncio import Future
 
 from dengine._core.calls.engine import EngineBase
-from dengine._core.node.driver import Turn
+from dengine._core.node.driver import Driver
 
 NAME_EXISTS: int
 NOT_FOUND: int
@@ -21,5 +21,5 @@ def swap(engine: EngineBase, name: bytes, before: bytes, record: bytes, *,
     Resolves to 0, to NOT_FOUND, or to NAME_EXISTS if the record has changed.
     """
 
-def records(turn: Turn) -> dict[bytes, bytes]:
+def records(driver: Driver) -> dict[bytes, bytes]:
     """Return this node's token records by name. Each change replaces the dict."""

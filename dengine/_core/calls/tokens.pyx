@@ -2,7 +2,7 @@
 from dengine._core.base.interfaces cimport CONFLICT, MISSING
 from dengine._core.calls.engine cimport EngineBase
 from dengine._core.calls.machines cimport NumberCall
-from dengine._core.node.driver cimport Turn
+from dengine._core.node.driver cimport Driver
 from dengine._core.store.command cimport TOKEN, encode_token
 from dengine._core.store.tokens cimport CREATE, REPLACE, SWAP, digest_of
 
@@ -33,6 +33,6 @@ cdef object change(EngineBase engine, int mode, bytes name, bytes record, object
     return engine.begin(task, timeout)
 
 
-def records(Turn turn not None) -> dict:
+def records(Driver driver not None) -> dict:
     """Return this node's token records by name. Each change replaces the dict."""
-    return turn.core.machine.tokens.records
+    return driver.core.machine.tokens.records

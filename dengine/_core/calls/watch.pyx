@@ -159,12 +159,12 @@ cdef class TaskWatcher(Watcher):
         event = self.take()
         if event is not None or self.searching:
             return event
-        if self.engine.turn.is_cut_off():
+        if self.engine.driver.is_cut_off():
             raise no_leader_error()
         box = self.engine.mailbox()
         waiter = (box, pending_future(box.loop_state))
-        if self.engine.turn.on_results is None:
-            self.engine.turn.on_results = self.engine.post.flush
+        if self.engine.driver.on_results is None:
+            self.engine.driver.on_results = self.engine.post.flush
         self.waiters.append(waiter)                 # first, as another thread may run a step
         if self.registry is not None and self.wait():
             return waiter[1]

@@ -3,7 +3,7 @@ from collections.abc import Callable, Coroutine, Set
 from enum import IntFlag
 from typing import Any
 
-from dengine._core.node.driver import Turn
+from dengine._core.node.driver import Driver
 
 class Permission(IntFlag):
     """The permissions that a token can grant."""
@@ -55,7 +55,7 @@ class Guard:
 
     def __init__(
         self,
-        turn: Turn,
+        driver: Driver,
         find: Callable[[dict[bytes, bytes], bytes | None, tuple[str, ...]], Caller],
         names_of: Callable[[asyncio.BaseTransport], tuple[str, ...]],
         on_unknown: Callable[[Any], Coroutine[None, None, None]],

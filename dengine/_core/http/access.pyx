@@ -71,9 +71,9 @@ cdef class Caller:
         cdef list keys
         if self.may_all(permission, b"", None):
             return True
-        if not self.permissions & permission or self.turn is None:
+        if not self.permissions & permission or self.driver is None:
             return False
-        while keys := self.turn.core.machine.leases.list_keys(id, above, 1):
+        while keys := self.driver.core.machine.leases.list_keys(id, above, 1):
             for prefix in self.prefixes:
                 if keys[0].startswith(prefix):
                     above = prefix.ljust(MAX_KEY, b"\xff")      # skips all keys with this prefix
@@ -118,8 +118,8 @@ UNRESTRICTED = Caller("", ADMIN, (b"",))
 
 @cython.final
 cdef class Guard:
-    def __init__(self, Turn turn not None, find, names_of, on_unknown):
-        self.turn = turn
+    def __init__(self, Driver driver not None, find, names_of, on_unknown):
+        self.driver = driver
         self.find = find
         self.names_of = names_of
         self.on_unknown = on_unknown
@@ -135,11 +135,11 @@ cdef class Guard:
 
     def authenticate(self, bytes authorization, tuple certificate not None) -> Caller:
         """Return the caller for an Authorization header and the names in a client certificate."""
-        cdef Caller found = self.find(self.turn.core.machine.tokens.records, authorization,
+        cdef Caller found = self.find(self.driver.core.machine.tokens.records, authorization,
                                       certificate)
         # Copy it: `find` may return an object that several nodes share.
         found = Caller(found.name, found.permissions, found.prefixes)
-        found.turn = self.turn
+        found.driver = self.driver
         return found
 
 
@@ -151,7 +151,7 @@ cdef class Authorizer:
         self.certificate = ()
 
     cdef Caller current_caller(self):
-        cdef dict records = self.guard.turn.core.machine.tokens.records
+        cdef dict records = self.guard.driver.core.machine.tokens.records
         if self.records is not records or self.cached_authorization != self.authorization:
             self.caller = self.guard.authenticate(self.authorization, self.certificate)
             self.cached_authorization = self.authorization

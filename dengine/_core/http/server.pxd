@@ -8,7 +8,7 @@ from dengine._core.http.access cimport Authorizer, Guard, Caller
 from dengine._core.http.response cimport PROBLEMS, LargeResponse, Out, Shape
 from dengine._core.http.request cimport KINDS, Limits, RequestSink, RequestReader
 from dengine._core.node.core cimport Core
-from dengine._core.node.driver cimport Turn
+from dengine._core.node.driver cimport Driver
 
 cdef extern from "<time.h>" nogil:
     int CLOCK_BOOTTIME
@@ -163,7 +163,7 @@ cdef class Connection(RequestSink):
 
 @cython.final
 cdef class HttpServer:
-    cdef Turn turn              # None if this port does not serve keys
+    cdef Driver driver              # None if this port does not serve keys
     cdef Core core
     cdef object loop
     cdef Out out                # output buffer of the connection being processed

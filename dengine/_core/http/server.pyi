@@ -3,7 +3,7 @@ from collections.abc import Callable, Coroutine, Set
 from socket import socket
 
 from dengine._core.http.access import Caller, Guard
-from dengine._core.node.driver import Turn
+from dengine._core.node.driver import Driver
 
 _Respond = Callable[["ResponseWriter"], Coroutine[None, None, None]]
 # A completed request: time its head was parsed, method, target, headers, time of the response (both
@@ -90,7 +90,7 @@ class HttpServer:
 
     def __init__(
         self,
-        turn: Turn | None,
+        driver: Driver | None,
         *,
         find: Callable[[bytes, bytes, list[tuple[bytes, bytes]]], _Respond | None] | None = None,
         single_request: bool = False,

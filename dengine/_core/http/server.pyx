@@ -102,7 +102,7 @@ cdef class ResponseWriter:
 
     cdef int check_permissions(self) except -1:
         """Abort a response in progress if the caller's token has been changed or revoked."""
-        cdef dict records = self.auth.guard.turn.core.machine.tokens.records
+        cdef dict records = self.auth.guard.driver.core.machine.tokens.records
         if self.records is not records and (self.endless or self.started):
             self.records = records
             if not self.caller.equals(self.current_caller()):
@@ -598,7 +598,7 @@ cdef class Connection(RequestSink):
                 if unlikely(slot.deadline_us <= now):
                     return self.finish(slot, NOT_PROPOSED, 0)
         try:
-            server.turn.submit(slot)
+            server.driver.submit(slot)
         except Exception as error:
             logger.error("could not submit a request: %s", error)
             self.finish(slot, STOPPED, 0)
@@ -622,9 +622,9 @@ cdef class Connection(RequestSink):
         """The tokens may have changed since the request's head was parsed."""
         cdef Guard guard = self.server.guard
         cdef Caller caller
-        if slot.records is guard.turn.core.machine.tokens.records:
+        if slot.records is guard.driver.core.machine.tokens.records:
             return NONE
-        slot.records = guard.turn.core.machine.tokens.records
+        slot.records = guard.driver.core.machine.tokens.records
         caller = guard.authenticate(slot.authorization, self.reader.auth.certificate)
         if not caller.name:
             return NO_TOKEN
@@ -715,7 +715,7 @@ cdef class Connection(RequestSink):
         elif unlikely(item != NULL and item.value_size > LARGE and not slot.shape.head_only):
             slot.large = large(item, revision)
             self.buffered += item.value_size
-        elif unlikely(status == NOT_UPGRADED) and (what := server.core.words(status)):
+        elif unlikely(status == NOT_UPGRADED) and (what := server.core.error_detail(status)):
             problem = put_explained(out, slot.shape, status, what)
         else:
             problem = put_outcome(out, slot.shape, slot.op, status, revision, item)
@@ -862,7 +862,7 @@ cdef int put_conditional(Out *out, Shape shape, tuple conditions, uint64_t revis
 @cython.final
 cdef class HttpServer:
     def __init__(
-            self, Turn turn, *, object find=None, bint single_request=False, int default_policy=0,
+            self, Driver driver, *, object find=None, bint single_request=False, int default_policy=0,
             uint64_t request_timeout_us=5000000, uint64_t idle_timeout_ms=60000,
             uint64_t header_timeout_ms=10000, uint64_t stalled_timeout_ms=0,
             uint32_t max_connections=1024, uint32_t max_pipeline=64, uint32_t max_headers=64,
@@ -875,8 +875,8 @@ cdef class HttpServer:
             <uint64_t>10, min(<uint64_t>1000, header_timeout_ms // 8, idle_timeout_ms // 8))
         if guard is not None:                   # end watches soon after a token is revoked
             sweep_ms = min(sweep_ms, <uint64_t>250)
-        self.turn = turn
-        self.core = None if turn is None else turn.core
+        self.driver = driver
+        self.core = None if driver is None else driver.core
         self.find = find
         self.single_request = single_request
         self.handled = Counter()
@@ -888,7 +888,7 @@ cdef class HttpServer:
             max_line_bytes, max_header_bytes, max_headers, max_body_bytes,
             max(waiting_bytes, max_body_bytes),
             min(max_key_bytes, <size_t>MAX_KEY), min(max_value_bytes, <size_t>MAX_VALUE),
-            default_policy, single_request, turn is not None, trace is not None)
+            default_policy, single_request, driver is not None, trace is not None)
         self.trace = trace
         self.traces = []
         self.request_timeout_us = request_timeout_us
@@ -990,7 +990,7 @@ cdef class HttpServer:
             probe.policy = LINEARIZABLE
             probe.key = b"\0"
             probe.deadline_us = now_us() + self.request_timeout_us
-            self.turn.submit(probe)
+            self.driver.submit(probe)
         return 0
 
     cdef int probe_done(self, Probe probe, bint succeeded) except -1:

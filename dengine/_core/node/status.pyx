@@ -1,13 +1,13 @@
-"""What a node says of itself, and of the others in its cluster. Nothing here changes anything."""
+"""Read-only status of a node and its cluster."""
 from libc.stdint cimport int64_t, uint64_t
 
 from dengine._core.base.interfaces cimport MEM_FIRST
 from dengine._core.base.histogram cimport Histogram, histogram_to_dict
 from dengine._core.disk.jobs cimport copy_acquire, load_acquire
 from dengine._core.node.core cimport Core
-from dengine._core.node.cluster_version cimport lack_of
-from dengine._core.node.driver cimport Turn
-from dengine._core.raft.members cimport OTHER_SELF, RISING, VOTER, VOTER_OLD, Members, is_joint
+from dengine._core.node.cluster_version cimport describe_blocker
+from dengine._core.node.driver cimport Driver
+from dengine._core.raft.members cimport OTHER_SELF, PROMOTING, VOTER, VOTER_OLD, Members, is_joint
 from dengine._core.raft.messages cimport FOLLOWER, LEADER
 from dengine._core.raft.quorum cimport is_voter
 from dengine._core.store.command cimport LEVEL
@@ -17,9 +17,9 @@ HIGHEST_LEVEL = LEVEL
 
 
 # --------------------------------------------------------------------------------------- the node
-def report(Turn turn not None) -> dict:
-    """What `/health`, `/metrics` and `dengine status` show."""
-    cdef Core core = turn.core
+def report(Driver driver not None) -> dict:
+    """Return the status shown by `/health`, `/metrics` and `dengine status`."""
+    cdef Core core = driver.core
     cdef uint64_t now = core.io.now_us(core.io.ctx)
     cdef uint64_t until = core.raft.lease_until_us
     cdef bint mapped = core.log.segments.is_mapped()
@@ -27,7 +27,7 @@ def report(Turn turn not None) -> dict:
         "node_id": core.meta.state.node,
         "cluster_id": f"{core.meta.state.cluster:016x}",
         "role": ROLES[core.raft.role],
-        "term": core.raft.saved_term,           # one that is not may go back at the next start
+        "term": core.raft.saved_term,           # an unsaved term could be lost in a restart
         "leader": core.raft.known_leader(),
         "commit": core.raft.commit,
         "applied": core.machine.applied,
@@ -36,7 +36,7 @@ def report(Turn turn not None) -> dict:
         "snapshot": core.checkpoint.base.index,
         "revision": core.kv.revision,
         "keys": core.kv.count,
-        "recovering": core.raft.doubt,
+        "recovering": core.raft.recovering,
         "disk_full": core.prealloc.full,
         "log_writes": "mmap" if mapped and core.log.strategy == MEM_FIRST else "pwrite",
         "log_reads": "mmap" if mapped else "pread",
@@ -44,36 +44,36 @@ def report(Turn turn not None) -> dict:
         "diverged": core.raft.diverged,
         "level": core.machine.level,
         "level_kept_by": [] if core.machine.level >= LEVEL else [
-            {"id": node, "why": lack_of(why)}
-            for node, why in turn.requests.levels.missing(LEVEL)],
+            {"id": node, "why": describe_blocker(why)}
+            for node, why in driver.requests.cluster_version.blockers(LEVEL)],
         "lease_ms": (until - now) // 1000 if core.raft.role == LEADER and until > now else 0,
         "starts": {core.members.id[i]: core.contacts[i].start for i in range(core.members.count)
                    if core.members.id[i] and core.contacts[i].start},
         "connected": [core.members.id[i] for i in range(core.members.count) if core.contacts[i].up],
-        "counters": counters(turn),
-        "latency": latency(turn),
+        "counters": counters(driver),
+        "latency": latency(driver),
     }
 
 
-cdef dict latency(Turn turn):
-    """How many requests, syncs and slices of apply took how long, since the start."""
-    cdef Core core = turn.core
+cdef dict latency(Driver driver):
+    """Return the latency histograms of writes, reads, syncs and applies since startup."""
+    cdef Core core = driver.core
     cdef Histogram syncs
     copy_acquire(&syncs, &core.log.sync_state.took, sizeof(Histogram))
     return {"put": histogram_to_dict(&core.results.writes), "read": histogram_to_dict(&core.results.reads),
-            "sync": histogram_to_dict(&syncs), "apply": histogram_to_dict(&turn.applies)}
+            "sync": histogram_to_dict(&syncs), "apply": histogram_to_dict(&driver.applies)}
 
 
-cdef dict counters(Turn turn):
-    cdef Core core = turn.core
+cdef dict counters(Driver driver):
+    cdef Core core = driver.core
     return {
-        "turns": turn.turns,
-        "turns_blocked": turn.stopwatch.blocked,
-        "longest_turn_us": turn.stopwatch.longest_us,
-        "longest_turn_wall_us": turn.stopwatch.longest_wall_us,
+        "turns": driver.steps,
+        "turns_blocked": driver.stopwatch.blocked,
+        "longest_turn_us": driver.stopwatch.longest_us,
+        "longest_turn_wall_us": driver.stopwatch.longest_wall_us,
         "elections": core.raft.elections,
         "steps_down": core.raft.steps_down,
-        "forwarded": turn.requests.forwarded,
+        "forwarded": driver.requests.forwarded,
         "log_bytes_written": core.log.bytes_written,
         "log_stalls": core.prealloc.stalls,
         "log_stall_us": core.prealloc.stall_us,
@@ -87,7 +87,7 @@ cdef dict counters(Turn turn):
         "snapshots_installed": core.transfer.installed,
         "snapshot_bytes_received": core.transfer.received,
         "writes_in_flight": core.writes.next - core.writes.floor,
-        "writes_waiting": turn.requests.backlog.count,
+        "writes_waiting": driver.requests.backlog.count,
         "reads_waiting": core.reads.waiting,
         "leases": core.machine.leases.count,
         "leases_expired": core.machine.leases.expired,
@@ -100,9 +100,9 @@ cdef dict counters(Turn turn):
     }
 
 
-def found(Turn turn not None) -> str:
-    """What the start found, in one line; what it cut and why is in `turn.core.notes`."""
-    cdef Core core = turn.core
+def startup_summary(Driver driver not None) -> str:
+    """Return a one-line summary of the data found at startup. Warnings are in `core.notes`."""
+    cdef Core core = driver.core
     cdef uint64_t first = core.log.first(), last = core.log.last
     out = [f"{core.log.segments.count} segments",
            f"entries {first} to {last}" if last >= first else f"no entry after {last}",
@@ -112,46 +112,52 @@ def found(Turn turn not None) -> str:
     return ", ".join(out)
 
 
-def level(Turn turn not None) -> int:
-    """Returns the cluster level, as far as this node has applied the log."""
-    return turn.core.machine.level
+def level(Driver driver not None) -> int:
+    """Return the cluster version according to the entries applied on this node."""
+    return driver.core.machine.level
 
 
-def has_replayed(Turn turn not None) -> bool:
-    """Is all applied that was known to be committed at the start? Alone: all of its log."""
-    cdef Core core = turn.core
+def has_replayed(Driver driver not None) -> bool:
+    """Return whether all entries known to be committed at startup have been applied.
+
+    In a single-node cluster, that is the whole log.
+    """
+    cdef Core core = driver.core
     return core.failed is not None or core.machine.applied >= (
-        core.checkpoint.replayed if core.alone else turn.committed)
+        core.checkpoint.replayed if core.alone else driver.committed)
 
 
-def is_primary(Turn turn not None) -> bool:
-    """Does this node lead under a valid lease, its no-op committed?"""
-    cdef Core core = turn.core
-    return core.failed is None and core.raft.leads(core.io.now_us(core.io.ctx))
+def is_primary(Driver driver not None) -> bool:
+    """Return whether this node is the leader, with a valid lease and its no-op committed."""
+    cdef Core core = driver.core
+    return core.failed is None and core.raft.has_valid_lease(core.io.now_us(core.io.ctx))
 
 
-def is_replica(Turn turn not None) -> bool:
-    """Is this a voter that follows and heard its leader within the promise?"""
-    cdef Core core = turn.core
+def is_replica(Driver driver not None) -> bool:
+    """Return whether this is a voting follower that has heard from its leader recently.
+
+    Recently means within the minimum election timeout.
+    """
+    cdef Core core = driver.core
     return (core.failed is None and core.raft.role == FOLLOWER and core.raft.leader != 0
-            and core.io.now_us(core.io.ctx) < core.raft.promise_until_us
-            and core.raft.verified != 0 and not core.raft.doubt
+            and core.io.now_us(core.io.ctx) < core.raft.no_vote_until_us
+            and core.raft.verified != 0 and not core.raft.recovering
             and is_voter(&core.raft.config, core.raft.opt.id))
 
 
-def disk_busy_us(Turn turn not None) -> int:
-    """How long the disk has owed a sync, of the log or of a vote, beyond the pause between two."""
-    cdef Core core = turn.core
+def disk_busy_us(Driver driver not None) -> int:
+    """Return how long a sync of the log or the hard state has been overdue."""
+    cdef Core core = driver.core
     cdef uint64_t now = core.io.now_us(core.io.ctx)
-    cdef uint64_t since = min(turn.saved_us or now, core.prealloc.stalled_us or now)
+    cdef uint64_t since = min(driver.saved_us or now, core.prealloc.stalled_us or now)
     if core.log.unsynced_us:
         since = min(since, core.log.unsynced_us + core.log.interval_us)
     return now - since if core.failed is None and since < now else 0
 
 
-def disk(Turn turn not None) -> dict:
-    """What the files of this node take on its disk, and what is free there."""
-    cdef Core core = turn.core
+def disk(Driver driver not None) -> dict:
+    """Return the disk usage of this node and the free space on its disk."""
+    cdef Core core = driver.core
     cdef uint64_t log_bytes = 0
     cdef int64_t free = core.io.free_space(core.io.ctx, core.prealloc.budget.directory)
     cdef int i
@@ -159,39 +165,39 @@ def disk(Turn turn not None) -> dict:
         log_bytes += core.log.segments.live[i].size
     return {
         "log_bytes": log_bytes,
-        "snapshot_bytes": core.checkpoint.size,         # of the newest
-        "free_bytes": free if free >= 0 else None,      # some file systems cannot say it
-        "busy_s": disk_busy_us(turn) / 1e6,
+        "snapshot_bytes": core.checkpoint.size,         # the latest snapshot
+        "free_bytes": free if free >= 0 else None,      # some file systems do not report it
+        "busy_s": disk_busy_us(driver) / 1e6,
     }
 
 
-def spare(Turn turn not None) -> int:
-    """Bytes that the log may need on its disk while something else is written there."""
-    return 2 * turn.core.prealloc.budget.segment_size(turn.core.prealloc.segment_bytes)
+def log_headroom(Driver driver not None) -> int:
+    """Return the bytes to leave free for the log while writing another file."""
+    return 2 * driver.core.prealloc.budget.segment_size(driver.core.prealloc.segment_bytes)
 
 
-def next_snapshot(Turn turn not None) -> int:
-    """Bytes that a snapshot of now has at most, about."""
-    return turn.snapshots.next_snapshot()
+def next_snapshot(Driver driver not None) -> int:
+    """Return the estimated maximum size of a snapshot taken now."""
+    return driver.snapshots.next_snapshot()
 
 
 # ------------------------------------------------------------------------------------ the cluster
-def heir(Turn turn not None) -> int:
-    """Who is to lead next; 0: nobody, the lead is not being handed over."""
-    return turn.core.raft.heir
+def transfer_target(Driver driver not None) -> int:
+    """Return the target of the leadership transfer in progress, or 0."""
+    return driver.core.raft.transfer_target
 
 
-def addresses(Turn turn not None) -> list:
-    """(id, address) of every member."""
-    cdef Core core = turn.core
+def addresses(Driver driver not None) -> list:
+    """Return (id, address) for every member."""
+    cdef Core core = driver.core
     return [(core.members.id[i], core.members.address[i][:core.members.address_size[i]])
             for i in range(core.members.count)
             if core.members.flags[i] and core.members.id[i] != OTHER_SELF]
 
 
-def members(Turn turn not None) -> list:
-    """Every member, by id: its address, role, whether it is connected, what it has of the log."""
-    cdef Core core = turn.core
+def members(Driver driver not None) -> list:
+    """Return the address, role, connection state and match index of each member, sorted by id."""
+    cdef Core core = driver.core
     cdef const Members *m = &core.members
     cdef bint leads = core.raft.role == LEADER
     cdef int i
@@ -202,19 +208,19 @@ def members(Turn turn not None) -> list:
         own = m.id[i] == core.meta.state.node
         out.append({
             "id": m.id[i], "address": m.address[i][:m.address_size[i]].decode(errors="replace"),
-            "role": vote_of(m.flags[i]), "promoting": bool(m.flags[i] & RISING),
-            "connected": own or (core.contacts[i].up and turn.membership.counts(i)),
+            "role": role_of(m.flags[i]), "promoting": bool(m.flags[i] & PROMOTING),
+            "connected": own or (core.contacts[i].up and driver.membership.counts(i)),
             "match": core.raft.durable if own else core.raft.peers[i].match if leads else None})
     return sorted(out, key=lambda row: row["id"])
 
 
-cdef str vote_of(int flags):
+cdef str role_of(int flags):
     if flags & VOTER_OLD and not flags & VOTER:
         return "leaving"
     return "voter" if flags & VOTER else "learner"
 
 
-def settled(Turn turn not None) -> bool:
-    """Is the configuration that acts committed, and no change of voters under way?"""
-    cdef Core core = turn.core
+def is_settled(Driver driver not None) -> bool:
+    """Return whether the active configuration is committed and not joint."""
+    cdef Core core = driver.core
     return not is_joint(&core.members) and core.raft.config_index <= core.raft.commit

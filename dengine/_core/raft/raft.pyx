@@ -1,4 +1,4 @@
-"""Consensus: elections, what a leader sends and commits, what a follower takes. See raft.pxd.
+"""Raft leader election, log replication and reads. See raft.pxd.
 
 References: R is the Raft paper (Ongaro and Ousterhout 2014), D Ongaro's dissertation.
 """
@@ -9,12 +9,12 @@ from libc.string cimport memmove, memset
 
 from dengine._core.base.interfaces cimport SPACE_AMPLE, SPACE_SPENT, unlikely
 from dengine._core.base.memory cimport grown
-from dengine._core.raft.messages cimport (CANDIDATE, DIVERGED, FOLLOWER, FORCED, FULL, GRANTED,
-                                          LEADER, MARKED, MSG_APPEND, MSG_DURABLE, MSG_HEARD,
-                                          MSG_TIMEOUT_NOW, MSG_VOTE, MSG_VOTED, PACKED, PRE,
-                                          PRECANDIDATE, REJECTED, RUNS, message)
+from dengine._core.raft.messages cimport (CANDIDATE, DIVERGED, DROPPED, FOLLOWER, FORCED, FULL,
+                                          GRANTED, LEADER, MSG_APPEND, MSG_DURABLE, MSG_HEARD,
+                                          MSG_TIMEOUT_NOW, MSG_VOTE, MSG_VOTED, PRE, PRECANDIDATE,
+                                          RECOVERING, REJECTED, RUNS, message)
 from dengine._core.raft.progress cimport (acknowledged, begin_term, has_window, in_flight,
-                                          lost_flight)
+                                          reset_inflight)
 from dengine._core.raft.quorum cimport (Config, all_have, is_voter, quorum_has, quorum_value,
                                         slot_of, sole_voter, stays_voter, voters_below)
 from dengine._core.raft.terms cimport Terms
@@ -25,7 +25,7 @@ cdef extern from * nogil:
     int popcount "__builtin_popcount"(unsigned int)
 
 cdef enum:
-    FIRST = 16                  # elements that an array starts with
+    FIRST = 16                  # initial capacity of the growable arrays
 
 
 @cython.final
@@ -45,73 +45,74 @@ cdef class Raft:
         free(self.out)
         free(self.deferred)
 
-    # ------------------------------------------------------------------------------------- life
+    # ------------------------------------------------------------------------------- life cycle
     cdef int open(self, const Options *opt, Terms terms, uint64_t term, uint64_t vote,
                   uint64_t commit, uint64_t now_us) except -1:
-        assert opt.lease_us <= opt.promise_us, "a lease ends before the promises it relies on"
+        assert opt.lease_us <= opt.min_timeout_us, "lease exceeds the minimum election timeout"
         self.opt = opt[0]
         self.random = opt.seed | 1
         self.terms = terms
         self.term = self.saved_term = term
         self.vote = vote
         self.last = terms.last
-        self.durable = terms.last               # recovery has synced what it accepted
+        self.durable = terms.last               # recovery has synced every entry it kept
         self.commit = commit if commit < self.last else self.last
         self.cut_to = NO_CUT
-        self.doubt = opt.doubt
+        self.recovering = opt.recovering
         self.start_term = term
-        if term:                                # the start rule: it may have heard a leader
-            self.promise_until_us = now_us + opt.promise_us
+        if term:                                # a leader's lease may predate the restart
+            self.no_vote_until_us = now_us + opt.min_timeout_us
         if terms.last_term() > term:
-            raise InvariantError(f"the log holds term {terms.last_term()}, the hard state {term}")
+            raise InvariantError(f"the log has term {terms.last_term()}, but the hard state only "
+                                 f"has term {term}")
         return 0
 
     cdef int adopt(self, const Config *config, uint64_t index, uint64_t now_us) except -1:
-        """A configuration acts from its append, or is the one that would form the cluster."""
+        """Switch configuration. As in D 4.1, it takes effect when appended, not when committed."""
         cdef bint first = self.config.count == 0
         cdef bint formed = index != 0
         if self.role == LEADER and sole_voter(&self.config, self.opt.id):
-            self.confirmed_us = now_us          # nobody else was to be asked until now
+            self.confirmed_us = now_us          # a sole voter has had no rounds to confirm
             self.lease_until_us = 0 if self.lease_given_up else now_us + self.opt.lease_us
-        self.reseat(config)
+        self.set_config(config)
         self.config_index = index
         if not is_voter(config, self.opt.id):
-            self.lease_until_us = 0             # who is alone from now on leads at once
+            self.lease_until_us = 0             # a remaining sole voter may lead immediately
         if sole_voter(config, self.opt.id) and self.role == LEADER and 0 < self.noop <= self.commit:
-            self.open_reads()                   # those that wait for an echo of who is out
+            self.open_reads()                   # these reads were waiting for removed voters
         if not first:
             return 0
         if sole_voter(config, self.opt.id):
-            self.election_due_us = now_us       # a single node leads at once
+            self.election_due_us = now_us       # a sole voter campaigns immediately
             return 0
         self.reset_election(now_us)
         if not formed:
-            if now_us < self.promise_until_us:
-                now_us = self.promise_until_us
+            if now_us < self.no_vote_until_us:
+                now_us = self.no_vote_until_us
             self.election_due_us = now_us + voters_below(config, self.opt.id) * RANK_US
         return 0
 
     # ----------------------------------------------------------------------------------- inputs
     cdef int tick(self, uint64_t now_us) except -1:
         if self.role == LEADER:
-            if self.stalled or self.diverged or self.is_out():
-                self.follow(self.term, 0, now_us)
+            if self.stalled or self.diverged or self.is_removed():
+                self.become_follower(self.term, 0, now_us)
             elif sole_voter(&self.config, self.opt.id):
                 if self.config.count > 1 and now_us >= self.heartbeat_due_us:
                     self.mark_due()             # there may be learners
             elif (now_us > self.confirmed_us + self.opt.timeout_us        # D 6.2
-                  and not self.awaits_transfer(now_us)):
-                self.follow(self.term, 0, now_us)
-            elif self.room != SPACE_AMPLE and self.roomy():
-                self.follow(self.term, 0, now_us)
-            elif self.heir and now_us >= self.heir_until_us:
-                self.take_back(now_us)
+                  and not self.has_active_quorum(now_us)):
+                self.become_follower(self.term, 0, now_us)
+            elif self.room != SPACE_AMPLE and self.has_successor_with_space():
+                self.become_follower(self.term, 0, now_us)
+            elif self.transfer_target and now_us >= self.transfer_deadline_us:
+                self.abort_transfer(now_us)
             elif now_us >= self.heartbeat_due_us:
                 self.mark_due()
             return 0
         if (now_us >= self.election_due_us
                 and not (self.stalled or self.diverged or self.room >= SPACE_SPENT)
-                and self.may_lead()):
+                and self.is_promotable()):
             self.campaign(0 if sole_voter(&self.config, self.opt.id) else PRE, now_us)
         return 0
 
@@ -126,22 +127,22 @@ cdef class Raft:
         if m.kind == MSG_TIMEOUT_NOW:
             return self.on_timeout_now(m, now_us)
         if m.term > self.term and not (m.kind == MSG_VOTED and m.flags & PRE and m.flags & GRANTED):
-            return self.follow(m.term, 0, now_us)
+            return self.become_follower(m.term, 0, now_us)
         if slot < 0:
             return 0
         if m.kind == MSG_VOTED:
             return self.on_voted(m, now_us)
         if m.term < self.term or self.role != LEADER:
             return 0
-        assert m.term == self.term, "a leader counts answers of its own term"
+        assert m.term == self.term, "leader counted a response from another term"
         if m.kind == MSG_HEARD:
             self.on_heard(m, slot, now_us)
-            if unlikely(self.diverged):         # its own log is the odd one: for good
-                return self.follow(self.term, 0, now_us)
+            if unlikely(self.diverged):         # the leader's own log has diverged
+                return self.become_follower(self.term, 0, now_us)
             return 0
         if m.kind == MSG_DURABLE:
             self.on_durable(m, slot, now_us)
-            return self.tell_heir() if unlikely(self.heir) else 0
+            return self.maybe_send_timeout_now() if unlikely(self.transfer_target) else 0
         return 0
 
     cdef int persisted(self, uint64_t version, uint64_t term, uint64_t index,
@@ -150,15 +151,16 @@ cdef class Raft:
             self.saved = version
             if version == self.version:
                 self.saved_term = self.term
-            self.release()
+            self.release_deferred()
             if self.role == CANDIDATE and self.saved >= self.vote_version:
                 self.count_votes(now_us)
         if index > self.durable and self.terms.at(index) == term:
             self.durable = index
             if self.role == LEADER:
-                if self.doubt and 0 < self.noop <= index:   # else the jump in it might be lost
-                    self.end_doubt()
-                self.advance(now_us)
+                # Ending recovery any earlier could lose the revision jump in the no-op.
+                if self.recovering and 0 < self.noop <= index:
+                    self.end_recovery()
+                self.maybe_commit(now_us)
             else:
                 self.announce(False)
         return 0
@@ -167,14 +169,14 @@ cdef class Raft:
         cdef int slot = slot_of(&self.config, peer)
         if slot < 0:
             return 0
-        self.peers[slot].match = 0              # it may have restarted with less
+        self.peers[slot].match = 0              # it may have restarted with a shorter log
         self.rewind(&self.peers[slot])
-        self.peers[slot].packed = False
+        self.peers[slot].dropping = False
         self.peers[slot].up = True
         if self.role == LEADER:
             self.peers[slot].due = True
             self.round_due = True
-        if peer == self.leader_lost:            # its next append puts the election off
+        if peer == self.leader_lost:            # its next append will postpone the election
             self.leader_lost = 0
         return 0
 
@@ -186,8 +188,8 @@ cdef class Raft:
         self.peers[slot].up = False
         self.rewind(&self.peers[slot])
         if peer == self.leader and self.role != LEADER:
-            self.leader_lost = peer             # the promise stands, the election need not wait
-            due = now_us if now_us > self.promise_until_us else self.promise_until_us
+            self.leader_lost = peer             # campaign right after the minimum election timeout
+            due = now_us if now_us > self.no_vote_until_us else self.no_vote_until_us
             self.election_due_us = due + voters_below(&self.config, self.opt.id) * RANK_US
         return 0
 
@@ -195,35 +197,39 @@ cdef class Raft:
         if self.role == LEADER:
             self.peers[slot].contact_us = now_us
         elif self.role == FOLLOWER and self.config.id[slot] == self.leader:
-            self.promise_until_us = now_us + self.opt.promise_us
+            self.no_vote_until_us = now_us + self.opt.min_timeout_us
             self.reset_election(now_us)
 
     # -------------------------------------------------------------------------------- elections
-    cdef uint64_t draw(self, uint64_t below) noexcept:
+    cdef uint64_t random_below(self, uint64_t below) noexcept:
         self.random ^= self.random << 13        # xorshift64
         self.random ^= self.random >> 7
         self.random ^= self.random << 17
         return self.random % below if below else 0
 
     cdef void reset_election(self, uint64_t now_us) noexcept:
-        self.election_due_us = now_us + self.opt.promise_us + (
-            self.draw(self.opt.timeout_us - self.opt.promise_us))
-        if self.room != SPACE_AMPLE:             # one that has room goes first
+        self.election_due_us = now_us + self.opt.min_timeout_us + (
+            self.random_below(self.opt.timeout_us - self.opt.min_timeout_us))
+        if self.room != SPACE_AMPLE:             # let nodes with free space campaign first
             self.election_due_us += self.opt.timeout_us
 
-    cdef bint may_lead(self) noexcept:
-        """One that is being left out may have the longest log, and then finishes it (D 4.2.2)."""
-        return is_voter(&self.config, self.opt.id) or (
-            self.left_out and self.config_index > self.commit)
+    cdef bint is_promotable(self) noexcept:
+        """Return whether this node may campaign.
 
-    cdef bint is_out(self) noexcept:
+        A node whose removal is uncommitted may have the longest log, so it may have to lead in
+        order to commit that removal (D 4.2.2).
+        """
+        return is_voter(&self.config, self.opt.id) or (
+            self.excluded and self.config_index > self.commit)
+
+    cdef bint is_removed(self) noexcept:
         return self.config_index <= self.commit and not is_voter(&self.config, self.opt.id) and (
             self.config_index != 0)
 
-    cdef int follow(self, uint64_t term, uint64_t leader, uint64_t now_us) except -1:
-        assert term >= self.term, "a term never goes back"
+    cdef int become_follower(self, uint64_t term, uint64_t leader, uint64_t now_us) except -1:
+        assert term >= self.term, "term decreased"
         assert term > self.term or 0 in (leader, self.leader) or leader == self.leader, (
-            "a term has one leader")
+            "two leaders in one term")
         if term > self.term:
             self.term = term
             self.vote = 0
@@ -245,7 +251,7 @@ cdef class Raft:
         return 0
 
     cdef int campaign(self, uint8_t how, uint64_t now_us) except -1:
-        """A pre-vote asks whether an election would be won; only then is the term raised (9.6)."""
+        """Request votes. A pre-vote (D 9.6) does not increment the term."""
         cdef int i, self_slot = slot_of(&self.config, self.opt.id)
         cdef bint pre = how == PRE
         cdef Message m
@@ -253,14 +259,14 @@ cdef class Raft:
         if pre:
             self.role = PRECANDIDATE
             self.votes = <uint32_t>1 << self_slot
-            self.marked = <uint32_t>self.doubt << self_slot
+            self.recovering_votes = <uint32_t>self.recovering << self_slot
         else:
             self.role = CANDIDATE
             self.elections += 1
             self.term += 1
             self.vote = self.opt.id
-            self.votes = 0                      # its own counts once it is durable
-            self.marked = <uint32_t>self.doubt << self_slot
+            self.votes = 0                      # its own vote counts once it is saved
+            self.recovering_votes = <uint32_t>self.recovering << self_slot
             self.target = 0
             self.version += 1
             self.vote_version = self.version
@@ -271,8 +277,8 @@ cdef class Raft:
             self.election_due_us = now_us + RANK_US
         else:
             self.reset_election(now_us)
-            if self.config_index == 0:          # everyone is here: no need to be patient
-                self.election_due_us = now_us + self.opt.heartbeat_us + self.draw(
+            if self.config_index == 0:          # bootstrap: all nodes are connected, so retry soon
+                self.election_due_us = now_us + self.opt.heartbeat_us + self.random_below(
                     self.opt.heartbeat_us)
         for i in range(self.config.count):
             if i == self_slot or not (self.config.voters | self.config.outgoing) >> i & 1:
@@ -285,42 +291,42 @@ cdef class Raft:
         return 0
 
     cdef int count_votes(self, uint64_t now_us) except -1:
-        """Won by a majority that forgot nothing, or by all: then the best log of all wins."""
-        cdef uint32_t sure
+        """Win with a quorum of non-recovering voters, or with all voters (the best log wins)."""
+        cdef uint32_t reliable
         if self.role == CANDIDATE and self.saved >= self.vote_version:
             self.votes |= <uint32_t>1 << slot_of(&self.config, self.opt.id)
-        sure = self.votes & ~self.marked
-        # The first election of a cluster needs every vote: two halves cannot form two clusters.
+        reliable = self.votes & ~self.recovering_votes
+        # The first election needs every vote, so that a partition cannot bootstrap two clusters.
         if not (all_have(&self.config, self.votes)
-                or (quorum_has(&self.config, sure) and self.last)):
+                or (quorum_has(&self.config, reliable) and self.last)):
             return 0
-        assert all_have(&self.config, self.votes) or self.last, "all first members form a cluster"
+        assert all_have(&self.config, self.votes) or self.last, "first election was not unanimous"
         assert (all_have(&self.config, self.votes)
-                or is_majority(&self.config, self.votes & ~self.marked)), (
-            "a majority that forgot nothing elects, or all together")
+                or is_majority(&self.config, self.votes & ~self.recovering_votes)), (
+            "elected without a non-recovering quorum or a unanimous vote")
         if self.role == PRECANDIDATE:
             return self.campaign(0, now_us)
         assert self.vote == self.opt.id and self.vote_version <= self.saved, (
-            "a leader has saved the vote for itself")
-        self.by_all = not quorum_has(&self.config, sure)
+            "became leader before saving its own vote")
+        self.elected_by_all = not quorum_has(&self.config, reliable)
         self.leader = self.opt.id
         self.leader_lost = 0
-        self.start_leading(now_us)
+        self.become_leader(now_us)
         return 0
 
     cdef int on_vote(self, const Message *m, uint64_t now_us) except -1:
         cdef bint pre = (m.flags & PRE) != 0
-        cdef bint bound = (m.flags & (PRE | FORCED)) != FORCED and (
-            now_us < self.promise_until_us
+        cdef bint in_lease = (m.flags & (PRE | FORCED)) != FORCED and (
+            now_us < self.no_vote_until_us
             or (self.role == LEADER and (now_us < self.lease_until_us
                                          or sole_voter(&self.config, self.opt.id))))
-        cdef bint fresh, granted
+        cdef bint up_to_date, granted
         cdef Message reply
-        if m.term > self.term and not bound and not pre:
-            self.follow(m.term, 0, now_us)
-        fresh = (m.index_term > self.terms.last_term()      # R 5.4.1
-                 or (m.index_term == self.terms.last_term() and m.index >= self.last))
-        granted = not bound and fresh and m.term >= self.term and not self.diverged
+        if m.term > self.term and not in_lease and not pre:
+            self.become_follower(m.term, 0, now_us)
+        up_to_date = (m.index_term > self.terms.last_term()  # R 5.4.1
+                      or (m.index_term == self.terms.last_term() and m.index >= self.last))
+        granted = not in_lease and up_to_date and m.term >= self.term and not self.diverged
         if pre:
             granted = granted and m.term > self.term
         else:
@@ -331,48 +337,48 @@ cdef class Raft:
                 self.save = True
             if granted:
                 self.reset_election(now_us)
-        assert not granted or pre or self.vote == m.peer, "a node votes once in a term"
-        assert not granted or m.index >= self.commit, "a leader has all that is committed"
-        assert not granted or m.flags & FORCED or now_us >= self.promise_until_us, (
-            "a promise to a leader binds until it ends")
+        assert not granted or pre or self.vote == m.peer, "voted twice in one term"
+        assert not granted or m.index >= self.commit, "candidate lacks committed entries"
+        assert not granted or m.flags & FORCED or now_us >= self.no_vote_until_us, (
+            "voted within the minimum election timeout")
         message(&reply, MSG_VOTED, m.peer, m.term if granted else self.term)
         reply.flags = ((PRE if pre else 0) | (GRANTED if granted else 0)
-                       | (MARKED if self.doubt else 0))
+                       | (RECOVERING if self.recovering else 0))
         return self.send(&reply, not pre)
 
     cdef int on_timeout_now(self, const Message *m, uint64_t now_us) except -1:
-        """Its leader wants this node to lead: then and there, and with this log (D 3.10)."""
-        cdef bint meant = (m.term == self.term and m.index == self.last
-                           and m.index_term == self.terms.last_term())
-        if (not meant or self.role == LEADER or not is_voter(&self.config, self.opt.id)
+        """Campaign immediately if the leader's request matches this term and log (D 3.10)."""
+        cdef bint current = (m.term == self.term and m.index == self.last
+                             and m.index_term == self.terms.last_term())
+        if (not current or self.role == LEADER or not is_voter(&self.config, self.opt.id)
                 or self.stalled or self.diverged or self.room >= SPACE_SPENT):
             return 0
         return self.campaign(FORCED, now_us)
 
-    cdef int hand_over(self, uint64_t to, uint64_t now_us) except -1:
-        self.heir = to
-        self.heir_until_us = now_us + self.opt.promise_us
-        return self.tell_heir()
+    cdef int transfer_leadership(self, uint64_t to, uint64_t now_us) except -1:
+        self.transfer_target = to
+        self.transfer_deadline_us = now_us + self.opt.min_timeout_us
+        return self.maybe_send_timeout_now()
 
-    cdef int tell_heir(self) except -1:
-        """Who has everything is told to campaign; no lease holds in this term any more (D 3.10)."""
+    cdef int maybe_send_timeout_now(self) except -1:
+        """If the target has caught up, give up the lease and send it TimeoutNow (D 3.10)."""
         cdef Message m
-        if not self.heir_is_ready():
+        if not self.is_target_caught_up():
             return 0
         self.lease_given_up = True
         self.lease_until_us = 0
-        message(&m, MSG_TIMEOUT_NOW, self.heir, self.term)
+        message(&m, MSG_TIMEOUT_NOW, self.transfer_target, self.term)
         m.index = self.last
         m.index_term = self.terms.last_term()
         return self.send(&m, False)
 
-    cdef int take_back(self, uint64_t now_us) except -1:
-        """The heir has not taken over. Without a lease, the lead goes on in a term of its own."""
-        cdef bint given = self.lease_given_up
-        self.heir = 0
-        if not given:
+    cdef int abort_transfer(self, uint64_t now_us) except -1:
+        """Abort a timed-out transfer. If the lease was given up, campaign for a new term."""
+        cdef bint given_up = self.lease_given_up
+        self.transfer_target = 0
+        if not given_up:
             return 0
-        self.follow(self.term, 0, now_us)
+        self.become_follower(self.term, 0, now_us)
         return self.campaign(FORCED, now_us)
 
     cdef int on_voted(self, const Message *m, uint64_t now_us) except -1:
@@ -383,15 +389,15 @@ cdef class Raft:
             counts = True
         if not counts or not m.flags & GRANTED:
             return 0
-        assert m.term == self.term + pre, "a vote counts in the term that it was asked for"
+        assert m.term == self.term + pre, "counted a vote from another term"
         self.votes |= slot
-        if m.flags & MARKED:
-            self.marked |= slot
+        if m.flags & RECOVERING:
+            self.recovering_votes |= slot
         else:
-            self.marked &= ~slot
+            self.recovering_votes &= ~slot
         return self.count_votes(now_us)
 
-    # ----------------------------------------------------------------------- the follower's side
+    # ---------------------------------------------------------------------------------- appends
     cdef int on_append(self, const Message *m, uint64_t now_us) except -1:
         cdef Message reply
         message(&reply, MSG_HEARD, m.peer, self.term)
@@ -400,16 +406,16 @@ cdef class Raft:
             return self.send(&reply, True)
         if unlikely(m.term == self.term and self.role == LEADER):
             raise InvariantError(f"nodes {m.peer} and {self.opt.id} both lead term {m.term}")
-        self.follow(m.term, m.peer, now_us)
+        self.become_follower(m.term, m.peer, now_us)
         if self.target == 0:
             self.target = m.last
         self.leader_lost = 0
-        self.promise_until_us = now_us + self.opt.promise_us
+        self.no_vote_until_us = now_us + self.opt.min_timeout_us
         self.reset_election(now_us)
         reply.term = self.term
         reply.round = m.round
         if unlikely(self.room != SPACE_AMPLE):
-            reply.flags = FULL | (PACKED if self.packed else 0)
+            reply.flags = FULL | (DROPPED if self.dropping else 0)
         if m.flags & DIVERGED:
             self.diverged = True
         if self.diverged:
@@ -426,9 +432,8 @@ cdef class Raft:
     cdef uint64_t known_leader(self) noexcept:
         return self.leader if self.term == self.saved_term else 0
 
-    # ===================================================================================== leading
-    # ------------------------------------------------------------------------------------- life
-    cdef void start_leading(self, uint64_t now_us) noexcept:
+    # ====================================================================================== leader
+    cdef void become_leader(self, uint64_t now_us) noexcept:
         cdef int i
         self.role = LEADER
         self.begin = True
@@ -439,7 +444,7 @@ cdef class Raft:
         self.heartbeat_due_us = now_us
         self.lease_until_us = 0
         self.waiting_count = 0
-        self.heir = 0
+        self.transfer_target = 0
         self.lease_given_up = False
         for i in range(self.config.count):
             begin_term(&self.peers[i], self.last + 1)
@@ -447,15 +452,15 @@ cdef class Raft:
         if self.room != SPACE_AMPLE:
             self.full_slots = <uint32_t>1 << slot_of(&self.config, self.opt.id)
 
-    cdef void reseat(self, const Config *config) noexcept:
-        """What was known of a slot's member is forgotten where another takes it."""
+    cdef void set_config(self, const Config *config) noexcept:
+        """Set the configuration, and reset the progress of each slot whose member changed."""
         cdef int i
         for i in range(MAX_MEMBERS):
             if i >= config.count or i >= self.config.count or config.id[i] != self.config.id[i]:
-                self.forget(i)
+                self.reset_peer(i)
         self.config = config[0]
 
-    cdef void forget(self, int slot) noexcept:
+    cdef void reset_peer(self, int slot) noexcept:
         cdef Progress *p = &self.peers[slot]
         memset(p, 0, sizeof(Progress))
         p.next = self.last + 1
@@ -463,59 +468,59 @@ cdef class Raft:
         self.full_slots &= ~(<uint32_t>1 << slot)
 
     cdef void stop_leading(self) noexcept:
-        self.waiting_count = 0                  # their askers ask the next leader
+        self.waiting_count = 0                  # these reads are retried with the next leader
         self.lease_until_us = 0
         self.noop = 0
         self.begin = False
         self.round_due = False
-        self.heir = 0
+        self.transfer_target = 0
 
-    cdef bint leads(self, uint64_t now_us) noexcept:
+    cdef bint has_valid_lease(self, uint64_t now_us) noexcept:
         if self.role != LEADER or self.noop == 0 or self.commit < self.noop:
             return False
         assert self.lease_until_us == 0 or not self.lease_given_up, (
-            "a lease that was given up does not come back")
+            "lease is active after it was given up")
         assert self.lease_until_us == 0 or is_voter(&self.config, self.opt.id), (
-            "only a voter has a lease")
+            "a non-voter holds a lease")
         return now_us < self.lease_until_us or sole_voter(&self.config, self.opt.id)
 
-    cdef bint takes_writes(self, uint64_t now_us) noexcept:
-        """One that is cut off could not say what became of them."""
-        if self.role != LEADER or self.noop == 0 or self.commit < self.noop or self.heir:
+    cdef bint accepts_writes(self, uint64_t now_us) noexcept:
+        """An isolated leader refuses writes, because their outcome would be unknown."""
+        if self.role != LEADER or self.noop == 0 or self.commit < self.noop or self.transfer_target:
             return False
         return (now_us < self.confirmed_us + self.opt.lease_us
                 or sole_voter(&self.config, self.opt.id))
 
     cdef int propose(self, uint64_t n) except -1:
         if unlikely(self.role != LEADER):
-            raise InvariantError("a proposal on a node that does not lead")
-        assert self.heir == 0, "nothing is proposed while the lead is handed over"
+            raise InvariantError("proposal on a node that is not the leader")
+        assert self.transfer_target == 0, "proposal during a leadership transfer"
         self.terms.append(self.term, n)
         self.last += n
         return 0
 
     cdef int retract(self, uint64_t to) except -1:
-        assert self.config.count == 1 and self.durable <= to, "nobody has seen what is retracted"
+        assert self.config.count == 1 and self.durable <= to, "retracted a visible entry"
         self.last = to
         return self.terms.cut(to)
 
-    cdef int begun(self, uint64_t n) except -1:
+    cdef int term_begun(self, uint64_t n) except -1:
         self.begin = False
         self.propose(n)
         self.noop = self.last
         self.mark_due()
         return 0
 
-    # -------------------------------------------------------------------------- what peers answer
+    # ------------------------------------------------------------------------- follower responses
     cdef int on_heard(self, const Message *m, int slot, uint64_t now_us) except -1:
         cdef Progress *p = &self.peers[slot]
         cdef uint64_t next
         cdef bint offered
-        if m.round > p.heard and m.round <= self.round:
-            p.heard = m.round
+        if m.round > p.acked_round and m.round <= self.round:
+            p.acked_round = m.round
             self.confirm(now_us)
-        if unlikely(self.full_slots or m.flags & FULL or p.packed):
-            self.note_room(m, slot)
+        if unlikely(self.full_slots or m.flags & FULL or p.dropping):
+            self.update_disk_state(m, slot)
         if m.flags & DIVERGED:
             self.on_diverged(p)
             return 0
@@ -528,7 +533,7 @@ cdef class Raft:
                 self.rewind(p)
                 p.next = next
                 p.backoff = self.round + 1
-                if not offered:                 # else with the next heartbeat
+                if not offered:                 # otherwise wait for the next heartbeat
                     p.due = True
                     self.round_due = True
             return 0
@@ -548,25 +553,25 @@ cdef class Raft:
         if quorum_has(&self.config, slots):
             self.diverged = True
 
-    cdef void note_room(self, const Message *m, int slot) noexcept:
-        """What a follower says of its disk. One that took no entries gets heartbeats only."""
+    cdef void update_disk_state(self, const Message *m, int slot) noexcept:
+        """Record a follower's disk state. While it drops entries, it only gets heartbeats."""
         cdef Progress *p = &self.peers[slot]
         if m.flags & FULL:
             self.full_slots |= <uint32_t>1 << slot
         else:
             self.full_slots &= ~(<uint32_t>1 << slot)
-        if m.flags & PACKED and not p.packed:
+        if m.flags & DROPPED and not p.dropping:
             self.rewind(p)
-            p.packed = True
+            p.dropping = True
             p.backoff = self.round + 1
-        elif not m.flags & PACKED and p.packed and m.round >= p.backoff:
-            p.packed = False
+        elif not m.flags & DROPPED and p.dropping and m.round >= p.backoff:
+            p.dropping = False
 
     cdef int room_changed(self, DiskSpace room) except -1:
         cdef int slot = slot_of(&self.config, self.opt.id)
         cdef bint full = room != SPACE_AMPLE
         self.room = room
-        self.packed = self.packed and full
+        self.dropping = self.dropping and full
         if slot >= 0:
             self.full_slots &= ~(<uint32_t>1 << slot)
             self.full_slots |= <uint32_t>full << slot
@@ -576,10 +581,11 @@ cdef class Raft:
         return self.full_slots != 0 and (
             self.room != SPACE_AMPLE or not quorum_has(&self.config, ~self.full_slots))
 
-    cdef bint roomy(self) noexcept:
+    cdef bint has_successor_with_space(self) noexcept:
+        """Return whether another voter is fully caught up and has free disk space."""
         cdef int i
         for i in range(self.config.count):
-            if (self.config.id[i] != self.opt.id and self.peers[i].up and self.peers[i].heard
+            if (self.config.id[i] != self.opt.id and self.peers[i].up and self.peers[i].acked_round
                     and self.peers[i].match == self.last and not self.full_slots >> i & 1
                     and is_voter(&self.config, self.config.id[i])):
                 return True
@@ -588,12 +594,13 @@ cdef class Raft:
     cdef int on_durable(self, const Message *m, int slot, uint64_t now_us) except -1:
         cdef Progress *p = &self.peers[slot]
         if m.index > self.last:
-            raise InvariantError(f"node {m.peer} has {m.index}, the leader only {self.last}")
+            raise InvariantError(f"node {m.peer} acknowledged entry {m.index}, but the leader's "
+                                 f"log ends at {self.last}")
         acknowledged(p, m.index)
-        return self.advance(now_us)
+        return self.maybe_commit(now_us)
 
-    cdef int advance(self, uint64_t now_us) except -1:
-        """Commits what a quorum has durable, if it is of this term (R 5.4.2)."""
+    cdef int maybe_commit(self, uint64_t now_us) except -1:
+        """Commit the highest index that is durable on a quorum, if it is of this term (R 5.4.2)."""
         cdef uint64_t match[MAX_MEMBERS]
         cdef uint64_t index
         cdef int i
@@ -603,38 +610,38 @@ cdef class Raft:
         if index <= self.commit or self.terms.at(index) != self.term:
             return 0
         cdef bint ready = self.commit < self.noop <= index
-        assert self.terms.at(index) == self.term, "a leader counts copies of its own entries only"
+        assert self.terms.at(index) == self.term, "counted replicas of an earlier term's entry"
         assert is_majority(&self.config, holders(self, index)), (
-            "a majority has each committed entry")
+            "committed an entry without a quorum")
         self.commit = index
         if ready:
             self.open_reads()
         for i in range(self.config.count):
-            if self.peers[i].told < self.peers[i].want <= index:
+            if self.peers[i].sent_commit < self.peers[i].want <= index:
                 self.peers[i].due = True
         return 0
 
     # ------------------------------------------------------------------------------------ reads
     cdef int read(self, uint64_t ticket, bint lease, uint64_t now_us) except -1:
-        """Grants `ticket` with the index that must be applied before it is answered (D 6.4)."""
+        """Obtain a read index for `ticket`, from the lease or a heartbeat round (D 6.4)."""
         if unlikely(self.role != LEADER):
-            raise InvariantError("a read index asked of a node that does not lead")
+            raise InvariantError("read index request on a node that is not the leader")
         if self.commit < self.noop or self.noop == 0:
             return self.wait(ticket, 0, 0)
         if (lease and now_us < self.lease_until_us) or sole_voter(&self.config, self.opt.id):
             return self.grant(ticket, self.commit)
-        self.mark_due()                         # all reads of this turn share the next round
+        self.mark_due()                         # all reads in this step share the next round
         return self.wait(ticket, self.commit, self.round + 1)
 
     cdef int confirm(self, uint64_t now_us) except -1:
-        """A quorum echoed a newer round: the lease moves on, waiting reads are granted."""
-        cdef uint64_t heard[MAX_MEMBERS]
+        """If a quorum acknowledged a newer round, extend the lease and grant waiting reads."""
+        cdef uint64_t acked[MAX_MEMBERS]
         cdef uint64_t round
         cdef int i
         cdef size_t n = 0
         for i in range(self.config.count):
-            heard[i] = self.round if self.config.id[i] == self.opt.id else self.peers[i].heard
-        round = quorum_value(&self.config, heard)
+            acked[i] = self.round if self.config.id[i] == self.opt.id else self.peers[i].acked_round
+        round = quorum_value(&self.config, acked)
         if round <= self.confirmed:
             return 0
         self.confirmed = round
@@ -643,9 +650,9 @@ cdef class Raft:
             if not self.lease_given_up and is_voter(&self.config, self.opt.id):
                 self.lease_until_us = self.confirmed_us + self.opt.lease_us
                 assert self.lease_until_us <= self.round_us[round % ROUNDS] + self.opt.lease_us, (
-                    "a lease counts from the moment when its round was sent")
+                    "lease must be measured from the send time of its round")
         while n < self.waiting_count and 0 < self.waiting[n].round <= round:
-            assert 0 < self.noop <= self.waiting[n].index, "a read sees the no-op of the term"
+            assert 0 < self.noop <= self.waiting[n].index, "read index precedes the term's no-op"
             self.grant(self.waiting[n].ticket, self.waiting[n].index)
             n += 1
         if n:
@@ -653,8 +660,8 @@ cdef class Raft:
             memmove(self.waiting, self.waiting + n, self.waiting_count * sizeof(Waiting))
         return 0
 
-    cdef bint awaits_transfer(self, uint64_t now_us) noexcept:
-        """Returns whether a quorum is in contact if members in a long transfer are counted."""
+    cdef bint has_active_quorum(self, uint64_t now_us) noexcept:
+        """Return whether a quorum is active, counting members that are busy with a large frame."""
         cdef const Progress *p
         cdef uint64_t last_us
         cdef uint32_t slots = 0
@@ -662,16 +669,16 @@ cdef class Raft:
         for i in range(self.config.count):
             p = &self.peers[i]
             last_us = p.contact_us
-            if p.heard and self.round - p.heard < ROUNDS:
-                last_us = max(last_us, self.round_us[p.heard % ROUNDS])
+            if p.acked_round and self.round - p.acked_round < ROUNDS:
+                last_us = max(last_us, self.round_us[p.acked_round % ROUNDS])
             if self.config.id[i] == self.opt.id or (
                     last_us and now_us <= last_us + self.opt.timeout_us):
                 slots |= <uint32_t>1 << i
         return quorum_has(&self.config, slots)
 
     cdef int open_reads(self) except -1:
-        """The no-op is committed: earlier reads get their index and a round to wait for."""
-        cdef bint alone = sole_voter(&self.config, self.opt.id)     # nobody echoes its rounds
+        """Assign a read index and a round to the reads that waited for the no-op to commit."""
+        cdef bint alone = sole_voter(&self.config, self.opt.id)     # no round is needed
         cdef size_t i
         for i in range(self.waiting_count):
             if alone:
@@ -685,7 +692,7 @@ cdef class Raft:
         return 0
 
     cdef int wait(self, uint64_t ticket, uint64_t index, uint64_t round) except -1:
-        assert round == 0 or round > self.round, "a read waits for a round that begins after it"
+        assert round == 0 or round > self.round, "read waits for a round that already started"
         self.waiting = <Waiting *>grown(self.waiting, self.waiting_count + 1,
                                         &self.waiting_capacity, sizeof(Waiting), FIRST)
         self.waiting[self.waiting_count].ticket = ticket
@@ -702,32 +709,32 @@ cdef class Raft:
         self.grant_count += 1
         return 0
 
-    # ----------------------------------------------------------------------------- handing over
-    cdef uint64_t best_heir(self) noexcept:
-        """The connected voter that has most, one with room on its disk before others; 0: none."""
+    # ---------------------------------------------------------------------- leadership transfer
+    cdef uint64_t best_transfer_target(self) noexcept:
+        """Return the connected voter with the longest log, preferring free disk space, or 0."""
         cdef int i, best = -1
         for i in range(self.config.count):
             if (self.config.id[i] == self.opt.id or not self.peers[i].up
                     or not stays_voter(&self.config, self.config.id[i])):
                 continue
-            if best < 0 or self.outdoes(i, best):
+            if best < 0 or self.is_better_target(i, best):
                 best = i
         return self.config.id[best] if best >= 0 else 0
 
-    cdef bint outdoes(self, int a, int b) noexcept:
+    cdef bint is_better_target(self, int a, int b) noexcept:
         cdef bint room = self.full_slots >> b & 1 and not self.full_slots >> a & 1
         cdef bint none = self.full_slots >> a & 1 and not self.full_slots >> b & 1
         return room or (not none and self.peers[a].match > self.peers[b].match)
 
-    cdef bint heir_is_ready(self) noexcept:
-        """Has the heir everything, the no-op of this term too? It is told once."""
-        cdef int slot = slot_of(&self.config, self.heir)
+    cdef bint is_target_caught_up(self) noexcept:
+        """Return whether the target has the whole log and has not been sent TimeoutNow yet."""
+        cdef int slot = slot_of(&self.config, self.transfer_target)
         return (not self.lease_given_up and 0 < self.noop <= self.commit and slot >= 0
                 and self.peers[slot].up and self.peers[slot].match >= self.last)
 
-    # ---------------------------------------------------------------------- what is sent to whom
+    # -------------------------------------------------------------------------------- replication
     cdef void mark_due(self) noexcept:
-        """Every voter and learner is sent something in this Ready, under a new round."""
+        """Start a new round in this Ready, and send an append to every voter and learner."""
         cdef int i
         for i in range(self.config.count):
             self.peers[i].due = True
@@ -744,17 +751,17 @@ cdef class Raft:
                 to_all &= self.peers[i].due
         if not (entries or self.round_due):
             return 0
-        # so many are not answered: one more would overwrite when the oldest of them began
+        # With too many unconfirmed rounds, another would overwrite the oldest one's send time.
         if self.round - self.confirmed < ROUNDS - 1 or now_us >= self.heartbeat_due_us:
             self.round += 1
             self.round_us[self.round % ROUNDS] = now_us
-        if to_all:                              # a peer that comes and goes holds up no other's
+        if to_all:                              # a flapping peer must not delay others' heartbeats
             self.heartbeat_due_us = now_us + self.opt.heartbeat_us
         self.round_due = False
         return 1
 
     cdef bint sendable(self, int slot) noexcept:
-        """Entries wait for this peer and its window has room."""
+        """Return whether there are entries for this peer and its window is not full."""
         return self.peers[slot].next <= self.last and has_window(&self.peers[slot])
 
     cdef bint next_append(self, int slot, Message *m) noexcept:
@@ -765,7 +772,7 @@ cdef class Raft:
         entries = self.sendable(slot)
         if not entries and not p.due:
             return False
-        assert p.next > self.terms.base, "a leader sends what is in its log"
+        assert p.next > self.terms.base, "next entry was compacted"
         memset(m, 0, sizeof(Message))
         m.kind = MSG_APPEND
         m.peer = self.config.id[slot]
@@ -781,28 +788,28 @@ cdef class Raft:
     cdef void sent(self, int slot, uint64_t count, uint64_t size) noexcept:
         cdef Progress *p = &self.peers[slot]
         p.due = False
-        p.told = self.commit
+        p.sent_commit = self.commit
         if count:
             in_flight(p, count, size)
 
     cdef void rewind(self, Progress *p) noexcept:
-        """What was in flight is lost: go on from what is known to match, carefully."""
-        lost_flight(p)
+        """Treat in-flight appends as lost, and probe again from the last known match."""
+        reset_inflight(p)
         if self.role == LEADER:
             p.next = self.last + 1
-            if p.match:                         # what lies below the base cannot be sent
+            if p.match:                         # compacted entries cannot be sent
                 p.next = max(p.match, self.terms.base) + 1
 
     cdef void want(self, int slot, uint64_t index) noexcept:
         if index > self.peers[slot].want:
             self.peers[slot].want = index
-        if self.commit >= index and self.peers[slot].told < index:
+        if self.commit >= index and self.peers[slot].sent_commit < index:
             self.peers[slot].due = True
 
     cdef bint conflicts(self, const Message *m) noexcept:
         cdef uint64_t index = m.index, end = min(m.index + m.count, self.last)
         cdef uint32_t run = 0
-        while index < end:                      # to the run of the last entry that both have
+        while index < end:                      # find the run of the last overlapping entry
             index += m.runs[run].count
             run += 1
         return run > 0 and end > self.terms.base and self.terms.at(end) != m.runs[run - 1].term
@@ -810,7 +817,7 @@ cdef class Raft:
     cdef int compact(self, uint64_t to) except -1:
         cdef Progress *p
         cdef int i
-        self.terms.forget(to)
+        self.terms.compact(to)
         for i in range(self.config.count):
             p = &self.peers[i]
             if self.role == LEADER and p.next <= to and self.config.id[i] != self.opt.id:
@@ -820,41 +827,40 @@ cdef class Raft:
                 p.compacted = p.match < to
         return 0
 
-    # =================================================================================== following
-    # --------------------------------------------------------------------------------- the log
+    # ==================================================================================== follower
     cdef int matches(self, const Message *m, Message *reply) except -1:
-        """Does prev lie in this log? If not, where the two logs may still agree (R 5.3)."""
+        """Return whether this log contains prev. If not, put a hint in `reply` (R 5.3)."""
         if m.index < self.terms.base:
-            return True                         # compacted, so committed, so equal
+            return True                         # compacted entries are committed, so they match
         if self.terms.at(m.index) == m.index_term and m.index <= self.last:
             return True
         if unlikely(m.index <= self.commit):
-            self.overruled(m.index)
+            self.raise_lost_commit(m.index)
         reply.index = self.terms.agree(m.index, m.index_term)
         reply.index_term = self.terms.at(reply.index)
         return False
 
     cdef int accept(self, const Message *m) except -1:
-        """Entries after a prev that matches: skip those here, cut what conflicts (R 5.3)."""
+        """Accept the entries after a matching prev: skip duplicates, truncate conflicts (R 5.3)."""
         cdef uint64_t index = m.index, end = m.index + m.count, left
         cdef uint32_t run = 0
         assert m.index < self.terms.base or self.terms.at(m.index) == m.index_term, (
-            "new entries follow one that both logs have")
+            "appended after a mismatched entry")
         left = m.runs[0].count if m.run_count else 0
-        while index < end and index < self.last:        # entries that may be here already
+        while index < end and index < self.last:        # entries that may be duplicates
             while left == 0:
                 run += 1
                 left = m.runs[run].count
             if index + 1 > self.terms.base and self.terms.at(index + 1) != m.runs[run].term:
                 if unlikely(index < self.commit):
-                    self.overruled(index + 1)
+                    self.raise_lost_commit(index + 1)
                 self.cut_to = index
                 self.terms.cut(index)
                 self.last = index
                 if self.durable > index:
                     self.durable = index
-                assert self.commit <= index, "no committed entry is cut"
-                assert self.durable <= index, "an entry that was cut is not on disk any more"
+                assert self.commit <= index, "truncated a committed entry"
+                assert self.durable <= index, "a truncated entry still counts as durable"
                 break
             index += 1
             left -= 1
@@ -872,43 +878,46 @@ cdef class Raft:
             self.verified = end
         index = m.commit if m.commit < end else end     # only what this message verified
         if index > self.commit:
-            assert index <= self.verified, "a follower commits entries that its leader has"
+            assert index <= self.verified, "committed an unverified entry"
             self.commit = index
         return 0
 
-    cdef bint surely_votes(self) noexcept:
+    cdef bint is_committed_voter(self) noexcept:
         return is_voter(&self.config, self.opt.id) and self.config_index <= self.commit
 
-    cdef int overruled(self, uint64_t index) except -1:
-        """The leader has another entry than the committed one here: its voters have forgotten it.
-        They elect, all together, whom of them it can; a learner is not asked."""
-        if self.surely_votes():
+    cdef int raise_lost_commit(self, uint64_t index) except -1:
+        """Raise because the leader's log conflicts with a locally committed entry.
+
+        A learner can see this legitimately: if all voters lose the entry, they elect the best of
+        their own logs without consulting learners.
+        """
+        if self.is_committed_voter():
             raise InvariantError(f"the leader would overwrite committed entry {index}, which has "
                                  f"term {self.terms.at(index)} here")
         raise CorruptionError(
-            f"the voters of the cluster have forgotten entry {index}, which was committed and is "
-            "here: they may have lost power, all of them, in MemFirst; this learner stops, its "
-            "directory is untouched; copy from it what is missed, then start it with an empty one "
-            "and let `dengine member replace` take it in")
+            f"the voters have lost committed entry {index}, which this learner still has (all of "
+            "them may have lost power in MemFirst mode); the learner has stopped and its data is "
+            "untouched; copy the missing data from it, then restart it with an empty directory "
+            "and run `dengine member replace`")
 
     cdef int restart(self, uint64_t index, uint64_t term) except -1:
-        assert index > self.commit, "a snapshot never takes back what is committed"
+        assert index > self.commit, "snapshot is older than the commit index"
         self.terms = Terms(index, term)
         self.last = self.durable = self.commit = self.verified = index
         self.announced = 0
-        self.diverged = False                   # that was of the log that is gone
+        self.diverged = False                   # the diverged log was discarded
         return self.announce(True)
 
     cdef int announce(self, bint again) except -1:
-        """Tells the leader how much of what matches its log is durable here."""
+        """Report the highest verified and durable index to the leader."""
         cdef uint64_t index = self.durable
         if self.verified < index:
             index = self.verified
         cdef Message m
-        assert index <= self.durable, "a follower acknowledges entries that are on its disk"
-        assert index <= self.verified, "a follower acknowledges entries that its leader has"
-        if self.doubt and index:
-            self.remember(index)
+        assert index <= self.durable, "acknowledged an entry that is not durable"
+        assert index <= self.verified, "acknowledged an unverified entry"
+        if self.recovering and index:
+            self.maybe_end_recovery(index)
         if (self.leader == 0 or self.leader == self.opt.id or index == 0 or self.diverged
                 or not (index > self.announced or again)):
             return 0
@@ -917,20 +926,20 @@ cdef class Raft:
         m.index = index
         return self.send(&m, True)
 
-    cdef int remember(self, uint64_t index) except -1:
-        """Has a node in doubt, which holds its leader's log up to `index`, got all back?"""
+    cdef int maybe_end_recovery(self, uint64_t index) except -1:
+        """End recovery if the leader's log up to `index` covers all that may have been lost."""
         assert index <= self.durable and index <= self.verified, (
-            "doubt ends by entries that are on disk, and that the leader has too")
+            "recovery ended on an entry that is not durable and verified")
         if self.term > self.start_term and self.terms.at(index) == self.term:
-            return self.end_doubt()             # the no-op of a later term and all before it
+            return self.end_recovery()          # it has a later term's no-op and all before it
         if self.target and index >= self.target:
-            return self.end_doubt()
+            return self.end_recovery()
         return 0
 
-    cdef int end_doubt(self) except -1:
+    cdef int end_recovery(self) except -1:
         assert self.role < CANDIDATE or 0 < self.noop <= self.durable, (
-            "a leader doubts until its no-op is on disk")
-        self.doubt = False
+            "leader ended recovery before its no-op was durable")
+        self.recovering = False
         return self.save_again()
 
     cdef int save_again(self) except -1:
@@ -938,16 +947,19 @@ cdef class Raft:
         self.save = True
         return 0
 
-    # ---------------------------------------------------------------------------- what is said
-    cdef void taken(self) noexcept:
+    # ------------------------------------------------------------------------ outbound messages
+    cdef void clear_ready(self) noexcept:
         self.out_count = 0
         self.grant_count = 0
 
     cdef int send(self, const Message *m, bint after_save) except -1:
-        """Into Ready; or kept until the hard state that it relies on is saved: the newest of its
-        kind, which says what the older ones said."""
+        """Add a message to Ready, or defer it until the hard state is saved.
+
+        A deferred message supersedes an earlier one of the same kind to the same peer.
+        """
         cdef size_t i = 0
-        assert m.kind != MSG_VOTED or m.flags & MARKED or not self.doubt, "a node in doubt says so"
+        assert m.kind != MSG_VOTED or m.flags & RECOVERING or not self.recovering, (
+            "vote from a recovering node is not flagged")
         if after_save and self.version > self.saved:
             while i < self.deferred_count and (self.deferred[i].message.peer != m.peer
                                                or self.deferred[i].message.kind != m.kind):
@@ -960,22 +972,22 @@ cdef class Raft:
             self.deferred[i].version = self.version
             return 0
         assert self.version == self.saved or self.role == LEADER or m.flags & PRE, (
-            "nobody hears of a term or a vote that is not saved")
-        return self.put_out(m)
+            "sent a term or vote that is not saved")
+        return self.enqueue(m)
 
-    cdef int put_out(self, const Message *m) except -1:
+    cdef int enqueue(self, const Message *m) except -1:
         self.out = <Message *>grown(self.out, self.out_count + 1, &self.out_capacity,
                                     sizeof(Message), FIRST)
         self.out[self.out_count] = m[0]
         self.out_count += 1
         return 0
 
-    cdef int release(self) except -1:
+    cdef int release_deferred(self) except -1:
         cdef size_t i, kept = 0, n = self.deferred_count
         self.deferred_count = 0
         for i in range(n):
             if self.deferred[i].version <= self.saved:
-                self.put_out(&self.deferred[i].message)
+                self.enqueue(&self.deferred[i].message)
             else:
                 self.deferred[kept] = self.deferred[i]
                 kept += 1
@@ -985,13 +997,13 @@ cdef class Raft:
 
 # --------------------------------------------------------------------------------- for assertions
 cdef bint is_majority(const Config *c, uint32_t slots) noexcept:
-    """Are these a majority, of each half of a joint configuration? It repeats quorum.pyx."""
+    """Return whether `slots` is a quorum. Deliberately independent of quorum.pyx."""
     return 2 * popcount(c.voters & slots) > popcount(c.voters) and (
         c.outgoing == 0 or 2 * popcount(c.outgoing & slots) > popcount(c.outgoing))
 
 
 cdef uint32_t holders(Raft raft, uint64_t index) noexcept:
-    """The slots of the members that are known to have the entry, as durably as it counts."""
+    """Return a bit mask of the members known to have persisted entry `index`."""
     cdef uint32_t slots = 0
     cdef int i
     for i in range(raft.config.count):

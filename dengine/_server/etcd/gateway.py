@@ -227,7 +227,7 @@ class Gateway:
             # A watch without a start revision must begin after every acknowledged write.
             await self.gate.pin(consistency="linearizable")
             wanted = max(1, sum(each.create_request is not None for each in requests))
-            if self.gate.turn.core.watchers.count + wanted > self.max_watches:
+            if self.gate.driver.core.watchers.count + wanted > self.max_watches:
                 return Problem.TOO_MANY_WATCHES
             stream = self.watches.begin(requests)
         except EtcdError as error:

@@ -297,7 +297,7 @@ class Plan:
         """Return the response fields, or None if a row in `kept` changed and nothing was done."""
         command, branches = await offload(size, self.command, txn)
         try:
-            found: TxnResult = (TxnResult(*evaluate(self.gate.turn.core.kv, command)) if self.policy else
+            found: TxnResult = (TxnResult(*evaluate(self.gate.driver.core.kv, command)) if self.policy else
                            await self.gate.commit(Write(command, lambda result: result)))
         except RequestError as error:
             if error.outcome == "NOT_A_NUMBER" and self.inner:

@@ -58,7 +58,7 @@ class Admission:
         self.gate = gate
         self.operator_hash = operator_hash
         self.eventual = eventual
-        self.guard = Guard(gate.turn, self.find_caller, names_of, self.on_unknown)
+        self.guard = Guard(gate.driver, self.find_caller, names_of, self.on_unknown)
 
     def find_caller(self, records: dict[bytes, bytes], authorization: bytes | None,
                     certificate: tuple[str, ...]) -> Caller:

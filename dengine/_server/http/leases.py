@@ -157,7 +157,7 @@ def only_post(_: Request) -> Response:
 
 def revision(gate: EngineBase) -> dict[str, str]:
     """Return the Dengine-Revision header, by which clients recognize a node's response."""
-    return {"Dengine-Revision": str(gate.turn.core.kv.revision)}
+    return {"Dengine-Revision": str(gate.driver.core.kv.revision)}
 
 
 def missing(what: str, gate: EngineBase) -> Response:

@@ -30,7 +30,7 @@ class Limits:
         self.config = config
 
     def __call__(self, request: Request) -> Response:
-        state = status.report(self.gate.turn)
+        state = status.report(self.gate.driver)
         limits = NodeLimits(self.config.limits.key_bytes, self.config.limits.value_bytes,
                             self.config.http.max_body_bytes, state["level"])
         return Response(msgspec.json.encode(limits),

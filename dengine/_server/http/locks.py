@@ -45,7 +45,7 @@ class Waiters:
             pin = await self.gate.pin(consistency="linearizable")
         except Error as error:
             return error_response(error, "bad_query")
-        ahead, revision, orphan = predecessor(self.gate.turn, pin, prefix, key, token)
+        ahead, revision, orphan = predecessor(self.gate.driver, pin, prefix, key, token)
         position = QueuePosition(ahead is not None, quote(ahead[len(prefix):]) if ahead else None,
                                  orphan)
         return Response(msgspec.json.encode(position), headers={"Dengine-Revision": str(revision)})

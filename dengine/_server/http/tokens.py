@@ -68,7 +68,7 @@ class Tokens:
 
     @property
     def records(self) -> dict[bytes, bytes]:
-        return tokens.records(self.gate.turn)
+        return tokens.records(self.gate.driver)
 
     async def create(self, request: Request) -> Response:
         """Create a token. Unless a hash or certificate is given, generate it and return it once."""
@@ -106,7 +106,7 @@ class Tokens:
                 build_record(body, "", () if "admin" in body.rights else old.prefixes),
                 hash=old.hash, made=old.made, certificate=body.certificate or old.certificate)
             await self.prepare(record)
-            if level(self.gate.turn) >= NEW_LEVEL:
+            if level(self.gate.driver) >= NEW_LEVEL:
                 failed = await tokens.swap(self.gate, name.encode(), before, record.encode())
             else:
                 failed = await tokens.replace(self.gate, name.encode(), record.encode())
@@ -124,7 +124,7 @@ class Tokens:
 
     async def prepare(self, record: Record) -> None:
         """Raise the cluster version if older nodes would not honor the record."""
-        if "backup" in record.rights and level(self.gate.turn) < NEW_LEVEL:
+        if "backup" in record.rights and level(self.gate.driver) < NEW_LEVEL:
             await upgrade_cluster(self.gate)
 
     async def revoke(self, request: Request) -> Response:

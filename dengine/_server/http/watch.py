@@ -59,9 +59,9 @@ class WatchHandler:
         try:
             query = parse_query(request)
             authorize_watch(request.caller, query)
-            if self.gate.turn.core.watchers.count >= self.limit:
+            if self.gate.driver.core.watchers.count >= self.limit:
                 return Problem.TOO_MANY_WATCHES
-            if self.gate.turn.is_cut_off():
+            if self.gate.driver.is_cut_off():
                 return Problem.NO_LEADER
             watch = await EngineWatch(self.gate, **query).begin()
         except RequestError as error:
