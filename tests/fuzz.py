@@ -32,7 +32,7 @@ from dengine._core.store.scan import Part
 from dengine._core.store.txn_builder import build_txn, with_idempotency_key
 from dengine._server.etcd.gateway import Gateway
 from dengine._server.etcd.messages import ENUMS, MESSAGES
-from dengine._server.http.handler import Response, Request
+from dengine._server.http.handler import Request, Response
 from dengine._server.http.txn import Transactions
 from dengine.config._schema import Limits
 

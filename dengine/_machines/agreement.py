@@ -17,7 +17,7 @@ from dengine._machines.verdicts import CONFIRM, PIECE, PIECE_BYTES, REQUEST, VOT
 from dengine.errors import Error
 
 if TYPE_CHECKING:
-    from dengine._core.node.driver import Turn
+    from dengine._core.node.driver import Driver
 
 POLL_S = 0.005                  # interval when polling for the runner's progress
 VOTE_S = 1.0                    # after this long, the votes of a majority are enough
@@ -32,7 +32,7 @@ class Agreement:
     `send` appends an internal command to the log, and `wake` schedules a step of the runner.
     """
 
-    turn: Turn                                  # set once the node is open
+    driver: Driver                                  # set once the node is open
     node: int                                   # this node's ID; set once it serves
 
     def __init__(self, runner: Runner, loop: asyncio.AbstractEventLoop,
@@ -53,7 +53,7 @@ class Agreement:
         """
         runner, verdicts = self.runner, self.runner.verdicts
         if runner.stuck:
-            if level(self.turn) < 3 or {*runner.peers()} <= {*verdicts.requests}:
+            if level(self.driver) < 3 or {*runner.peers()} <= {*verdicts.requests}:
                 raise runner.replay_error()
             if time.monotonic() > self.requested_at + STUCK_S:
                 self.requested_at = time.monotonic()
@@ -63,7 +63,7 @@ class Agreement:
         self.requested_at = 0.0
         if runner.undecided and (runner.resets, next(reversed(runner.undecided))) > self.voted:
             above = self.voted[1] if self.voted[0] == runner.resets else 0
-            self.vote([node for node, up in voters(self.turn).items() if up], above)
+            self.vote([node for node, up in voters(self.driver).items() if up], above)
         if any(number <= runner.settled for number in verdicts.open_ballots()):
             self.confirm()
         if self.transfer is None and any(number <= runner.settled
@@ -89,7 +89,7 @@ class Agreement:
 
         The vote waits for the nodes in `needed` if they form a majority, otherwise for all voters.
         """
-        all_voters = {*voters(self.turn)}
+        all_voters = {*voters(self.driver)}
         quorum = {self.node, *needed}
         if 2 * len(quorum & all_voters) <= len(all_voters):
             quorum |= all_voters

@@ -14,14 +14,14 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from dengine._core.calls.machines import (
-    stop_node,
-    level,
+    attach_runner,
     build_command,
+    get_machine_log,
+    level,
     members,
     propose,
     propose_once,
-    get_machine_log,
-    attach_runner,
+    stop_node,
 )
 from dengine._machines.agreement import POLL_S, STUCK_S, Agreement
 from dengine._machines.base import ENCODER, Machine, Method
@@ -181,14 +181,14 @@ class AsyncRunner:
             return
         runner = self.runner
         try:
-            more = runner.run(get_machine_log(self.turn), time.monotonic() + SLICE_S, self.results, resolve,
+            more = runner.run(get_machine_log(self.driver), time.monotonic() + SLICE_S, self.results, resolve,
                               self.loop)
             if self.agreement.caught_up and (runner.undecided or runner.verdicts.ballots
                                              or runner.verdicts.requests):
                 self.agreement.participate()
         except Exception as error:
             self.error = error
-            stop_node(self.turn, error)
+            stop_node(self.driver, error)
             return
         except BaseException:                   # Ctrl-C, if the loop has no signal handler
             runner.invalidate()
@@ -206,7 +206,7 @@ class AsyncRunner:
         if more:
             self.schedule_step()
         if more or runner.undecided:
-            self.turn.go_on()
+            self.driver.resume()
 
     def tick(self) -> None:
         """Resend votes and confirmations, and time out callers whose outcome is overdue."""
@@ -230,7 +230,7 @@ class AsyncRunner:
     def encode(self, key: bytes, args: bytes, cache_result: bool = False) -> bytes:
         """Build the log payload of a command."""
         return build_command(key, args, cache_result, 0, 0,
-                    self.runner.settled if level(self.turn) >= 3 else None)
+                    self.runner.settled if level(self.driver) >= 3 else None)
 
     def send(self, key: bytes, args: Any) -> asyncio.Future[int]:
         """Append an internal command to the log. The future resolves to its number."""

@@ -18,7 +18,13 @@ import time
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from dengine._core.calls.machine_loop import SLOW_S, CommandContext, StopReason, look_ahead, settled_number
+from dengine._core.calls.machine_loop import (
+    SLOW_S,
+    CommandContext,
+    StopReason,
+    look_ahead,
+    settled_number,
+)
 from dengine._machines.base import DECODER, Machine
 from dengine._machines.results import describe, for_caller
 from dengine._machines.state import KEEP_OLD_CODE, MachineSet, ignore, label

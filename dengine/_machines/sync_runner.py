@@ -7,7 +7,14 @@ from contextlib import suppress
 from threading import RLock, get_ident
 from typing import TYPE_CHECKING, Any
 
-from dengine._core.calls.machines import stop_node, level, build_command, propose_sync, get_machine_log, attach_runner
+from dengine._core.calls.machines import (
+    attach_runner,
+    build_command,
+    get_machine_log,
+    level,
+    propose_sync,
+    stop_node,
+)
 from dengine._machines.base import ENCODER, Machine
 from dengine._machines.results import outcome_unknown, run_query
 from dengine._machines.runner import Runner

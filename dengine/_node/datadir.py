@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any
 
 from dengine._core.base.digest import hashed
 from dengine._core.base.kernel import free_bytes
-from dengine._core.calls.machines import has_locks, level, get_machine_log
+from dengine._core.calls.machines import get_machine_log, has_locks, level
 from dengine._core.node import control, restore, status
 from dengine._core.node.open import last_intact_index, open_driver
 from dengine._core.node.status import HIGHEST_LEVEL

@@ -16,13 +16,13 @@ import click
 
 from dengine import config as configuration
 from dengine import errors
-from dengine._core.calls.machines import get_machine_log, attach_runner
+from dengine._core.calls.machines import attach_runner, get_machine_log
 from dengine._core.calls.store import LocalStore
 from dengine._core.inspect.reader import Reader
 from dengine._core.node import control
 from dengine._core.node.restore import restore as restore_snapshot
 from dengine._fsck.scan import lock_holder
-from dengine._node.datadir import Directory, SnapshotRequest, Setup, setup_of
+from dengine._node.datadir import Directory, Setup, SnapshotRequest, setup_of
 from dengine._system import stdio
 from dengine._system.dirlock import FILE_MODE, sync_directory
 from dengine._system.paths import user_path

@@ -7,7 +7,7 @@ from dataclasses import asdict
 import click
 
 from dengine._fsck.findings import Finding, Severity
-from dengine._fsck.scan import total_bytes, scan_directory, lock_holder
+from dengine._fsck.scan import lock_holder, scan_directory, total_bytes
 from dengine._fsck.verify import Verification
 from dengine.cli.folder import require_node
 from dengine.cli.progress import Bar

@@ -11,7 +11,7 @@ import click
 
 from dengine import errors
 from dengine._fsck.findings import DAMAGED, Segment, Severity
-from dengine._fsck.scan import total_bytes, scan_directory, lock_holder
+from dengine._fsck.scan import lock_holder, scan_directory, total_bytes
 from dengine._fsck.verify import MAX_INDEX, Verification
 from dengine.cli.check import describe_holder
 from dengine.cli.folder import require_node

@@ -7,7 +7,7 @@ import click
 
 from dengine import config as configuration
 from dengine import errors
-from dengine._fsck.scan import total_bytes, scan_directory, lock_holder
+from dengine._fsck.scan import lock_holder, scan_directory, total_bytes
 from dengine._node.datadir import Setup, setup_of
 from dengine._system.paths import user_path
 from dengine.cli.backup import election_timeout_option, require_empty

@@ -16,7 +16,7 @@ from dengine import config as configuration
 from dengine import errors
 from dengine._core.node import control, restore
 from dengine._fsck.findings import END, Severity
-from dengine._fsck.scan import total_bytes, scan_directory, lock_holder
+from dengine._fsck.scan import lock_holder, scan_directory, total_bytes
 from dengine._fsck.verify import Verification
 from dengine._node.datadir import Setup, setup_of
 from dengine._system.paths import user_path

@@ -25,8 +25,8 @@ from typing import Any
 
 import uvloop
 
-from tests.check.history_client import Totals, record
 from tests.check.history import Operation, read_with_offsets
+from tests.check.history_client import Totals, record
 from tests.check.search import by_key, search
 from tests.check.witness import check_file
 from tests.support.cluster import ROOT, Cluster

@@ -17,9 +17,9 @@ from hypothesis import strategies as st
 
 pytest.importorskip("tests.check._witness", reason="built with DENGINE_TESTS=1")
 
-from tests.check.history_client import record, parse_response
 from tests.check import campaign, power
 from tests.check.history import ANY, Operation, read, read_header, write
+from tests.check.history_client import parse_response, record
 from tests.check.model import generate
 from tests.check.mutate import MUTATIONS
 from tests.check.oracle import register_explains, store_explains

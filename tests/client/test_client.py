@@ -17,7 +17,7 @@ from dengine import errors
 from dengine._core.http.response import Problem, problem
 from dengine._core.node.peer import FAULTS
 from dengine.client import Client
-from dengine.client._connection import RAFT, UNACKNOWLEDGED_MS, Connection, Attempts, TransportError
+from dengine.client._connection import RAFT, UNACKNOWLEDGED_MS, Attempts, Connection, TransportError
 from dengine.client._retry import RETRY_WINDOW_S
 from tests.support.cluster import eventually
 from tests.support.fake_node import Handler, drop, serving

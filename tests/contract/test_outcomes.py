@@ -14,7 +14,7 @@ import dengine
 from dengine import Engine, errors
 from dengine._core.base.interfaces import Status
 from dengine._core.http.response import NUMBERS, Problem, problem, title
-from dengine._model.outcomes import OUTCOMES, Data, OutcomeSpec, Action, conflict, failure
+from dengine._model.outcomes import OUTCOMES, Action, Data, OutcomeSpec, conflict, failure
 from dengine.client import Client
 from tests.http.harness import Server, request, serving
 from tests.sim import told

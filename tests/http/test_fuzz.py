@@ -5,7 +5,7 @@ import re
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from dengine._server.http.handler import Response, Request
+from dengine._server.http.handler import Request, Response
 from tests.http.harness import Server, serving
 from tests.http.test_vectors import LIMITS, VECTORS
 

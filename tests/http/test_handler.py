@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from dengine._core.http.response import Problem
-from dengine._server.http.handler import Response, Request, as_json, problem_response
+from dengine._server.http.handler import Request, Response, as_json, problem_response
 from dengine._system import logs
 from tests.http.harness import PATIENCE_S, Client, Server, get, request, serving
 

@@ -16,7 +16,7 @@ from dengine._node import ports
 from dengine._server import service as serving_module
 from dengine._server.http import health as health_module
 from dengine._server.http.health import Health
-from dengine._server.http.metrics import COUNTERS, LATENCY, CURRENT
+from dengine._server.http.metrics import COUNTERS, CURRENT, LATENCY
 from dengine.errors import RequestError, StorageError
 from tests.http.harness import Client, Server, get, request, serving
 from tests.sim.fake_driver import FakeTurn

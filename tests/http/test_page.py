@@ -18,7 +18,7 @@ import pytest
 from dengine import Engine
 from dengine._server.http import page
 from dengine._server.http.health import CONNECTIONS
-from dengine._server.http.page.view import HISTORY_S, SAMPLE_S, History, quantile, build_view
+from dengine._server.http.page.view import HISTORY_S, SAMPLE_S, History, build_view, quantile
 from tests.page.browser import PROGRAM, Browser
 from tests.support.cluster import Answer, free_ports, request
 from tests.support.engines import run, until

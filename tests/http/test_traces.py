@@ -7,7 +7,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace import SpanKind, StatusCode
 
-from dengine._model.names import ROUTES, FIXED_ROUTES, route_of
+from dengine._model.names import FIXED_ROUTES, ROUTES, route_of
 from dengine._server.http.handler import Response
 from dengine._server.http.tracing import Spans
 from tests.http.harness import Server, get, request, serving

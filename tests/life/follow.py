@@ -18,11 +18,11 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from tests.support.stats import quantile
 from dengine import Client, errors
 from tests.chaos.changes import Changes, Given
 from tests.support import evidence
 from tests.support.cluster import Cluster, eventually, request
+from tests.support.stats import quantile
 
 PREFIX = b"followed/"
 MARK, END = PREFIX + b"mark", PREFIX + b"the end"

@@ -17,10 +17,10 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from tests.support.stats import quantile
 from tests.life.load import Clients, Told
 from tests.support import evidence
 from tests.support.cluster import Cluster
+from tests.support.stats import quantile
 
 CLIENTS = 16
 KEYS = 1000                 # of each: a node that is started again has no growing store to load

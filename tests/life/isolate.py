@@ -16,13 +16,13 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from tests.support.stats import quantile
 from tests.chaos.ground import go_inside, missing, obey_signals, scratch
 from tests.chaos.net import Network
 from tests.chaos.nodes import Node, build
 from tests.chaos.plan import Plan
 from tests.chaos.watch import Watch, ask, follow
 from tests.support import evidence
+from tests.support.stats import quantile
 
 FORM_S = 20.0
 NEXT_S = 10.0

@@ -23,11 +23,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from tests.support.stats import quantile
 from dengine import Client, errors
 from tests.chaos.changes import falls, overlaps
 from tests.support import evidence
 from tests.support.cluster import ROOT, Cluster, eventually
+from tests.support.stats import quantile
 
 ASKING = 6
 RATES = ("1.0", "1.045", "1.09")

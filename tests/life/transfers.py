@@ -19,10 +19,10 @@ from typing import Any
 
 import uvloop
 
-from tests.support.stats import quantile
 from dengine import AsyncClient, errors
 from tests.support import evidence
 from tests.support.cluster import Cluster
+from tests.support.stats import quantile
 
 TASKS = 30                      # of each node
 RISEN_S = 1.0                   # between a start and the next kill, at least

@@ -19,8 +19,8 @@ from click.testing import CliRunner
 import dengine
 from dengine import AsyncClient, Client, Engine, Store
 from dengine._core.calls import leases as calls
-from dengine._recipes.async_leases import AsyncLease, AsyncRenewer
 from dengine._model.arguments import MAX_TTL_S
+from dengine._recipes.async_leases import AsyncLease, AsyncRenewer
 from dengine._recipes.leases import ENDED, SAFE_FRACTION, now
 from dengine.cli import root
 from dengine.errors import LeaseLostError, RequestError

@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from dengine import Client, config, errors
 from dengine import open as open_store
 from dengine._security import ca
-from dengine._security.ca import Signer, CertSpec, write_certificates
+from dengine._security.ca import CertSpec, Signer, write_certificates
 from dengine._security.tls import Identity, peer_rejection
 from dengine._system.tls_errors import explain_tls_error
 from dengine.cli import root

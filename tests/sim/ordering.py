@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 import dengine
-from dengine._core.calls.machines import build_command, get_machine_log, attach_runner
+from dengine._core.calls.machines import attach_runner, build_command, get_machine_log
 from dengine._machines.runner import Runner, log
 from dengine._machines.versions import key_of
 from tests.sim.checks import Violation

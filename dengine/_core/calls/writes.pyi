@@ -2,7 +2,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from dengine._core.store.batch import _Bytes
-from dengine._model.outcomes import Outcome, Operations
+from dengine._model.outcomes import Operations, Outcome
 
 T = TypeVar("T")
 DELETE_CHUNK: int

@@ -12,6 +12,7 @@ import msgspec
 
 from dengine._core.base.digest import hashed
 from dengine._core.http.access import Permission
+from dengine._model.names import MSGPACK
 from dengine._server.http.admission import require
 from dengine._server.http.handler import (
     Request,
@@ -22,7 +23,6 @@ from dengine._server.http.handler import (
 )
 from dengine._server.http.leases import revision
 from dengine._server.http.ranges import consistency
-from dengine._model.names import MSGPACK
 from dengine.errors import Error, Refused, RequestError
 
 if TYPE_CHECKING:
