@@ -62,22 +62,22 @@ def token() -> None:
 @token.command()
 @click.argument("name", metavar="NAME")
 @permission_options
-@click.option("--for-certificate", "certificate", metavar="NAME",
+@click.option("--for-certificate", "common_name", metavar="NAME",
               help="Grant the permissions to the client certificate with this name instead of "
                    "generating a secret.")
 @common_options
-def new(name: str, prefixes: tuple[str, ...], certificate: str | None, health: str, timeout: float,
+def new(name: str, prefixes: tuple[str, ...], common_name: str | None, health: str, timeout: float,
         **chosen: bool) -> None:
     """Create a token and print its secret.
 
     The secret is shown only once. A token without permissions can only read metrics and status.
     """
-    secret = "" if certificate else new_token(check_name(name))
+    secret = "" if common_name else new_token(check_name(name))
     body = permission_fields(prefixes, chosen) | {"made": int(time.time())}
-    body |= {"certificate": certificate} if certificate else {"hash": hashed(secret).hex()}
+    body |= {"certificate": common_name} if common_name else {"hash": hashed(secret).hex()}
     send("PUT", f"/{check_name(name)}", health, timeout, body)
-    if certificate:
-        click.echo(f"clients with a certificate for {certificate} now authenticate as {name}")
+    if common_name:
+        click.echo(f"clients with a certificate for {common_name} now authenticate as {name}")
     else:
         click.echo(secret)
 

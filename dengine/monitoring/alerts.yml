@@ -1,5 +1,5 @@
 # Prometheus alerting rules for dengine. List this file under `rule_files`.
-# Scrape each cluster as a separate job. See docs/run.md for a complete configuration.
+# Scrape each cluster as a separate job. See docs/monitoring.md for a complete configuration.
 groups:
   - name: dengine
     rules:
@@ -16,7 +16,7 @@ groups:
           summary: "{{ $labels.job }} has no leader; writes are timing out"
           description: "Start or reconnect nodes until there is a quorum. `dengine status` shows
             which nodes are missing."
-          runbook: docs/trouble.md#denginenoleader
+          runbook: docs/troubleshooting.md#denginenoleader
 
       - alert: DengineNodeDown
         # A job counts as a cluster if it reported dengine_build_info within a day.
@@ -27,7 +27,7 @@ groups:
           summary: "{{ $labels.instance }} of {{ $labels.job }} is down"
           description: "Check the end of the node's log and restart it. The cluster stays available
             while it has a quorum."
-          runbook: docs/trouble.md#denginenodedown
+          runbook: docs/troubleshooting.md#denginenodedown
 
       - alert: DengineLag
         # Measured in time, not entries, because the nodes are scraped at different moments.
@@ -38,7 +38,7 @@ groups:
           summary: "{{ $labels.instance }} of {{ $labels.job }} is more than a minute behind"
           description: "Check that its peers can reach it, and that its disk and CPU are not
             overloaded."
-          runbook: docs/trouble.md#denginelag
+          runbook: docs/troubleshooting.md#denginelag
 
       - alert: DengineDiskFull
         expr: dengine_disk_full == 1
@@ -48,7 +48,7 @@ groups:
           summary: "The disk of {{ $labels.instance }} of {{ $labels.job }} is full"
           description: "Free some space, but do not delete any dengine files. Writes resume without
             a restart."
-          runbook: docs/trouble.md#denginediskfull
+          runbook: docs/troubleshooting.md#denginediskfull
 
       - alert: DengineSnapshotFailing
         expr: increase(dengine_snapshots_failed_total[1h]) > 0
@@ -57,7 +57,7 @@ groups:
           summary: "{{ $labels.instance }} of {{ $labels.job }} cannot write a snapshot"
           description: "Check the node's log: the disk is full or faulty. Until a snapshot succeeds,
             the Raft log keeps growing and restarts take longer."
-          runbook: docs/trouble.md#denginesnapshotfailing
+          runbook: docs/troubleshooting.md#denginesnapshotfailing
 
       - alert: DengineCertificateExpires
         expr: dengine_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
@@ -66,7 +66,7 @@ groups:
           summary: "A certificate of {{ $labels.instance }} of {{ $labels.job }} expires in
             {{ $value | humanizeDuration }}"
           description: "Replace the certificate. Connections will fail once it has expired."
-          runbook: docs/trouble.md#denginecertificateexpires
+          runbook: docs/troubleshooting.md#denginecertificateexpires
 
       - alert: DengineSlowSyncs
         expr: histogram_quantile(0.9, rate(dengine_sync_duration_seconds_bucket[5m])) > 0.1
@@ -77,7 +77,7 @@ groups:
             is {{ $value | humanizeDuration }}"
           description: "Check for other writers on this disk and for volume throttling. Writes wait
             for an fsync on a majority of the nodes."
-          runbook: docs/trouble.md#dengineslowsyncs
+          runbook: docs/troubleshooting.md#dengineslowsyncs
 
       - alert: DengineRecovering
         expr: dengine_recovering == 1
@@ -87,7 +87,7 @@ groups:
           summary: "{{ $labels.instance }} of {{ $labels.job }} may have lost acknowledged entries
             and is not catching up"
           description: "Start all nodes of the cluster and check that they can reach each other."
-          runbook: docs/trouble.md#denginerecovering
+          runbook: docs/troubleshooting.md#denginerecovering
 
       - alert: DengineDiverged
         expr: dengine_diverged == 1
@@ -96,7 +96,7 @@ groups:
           summary: "The log of {{ $labels.instance }} of {{ $labels.job }} has diverged from the
             leader's"
           description: "Replace the node. It no longer acknowledges writes or votes."
-          runbook: docs/trouble.md#denginediverged
+          runbook: docs/troubleshooting.md#denginediverged
 
       - alert: DengineLevelKept
         expr: max by (job, node, why) (dengine_level_kept) == 1
@@ -107,4 +107,4 @@ groups:
             {{ $labels.why }}"
           description: "Upgrade, start or remove the node to enable the features of the newer
             release."
-          runbook: docs/trouble.md#denginelevelkept
+          runbook: docs/troubleshooting.md#denginelevelkept

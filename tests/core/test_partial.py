@@ -1,5 +1,5 @@
 """Partitions that are none of the whole network: which leave a leader that serves, and which must
-not. docs/trouble.md says it in words."""
+not. docs/troubleshooting.md says it in words."""
 from __future__ import annotations
 
 import itertools

@@ -45,7 +45,7 @@ tests:
               summary: "a has no leader; writes are timing out"
               description: "Start or reconnect nodes until there is a quorum. `dengine status` shows which
                 nodes are missing."
-              runbook: docs/trouble.md#denginenoleader
+              runbook: docs/troubleshooting.md#denginenoleader
 
   - name: no node answers, or none is a target any more; not a job of something else
     interval: 15s
@@ -124,7 +124,7 @@ tests:
               summary: "The 90th percentile fsync latency of 1 of a is 300ms"
               description: "Check for other writers on this disk and for volume throttling. Writes wait
                 for an fsync on a majority of the nodes."
-              runbook: docs/trouble.md#dengineslowsyncs
+              runbook: docs/troubleshooting.md#dengineslowsyncs
 
   - name: a member that keeps the level for an hour, said by each node
     interval: 1m

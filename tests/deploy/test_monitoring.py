@@ -76,7 +76,7 @@ def test_every_alert_is_tested_and_has_a_section_in_the_manual() -> None:
     manual = (ROOT / "docs" / "troubleshooting.md").read_text()
     assert len(names) == len({*names}) >= 10
     assert re.findall(r"runbook: (\S+)", ALERTS) == [
-        f"docs/trouble.md#{name.lower()}" for name in names]
+        f"docs/troubleshooting.md#{name.lower()}" for name in names]
     for name in names:
         assert name in tests
         assert f"### {name}\n" in manual

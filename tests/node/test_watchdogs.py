@@ -1,6 +1,6 @@
 """What a node measures of itself: that it counts what happened, and that users are told of it.
 
-The figures are the product's own; what they mean is in docs/run.md.
+The figures are the product's own; what they mean is in docs/reference/metrics.md.
 """
 import asyncio
 import re

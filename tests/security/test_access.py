@@ -1,4 +1,4 @@
-"""Who may use what: each line of the table in docs/security.md, asked of a node with access control
+"""Who may use what: each line of the table in docs/reference/routes.md, asked of a node with access control
 and of one without."""
 from __future__ import annotations
 

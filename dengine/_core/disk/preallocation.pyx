@@ -1,6 +1,6 @@
 """Creates, zero-fills and recycles log segments ahead of use. See preallocation.pxd."""
 cimport cython
-from libc.errno cimport EDQUOT, EFBIG, EIDRM, EMFILE, ENFILE, ENODATA, ENOMEM, ENOSPC
+from libc.errno cimport EDQUOT, EFBIG, EIDRM, EMFILE, ENFILE, ENODATA, ENOENT, ENOMEM, ENOSPC
 from libc.stdint cimport int64_t
 from libc.stdlib cimport calloc, free, malloc
 from libc.string cimport memcpy, memset, strerror, strlen
@@ -85,7 +85,7 @@ cdef class Preallocator:
         if unlikely(error):
             self.error = error
             why = ("another process has truncated one of its files" if error == ENODATA
-                   else "its files were deleted while it was open" if error == EIDRM
+                   else "its files were deleted while it was open" if error in (EIDRM, ENOENT)
                    else strerror(error).decode())
             raise StorageError(
                 f"{fsdecode(self.directory)}: the log could not be {what}: {why}; the node stops; "
