@@ -1,8 +1,6 @@
-"""What a node shows and trusts where it speaks TLS: its files as contexts, read again as they
-change.
+"""A node's TLS contexts, reloaded when the certificate files change.
 
-Decides which certificates count for which port, and that a file that is wrong, or is just being
-written, leaves the one before in force. Who connects is known elsewhere.
+If a file is invalid or only partly written, the previous contexts stay in use.
 """
 from __future__ import annotations
 
@@ -16,7 +14,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from dengine._system.logs import Seldom, counted
+from dengine._system.logs import LogRateLimiter, with_count
 from dengine.config._schema import split_address
 from dengine.errors import ConfigError
 
@@ -29,22 +27,22 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("dengine.tls")
 
-SOON_S = 14 * 86400.0  # before a certificate expires the log says so
+EXPIRY_WARNING_S = 14 * 86400.0  # warn this long before a certificate expires
 
 
-class Telling(ssl.SSLObject):
-    """Keeps what OpenSSL would tell the other side of a handshake that failed. asyncio drops it,
-    and a client could not know that nothing was read of what it sent."""
+class AlertKeepingSSLObject(ssl.SSLObject):
+    """Attaches the TLS alert to a handshake error so that it can be sent. asyncio drops the alert,
+    and without it a client cannot tell that its request was never read."""
 
     _outgoing: ssl.MemoryBIO
 
     @classmethod
     def _create(cls, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO, *more: Any,
-                **named: Any) -> Telling:
-        made: Telling = super()._create(  # type: ignore[misc]
+                **named: Any) -> AlertKeepingSSLObject:
+        instance: AlertKeepingSSLObject = super()._create(  # type: ignore[misc]
             incoming, outgoing, *more, **named)
-        made._outgoing = outgoing
-        return made
+        instance._outgoing = outgoing
+        return instance
 
     def do_handshake(self) -> None:
         try:
@@ -57,56 +55,56 @@ class Telling(ssl.SSLObject):
 
 
 class Contexts(NamedTuple):
-    """Those of one reading of the files."""
+    """The contexts built from one version of the files."""
 
-    clients: ssl.SSLContext  # for the ports of clients
-    peers: ssl.SSLContext  # for whoever dials this node
-    dialling: ssl.SSLContext  # for the nodes that it dials
-    expires: dict[str, float]  # by file, as time.time()
+    clients: ssl.SSLContext  # for the client ports
+    peers: ssl.SSLContext  # for incoming peer connections
+    outgoing: ssl.SSLContext  # for outgoing peer connections
+    expires: dict[str, float]  # Unix time, by file
 
 
 class Identity:
-    """Of one node. Raises ConfigError for files that cannot be used at its start.
+    """A node's certificates and trusted CAs. Raises ConfigError if the files are unusable.
 
-    `host`: by which other nodes dial it; "" for a node without peers.
+    `host` is the name that peers connect to, or "" for a node without peers.
     """
 
     def __init__(self, settings: Tls, host: str = "") -> None:
         self.settings = settings
         self.host = host
         self.mixed = settings.mixed
-        self._seldom = Seldom()
-        self._print = self._look_at_files()
+        self._limiter = LogRateLimiter()
+        self._fingerprint = self._hash_files()
         self.now = self._load()
 
     def files(self) -> dict[str, str]:
-        """By the setting that names them."""
+        """Return the configured paths by setting name."""
         names = ("certificate", "key", "peer_certificate", "peer_key", "authority",
                  "client_authority")
         return {name: path for name in names if (path := getattr(self.settings, name))}
 
-    def look(self) -> None:
-        """Takes files that were changed. A pair of them may be replaced one after the other."""
-        found = self._look_at_files()
-        if found != self._print:
+    def reload(self) -> None:
+        """Reload changed files and warn about expiry. A key pair may be replaced file by file."""
+        found = self._hash_files()
+        if found != self._fingerprint:
             try:
                 self.now = self._load()
             except ConfigError as error:
-                self._say(f"the files of TLS were changed, and cannot be used: {error}; those of "
-                          "before stay in force")
+                self._warn(f"the changed TLS files cannot be used: {error}; keeping the previous "
+                           "ones")
             else:
-                log.info("the files of TLS were changed: new connections use them")
-                self._print = found
+                log.info("reloaded the TLS files; new connections will use them")
+                self._fingerprint = found
         for file, at in self.now.expires.items():
-            if (left := at - time.time()) < SOON_S:
+            if (left := at - time.time()) < EXPIRY_WARNING_S:
                 when = f"expires in {left / 86400:.1f} days" if left > 0 else "has expired"
-                self._say(f"the certificate in {file} {when}: renew it, no restart is needed", file)
+                self._warn(f"the certificate in {file} {when}; renew it (no restart needed)", file)
 
-    def _say(self, what: str, key: str = "files") -> None:
-        if times := self._seldom.due(key):
-            log.warning("%s", counted(what, times))
+    def _warn(self, what: str, key: str = "files") -> None:
+        if times := self._limiter.due(key):
+            log.warning("%s", with_count(what, times))
 
-    def _look_at_files(self) -> bytes:
+    def _hash_files(self) -> bytes:
         found = hashlib.sha256()
         for path in self.files().values():
             try:
@@ -116,89 +114,91 @@ class Identity:
         return found.digest()
 
     def _load(self) -> Contexts:
-        said = self.settings
+        settings = self.settings
         for name, path in self.files().items():
             try:
                 with open(path, "rb"):
                     pass
             except OSError as error:
-                raise ConfigError(f"tls.{name} = {path}: {error.strerror}: name a PEM file, which "
-                                  "`dengine certificates` makes") from None
+                raise ConfigError(f"tls.{name} = {path}: {error.strerror}; expected a PEM file, "
+                                  "which `dengine certificates` can create") from None
         try:
             now = self._contexts()
-        except OSError as error:  # a file has gone meanwhile
-            raise ConfigError(f"{error.filename or 'a file of [tls]'}: {error.strerror}") from None
-        if self.host and (why := peer_refusal(now, self.host)):
-            name = "peer_certificate" if said.peer_certificate else "certificate"
+        except OSError as error:  # a file disappeared in the meantime
+            raise ConfigError(f"{error.filename or 'a [tls] file'}: {error.strerror}") from None
+        if self.host and (why := peer_rejection(now, self.host)):
+            name = "peer_certificate" if settings.peer_certificate else "certificate"
             log.warning("nodes that trust tls.authority = %s will refuse tls.%s = %s at %s: %s",
-                        said.authority, name, getattr(said, name), self.host, why)
+                        settings.authority, name, getattr(settings, name), self.host, why)
         return now
 
     def _contexts(self) -> Contexts:
-        said = self.settings
-        peer = "peer_" if said.peer_certificate else ""
+        settings = self.settings
+        peer = "peer_" if settings.peer_certificate else ""
         clients = self._context(ssl.PROTOCOL_TLS_SERVER, "",
-                                "client_authority" if said.client_authority else "authority")
-        if said.client_certificates == "Optional":
+                                "client_authority" if settings.client_authority else "authority")
+        if settings.client_certificates == "Optional":
             clients.verify_mode = ssl.CERT_OPTIONAL
         clients.set_alpn_protocols(["http/1.1"])
         peers = self._context(ssl.PROTOCOL_TLS_SERVER, peer, "authority")
-        dialling = self._context(ssl.PROTOCOL_TLS_CLIENT, peer, "authority")
+        outgoing = self._context(ssl.PROTOCOL_TLS_CLIENT, peer, "authority")
         found = {name: certificates_in(path, name) for name, path in self.files().items()
                  if not name.endswith("key")}
         for name in {"certificate", f"{peer}certificate"}:
-            check_purposes(found[name][0], f"tls.{name} = {getattr(said, name)}",
-                           dials=bool(self.host) and name == f"{peer}certificate")
+            check_purposes(found[name][0], f"tls.{name} = {getattr(settings, name)}",
+                           connects=bool(self.host) and name == f"{peer}certificate")
         expires: dict[str, float] = {}
         for name, at in expiries(found).items():
-            path = getattr(said, name)
+            path = getattr(settings, name)
             expires[path] = min(at, expires.get(path, at))
-        return Contexts(clients, peers, dialling, expires)
+        return Contexts(clients, peers, outgoing, expires)
 
     def _context(self, side: ssl._SSLMethod, prefix: str, authority: str) -> ssl.SSLContext:
-        """Shows the settings `prefix`certificate and `prefix`key; trusts that of `authority`."""
+        """Build a context that presents the certificate and key whose settings start with `prefix`,
+        and trusts the CA in the setting named `authority`."""
         certificate, key, trusted = (getattr(self.settings, name) for name in (
             f"{prefix}certificate", f"{prefix}key", authority))
         context = ssl.SSLContext(side)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         context.verify_mode = ssl.CERT_REQUIRED
-        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # an intermediate needs no root
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # trust an intermediate CA on its own
         if side == ssl.PROTOCOL_TLS_SERVER:
-            context.sslobject_class = Telling
+            context.sslobject_class = AlertKeepingSSLObject
         try:
             context.load_cert_chain(certificate, key or None, password=no_password)
         except (ssl.SSLError, ValueError) as error:
             also = f" with tls.{prefix}key = {key}" if key else f" without tls.{prefix}key"
-            raise ConfigError(f"tls.{prefix}certificate = {certificate}{also}: {words(error)}: name"
-                              " the PEM files of a certificate and of its own key") from None
+            raise ConfigError(f"tls.{prefix}certificate = {certificate}{also}: "
+                              f"{error_text(error)}; expected PEM files with a certificate and its "
+                              "key") from None
         try:
             context.load_verify_locations(trusted)
         except ssl.SSLError as error:
-            raise ConfigError(f"tls.{authority} = {trusted}: {words(error)}: name the PEM file of "
-                              "an authority") from None
+            raise ConfigError(f"tls.{authority} = {trusted}: {error_text(error)}; expected a PEM "
+                              "file with a CA certificate") from None
         return context
 
 
-def peer_refusal(contexts: Contexts, host: str) -> str:
-    """Why a node with the same authority would refuse this one: a handshake with itself, in
-    memory. "" if it succeeds."""
-    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+def peer_rejection(contexts: Contexts, host: str) -> str:
+    """Run an in-memory handshake of this node with itself. Return the reason why a peer with the
+    same CA would reject it, or "" on success."""
+    sent, received = ssl.MemoryBIO(), ssl.MemoryBIO()
     try:
-        sides = (contexts.dialling.wrap_bio(back, there, server_hostname=host),
-                 contexts.peers.wrap_bio(there, back, server_side=True))
+        sides = (contexts.outgoing.wrap_bio(received, sent, server_hostname=host),
+                 contexts.peers.wrap_bio(sent, received, server_side=True))
         for side in sides * 3:  # TLS 1.2 takes two round trips
             with suppress(ssl.SSLWantReadError):
                 side.do_handshake()
     except (ssl.SSLError, ValueError) as error:
-        return getattr(error, "verify_message", "") or words(error)
+        return getattr(error, "verify_message", "") or error_text(error)
     return ""
 
 
 def no_password() -> str:
-    raise ValueError("the key has a password, which a node cannot be asked for")
+    raise ValueError("the key has a password, which is not supported")
 
 
-def words(error: Exception) -> str:
+def error_text(error: Exception) -> str:
     reason = getattr(error, "reason", None)
     return str(reason or error).replace("_", " ").lower()
 
@@ -209,25 +209,26 @@ def certificates_in(file: str, name: str) -> list[Certificate]:
     try:
         return load_pem_x509_certificates(Path(file).read_bytes())
     except ValueError as error:
-        raise ConfigError(f"tls.{name} = {file}: {error}: name a PEM file, which `dengine "
-                          "certificates` makes") from None
+        raise ConfigError(f"tls.{name} = {file}: {error}; expected a PEM file, which `dengine "
+                          "certificates` can create") from None
 
 
-def check_purposes(own: Certificate, setting: str, *, dials: bool) -> None:
-    """A node is a server, and a client of the nodes that it dials. Raises ConfigError."""
+def check_purposes(own: Certificate, setting: str, *, connects: bool) -> None:
+    """Raise ConfigError unless the certificate allows server use, and client use if `connects`."""
     from cryptography.x509 import ExtendedKeyUsage
     from cryptography.x509.oid import ExtendedKeyUsageOID as Purpose
 
     for purposes in (e.value for e in own.extensions if isinstance(e.value, ExtendedKeyUsage)):
         if Purpose.SERVER_AUTH not in purposes:
-            raise ConfigError(f"{setting}: it is not for servers: use a certificate of a node")
-        if dials and Purpose.CLIENT_AUTH not in purposes:
-            raise ConfigError(f"{setting}: it is for servers only, but nodes are also clients of "
-                              "each other: set tls.peer_certificate to one with both purposes")
+            raise ConfigError(f"{setting}: not a server certificate; use a node certificate")
+        if connects and Purpose.CLIENT_AUTH not in purposes:
+            raise ConfigError(f"{setting}: the certificate is for servers only, but nodes also "
+                              "connect to each other as clients; set tls.peer_certificate to one "
+                              "that allows both")
 
 
 def is_of_node(der: bytes) -> bool:
-    """Whether it is for a server with a name, as those of clients are not."""
+    """Return whether this is a node certificate: one with a host name that allows server use."""
     from cryptography.x509 import (
         ExtendedKeyUsage,
         SubjectAlternativeName,
@@ -241,59 +242,59 @@ def is_of_node(der: bytes) -> bool:
 
 
 def expiries(found: Mapping[str, list[Certificate]]) -> dict[str, float]:
-    """When each file stops working, by its setting, as time.time().
+    """Return the Unix time at which each file expires, by setting name.
 
-    Only the chains of this node's own certificates count, so a bundle may hold retired authorities.
-    Of a file outside those chains, the next certificate to expire counts.
+    Only the chains of this node's own certificates count, so a bundle may contain retired CAs.
+    For a file outside those chains, the next certificate to expire counts.
     """
     used = {each for name, own in found.items() if name.endswith("certificate")
             for each in chain(own[0], [*own[1:], *found["authority"]])}
     now, expires = time.time(), {}
     for name, certificates in found.items():
-        ends = sorted(map(end_of, certificates))
-        in_use = [end_of(each) for each in certificates
+        ends = sorted(map(expiry_of, certificates))
+        in_use = [expiry_of(each) for each in certificates
                   if each in used and name != "client_authority"]
         expires[name] = min(in_use or [at for at in ends if at > now] or ends[-1:])
     return expires
 
 
 def chain(own: Certificate, pool: Iterable[Certificate]) -> list[Certificate]:
-    """It and its issuers. Of an issuer that was renewed, the one that lasts longest."""
+    """Return the certificate and its issuers, choosing the longest-lived copy of a renewed one."""
     from dengine._security.ca import is_issued_by
 
-    found, pool = [own], sorted(pool, key=end_of, reverse=True)
+    found, pool = [own], sorted(pool, key=expiry_of, reverse=True)
     while (issuer := next((c for c in pool if is_issued_by(found[-1], c)), own)) not in found:
         found.append(issuer)
     return found
 
 
-def end_of(certificate: Certificate) -> float:
+def expiry_of(certificate: Certificate) -> float:
     return certificate.not_valid_after_utc.timestamp()
 
 
 # ----------------------------------------------------------------------------------- other nodes
 def hosts_in(certificate: Mapping[str, Any]) -> Iterator[str]:
-    """For which it is, as `getpeercert` has them."""
+    """Yield the host names and addresses of a certificate returned by `getpeercert`."""
     yield from (value for kind, value in certificate.get("subjectAltName", ())
                 if kind in ("DNS", "IP Address"))
 
 
 def is_for(certificate: Mapping[str, Any], host: str) -> bool:
-    """Is it the certificate of this host? A name may begin with *, for one part of it."""
+    """Return whether the certificate covers the host. A leading * matches one label."""
     wanted = {host.lower(), "*" + host[host.find("."):].lower() if "." in host else ""}
     with suppress(ValueError):
         wanted = {str(ip_address(host))}
-    return any(plain(known) in wanted for known in hosts_in(certificate))
+    return any(normalize_host(known) in wanted for known in hosts_in(certificate))
 
 
-def plain(known: str) -> str:
+def normalize_host(known: str) -> str:
     with suppress(ValueError):
         return str(ip_address(known))
     return known.lower()
 
 
 def identity_of(config: Config) -> Identity | None:
-    """None: the node speaks no TLS."""
+    """Load the node's TLS identity, or return None if TLS is off."""
     settings, cluster = config.tls, config.cluster
     if not settings.certificate:
         return None
@@ -301,6 +302,6 @@ def identity_of(config: Config) -> Identity | None:
     for key in {settings.key or settings.certificate,
                 settings.peer_key or settings.peer_certificate} - {""}:
         if os.stat(key).st_mode & 0o004:
-            log.warning("%s has the key of this node, and every user of this machine may read it: "
+            log.warning("the private key in %s is readable by every user of this machine; run "
                         "chmod o-r %s", key, key)
     return identity

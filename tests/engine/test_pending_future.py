@@ -172,7 +172,7 @@ def test_a_loop_does_other_things_between_thousands_of_results(go):
 @pytest.mark.parametrize("revision", [-1, 1 << 64])
 def test_a_number_that_is_no_revision_is_refused_at_once(go, revision):
     async def main(engine):
-        with pytest.raises(errors.RequestError, match=f"if_revision={revision} is no revision"):
+        with pytest.raises(errors.RequestError, match=f"if_revision={revision} is out of range"):
             engine.put("k", "v", if_revision=revision)
         with pytest.raises(OverflowError):      # as in version 0.1
             engine.delete("k", if_revision=revision)
@@ -202,7 +202,7 @@ def test_no_read_shares_a_round_that_began_before_it(tmp_path):
     async def main():
         async with three(tmp_path, "current") as engines:
             leader, _ = others(engines)
-            raft = leader.turn.core.raft
+            raft = leader.driver.core.raft
 
             async def read(after):
                 for _ in range(after):

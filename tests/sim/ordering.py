@@ -14,8 +14,9 @@ from typing import Any
 import msgspec
 
 import dengine
-from dengine._core.calls.machines import made, orders, serve
-from dengine._machines.runner import Runner, key_of, log
+from dengine._core.calls.machines import attach_runner, build_command, get_machine_log
+from dengine._machines.runner import Runner, log
+from dengine._machines.versions import key_of
 from tests.sim.checks import Violation
 from tests.sim.history import OK, UNKNOWN, Replay
 
@@ -60,24 +61,24 @@ class Machines:
             cluster.at(self.random.randrange(100 * MS), self.ask)
         cluster.on_open = self.open
 
-    def open(self, node: int, turn: Any) -> None:
+    def open(self, node: int, driver: Any) -> None:
         """A start of this node: its program begins anew."""
         runner = self.runners[node] = Runner({NAME: Book()})
         runner.saved_bytes = SAVED_BYTES
-        serve(turn, lambda: self.run(node, turn))
-        if orders(turn).kept:
+        attach_runner(driver, lambda: self.run(node, driver))
+        if get_machine_log(driver).state_number:
             self.cluster.count("machines: start from a saved state")
 
-    def run(self, node: int, turn: Any) -> None:
+    def run(self, node: int, driver: Any) -> None:
         quiet, log.disabled = log.disabled, True        # some commands are meant to fail
         try:
-            self.run_all(node, turn)
+            self.run_all(node, driver)
         finally:
             log.disabled = quiet
 
-    def run_all(self, node: int, turn: Any) -> None:
+    def run_all(self, node: int, driver: Any) -> None:
         for _ in range(ROUNDS):
-            if not self.runners[node].run(orders(turn), math.inf, {}, lambda *_: None):
+            if not self.runners[node].run(get_machine_log(driver), math.inf, {}, lambda *_: None):
                 return
         raise Violation(f"the machine of node {node + 1} comes to no end")
 
@@ -90,13 +91,13 @@ class Machines:
         if cluster.nodes[node].alive:
             entry, number = f"e{len(self.asked)}", self.random.randrange(100)
             args = msgspec.msgpack.encode((entry, number))
-            self.asked.append((entry, number, cluster.order(node, made(
+            self.asked.append((entry, number, cluster.order(node, build_command(
                 key_of(NAME, "write", 1), args, False, 1 + cluster.now_us // 1000,
                 1 + self.random.getrandbits(63)))))
         cluster.at(1 + self.random.randrange(20 * MS), self.ask)
 
     def check(self, replay: Replay, nodes: list[int]) -> None:
-        states = {node: self.runners[node].saved() for node in nodes}
+        states = {node: self.runners[node].dump() for node in nodes}
         if len({*states.values()}) > 1:
             raise Violation(f"the machines of nodes {nodes} have different states")
         done = Counter(self.runners[nodes[0]].machines[NAME].entries)  # type: ignore[attr-defined]

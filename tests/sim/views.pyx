@@ -6,11 +6,11 @@ from libc.string cimport memset
 cimport dengine._core.store.command as commands
 from dengine._core.base.interfaces cimport MAX_MEMBERS, RECORD_HEADER
 from dengine._core.base.fields cimport padded
-from dengine._core.base.histogram cimport Histogram, count, count_at_once, count_shared, told
+from dengine._core.base.histogram cimport Histogram, count, count_instant, count_shared, histogram_to_dict
 from dengine._core.base.kernel cimport kernel
 from dengine._core.disk.record cimport record_check, record_encode
 from dengine._core.disk.worker cimport Worker
-from dengine._core.http.request cimport under
+from dengine._core.http.request cimport with_idempotency_key
 from dengine._core.raft.members cimport Members, encode_members, fill_member, members_decode
 from dengine._core.raft.messages cimport Message
 from dengine._core.raft.quorum cimport Config, quorum_has, quorum_value
@@ -19,7 +19,7 @@ from dengine._core.raft.wire cimport (FRAME_APPEND, FRAME_HELLO, FRAME_OK, Frame
                                       PieceFields, append_decode, frame_check, hello_decode,
                                       message_decode)
 from dengine._core.snapshot.transfer cimport Offer, Transfer
-from dengine._core.store.batch cimport MADE, Changes
+from dengine._core.store.batch cimport CREATED, Changes
 from dengine._core.store.command cimport (BATCH, DELETE, GRANT, REGISTER, REVOKE, Command,
                                           command_decode, take_change)
 
@@ -35,8 +35,8 @@ def measured(times not None, int at_once=0) -> dict:
         count(&h, us)
         count_shared(&h, us)
     for _ in range(at_once):
-        count_at_once(&h)
-    return told(&h)
+        count_instant(&h)
+    return histogram_to_dict(&h)
 
 
 # --------------------------------------------------------------------------- commands and records
@@ -60,7 +60,7 @@ def encode_delete_if(bytes key not None, int compare, uint64_t revision) -> byte
 def encode_batch(list changes not None) -> bytes:
     """Of (key, value) pairs, None for a key that goes."""
     cdef Changes batch = Changes.__new__(Changes)
-    batch.stage = MADE
+    batch.stage = CREATED
     batch.begin()
     for key, value in changes:
         if value is None:
@@ -104,12 +104,12 @@ def idempotency_of(bytes data not None):
     memset(&c, 0, sizeof(c))
     if command_decode(data, len(data), &c) or not c.keyed:
         return None
-    return (<const char *>c.idempotency)[:sizeof(c.idempotency)], c.print
+    return (<const char *>c.idempotency)[:sizeof(c.idempotency)], c.fingerprint
 
 
 def keyed(bytes command not None, bytes key not None):
     """The command under this Idempotency-Key, as HTTP makes it."""
-    return under(key, command)
+    return with_idempotency_key(key, command)
 
 
 def encode_record(uint64_t term, uint64_t index, uint8_t kind, bytes payload not None,
@@ -133,13 +133,13 @@ def roundtrip_members(bytes data not None):
     return encode_members(&m)
 
 
-def build_members(list members not None, uint32_t promise_ms):
+def build_members(list members not None, uint32_t min_timeout_ms):
     """The payload of a configuration entry of (id, incarnation, flags, address) rows."""
     cdef Members m
     cdef int i = 0
     memset(&m, 0, sizeof(m))
     m.count = len(members)
-    m.promise_ms = promise_ms
+    m.min_timeout_ms = min_timeout_ms
     for node, incarnation, flags, address in members:
         fill_member(&m, i, node, incarnation, flags, address)
         i += 1
@@ -199,9 +199,9 @@ def served(list turns not None):
     memset(&asked, 0, sizeof(asked))
     t.open(kernel(), b"/nowhere", [], 1, Worker())
     for now_us, last in turns:
-        t.ask(1, 1, &asked, now_us)
+        t.on_request(1, 1, &asked, now_us)
         t.serve(now_us, last)
-        out.append(t.asking == 0)
+        out.append(t.requesting == 0)
     return out
 
 
@@ -214,7 +214,7 @@ def asked(bytes directory not None, list moments not None):
     offer.index = 7
     offer.size = 1 << 20
     t.open(kernel(), directory, [], 1, Worker())
-    out = [t.offered(&offer, 0, now_us) for now_us in moments]
+    out = [t.on_offer(&offer, 0, now_us) for now_us in moments]
     t.close()
     return out
 

@@ -38,7 +38,7 @@ def test_views_know_what_they_hold(filled: Store) -> None:
                        (filled.items(), ItemsView)):
         assert isinstance(view, kind)
         assert repr(view).startswith("<3 ")
-    with pytest.raises(TypeError, match="keys and values are bytes or str, not int"):
+    with pytest.raises(TypeError, match="keys and values must be bytes or str, not int"):
         assert 1 in filled.keys()  # noqa: SIM118
 
 
@@ -105,7 +105,7 @@ def test_many_changes_take_few_writes(store: Store) -> None:
     large = {f"{i}": b"v" * 700_000 for i in range(3)}
     store.update(large)
     assert store == large
-    with pytest.raises(TooLargeError, match="the value has"):
+    with pytest.raises(TooLargeError, match="value is too large"):
         store.update({"k": "v", "large": b"v" * ((16 << 20) + 1)})
     assert "k" not in store
 
@@ -142,11 +142,11 @@ def test_compare_and_swap(store: Store) -> None:
     assert store.entry("k") == Entry(b"v", revision, revision + 1)
     revision = store.put("k", "w", if_revision=revision)
     refused: tuple[tuple[Any, int, str], ...] = (
-        (lambda: store.put("k", "x", if_revision=0), revision, "'k' exists, at revision 3"),
+        (lambda: store.put("k", "x", if_revision=0), revision, "'k' already exists, at revision 3"),
         (lambda: store.put("k", "x", if_revision=1), revision, "'k' is at revision 3, not at 1"),
         (lambda: store.delete("k", if_revision=1), revision, "'k' is at revision 3, not at 1"),
         (lambda: store.put("none", "x", if_revision=7), 0,
-         "'none' does not exist, it was to be at revision 7"))
+         "'none' does not exist, but revision 7 was expected"))
     for call, at, why in refused:
         with pytest.raises(ConflictError, match=f"{why}: nothing was changed") as error:
             call()

@@ -75,7 +75,7 @@ def test_other_types_are_refused(store: Store, bad: Any) -> None:
         lambda: store.items(b"", bad), lambda: store.__setitem__(b"k", bad),
     ]
     for call in calls:
-        with pytest.raises(TypeError, match="keys and values are bytes or str"):
+        with pytest.raises(TypeError, match="keys and values must be bytes or str"):
             call()
     assert len(store) == store.revision == 0
 
@@ -83,9 +83,9 @@ def test_other_types_are_refused(store: Store, bad: Any) -> None:
 def test_limits(store: Store) -> None:
     store[b"k" * 4096] = b"v" * (16 << 20)
     assert len(store[b"k" * 4096]) == 16 << 20
-    for key, value, text in ((b"", b"", "key is empty"), (b"k" * 4097, b"", "4097 bytes"),
+    for key, value, text in ((b"", b"", "key must not be empty"), (b"k" * 4097, b"", "4097 bytes"),
                              (b"k", b"v" * ((16 << 20) + 1), "16777217 bytes")):
-        with pytest.raises(TooLargeError, match=f"{text}.*nothing was written"):
+        with pytest.raises(TooLargeError, match=text):
             store.put(key, value)
     assert store.revision == 1
     for absent in (b"", b"k" * 4097, b"k" * 100_000):
@@ -224,7 +224,7 @@ def test_eight_threads_against_a_locked_dict(store: Store) -> None:
 
 def test_one_sync_serves_all_who_wait(tmp_path: Path) -> None:
     with dengine.open(tmp_path / "s") as store:
-        before = status.report(store.turn)["counters"]["syncs"]
+        before = status.report(store.driver)["counters"]["syncs"]
         start = threading.Barrier(100)
 
         def write(number: int) -> None:
@@ -238,7 +238,7 @@ def test_one_sync_serves_all_who_wait(tmp_path: Path) -> None:
         for thread in threads:
             thread.join(WAIT_S)
         assert len(store) == 500
-        assert status.report(store.turn)["counters"]["syncs"] - before < 250
+        assert status.report(store.driver)["counters"]["syncs"] - before < 250
 
 
 SLOW_THREAD = """
@@ -246,12 +246,12 @@ import sys, threading
 import dengine
 with dengine.open(sys.argv[1], strategy=sys.argv[2]) as s:
     s["a"] = "1"
-    begin, begins, written = s.turn.snapshots.on_snapshot, threading.Event(), threading.Event()
+    begin, begins, written = s.driver.snapshots.on_snapshot, threading.Event(), threading.Event()
     def slowly(work):
         begins.set()
         print(written.wait(10))
         begin(work)
-    s.turn.snapshots.on_snapshot = slowly
+    s.driver.snapshots.on_snapshot = slowly
     thread = threading.Thread(target=s.snapshot)
     thread.start()
     begins.wait()

@@ -1,6 +1,6 @@
-"""Peer connections: bytes to frames and back, the handshake, and when a connection is given up.
+"""Peer connections: framing, the handshake and keep-alive.
 
-It decides whether the other side is the node it should be. What frames mean is inbound.pyx.
+The handshake verifies the identity of the other side. inbound.pyx handles all other frames.
 """
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
@@ -18,42 +18,42 @@ from dengine._core.store.command cimport LEVEL
 import socket
 
 cdef enum:
-    KEEP = 64 << 10             # bytes of buffer kept between frames
+    KEEP = 64 << 10             # largest receive buffer that is kept between frames
 
 FAULTS = {
-    FRAME_LENGTH: "a length that no dengine frame has: not a dengine peer",
-    FRAME_CRC: "a frame whose checksum is wrong",
-    FRAME_UNKNOWN: "a frame of a kind that this version does not know",
+    FRAME_LENGTH: "invalid frame length: not a dengine peer",
+    FRAME_CRC: "frame checksum mismatch",
+    FRAME_UNKNOWN: "frame kind is not supported by this version",
 }
 METHODS = (b"GET ", b"PUT ", b"POST ", b"HEAD ", b"DELETE ", b"OPTIONS ", b"PRI * ")
 
 
-cdef str stranger(bytes first, int fault):
-    """What connects here by a common mistake: a client, a health check."""
+cdef str describe_non_peer(bytes first, int fault):
+    """Explain an invalid first frame, recognising HTTP and TLS sent to this port by mistake."""
     if first.startswith(METHODS):
-        return ("an HTTP request, so not a dengine peer: this port is for the other nodes; clients "
-                "belong to http.port, health checks to http.health_port")
+        return ("received an HTTP request: not a dengine peer; this port is for other nodes; use "
+                "http.port for clients and http.health_port for health checks")
     if first.startswith(b"\x16\x03"):
-        return ("a TLS handshake, and this node speaks no TLS: give it the section [tls] too, and "
-                "all of them tls.mixed = true until each one has it")
+        return ("received a TLS handshake, but this node does not use TLS; add a [tls] section, "
+                "and set tls.mixed = true on all nodes until every node has one")
     return FAULTS[fault]
 
 
 cdef class Peer(Link):
-    """An asyncio protocol; `node` is the peer that was dialled, 0 for an accepted one."""
+    """An asyncio protocol. `node` is the id of the dialled peer, or 0 for an accepted one."""
 
-    def __init__(self, Turn turn not None, uint64_t node, on_event, on_up, on_lost,
+    def __init__(self, Driver driver not None, uint64_t node, on_event, on_up, on_lost,
                  bint bulk=False):
-        self.turn = turn
-        self.core = turn.core
+        self.driver = driver
+        self.core = driver.core
         self.node = node
-        self.slot = turn.core.slot_by_id(node) if node else -1
+        self.slot = driver.core.slot_by_id(node) if node else -1
         self.dialled = node != 0
         self.bulk = bulk
         self.on_event = on_event
         self.on_up = on_up
         self.on_lost = on_lost
-        self.opened_us = turn.core.io.now_us(turn.core.io.ctx)
+        self.opened_us = driver.core.io.now_us(driver.core.io.ctx)
         self.heard_us = self.opened_us
         self.sent_us = self.opened_us
 
@@ -63,7 +63,7 @@ cdef class Peer(Link):
     # ------------------------------------------------------------------------ asyncio's protocol
     def connection_made(self, transport):
         self.transport = transport
-        if self.closed:                         # given up before there was a transport
+        if self.closed:                         # closed before the transport existed
             transport.abort()
             return
         transport.set_write_buffer_limits(high=QUEUE_BYTES)
@@ -71,7 +71,7 @@ cdef class Peer(Link):
         if sock is not None and sock.family in (socket.AF_INET, socket.AF_INET6):
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if self.dialled:
-            self.say_hello()
+            self.send_hello(self.node)
 
     def data_received(self, bytes data not None):
         if self.closed:
@@ -83,14 +83,14 @@ cdef class Peer(Link):
         return False
 
     def pause_writing(self):
-        self.refuse("it does not read what it is sent: it hangs, or the network is too slow")
+        self.refuse("send buffer is full: the peer is not reading, or the network is too slow")
 
     def resume_writing(self):
         pass
 
     def connection_lost(self, error):
         self.closed = True
-        self.hang_up()
+        self.notify_down()
         self.on_lost(self)
         self.transport = None
 
@@ -100,16 +100,16 @@ cdef class Peer(Link):
         cdef uint32_t length
         if self.rest_size == 0:
             self.progress_us = self.heard_us
-            used = self.frames(p, n)
+            used = self.process_frames(p, n)
             if used >= 0 and <size_t>used < n and not self.closed:
-                self.keep(p + used, n - used)
+                self.buffer_rest(p + used, n - used)
             return 0
-        self.keep(p, n)
+        self.buffer_rest(p, n)
         if self.up and self.rest_size >= 4:
             memcpy(&length, self.rest, 4)
             if length <= FRAME_MAX and self.rest_size < 4 + <size_t>length:
                 return self.report_progress()
-        used = self.frames(self.rest, self.rest_size)
+        used = self.process_frames(self.rest, self.rest_size)
         if self.closed:
             self.rest_size = 0
             return 0
@@ -122,21 +122,21 @@ cdef class Peer(Link):
         return 0
 
     cdef int report_progress(self) except -1:
-        """Tells the node once per heartbeat interval that an incomplete frame is growing."""
+        """Report that an incomplete frame is growing, at most once per heartbeat interval."""
         if (self.bulk or self.rest_size < sizeof(FrameHeader)
                 or self.heard_us < self.progress_us + self.core.raft.opt.heartbeat_us):
             return 0
         self.progress_us = self.heard_us
-        return inbound.receiving(self.turn, self.slot, <const FrameHeader *>self.rest)
+        return inbound.receiving(self.driver, self.slot, <const FrameHeader *>self.rest)
 
-    cdef int keep(self, const char *p, size_t n) except -1:
+    cdef int buffer_rest(self, const char *p, size_t n) except -1:
         self.rest = <char *>grown(self.rest, self.rest_size + n, &self.rest_capacity, 1, KEEP)
         memcpy(self.rest + self.rest_size, p, n)
         self.rest_size += n
         return 0
 
-    cdef ssize_t frames(self, const char *p, size_t n) except -1:
-        """Takes every whole frame; returns the bytes used."""
+    cdef ssize_t process_frames(self, const char *p, size_t n) except -1:
+        """Process all complete frames, and return the number of bytes consumed."""
         cdef Frame f
         cdef size_t at = 0, used
         cdef int fault
@@ -148,103 +148,101 @@ cdef class Peer(Link):
             if fault == FRAME_PART:
                 break
             if fault != FRAME_OK:
-                why = FAULTS[fault] if self.up else stranger(p[at:min(n, at + 8)], fault)
+                why = FAULTS[fault] if self.up else describe_non_peer(p[at:min(n, at + 8)], fault)
             elif (self.up and f.kind != FRAME_PING and f.kind != FRAME_BYE
                   and self.bulk != (f.kind == FRAME_FETCH or f.kind == FRAME_PIECE)):
-                why = f"a frame of kind {f.kind} on the wrong one of two connections"
+                why = f"frame of kind {f.kind} on the wrong connection"
             elif self.up:
-                why = inbound.receive(self.turn, self.slot, &f)
+                why = inbound.receive(self.driver, self.slot, &f)
             else:
                 why = self.handshake(&f)
             if why is not None:
-                self.refuse(why)
+                # Do not answer a BYE, or the peer would log its own reason quoted back.
+                self.refuse(why, 0, fault != FRAME_OK or f.kind != FRAME_BYE)
                 break
             at += used
         return at
 
     # --------------------------------------------------------------------------------- handshake
-    cdef int say_hello(self) except -1:
-        return self.introduce(self.node)
-
-    cdef int introduce(self, uint64_t to) except -1:
-        """Who this node is, said to the node of that id."""
+    cdef int send_hello(self, uint64_t to) except -1:
         cdef Hello h
         cdef Outbox box = Outbox()
-        inbound.hello(self.turn, to, &h)
+        inbound.hello(self.driver, to, &h)
         h.bulk = self.bulk
         box.hello(&h)
         self.transport.write(PyBytes_FromStringAndSize(box.data, box.size))
         return 0
 
     cdef object handshake(self, const Frame *f):
-        """Is the other side the node that it should be? None, or why not."""
+        """Verify the peer's handshake. Return None, or an error text if it must be refused."""
         cdef Hello h
         cdef int slot
         if f.kind == FRAME_BYE:
-            return inbound.farewell(self.turn, self.slot, f)
+            return inbound.on_bye(self.driver, self.slot, f)
         if f.kind != FRAME_HELLO or hello_decode(f, &h):
             return "no handshake: not a dengine peer"
         if h.protocol != PROTOCOL:
-            return (f"protocol version {h.protocol}, this node speaks {PROTOCOL}: let both run the "
-                    "same version of dengine")
-        if h.cluster == 0 and h.last == 0 and not self.dialled:     # it asks which one it may join
-            self.introduce(h.node)
+            return (f"peer uses protocol version {h.protocol}, but this node uses {PROTOCOL}; run "
+                    "the same version of dengine on both")
+        if h.cluster == 0 and h.last == 0 and not self.dialled:     # cluster id discovery
+            self.send_hello(h.node)
             self.closed = True
             self.transport.close()
             return None
         if h.cluster != self.core.meta.state.cluster:
-            return "another cluster: check cluster.name and the ids in initial_cluster of both"
+            return ("peer belongs to another cluster; check cluster.name and the ids in "
+                    "initial_cluster on both nodes")
         if h.node == self.core.meta.state.node:
-            return (f"node id {h.node}, which is this node's own: two files have the same node_id, "
-                    "or an address in initial_cluster leads a node to itself")
-        slot = inbound.slot_for(self.turn, &h)
-        if inbound.removed(self.turn, slot, &h):
-            self.refuse(f"node {h.node} is no member of this cluster any more", REMOVED)
+            return (f"node id {h.node} is this node's own; either two nodes have the same "
+                    "node_id, or an address in initial_cluster points a node at itself")
+        slot = inbound.slot_for(self.driver, &h)
+        if inbound.is_removed(self.driver, slot, &h):
+            self.refuse(f"node {h.node} is no longer a member of this cluster", REMOVED)
             return None
         if slot < 0:
-            return (f"node id {h.node}, which is no member of this cluster: let `dengine member "
-                    "add` take it in, or correct its node_id")
-        if inbound.too_old(self.turn, &h):
-            return (f"node {h.node} runs an older version of dengine, which cannot read what this "
-                    "cluster writes by now: nothing was lost; install the version of the other "
-                    "nodes there and start it again")
+            return (f"node id {h.node} is not a member of this cluster; run `dengine member add`, "
+                    "or correct its node_id")
+        if inbound.is_too_old(self.driver, &h):
+            return (f"node {h.node} runs an older version of dengine that cannot read this "
+                    "cluster's data; upgrade it to the version of the other nodes and restart it")
         if h.to != self.core.meta.state.node:
-            return (f"node {h.node} looks for node {h.to} here, but this is node "
-                    f"{self.core.meta.state.node}: check the addresses in initial_cluster")
+            return (f"node {h.node} expected node {h.to} at this address, but this is node "
+                    f"{self.core.meta.state.node}; check the addresses in initial_cluster")
         if self.dialled and h.node != self.node:
-            return f"node {h.node} answers at the address of node {self.node}"
+            return f"node {h.node} responded at the address of node {self.node}"
         if self.dialled and h.bulk != self.bulk:
-            return "a handshake of another kind of connection"
-        if self.doubts is not None and (why := self.doubts(self.transport, h.node)) is not None:
+            return "handshake is for the wrong connection type"
+        if self.authenticate is not None and (
+                why := self.authenticate(self.transport, h.node)) is not None:
             return why
-        if inbound.doubled(self.turn, slot, &h):
-            return (f"another node {h.node} is connected: two processes have the same node_id; "
-                    "stop the one that the cluster does not need")
+        if inbound.is_duplicate(self.driver, slot, &h):
+            return (f"node {h.node} is already connected, so two processes have the same node_id; "
+                    "stop the extra one")
         self.slot = slot
         self.node = h.node
         self.bulk = h.bulk
-        if inbound.outdated(self.turn, slot, &h):
-            self.refuse(f"the directory of node {h.node} is an older copy of one that was started "
-                        "since: its vote is lost; see its log", OUTDATED)
+        if inbound.is_outdated(self.driver, slot, &h):
+            self.refuse(f"node {h.node} runs on an outdated copy of its directory, so its vote is "
+                        "lost; see its log", OUTDATED)
             return None
         if not self.dialled:
-            self.say_hello()
+            self.send_hello(self.node)
         self.up = True
-        self.shaken = True
+        self.was_up = True
         self.on_up(self, slot)
         if self.bulk:
-            inbound.bulk_up(self.turn, slot, self)
+            inbound.bulk_up(self.driver, slot, self)
         else:
-            inbound.link_up(self.turn, slot, self, &h)
+            inbound.link_up(self.driver, slot, self, &h)
         return None
 
-    cdef int hang_up(self) except -1:
+    cdef int notify_down(self) except -1:
         if self.up:
             self.up = False
             if self.bulk:
-                inbound.bulk_down(self.turn, self.slot, self)
+                inbound.bulk_down(self.driver, self.slot, self)
             else:
-                inbound.link_down(self.turn, self.slot, self)
+                inbound.link_down(self.driver, self.slot, self)
         return 0
 
     # -------------------------------------------------------------------------------------- Link
@@ -272,8 +270,8 @@ cdef class Peer(Link):
             self.transport.abort()
         return 0
 
-    cdef int refuse(self, str why, uint8_t flags=0) except -1:
-        """One line in the log, one to the other side, and the connection is closed."""
+    cdef int refuse(self, str why, uint8_t flags=0, bint send_bye=True) except -1:
+        """Log the reason, send it to the peer in a BYE frame, and close the connection."""
         cdef Outbox box = Outbox()
         cdef bytes text = why.encode()[:HANDSHAKE_BYTES // 2]
         if self.closed:
@@ -286,44 +284,40 @@ cdef class Peer(Link):
         box.put(PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
         box.end()
         if self.transport is not None:
-            self.transport.write(PyBytes_FromStringAndSize(box.data, box.size))
+            if send_bye:
+                self.transport.write(PyBytes_FromStringAndSize(box.data, box.size))
             self.transport.close()
         return 0
 
     def abort(self):
-        """Closes at once, without a word."""
+        """Close immediately, without sending a BYE frame."""
         self.close()
 
-    def give_up(self):
-        """A newer connection to the same peer replaces this one: the core hears of it first."""
-        self.hang_up()
+    def supersede(self):
+        """Notify the core and close, because a newer connection replaces this one."""
+        self.notify_down()
         self.close()
-
-    @property
-    def was_up(self):
-        """Did the handshake succeed?"""
-        return self.shaken
 
     def socket(self):
-        """The socket, or None."""
+        """Return the socket, or None if not connected."""
         return None if self.transport is None else self.transport.get_extra_info("socket")
 
     def address(self):
-        """Where the other side is, as text."""
+        """Return the remote address as text."""
         peer = None if self.transport is None else self.transport.get_extra_info("peername")
         if peer is None:
             return "an unknown address"
-        host = peer[0].removeprefix("::ffff:")          # IPv4, on a socket for both
+        host = peer[0].removeprefix("::ffff:")          # IPv4 on a dual-stack socket
         return f"[{host}]:{peer[1]}" if ":" in host else f"{host}:{peer[1]}"
 
-    def look(self, uint64_t ping_us, uint64_t silent_us):
-        """By the node's timer: a silent connection is given up, an idle one says something."""
+    def keep_alive(self, uint64_t ping_us, uint64_t silent_us):
+        """Close if nothing was received for `silent_us`; ping if nothing was sent for `ping_us`."""
         cdef uint64_t now = self.core.io.now_us(self.core.io.ctx)
         cdef Outbox box
         if self.closed:
             return
         if now > self.heard_us + silent_us:
-            self.on_event(self, f"nothing heard for {silent_us // 1000} ms")
+            self.on_event(self, f"nothing received for {silent_us // 1000} ms")
             self.close()
         elif self.up and now > self.sent_us + ping_us:
             box = Outbox()
@@ -333,9 +327,9 @@ cdef class Peer(Link):
             self.transport.write(PyBytes_FromStringAndSize(box.data, box.size))
 
 
-# ------------------------------------------------------------------- for a node without a cluster
-def question(uint64_t node, uint64_t to):
-    """What an empty node asks the node `to`: which cluster is this?"""
+# --------------------------------------------------------------------------- cluster id discovery
+def encode_discovery(uint64_t node, uint64_t to):
+    """Return the handshake with which an empty node requests the cluster id from node `to`."""
     cdef Hello h
     cdef Outbox box = Outbox()
     memset(&h, 0, sizeof(h))
@@ -347,8 +341,8 @@ def question(uint64_t node, uint64_t to):
     return PyBytes_FromStringAndSize(box.data, box.size)
 
 
-def answered(bytes data not None):
-    """The cluster that the answer names; None: it is not complete. ValueError: it is none."""
+def decode_discovery(bytes data not None):
+    """Return the cluster id in a response, or None if incomplete. Raise ValueError if invalid."""
     cdef Frame f
     cdef Hello h
     cdef size_t used
@@ -356,5 +350,5 @@ def answered(bytes data not None):
     if fault == FRAME_PART and len(data) <= HANDSHAKE_BYTES:
         return None
     if fault != FRAME_OK or f.kind != FRAME_HELLO or hello_decode(&f, &h):
-        raise ValueError("no dengine peer")
+        raise ValueError("not a dengine peer")
     return h.cluster

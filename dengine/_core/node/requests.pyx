@@ -1,4 +1,4 @@
-"""What is asked of a node, until a leader has it. See requests.pxd."""
+"""Queues client requests until a leader accepts them. See requests.pxd."""
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from cpython.ref cimport PyObject
@@ -8,30 +8,30 @@ from libc.string cimport memcpy
 from dengine._core.base.interfaces cimport (LEASE, LEVEL2_COMMAND, MALFORMED, MAX_COMMAND, MAX_VALUE,
                                          NOT_PROPOSED, NO_MEMORY, NO_SPACE, OK, OVERLOADED, RENEWAL,
                                          TOO_LARGE, UNAVAILABLE, UNKNOWN, likely, unlikely)
-from dengine._core.base.memory cimport BESIDE, has_more, has_reserve
-from dengine._core.disk.log cimport SMALL, goes_on, has_file_for, room_for
+from dengine._core.base.memory cimport HEADROOM, can_allocate, has_reserve
+from dengine._core.disk.log cimport SMALL, fits_in_active, has_file_for, space_for
 from dengine._core.disk.record cimport ENTRY_COMMAND, ENTRY_TICK
 from dengine._core.node.cluster_version cimport WAITING
 from dengine._core.node.queue cimport front, oldest, pop, push, queue_free
 from dengine._core.node.reads cimport TICKET_BITS
-from dengine._core.node.renewals cimport MOST_WAITING, Asked
+from dengine._core.node.renewals cimport MAX_PENDING_IDS, RenewalRequest
 from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.quorum cimport slot_of
 from dengine._core.raft.wire cimport (FRAME_ENTRIES, FRAME_FORWARD, FRAME_GRANTED, FRAME_READ,
                                       FRAME_RENEW, LEASE_READ, Outbox)
 from dengine._core.store.clock cimport Clock
-from dengine._core.store.command cimport (GET, KEYED, LEVEL, ORDER, RISE, TOKEN, Command,
+from dengine._core.store.command cimport (GET, KEYED, LEVEL, MACHINE_COMMAND, UPGRADE, TOKEN, Command,
                                           carries_time, command_decode, encode_register,
                                           encode_tick, level_of, only_deletes, stamp_time)
 from dengine._core.store.tree cimport bytes_unused
 
 cdef enum:
-    EXPIRE_US = 50000           # deadlines are looked at this often
-    REGISTER_US = 500000        # a registration that was not applied is sent again
-    READ_US = 1000000           # after a pause: all that lay in the sockets was read
-    LOOK_BYTES = 1 << 20        # of the log between two looks at the memory
-    COPIES = 4                  # of a large command in memory: the log, the item, frames to peers
-    FULL_TICK_US = 10000000     # between two ticks on a full disk, while nothing expires
+    EXPIRE_US = 50000           # interval between deadline checks
+    REGISTER_US = 500000        # retry interval for session registration
+    READ_US = 1000000           # time allowed for draining the sockets after a pause
+    MEMORY_CHECK_BYTES = 1 << 20  # log bytes written between memory checks
+    COPIES = 4                  # in-memory copies of a large command: log, item, frames to peers
+    FULL_TICK_US = 10000000     # tick interval on a full disk while nothing expires
 
 cdef uint64_t FOREVER = 0xFFFFFFFFFFFFFFFF
 cdef uint64_t LOCAL = <uint64_t>LOCAL_SLOT << SLOT_SHIFT
@@ -44,7 +44,7 @@ cdef class Requests:
         self.core = core
         self.renewals = Renewals()
         self.value_bytes = MAX_VALUE
-        self.levels = Levels(core)
+        self.cluster_version = ClusterVersion(core)
         self.short_of_memory = True
 
     def __dealloc__(self):
@@ -54,9 +54,9 @@ cdef class Requests:
     cdef int take_inbox(self, uint64_t now_us) except -1:
         cdef Core core = self.core
         cdef Waiter waiter
-        if unlikely(core.log.bytes_written - self.looked_bytes >= LOOK_BYTES
+        if unlikely(core.log.bytes_written - self.checked_bytes >= MEMORY_CHECK_BYTES
                     or self.short_of_memory):
-            self.look_at_memory()
+            self.check_memory()
         while self.inbox.count:
             waiter = pop(&self.inbox)
             if waiter.begun_us == 0:
@@ -64,61 +64,61 @@ cdef class Requests:
             if waiter.op != GET:
                 self.take_write(waiter, now_us)
             elif core.may_read(waiter.policy):
-                core.results.tell(waiter, OK)
+                core.results.add_status(waiter, OK)
             elif core.reads.waiting < self.waiting_reads and core.reads.bytes < self.waiting_bytes:
                 core.reads.add(waiter)
             elif (waiter.policy == RENEWAL and core.reads.waiting // 2 < self.waiting_reads
-                  and core.reads.bytes // 2 < self.waiting_bytes):      # or a lease might be lost
+                  and core.reads.bytes // 2 < self.waiting_bytes):  # so that leases do not expire
                 core.reads.add(waiter)
             else:
-                core.results.tell(waiter, OVERLOADED)
+                core.results.add_status(waiter, OVERLOADED)
         if not core.writes.ready:
             self.register(now_us)
         if self.backlog.count or (core.writes.id and core.writes.next > core.writes.floor):
             self.propose_backlog(now_us)
         if unlikely(self.backlog.count) and oldest(&self.backlog).level > core.machine.level:
-            self.ask_for_level(now_us)
+            self.request_level(now_us)
         if core.reads.count:
-            self.ask_reads(now_us)
+            self.request_read_indexes(now_us)
         return 0
 
     cdef int take_write(self, Waiter waiter, uint64_t now_us) except -1:
         cdef int status = self.admit(waiter)
         cdef size_t n = PyBytes_GET_SIZE(waiter.command)
         if unlikely(status != OK):
-            return self.core.results.tell(waiter, status)
+            return self.core.results.add_status(waiter, status)
         if unlikely(now_us < self.stale_us) and PyBytes_AS_STRING(waiter.command)[0] & KEYED:
-            return self.core.results.tell(waiter, NOT_PROPOSED)
+            return self.core.results.add_status(waiter, NOT_PROPOSED)
         if unlikely(self.backlog.count >= self.waiting_writes
                     or self.backlog_bytes >= self.waiting_bytes
-                    or (n > LEVEL2_COMMAND and self.backlog_bytes      # small ones keep their room
+                    or (n > LEVEL2_COMMAND and self.backlog_bytes      # keep space for small ones
                         and self.backlog_bytes + n >= self.waiting_bytes - LEVEL2_COMMAND)):
-            return self.core.results.tell(waiter, OVERLOADED)
+            return self.core.results.add_status(waiter, OVERLOADED)
         push(&self.backlog, waiter)
         self.backlog_bytes += n
         return 0
 
     cdef int admit(self, Waiter waiter) noexcept:
-        """Returns OK and notes the level that the write needs, or the Status that refuses it.
+        """Validate a write and set the cluster version that it needs. Return OK or an error Status.
 
-        Every write passes here in its final bytes, and is checked by the decoder that apply and
-        the leader use. So no entry is appended that a node would refuse later.
+        Every write passes through here in its final encoding, and is checked with the same decoder
+        that the leader and the state machine use. So no node can later refuse an appended entry.
         """
         cdef size_t n = PyBytes_GET_SIZE(waiter.command)
         cdef Command c
         if unlikely(command_decode(PyBytes_AS_STRING(waiter.command), n, &c)):
             return TOO_LARGE if n > MAX_COMMAND else MALFORMED
-        if unlikely(c.value_size > self.value_bytes) and c.op != ORDER and c.op != TOKEN:
+        if unlikely(c.value_size > self.value_bytes) and c.op != MACHINE_COMMAND and c.op != TOKEN:
             return TOO_LARGE
-        if unlikely(n > LEVEL2_COMMAND) and not has_more(COPIES * n):
+        if unlikely(n > LEVEL2_COMMAND) and not can_allocate(COPIES * n):
             return NO_MEMORY
-        waiter.level = LEVEL if unlikely(c.op == RISE) else level_of(&c, n)
+        waiter.level = LEVEL if unlikely(c.op == UPGRADE) else level_of(&c, n)
         return OK
 
-    cdef int ask_for_level(self, uint64_t now_us) except -1:
-        """The oldest write needs a higher level. Later ones wait behind it and keep their order."""
+    cdef int request_level(self, uint64_t now_us) except -1:
+        """Request the cluster version that the oldest write needs. Later writes wait behind it."""
         cdef uint8_t level = oldest(&self.backlog).level
-        cdef int status = self.levels.look(level, self.leader_slot(now_us), now_us)
+        cdef int status = self.cluster_version.request(level, self.leader_slot(now_us), now_us)
         return 0 if status == WAITING else self.refuse_level(level, status)
 
     cdef int refuse_level(self, uint8_t level, int status) except -1:
@@ -133,19 +133,19 @@ cdef class Requests:
         return 0
 
     cdef int refuse(self, Waiter waiter, int status) except -1:
-        """Refuses a write that was taken out of the backlog."""
+        """Refuse a write that was removed from the backlog."""
         self.backlog_bytes -= PyBytes_GET_SIZE(waiter.command)
-        return self.core.results.tell(waiter, status)
+        return self.core.results.add_status(waiter, status)
 
     cdef bint has_next(self) noexcept:
-        """Returns whether the oldest write of the backlog may be sent to a leader."""
+        """Return whether the oldest write in the backlog may be sent to a leader."""
         return (self.backlog.count != 0 and self.core.writes.has_room()
                 and (<Waiter>front(&self.backlog)).level <= self.core.machine.level)
 
     cdef bint has_work(self, uint64_t now_us) noexcept:
         cdef Core core = self.core
-        return (self.has_next() and self.may_propose(now_us) and core.supply.stalled_us == 0
-                and not core.supply.full
+        return (self.has_next() and self.may_propose(now_us) and core.prealloc.stalled_us == 0
+                and not core.prealloc.full
                 and not (core.raft.role == LEADER and core.writes.has_unsent()))
 
     cdef int expire(self, uint64_t now_us) except -1:
@@ -166,25 +166,27 @@ cdef class Requests:
                 self.refuse(waiter, NOT_PROPOSED)
         return 0
 
-    cdef int wake_up(self, uint64_t now_us) except -1:
-        """What lies in the sockets may be older than the nodes remember: a write under a key, sent
-        again through another node meanwhile, would be applied twice, over newer ones.
+    cdef int after_pause(self, uint64_t now_us) except -1:
+        """Refuse writes with an idempotency key for a while after the process was paused.
+
+        A write still in a socket buffer may be older than the retention period. If the client has
+        retried it through another node, it would be applied twice and overwrite newer writes.
         """
         self.stale_us = now_us + READ_US
         self.expire_due_us = 0
         return self.expire(now_us)
 
     cdef int drain(self, int status) except -1:
-        """The node has stopped: whoever waits is told."""
+        """Fail all pending requests because the node has stopped."""
         cdef Core core = self.core
         self.refuse_level(0, status)
         while self.inbox.count:
-            core.results.tell(pop(&self.inbox), status)
+            core.results.add_status(pop(&self.inbox), status)
         core.writes.expire(FOREVER, UNKNOWN, core.results)
         return core.reads.expire(FOREVER, status, core.results)
 
-    cdef int tell_time(self, uint64_t now_us) except -1:
-        """A leader tells how long it has led, while there is anything whose time ends."""
+    cdef int advance_clock(self, uint64_t now_us) except -1:
+        """On the leader, advance the replicated clock while anything can expire."""
         cdef Core core = self.core
         cdef Clock clock = core.machine.clock
         cdef bint ends = (core.machine.idempotency.count() != 0 or core.machine.leases.count != 0
@@ -194,8 +196,8 @@ cdef class Requests:
         if not ends and core.machine.applied >= self.stamped:
             clock.stop()
             return 0
-        if (core.machine.applied < core.raft.noop or not core.raft.leads(now_us)
-                or core.raft.heir):
+        if (core.machine.applied < core.raft.noop or not core.raft.has_valid_lease(now_us)
+                or core.raft.transfer_target):
             clock.stop()
             return 0
         if not ends or not (clock.is_due(now_us) or overdue) or self.may_skip_tick(now_us):
@@ -203,22 +205,24 @@ cdef class Requests:
         return self.append_tick(now_us)
 
     cdef bint may_skip_tick(self, uint64_t now_us) noexcept:
-        """A full disk keeps its remaining room for deletes, and for ticks that expire something."""
+        """On a full disk, save the remaining space for deletes and ticks that expire a lease."""
         cdef Core core = self.core
-        return (unlikely(core.supply.full) and self.renewals.count == 0
+        return (unlikely(core.prealloc.full) and self.renewals.count == 0
                 and now_us < core.machine.clock.ticked_us + FULL_TICK_US
-                and core.machine.leases.due(core.machine.clock.tell(now_us)) == NULL)
+                and core.machine.leases.due(core.machine.clock.stamp(now_us)) == NULL)
 
     cdef int append_tick(self, uint64_t now_us) except -1:
-        """With all that is to be renewed. A disk that has no room for that holds time back: else
-        leases would end that somebody renews."""
+        """Append a tick entry with all pending renewals.
+
+        If they do not fit on the disk, the clock is held back so that renewed leases do not expire.
+        """
         cdef Core core = self.core
-        cdef uint64_t now_ms = core.machine.clock.tell(now_us)
+        cdef uint64_t now_ms = core.machine.clock.stamp(now_us)
         cdef bytes tick = encode_tick(now_ms, max(now_ms, self.retention_ms) - self.retention_ms)
         cdef int entries = 1
         if self.renewals.term != core.raft.term:
             self.renewals.clear()
-        if not core.log.takes(SMALL + self.renewals.count * sizeof(uint64_t), False):
+        if not core.log.can_append(SMALL + self.renewals.count * sizeof(uint64_t), False):
             return 0
         core.machine.clock.ticked_us = now_us
         if self.renewals.count:
@@ -233,7 +237,7 @@ cdef class Requests:
         if likely(not carries_time(command)):
             core.log.append(core.raft.term, ENTRY_COMMAND, command, n)
             return 0
-        stamped = stamp_time(command, n, core.machine.clock.tell(core.io.now_us(core.io.ctx)))
+        stamped = stamp_time(command, n, core.machine.clock.stamp(core.io.now_us(core.io.ctx)))
         self.stamped = core.log.append(core.raft.term, ENTRY_COMMAND, PyBytes_AS_STRING(stamped), n)
         return 0
 
@@ -243,18 +247,18 @@ cdef class Requests:
         if not core.writes.ready:
             return False
         if core.raft.role == LEADER:
-            return core.raft.takes_writes(now_us)
+            return core.raft.accepts_writes(now_us)
         return self.leader_slot(now_us) >= 0
 
     cdef int leader_slot(self, uint64_t now_us) noexcept:
         cdef Core core = self.core
         cdef int slot = -1
-        if core.raft.leader and core.raft.role != LEADER and now_us >= self.ask_again_us:
+        if core.raft.leader and core.raft.role != LEADER and now_us >= self.retry_at_us:
             slot = slot_of(&core.raft.config, core.raft.leader)
         return slot if slot >= 0 and core.contacts[slot].up else -1
 
     cdef int propose_backlog(self, uint64_t now_us) except -1:
-        """What the leader of now has not been sent goes to it: first what one before it was."""
+        """Send pending writes to the current leader, starting with those sent to an earlier one."""
         cdef Core core = self.core
         cdef int slot
         if not self.may_propose(now_us):
@@ -262,29 +266,29 @@ cdef class Requests:
         if unlikely(self.short_of_memory):
             self.refuse_growth()
         if core.raft.role == LEADER:
-            if core.writes.id:                  # else this node's own log keeps all
-                self.send_again(0)
+            if core.writes.id:                  # session 0 never needs to resend
+                self.resend_if_needed(0)
             return self.propose_own()
         slot = self.leader_slot(now_us)
-        self.send_again(core.contacts[slot].number)
+        self.resend_if_needed(core.contacts[slot].number)
         while core.writes.has_unsent() or self.has_next():
             self.forward_some(slot)
         return 0
 
     cdef int propose_own(self) except -1:
-        """Appends the writes of this leader in their order; refuses those that find no space."""
+        """Append the leader's own writes in order, and refuse those that have no disk space."""
         cdef Core core = self.core
         cdef uint64_t proposed = 0
         cdef int status
         while unlikely(core.writes.unsent != core.writes.next) and core.writes.has_unsent():
             if not self.fits((<Waiter>core.writes.waiting(core.writes.unsent)).command):
-                break                           # an earlier leader may have it: it is not refused
+                break                           # cannot refuse: an earlier leader may have it
             self.propose(core.writes.next_unsent())
             proposed += 1
         while self.has_next():
-            status = OK if likely(self.is_plain()) else self.verdict()
+            status = OK if likely(self.is_fast_path()) else self.check_space()
             if status == OK:
-                self.propose(self.number())
+                self.propose(self.take_next())
                 proposed += 1
             elif status == WAITING:
                 break
@@ -292,15 +296,15 @@ cdef class Requests:
                 self.refuse(pop(&self.backlog), status)
         return core.raft.propose(proposed) if proposed else 0
 
-    cdef bint is_plain(self) noexcept:
-        """Returns whether no disk is full and the next write fits into the active segment."""
+    cdef bint is_fast_path(self) noexcept:
+        """Return whether no disk is full and the next write fits in the active segment."""
         cdef PyObject *next = front(&self.backlog)
-        return (not self.core.supply.full and self.core.raft.full_slots == 0
+        return (not self.core.prealloc.full and self.core.raft.full_slots == 0
                 and self.core.writes.unsent == self.core.writes.next
-                and goes_on(self.core.log, room_for(PyBytes_GET_SIZE((<Waiter>next).command))))
+                and fits_in_active(self.core.log, space_for(PyBytes_GET_SIZE((<Waiter>next).command))))
 
-    cdef int verdict(self) except -1:
-        """Returns OK, WAITING or NO_SPACE for the next write."""
+    cdef int check_space(self) except -1:
+        """Return OK, WAITING or NO_SPACE for the next write."""
         cdef Core core = self.core
         cdef bytes command = oldest(&self.backlog).command
         if not self.affords(PyBytes_GET_SIZE(command)):
@@ -309,43 +313,42 @@ cdef class Requests:
             return WAITING
         if core.writes.unsent == core.writes.next and self.fits(command):
             return OK
-        if (core.supply.full and core.writes.unsent == core.writes.next
+        if (core.prealloc.full and core.writes.unsent == core.writes.next
                 and only_deletes(command, len(command), True)):
-            return self.room_for_deletes(len(command))
-        # If its disk became full just now, the leader may yet step down for a node that has room.
+            return self.check_space_for_deletes(len(command))
+        # If its disk became full just now, the leader may still step down for a node with space.
         return NO_SPACE if core.raft.no_space() else WAITING
 
     cdef bint affords(self, size_t n) noexcept:
-        return n <= LEVEL2_COMMAND or self.core.supply.affords(room_for(n),
+        return n <= LEVEL2_COMMAND or self.core.prealloc.can_afford(space_for(n),
                                                                self.core.log.segments.active())
 
-    cdef int room_for_deletes(self, size_t n) except -1:
+    cdef int check_space_for_deletes(self, size_t n) except -1:
         cdef Core core = self.core
-        if (core.checkpoint.writer is not None or not core.preparer.idle()
-                or not core.supply.maker.settled()):
-            return WAITING                      # space is about to come back
-        return OK if core.log.takes_urgent(room_for(n), False) else NO_SPACE
+        if (core.checkpoint.writer is not None or not core.background.idle()
+                or not core.prealloc.allocator.is_drained()):
+            return WAITING                      # space is about to be freed
+        return OK if core.log.can_append_urgent(space_for(n), False) else NO_SPACE
 
     cdef bint fits(self, bytes command) except -1:
         cdef size_t n = PyBytes_GET_SIZE(command)
         return (self.has_space_for(PyBytes_AS_STRING(command), n)
-                and self.core.log.takes(room_for(n), False))
+                and self.core.log.can_append(space_for(n), False))
 
     cdef bint has_space_for(self, const char *command, size_t n) noexcept:
-        """Full disks still take deletes, for only these give space back."""
+        """Deletes are accepted even on full disks, because only they can free space."""
         cdef Core core = self.core
-        if likely(not core.supply.full and core.raft.full_slots == 0):
+        if likely(not core.prealloc.full and core.raft.full_slots == 0):
             return True
-        return not (core.supply.full or core.raft.no_space()) or only_deletes(command, n, True)
+        return not (core.prealloc.full or core.raft.no_space()) or only_deletes(command, n, True)
 
-    cdef int look_at_memory(self) noexcept:
-        self.looked_bytes = self.core.log.bytes_written
+    cdef int check_memory(self) noexcept:
+        self.checked_bytes = self.core.log.bytes_written
         self.short_of_memory = is_short_of_memory()
         return 0
 
     cdef int refuse_growth(self) except -1:
-        """Out of memory in the middle of a turn would end the node. So what would need more of it
-        is refused before it is proposed; what deletes gives some back."""
+        """Refuse all writes except deletes. Running out of memory in a step would stop the node."""
         cdef Waiter waiter
         cdef size_t _
         for _ in range(self.backlog.count):
@@ -356,19 +359,19 @@ cdef class Requests:
                 self.refuse(waiter, NO_MEMORY)
         return 0
 
-    cdef int send_again(self, uint64_t link) except -1:
-        """Another leader, or another connection to it: what is not answered was lost, it may be."""
+    cdef int resend_if_needed(self, uint64_t link) except -1:
+        """Resend unacknowledged writes if the leader or the connection to it has changed."""
         cdef Core core = self.core
         if (core.raft.term != self.sent_term or core.raft.leader != self.sent_leader
                 or link != self.sent_link):
             self.sent_term = core.raft.term
             self.sent_leader = core.raft.leader
             self.sent_link = link
-            core.writes.send_again()
+            core.writes.mark_unsent()
         return 0
 
-    cdef Waiter number(self):
-        """The oldest write leaves the backlog."""
+    cdef Waiter take_next(self):
+        """Pop the oldest write from the backlog and assign its sequence number."""
         cdef Waiter waiter = pop(&self.backlog)
         self.backlog_bytes -= PyBytes_GET_SIZE(waiter.command)
         self.core.writes.assign(waiter)
@@ -378,7 +381,7 @@ cdef class Requests:
         return self.append(PyBytes_AS_STRING(waiter.command), PyBytes_GET_SIZE(waiter.command))
 
     cdef int forward_some(self, int slot) except -1:
-        """One FORWARD frame of what the leader has not been sent."""
+        """Queue one FORWARD frame of writes that the leader has not been sent."""
         cdef Core core = self.core
         cdef Outbox box = <Outbox>core.boxes[slot]
         cdef Waiter waiter
@@ -391,19 +394,19 @@ cdef class Requests:
             if core.writes.has_unsent():
                 waiter = core.writes.next_unsent()
             elif self.has_next():
-                waiter = self.number()
+                waiter = self.take_next()
             else:
                 break
             box.put_u32(<uint32_t>PyBytes_GET_SIZE(waiter.command))
             box.put(PyBytes_AS_STRING(waiter.command), PyBytes_GET_SIZE(waiter.command))
             size += sizeof(uint32_t) + PyBytes_GET_SIZE(waiter.command)
             count += 1
-        memcpy(box.data + at, &count, sizeof(count))        # at no multiple of 4
+        memcpy(box.data + at, &count, sizeof(count))        # may be unaligned
         self.forwarded += count
         return box.end()
 
     cdef int register(self, uint64_t now_us) except -1:
-        """This node's session: asked for until its entry is applied. Repeats change nothing."""
+        """Register this node's session, retrying until it is applied. Duplicates are harmless."""
         cdef Core core = self.core
         cdef int slot = self.leader_slot(now_us)
         cdef Outbox box
@@ -414,7 +417,7 @@ cdef class Requests:
             return 0
         self.register_due_us = now_us + REGISTER_US
         command = encode_register(core.writes.node, core.writes.incarnation, core.writes.nonce)
-        if core.raft.role == LEADER and (core.raft.heir or not core.log.takes(SMALL, False)):
+        if core.raft.role == LEADER and (core.raft.transfer_target or not core.log.can_append(SMALL, False)):
             return 0
         if core.raft.role == LEADER:
             core.log.append(core.raft.term, ENTRY_COMMAND, command, len(command))
@@ -427,8 +430,8 @@ cdef class Requests:
         return box.end()
 
     # ------------------------------------------------------------------------------------ reads
-    cdef int ask_reads(self, uint64_t now_us) except -1:
-        """Every group without an index is asked for, once of each leader and connection."""
+    cdef int request_read_indexes(self, uint64_t now_us) except -1:
+        """Request a read index for each group that lacks one, once per leader and connection."""
         cdef Core core = self.core
         cdef int slot = self.leader_slot(now_us)
         cdef uint64_t link = 0 if slot < 0 else core.contacts[slot].number
@@ -439,15 +442,15 @@ cdef class Requests:
             return 0
         for i in range(core.reads.count):
             g = core.reads.groups[i]
-            if g.index or (g.asked_term == core.raft.term and g.asked_leader == core.raft.leader
-                           and g.asked_link == link):
+            if g.index or (g.sent_term == core.raft.term and g.sent_leader == core.raft.leader
+                           and g.sent_link == link):
                 continue
-            g.asked_term = core.raft.term
-            g.asked_leader = core.raft.leader
-            g.asked_link = link
+            g.sent_term = core.raft.term
+            g.sent_leader = core.raft.leader
+            g.sent_link = link
             g.renews = g.policy == RENEWAL and core.machine.leases.count != 0
             if unlikely(g.renews):
-                self.ask_renewals(g, slot)
+                self.request_renewals(g, slot)
             elif core.raft.role == LEADER:
                 core.raft.read(LOCAL | g.ticket, g.policy == LEASE, core.io.now_us(core.io.ctx))
             else:
@@ -455,10 +458,10 @@ cdef class Requests:
                 box.begin(FRAME_READ, LEASE_READ if g.policy == LEASE else 0, core.raft.term)
                 box.put_u64(g.ticket)
                 box.end()
-        core.reads.close_groups()               # until now they took what came
+        core.reads.close_groups()               # later reads need a new read index
         return 0
 
-    cdef int ask_renewals(self, const Group *g, int slot) except -1:
+    cdef int request_renewals(self, const Group *g, int slot) except -1:
         cdef Core core = self.core
         cdef Outbox box = None
         cdef bytes ids
@@ -478,30 +481,30 @@ cdef class Requests:
         return 0 if box is None else box.end()
 
     cdef bint renew(self, uint64_t ticket, const char *ids, size_t count) except -1:
-        if self.renewals.count + count > MOST_WAITING:
+        if self.renewals.count + count > MAX_PENDING_IDS:
             return False
         self.renewals.begin(self.core.raft.term, ticket)
         self.renewals.add(ids, count)
         return True
 
-    cdef int tell_renewed(self) except -1:
+    cdef int grant_renewals(self) except -1:
         cdef Core core = self.core
-        cdef Asked asked
+        cdef RenewalRequest request
         cdef Grant grant
         if core.raft.role != LEADER or core.raft.term != self.renewals.term:
-            self.renewals.clear()               # they are asked for again, of the next leader
-        while self.renewals.take(core.machine.applied, &asked):
-            grant.ticket = asked.ticket
-            grant.index = asked.index
-            self.give_grant(&grant)
+            self.renewals.clear()               # they are retried with the next leader
+        while self.renewals.take(core.machine.applied, &request):
+            grant.ticket = request.ticket
+            grant.index = request.index
+            self.deliver_grant(&grant)
         return 0
 
     cdef uint64_t ticket(self, int slot, uint64_t own) noexcept:
         return (<uint64_t>slot << SLOT_SHIFT
                 | (self.core.contacts[slot].number & NUMBER_MASK) << TICKET_BITS | own)
 
-    cdef int give_grant(self, const Grant *g) except -1:
-        """Only to the connection that asked: a newer process may use the same ticket."""
+    cdef int deliver_grant(self, const Grant *g) except -1:
+        """Deliver a grant, but only on the requesting connection: a restart may reuse tickets."""
         cdef Core core = self.core
         cdef int slot = <int>(g.ticket >> SLOT_SHIFT)
         cdef Outbox box
@@ -518,4 +521,4 @@ cdef class Requests:
 
 
 cdef bint is_short_of_memory() noexcept:
-    return not (has_reserve() and (has_more(BESIDE) or bytes_unused() >= BESIDE))
+    return not (has_reserve() and (can_allocate(HEADROOM) or bytes_unused() >= HEADROOM))

@@ -1,7 +1,7 @@
-"""A data directory made from a snapshot, or from what another one holds: one node alone, of a new
-cluster. Or only its `meta`.
+"""Creates a data directory from a snapshot or another directory, or recreates its `meta` file.
 
-It knows the order: what is in the directory counts only once the file `meta` is there.
+A new directory holds a new single-node cluster. `meta` is written last, because a directory is only
+valid once that file exists.
 """
 from libc.stdint cimport uint64_t
 from libc.string cimport memset
@@ -10,10 +10,10 @@ from dengine._core.base.interfaces cimport MEM_FIRST, Io
 from dengine._core.base.kernel cimport kernel
 from dengine._core.disk.hard_state cimport Meta
 from dengine._core.disk.log cimport Log
-from dengine._core.disk.recovery cimport Found
+from dengine._core.disk.recovery cimport RecoveredLog
 from dengine._core.node.core cimport Core
 from dengine._core.node.open cimport identify, open_meta, read_log
-from dengine._core.node.driver cimport Turn
+from dengine._core.node.driver cimport Driver
 from dengine._core.raft.members cimport (VOTER, VOTER_OLD, Members, encode_members, fill_member,
                                          members_decode)
 from dengine._core.snapshot.metadata cimport engine_decode, engine_encode, format_of
@@ -23,12 +23,14 @@ from dengine._core.store.machine cimport JUMP, Machine
 from dengine._core.store.writes cimport Writes
 
 cdef enum:
-    UNHEARD = 1 << 20           # saves that no other node has heard of, at most
+    MAX_UNSEEN_SAVES = 1 << 20  # upper bound on hard state saves that no peer has seen
 
 
 def restore(bytes file not None, bytes directory not None, setup, progress) -> dict:
-    """Makes the node of `setup` in an empty `directory` from the snapshot `file`. The revision
-    jumps by 10^9: no watcher resumes past what was written after the backup."""
+    """Create the node of `setup` in the empty `directory` from the snapshot `file`.
+
+    The revision jumps by 10^9, so that no watcher can resume across the writes that were lost.
+    """
     cdef const Io *io = kernel()
     cdef SnapshotReader reader = SnapshotReader()
     cdef SnapshotHeader h
@@ -46,12 +48,16 @@ def restore(bytes file not None, bytes directory not None, setup, progress) -> d
     h.index = reader.header.index
     h.term = reader.header.term
     h.last_crc = reader.header.last_crc
-    return make_alone(io, directory, setup, machine, &h) | {"from_cluster": reader.header.cluster}
+    return create_single_node(io, directory, setup, machine, &h) | {
+        "from_cluster": reader.header.cluster}
 
 
-cdef dict make_alone(const Io *io, bytes directory, object setup, Machine old, SnapshotHeader *h):
-    """A node alone, of a new cluster, that begins behind entry `h.index` with the store, the level,
-    the leases and the time of `old`, and without its sessions."""
+cdef dict create_single_node(const Io *io, bytes directory, object setup, Machine old,
+                             SnapshotHeader *h):
+    """Create a new single-node cluster that starts after entry `h.index`.
+
+    It keeps the store, cluster version, leases and clock of `old`, but not its sessions.
+    """
     cdef SnapshotWriter writer = SnapshotWriter()
     cdef KV kv = old.kv
     cdef Machine machine = Machine(kv, Writes(setup.node, setup.incarnation, setup.nonce, 0, True))
@@ -61,25 +67,25 @@ cdef dict make_alone(const Io *io, bytes directory, object setup, Machine old, S
     machine.leases = old.leases
     machine.clock = old.clock
     machine.compacted = old.compacted
-    machine.orders = old.orders
+    machine.machine_log = old.machine_log
     machine.tokens = old.tokens
-    machine.leave_out(JUMP)
+    machine.skip_revisions(JUMP)
     memset(&m, 0, sizeof(m))
     fill_member(&m, 0, setup.node, setup.incarnation, VOTER, setup.members[0][1])
     m.count = 1
-    m.promise_ms = setup.promise_ms
+    m.min_timeout_ms = setup.min_timeout_ms
     h.format = format_of(machine)
     h.cluster = setup.cluster
     h.incarnation = setup.incarnation
     writer.open(io, directory + b"/snapshot", h, engine_encode((1, encode_members(&m)), machine),
                 None, kv.pin())
     writer.leases = machine.leases.pin()
-    writer.orders = machine.orders.pin()
+    writer.commands = machine.machine_log.pin()
     writer.tokens = machine.tokens.encode()
     while writer.step():
         pass
     meta.state.term = h.term
-    meta.state.known = h.index                  # so that a loss of the snapshot is noticed
+    meta.state.known = h.index                  # so that a lost snapshot is detected
     meta.create(io, directory, setup.cluster, setup.node, setup.incarnation, setup.boot_id, False)
     meta.close()
     return {"index": h.index, "term": h.term, "keys": kv.count, "revision": kv.revision,
@@ -88,17 +94,17 @@ cdef dict make_alone(const Io *io, bytes directory, object setup, Machine old, S
 
 def recover(bytes directory not None, list names not None, list snapshots not None, setup,
             bytes to not None, fresh, progress) -> dict:
-    """Makes the node alone of `fresh` in the empty directory `to`, from all that the directory of
-    `setup` holds, committed or not. The revision jumps by 10^9."""
-    cdef Turn turn = Turn()
-    cdef Core core = turn.core
+    """Create the single-node cluster `fresh` in the empty directory `to` from all entries in
+    `directory`, committed or not. The revision jumps by 10^9."""
+    cdef Driver driver = Driver()
+    cdef Core core = driver.core
     cdef Machine machine
     cdef SnapshotHeader h
     try:
-        read(turn, directory, names, snapshots, setup)
+        read(driver, directory, names, snapshots, setup)
         machine = core.machine
         machine.applied = core.checkpoint.base.index
-        machine.runs = True                     # the program does, once it has the new node
+        machine.has_runner = True                     # the application runs the state machines later
         while machine.applied < core.log.last:
             machine.apply(core.log.record(machine.applied + 1), core.results)
             progress(1)
@@ -106,41 +112,42 @@ def recover(bytes directory not None, list names not None, list snapshots not No
         h.index = core.log.last
         h.term = core.log.last_term
         h.last_crc = core.log.last_crc
-        return make_alone(core.io, to, fresh, machine, &h)
+        return create_single_node(core.io, to, fresh, machine, &h)
     finally:
         core.log.close()
         core.meta.close()
 
 
-def holds(bytes directory not None, list names not None, list snapshots not None, setup) -> dict:
-    """What `recover` would go on from: entries, how far they are known to be committed, whose."""
-    cdef Turn turn = Turn()
-    cdef Core core = turn.core
-    cdef Found found
+def describe(bytes directory not None, list names not None, list snapshots not None, setup) -> dict:
+    """Describe what `recover` would use: the node, its last entry, commit index and voters."""
+    cdef Driver driver = Driver()
+    cdef Core core = driver.core
+    cdef RecoveredLog found
     try:
-        found = read(turn, directory, names, snapshots, setup)
+        found = read(driver, directory, names, snapshots, setup)
         return {"node": core.meta.state.node, "cluster": core.meta.state.cluster,
                 "last": core.log.last, "term": core.log.last_term,
                 "commit": max(found.commit, core.checkpoint.base.index),
-                "voters": voters_of(turn.membership.newest()[1]) if turn.membership.configs else [],
+                "voters": (voters_of(driver.membership.newest()[1])
+                           if driver.membership.configs else []),
                 "notes": core.notes}
     finally:
         core.log.close()
         core.meta.close()
 
 
-cdef Found read(Turn turn, bytes directory, list names, list snapshots, object setup):
-    """Snapshot and log, as far as they are good: nothing is changed."""
-    cdef Core core = turn.core
-    cdef Found found
+cdef RecoveredLog read(Driver driver, bytes directory, list names, list snapshots, object setup):
+    """Load the snapshot and the intact part of the log without modifying them."""
+    cdef Core core = driver.core
+    cdef RecoveredLog found
     core.notes = []
     core.io = kernel()
     core.meta = Meta()
     core.log = Log()
-    core.meta.only_read = True
+    core.meta.read_only = True
     open_meta(core.meta, core.io, directory, True, [], setup)
-    found = read_log(turn, directory, names, snapshots, setup, core.notes)
-    identify(turn, found, directory, setup)
+    found = read_log(driver, directory, names, snapshots, setup, core.notes)
+    identify(driver, found, directory, setup)
     core.notes += found.notes
     return found
 
@@ -154,21 +161,22 @@ cdef list voters_of(bytes payload):
 
 
 def rejoin(bytes directory not None, setup, uint64_t term, uint64_t start) -> None:
-    """A new file `meta` for the node of `setup`: its vote in `term` is its own, and it is in doubt.
-    `start` is the newest start that another node knows of. What was there is kept as `meta.lost`.
+    """Write a new `meta` file for a recovering node that has voted for itself in `term`.
+
+    `start` is the latest start that a peer knows of. The old file is kept as `meta.lost`.
     """
-    renew(kernel(), directory, setup, term, start)
+    recreate_meta(kernel(), directory, setup, term, start)
 
 
-cdef int renew(const Io *io, bytes directory, object setup, uint64_t term,
-               uint64_t start) except -1:
+cdef int recreate_meta(const Io *io, bytes directory, object setup, uint64_t term,
+                       uint64_t start) except -1:
     cdef Meta meta = Meta()
     cdef bytes path = directory + b"/meta"
     io.rename(io.ctx, path, path + b".lost")    # it may be missing
-    meta.state.sequence = start + UNHEARD
+    meta.state.sequence = start + MAX_UNSEEN_SAVES
     meta.state.term = term
     meta.state.vote = setup.node
-    meta.state.doubt = 1
+    meta.state.recovering = 1
     meta.create(io, directory, setup.cluster, setup.node, setup.incarnation, setup.boot_id,
                 setup.strategy == MEM_FIRST)
     meta.close()

@@ -1,24 +1,24 @@
-"""What the engine adds to a snapshot, to bytes and back: see engine.pxd."""
+"""Encodes and decodes the engine's metadata in a snapshot. See metadata.pxd."""
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memset
 
 from dengine._core.base.interfaces cimport MAX_MEMBERS
 from dengine._core.base.fault cimport FORMAT
-from dengine._core.base.fields cimport (Reader, Writer, give_bytes, give_u8, give_u32, give_u64,
-                                        read_from, take_bytes, take_u8, take_u32, take_u64)
+from dengine._core.base.fields cimport (Reader, Writer, give_bytes, give_u32, give_u64, give_u8,
+                                        read_from, take_bytes, take_u32, take_u64, take_u8)
 from dengine._core.snapshot.file cimport SNAPSHOT_FORMAT
 from dengine._core.store.command cimport LEVEL
-from dengine._core.store.machine_log cimport orders_from
-from dengine._core.store.sessions cimport PENDING, Applied, Registered, Sessions
+from dengine._core.store.machine_log cimport decode_machine_log
+from dengine._core.store.sessions cimport PENDING, WriteResult, Session, Sessions
 from dengine._core.store.tokens cimport tokens_from
 
 from dengine.errors import FormatError, InvariantError
 
 cdef enum:
-    ENGINE_BYTES = 32           # without configuration and sessions
-    SESSION_BYTES = 44          # of Registered, and how many results follow
-    RESULT_BYTES = 17           # of Applied, without its number
+    ENGINE_BYTES = 32           # fixed fields, without configuration and sessions
+    SESSION_BYTES = 44          # a session's fields plus its result count
+    RESULT_BYTES = 17           # a result without its `number`
     LEVEL_BYTES = 4 + 8 * (3 + RESERVED)
 
 
@@ -52,21 +52,21 @@ cdef bytes engine_encode(tuple config, Machine machine):
         results_of(&sessions.table[i], numbered, &w)
     if numbered:
         give_u32(&w, machine.level)
-        give_u64(&w, machine.leases.made)
+        give_u64(&w, machine.leases.next_id)
         give_u64(&w, machine.compacted)
-        give_u64(&w, machine.orders.kept)
+        give_u64(&w, machine.machine_log.state_number)
         for _ in range(<int>RESERVED):
             give_u64(&w, 0)
     give_u64(&w, machine.clock.now_ms)
     give_u64(&w, machine.idempotency.horizon_ms)
     if w.bad or w.at != w.end:
-        raise InvariantError("the state of the engine has another size than was counted")
+        raise InvariantError("encoded snapshot metadata does not match its computed size")
     return out
 
 
-cdef uint32_t results_of(const Registered *r, bint numbered, Writer *w) noexcept:
-    """How many results somebody may still wait for; they go to `w`, unless it is NULL."""
-    cdef const Applied *a
+cdef uint32_t results_of(const Session *r, bint numbered, Writer *w) noexcept:
+    """Return the number of results that may still be awaited. Encode them unless `w` is NULL."""
+    cdef const WriteResult *a
     cdef uint64_t sequence
     cdef uint32_t count = 0
     for sequence in range(r.floor, r.floor + PENDING):
@@ -87,8 +87,8 @@ cdef tuple engine_decode(SnapshotReader loaded, Machine machine):
     cdef bint numbered = loaded.header.format > 1
     cdef Sessions sessions = machine.sessions
     cdef Reader r
-    cdef Registered *s
-    cdef Applied a
+    cdef Session *s
+    cdef WriteResult a
     cdef const char *payload
     cdef uint64_t index
     cdef uint32_t n, results, _, count
@@ -98,13 +98,13 @@ cdef tuple engine_decode(SnapshotReader loaded, Machine machine):
     payload = take_bytes(&r, n)
     count = take_u32(&r)
     if r.bad or count > MAX_MEMBERS:
-        raise FormatError("the snapshot holds no state of an engine of this version: nothing was "
-                          "changed; use the dengine version that wrote it, or a later one")
+        raise FormatError("this version cannot read the snapshot's metadata; use the dengine "
+                          "version that wrote it, or a later one")
     sessions.count = 0
     sessions.reconfigure(payload, n)
     for _ in range(count):
         s = sessions.add()
-        memset(s.results, 0, PENDING * sizeof(Applied))
+        memset(s.results, 0, PENDING * sizeof(WriteResult))
         s.node = take_u64(&r)
         s.incarnation = take_u64(&r)
         s.nonce = take_u64(&r)
@@ -120,16 +120,16 @@ cdef tuple engine_decode(SnapshotReader loaded, Machine machine):
             s.results[a.sequence % PENDING] = a
     machine.level = take_u32(&r) if numbered else 1
     machine.leases = loaded.leases
-    machine.leases.made = take_u64(&r) if numbered else 0
+    machine.leases.next_id = take_u64(&r) if numbered else 0
     machine.compacted = take_u64(&r) if numbered else 0
     machine.tokens = tokens_from(loaded.tokens)
-    machine.orders = orders_from(take_u64(&r) if numbered else 0, loaded.states, loaded.orders)
+    machine.machine_log = decode_machine_log(take_u64(&r) if numbered else 0, loaded.states, loaded.commands)
     for _ in range(<uint32_t>RESERVED if numbered else 0):
         r.bad |= take_u64(&r) != 0
     machine.clock.now_ms = take_u64(&r)
     machine.idempotency = loaded.idempotency
     machine.idempotency.horizon_ms = take_u64(&r)
     if r.bad or r.at != r.end or machine.level > LEVEL:
-        raise FormatError("the snapshot holds more than an engine of this version knows: nothing "
-                          "was changed; use the dengine version that wrote it, or a later one")
+        raise FormatError("the snapshot's metadata has fields unknown to this version; use the "
+                          "dengine version that wrote it, or a later one")
     return index, PyBytes_FromStringAndSize(payload, n)

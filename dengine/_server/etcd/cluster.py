@@ -1,4 +1,4 @@
-"""The members, the status of a node as etcd reports it, and whether the node has a quorum."""
+"""The member list, node status in etcd's format, and quorum monitoring."""
 from __future__ import annotations
 
 import asyncio
@@ -11,15 +11,15 @@ from dengine.config._schema import split_address
 from dengine.errors import Error, OverloadedError
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import Gate
+    from dengine._core.calls.engine import EngineBase
     from dengine.config import Config
 
-SERVER, CLUSTER = "3.5.0", "3.5.0"      # what clients choose their paths by: three numbers
-PROBE_S = 1.0                           # between two checks of the quorum
+SERVER, CLUSTER = "3.5.0", "3.5.0"      # clients choose API paths by these x.y.z versions
+PROBE_S = 1.0                           # between quorum checks
 
 
 class Members:
-    """The handlers. `node` is asked for its `overview`."""
+    """Handlers for the member list and node status."""
 
     def __init__(self, node: Any, config: Config) -> None:
         self.node = node
@@ -27,7 +27,7 @@ class Members:
         self.scheme = "https" if config.tls.certificate else "http"
 
     def urls(self) -> dict[int, str]:
-        """Where clients reach the gateway of each node."""
+        """Return each member's gateway URL by node ID."""
         etcd = self.config.etcd
         members = sorted(self.node.overview()["members"], key=lambda member: member["id"])
         if etcd.client_urls:
@@ -47,7 +47,7 @@ class Members:
 
     async def status(self, _: Any) -> dict[str, Any]:
         state = self.node.status()
-        size = status.next_snapshot(self.node.turn)
+        size = status.next_snapshot(self.node.driver)
         return {"version": SERVER, "dbSize": size, "dbSizeInUse": size,
                 "leader": state["leader"], "raftIndex": state["commit"], "raftTerm": state["term"],
                 "raftAppliedIndex": state["applied"]}
@@ -56,17 +56,17 @@ class Members:
 class Quorum:
     """Fails watches and lock waits when this node can no longer confirm that it is current.
 
-    While any of them waits, one linearizable read per second serves them all. An election that ends
-    within the gate's timeout goes unnoticed."""
+    While any are waiting, they share one linearizable read per second. An election that completes
+    within the read timeout goes unnoticed."""
 
-    def __init__(self, gate: Gate) -> None:
+    def __init__(self, gate: EngineBase) -> None:
         self.gate = gate
         self.waiting: set[asyncio.Future[Any]] = set()
         self.probing = False
 
     @contextmanager
     def required(self, future: asyncio.Future[Any]) -> Iterator[None]:
-        """Within this block the future gets an UnavailableError if there is no quorum."""
+        """Within this block, fail the future with UnavailableError if quorum is lost."""
         self.waiting.add(future)
         self.schedule()
         try:

@@ -1,4 +1,4 @@
-"""GET /limits: how large a write to this node may be."""
+"""GET /limits: the size limits for writes to this node."""
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
@@ -6,24 +6,32 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from dengine._core.node import status
-from dengine._server.http.handler import Answer, Request
+from dengine._server.http.handler import Request, Response
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import Gate
+    from dengine._core.calls.engine import EngineBase
     from dengine.config._schema import Config
 
 
-class Limits:
-    """The handler. Clients ask it before they let a batch grow beyond the default limits."""
+class NodeLimits(msgspec.Struct):
+    """The maximum sizes of a key, a value and a request body, and the cluster version (`level`)."""
 
-    def __init__(self, gate: Gate, config: Config) -> None:
+    key_bytes: int
+    value_bytes: int
+    body_bytes: int
+    level: int
+
+
+class Limits:
+    """Handler for GET /limits. Clients call it before growing a batch beyond the default limits."""
+
+    def __init__(self, gate: EngineBase, config: Config) -> None:
         self.gate = gate
         self.config = config
 
-    def __call__(self, request: Request) -> Answer:
-        state = status.report(self.gate.turn)
-        limits = {"key_bytes": self.config.limits.key_bytes,
-                  "value_bytes": self.config.limits.value_bytes,
-                  "body_bytes": self.config.http.max_body_bytes, "level": state["level"]}
-        return Answer(msgspec.json.encode(limits),
-                      headers={"Dengine-Revision": str(state["revision"])})
+    def __call__(self, request: Request) -> Response:
+        state = status.report(self.gate.driver)
+        limits = NodeLimits(self.config.limits.key_bytes, self.config.limits.value_bytes,
+                            self.config.http.max_body_bytes, state["level"])
+        return Response(msgspec.json.encode(limits),
+                        headers={"Dengine-Revision": str(state["revision"])})

@@ -1,7 +1,6 @@
-"""POST /txn, and DELETE /kv with the bounds of a range: writes of more than one key.
+"""Multi-key writes: POST /txn, and DELETE /kv for a range.
 
-It decides how keys and values lie in the JSON of both. What a transaction may hold is decided where
-its bytes are made.
+This module converts between JSON and Python values. The transaction builder validates the contents.
 """
 from __future__ import annotations
 
@@ -13,22 +12,22 @@ import msgspec
 from msgspec.json import encode
 
 from dengine._core.calls import writes
-from dengine._core.calls.engine import Gate
-from dengine._core.calls.writes import Told, Write
-from dengine._core.http.access import Right
-from dengine._core.store.txn_builder import check_puts, under
-from dengine._model.outcomes import OUTCOMES, partly, sentence
-from dengine._server.http.admission import permit, permit_steps
+from dengine._core.calls.engine import EngineBase
+from dengine._core.calls.writes import TxnResult, Write
+from dengine._core.http.access import Permission
+from dengine._core.store.txn_builder import check_puts, with_idempotency_key
+from dengine._model.outcomes import OUTCOMES, partial_delete_error, sentence
+from dengine._server.http.admission import authorize_txn, require
 from dengine._server.http.handler import (
-    Answer,
     Request,
+    Response,
     body_of,
     check_json_size,
+    error_response,
     from_base64,
+    idempotency_key,
     offload,
-    once,
-    refusal,
-    refused,
+    problem_response,
 )
 from dengine._server.http.ranges import number, text_of
 from dengine.errors import Error, RequestError, TooLargeError
@@ -36,144 +35,144 @@ from dengine.errors import Error, RequestError, TooLargeError
 if TYPE_CHECKING:
     from dengine.config._schema import Limits
 
-MARKS = {b"\xef\xbb\xbf": "utf-8-sig", b"\xff\xfe": "utf-16", b"\xfe\xff": "utf-16"}
+BOMS = {b"\xef\xbb\xbf": "utf-8-sig", b"\xff\xfe": "utf-16", b"\xfe\xff": "utf-16"}
 EXAMPLE = '{"compare": [{"key": "a", "revision": 5}], "then": [{"delete": {"key": "a"}}]}'
 BOUNDS = ("prefix", "start", "end", "limit")
-DEPTH = 7                       # of lists and objects, down to a comparison of a nested transaction
-# The only field in the result of these steps.
+DEPTH = 7                       # JSON nesting down to a comparison in a nested transaction
+# The name of the single field in each of these operations' results.
 FIELDS = {"put": "revision", "delete": "deleted", "delete_range": "deleted", "count": "count",
           "add": "value"}
 
 
 class Transactions:
-    """The handler of POST /txn. `gate` has the writes of the node."""
+    """Handler for POST /txn."""
 
-    def __init__(self, gate: Gate, limits: Limits) -> None:
+    def __init__(self, gate: EngineBase, limits: Limits) -> None:
         self.gate = gate
         self.limits = limits
 
-    async def __call__(self, request: Request) -> Answer:
+    async def __call__(self, request: Request) -> Response:
         try:
-            check_conditions(request, "write it into `compare`, without the header")
+            check_conditions(request, "put the condition in `compare` instead")
             if parse_qs(request.query).keys() & {"lock", "token"}:
-                raise RequestError("a transaction has no fence in its query: nothing was changed; "
+                raise RequestError("a transaction does not accept lock and token in its query; "
                                    'compare {"prefix": "NAME/lock@", "oldest": TOKEN} instead')
             steps, write = await offload(len(request.body), self.parse, request)
-            told = await commit(self.gate, request, write)
+            result = await commit(self.gate, request, write)
         except Error as error:
             if (isinstance(error, TooLargeError) and error.outcome not in OUTCOMES
-                    and "the key is empty" not in str(error)):  # that is a TooLargeError too
-                return refusal(f"{sentence(str(error))}.", "transaction_too_large", 413)
-            return refused(error, "bad_json")
-        return Answer(body_of(encoded(steps, told)),
-                      headers={"Dengine-Revision": str(told.revision)})
+                and "empty" not in str(error)):     # an empty key is a TooLargeError too
+                return problem_response(f"{sentence(str(error))}.", "transaction_too_large", 413)
+            return error_response(error, "bad_json")
+        return Response(body_of(encode_response(steps, result)),
+                        headers={"Dengine-Revision": str(result.revision)})
 
     def parse(self, request: Request) -> tuple[list[Any], Write[Any]]:
-        """Returns the three lists of the transaction and its command, if it may be proposed."""
-        said = read(request.body)
-        steps = [said.get(name) or () for name in ("compare", "then", "otherwise")]
+        """Validate and authorize the transaction. Return its three lists and its write."""
+        data = parse_body(request.body)
+        steps = [data.get(name) or () for name in ("compare", "then", "otherwise")]
         write = writes.txn(*steps)
-        permit_steps(request.holder, *steps)
+        authorize_txn(request.caller, *steps)
         check_puts(write.command, self.limits.key_bytes, self.limits.value_bytes)
         return steps, write
 
 
 class Deletions:
-    """The handler of DELETE /kv."""
+    """Handler for DELETE /kv."""
 
-    def __init__(self, gate: Gate) -> None:
+    def __init__(self, gate: EngineBase) -> None:
         self.gate = gate
 
-    async def __call__(self, request: Request) -> Answer:
+    async def __call__(self, request: Request) -> Response:
         revision = deleted = 0
         try:
-            check_conditions(request, "POST /txn can compare, and delete a range")
-            said = request.raw_parameters(*BOUNDS)
-            fields = {name: value for name, value in said.items() if value}
-            permit(request.holder, Right.WRITE, *(fields.get(name, b"") for name in BOUNDS[:3]))
-            for place, part in enumerate(writes.parts(number("limit", fields, 10**18))):
-                told = await commit(self.gate, request, writes.clear(
-                    fields.get("prefix"), fields.get("start"), fields.get("end"), part), place)
-                revision, deleted = told.revision, deleted + told.number
-                if told.number < part:
+            check_conditions(request, "use POST /txn to delete a range conditionally")
+            data = request.raw_parameters(*BOUNDS)
+            fields = {name: value for name, value in data.items() if value}
+            require(request.caller, Permission.WRITE,
+                    *(fields.get(name, b"") for name in BOUNDS[:3]))
+            for index, part in enumerate(writes.chunk_limits(number("limit", fields, 10**18))):
+                result = await commit(self.gate, request, writes.clear(
+                    fields.get("prefix"), fields.get("start"), fields.get("end"), part), index)
+                revision, deleted = result.revision, deleted + result.number
+                if result.number < part:
                     break
         except Error as error:
-            return refused(partly(deleted) if deleted else error, "bad_query")
-        return Answer(encode({"revision": revision, "deleted": deleted}),
-                      headers={"Dengine-Revision": str(revision)})
+            return error_response(partial_delete_error(deleted) if deleted else error, "bad_query")
+        return Response(encode({"revision": revision, "deleted": deleted}),
+                        headers={"Dengine-Revision": str(revision)})
 
 
 def check_conditions(request: Request, instead: str) -> None:
-    """Raises RequestError: one that is not heeded would be a promise."""
+    """Raise RequestError for a conditional header, rather than silently ignoring it."""
     for name in ("If-Match", "If-None-Match"):
         if name.lower() in request.headers:
-            raise RequestError(f"{name} is a condition of a single key: nothing was changed; "
-                               f"{instead}")
+            raise RequestError(f"{name} applies only to a single key; {instead}")
 
 
-async def commit(gate: Gate, request: Request, write: Write[Any], place: int = 0) -> Told:
-    """Under the Idempotency-Key of the request, if it has one; `place`: of several writes of one
-    request, each of which has a key of its own."""
-    key, command = once(request), write.command
+async def commit(gate: EngineBase, request: Request, write: Write[Any], index: int = 0) -> TxnResult:
+    """Commit the write with the request's Idempotency-Key, if any. `index` distinguishes the writes
+    of one request, so that each gets its own key."""
+    key, command = idempotency_key(request), write.command
     if key is not None:
-        command = under(command, key + (b"\0%d" % place if place else b""))
-    return await gate.commit(Write(command, lambda told: told))
+        command = with_idempotency_key(command, key + (b"\0%d" % index if index else b""))
+    return await gate.commit(Write(command, lambda result: result))
 
 
 # -------------------------------------------------------------------------------------------- JSON
-def read(body: bytes) -> dict[str, Any]:
-    """What a transaction says. Raises RequestError."""
-    for mark, name in MARKS.items():
+def parse_body(body: bytes) -> dict[str, Any]:
+    """Parse the body of a transaction, or raise RequestError."""
+    for mark, name in BOMS.items():
         if body.startswith(mark):
             body = body.decode(name, "replace").encode()
     check_json_size(body)
     try:
-        said = msgspec.json.decode(body)
+        data = msgspec.json.decode(body)
     except (ValueError, RecursionError) as error:
-        raise RequestError(f"the body is no JSON, {error}: nothing was changed; send an object "
-                           f"such as {EXAMPLE}") from None
-    if not isinstance(said, dict) or not {*said} <= {"compare", "then", "otherwise"}:
-        raise RequestError("the body is no object with compare, then and otherwise: nothing was "
-                           f"changed; send one such as {EXAMPLE}")
-    return {name: plain(value) for name, value in said.items()}
+        raise RequestError(f"the body is not valid JSON: {error}; nothing was changed. Send an "
+                           f"object such as {EXAMPLE}") from None
+    if not isinstance(data, dict) or not {*data} <= {"compare", "then", "otherwise"}:
+        raise RequestError("the body must be an object with only compare, then and otherwise; "
+                           f"nothing was changed. Send an object such as {EXAMPLE}")
+    return {name: decode_base64_fields(value) for name, value in data.items()}
 
 
-def plain(said: Any, depth: int = 1) -> Any:
-    """The same with bytes instead of fields in base64. What is too deep is refused later."""
-    if depth > DEPTH or not isinstance(said, (list, dict)):
-        return said
-    if isinstance(said, list):
-        return [plain(each, depth + 1) for each in said]
+def decode_base64_fields(data: Any, depth: int = 1) -> Any:
+    """Replace NAME_base64 fields with decoded NAME fields. Excess nesting is rejected later."""
+    if depth > DEPTH or not isinstance(data, (list, dict)):
+        return data
+    if isinstance(data, list):
+        return [decode_base64_fields(each, depth + 1) for each in data]
     found = {}
-    for name, value in said.items():
+    for name, value in data.items():
         short = name.removesuffix("_base64")
-        found[short] = plain(value, depth + 1)
+        found[short] = decode_base64_fields(value, depth + 1)
         if short != name:
             try:
                 found[short] = from_base64(value)
             except (AttributeError, ValueError):
-                raise RequestError(f"{name[:60]} is not in base64: nothing was changed; encode it, "
-                                   f"or send {short[:60]} as text") from None
+                raise RequestError(f"{name[:60]} is not valid base64; nothing was changed. Encode "
+                                   f"it, or send {short[:60]} as text") from None
     return found
 
 
-def encoded(steps: list[Any], told: Told) -> Iterator[bytes]:
-    """Yields the JSON of the answer, in pieces of at most one key and value."""
+def encode_response(steps: list[Any], result: TxnResult) -> Iterator[bytes]:
+    """Yield the JSON response in pieces, each with at most one key and value."""
     yield b'{"succeeded":%b,"revision":%d,"number":%d,"results":' % (
-        encode(told.held), told.revision, writes.signed(told.number))
-    if told.results is None:
+        encode(result.succeeded), result.revision, writes.signed(result.number))
+    if result.results is None:
         yield b"null"
     else:
-        yield from results(steps[2 - told.held], told.results, told.revision)
+        yield from results(steps[2 - result.succeeded], result.results, result.revision)
     yield b"}"
 
 
 def results(steps: Any, given: list[Any], revision: int) -> Iterator[bytes]:
-    """Yields the list of what each step gave."""
+    """Yield the JSON list of the operations' results."""
     yield b"["
-    for place, (step, raw) in enumerate(zip(steps, given, strict=True)):
+    for index, (step, raw) in enumerate(zip(steps, given, strict=True)):
         (name, fields), = step.items()
-        if place:
+        if index:
             yield b","
         if name == "txn":
             yield b'{"succeeded":%b,"results":' % encode(raw[0])
