@@ -1,8 +1,8 @@
-# An image of one node, which is alone or one of several: docker build --tag dengine:0.3.0 .
+# An image for one node, standalone or in a cluster: docker build --tag dengine:0.3.0 .
 #
-# It compiles dengine, which takes some minutes. --build-arg PACKAGE=dist/NAME.whl installs a wheel that
-# `make wheels` left there; it has to be one for the Python of BASE. Settings of the node come from
-# /etc/dengine/node.toml, and before it from the environment: DENGINE__SECTION__KEY.
+# The build compiles dengine. To skip that, pass --build-arg PACKAGE=dist/NAME.whl with a wheel from
+# `make wheels` that matches the Python of BASE. The node reads its settings from
+# /etc/dengine/node.toml; environment variables (DENGINE__SECTION__KEY) override them.
 ARG BASE=python:3.13-slim-bookworm
 
 FROM ${BASE} AS build
@@ -20,7 +20,7 @@ COPY config/container.toml /etc/dengine/node.toml
 RUN groupadd --gid 10001 dengine \
     && useradd --uid 10001 --gid 10001 --no-create-home --home-dir /var/lib/dengine dengine \
     && install --directory --owner=10001 --group=10001 --mode=750 /var/lib/dengine
-# The second one is for commands in the container, such as `dengine status` and `dengine backup`.
+# DENGINE_HEALTH is for commands run in the container, such as `dengine status` and `dengine backup`.
 ENV PATH=/opt/dengine/bin:$PATH \
     DENGINE_HEALTH=http://127.0.0.1:10001
 USER 10001:10001

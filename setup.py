@@ -46,10 +46,10 @@ COMPILE = {
     "faults": ["-Og", "-g0"],
     "asan": ["-O0", "-g1", "-fno-omit-frame-pointer", "-fsanitize=address,undefined",
              "-fno-sanitize-recover=undefined"],        # -O1 takes twice as long to build
-    # Without -O1 it sees node_copy read a count that others change; the copy's is set after that.
+    # Without -O1, TSan reports node_copy's read of a reference count that it then overwrites.
     "tsan": ["-O1", "-g1", "-fno-omit-frame-pointer", "-fsanitize=thread", "-Wno-tsan"],
 }
-# The tests' own parts, most of which no sanitizer is to watch: they are as many as those they test.
+# The test modules are as large as the core, so most get little optimisation and no ASan.
 COMPILE_TESTS = {**COMPILE, "release": ["-O1", "-g0"], "asan": ["-O0", "-g1"]}
 OPTIMISED_TESTS = {"sanitize", "work.pyx"}      # compiled like the core; `make guard` uses work.pyx
 # Every step of a node calls many small methods of these modules. Cython's error handling makes

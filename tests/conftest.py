@@ -1,7 +1,7 @@
-"""For every test: a store, and what must be gone after it.
+"""Shared fixtures, test ordering, and the leak check.
 
-In a debug build that is what the core allocated, for tests of the core and of Store, which run in
-this process alone. What is counted is in dengine/_core/base/live.h.
+In a debug build, tests of the core and of Store fail if they leave memory of the core allocated.
+See dengine/_core/base/live.h.
 """
 import gc
 import importlib.util
@@ -22,25 +22,24 @@ from tests.support.cluster import ROOT, eventually
 from tests.support.fake_node import Peer, serving
 
 COMPILED = importlib.util.find_spec("tests.sim.live") is not None
-HELD_TO_IT = ("tests/core/", *(f"tests/store/test_{name}.py" for name in (
+LEAK_CHECKED = ("tests/core/", *(f"tests/store/test_{name}.py" for name in (
     "store", "directory", "faults", "resources", "snapshots")))
 FAILED = pytest.StashKey[bool]()
 COLLECTIONS = 5
-GARBAGE = 50_000                # new objects until cycles among them are looked for
-# A debug run has the tests that its checks and failpoints are for: of the core, of what
-# embeds it, and of crashes at a chosen step. The rest is of processes, tools and text.
-DEBUGGED = (*HELD_TO_IT, "tests/http/", "tests/chaos/test_parts.py",
+GARBAGE = 50_000                # allocations between two garbage collections
+# The debug build runs only the tests that profit from its assertions and failpoints.
+DEBUGGED = (*LEAK_CHECKED, "tests/http/", "tests/chaos/test_parts.py",
             "tests/torture/test_torture.py::test_kills",
             *(f"tests/store/test_{name}.py" for name in (
                 "batch", "foreign_files", "mapping", "ranges")),
             *(f"tests/engine/test_{name}.py" for name in ("engine", "lifecycle")),
             *(f"tests/node/test_{name}.py" for name in (
                 "failpoints", "format_upgrade", "peer", "peer_connections")))
-# Each worker begins with its share of the longest: else all wait for the one who ends with them.
+# Each worker starts with its share of the longest tests, so that none of them is left for the end.
 LONG = ("tests/chaos/test_chaos.py", "tests/store/test_corruption.py", "tests/life/",
         "tests/node/test_membership.py", "tests/torture/")
 WORKERS = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
-# A shell's background job ignores the one, and what nohup runs the other: so would the nodes.
+# Background jobs ignore SIGINT and nohup ignores SIGHUP; the nodes would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 signal.signal(signal.SIGHUP, signal.SIG_DFL)
 
@@ -52,7 +51,7 @@ def strategy(request: pytest.FixtureRequest) -> Any:
 
 @pytest.fixture
 def store(tmp_path: Path, strategy: Any) -> Iterator[dengine.Store]:
-    """An empty one, of each strategy."""
+    """An empty store, once with each persistence strategy."""
     with dengine.open(tmp_path / "s", strategy=strategy) as opened:
         yield opened
 
@@ -63,33 +62,33 @@ def peer() -> Iterator[Peer]:
         yield peer
 
 
-class Told(pytest.LogCaptureFixture):
-    """What was logged, all of it: a thread of its own hands on what an event loop says."""
+class DrainedLogCapture(pytest.LogCaptureFixture):
+    """A caplog that first waits for the log queue, whose thread delivers records later."""
 
     @property
     def records(self) -> list[logging.LogRecord]:
-        self.settle()
+        self.drain()
         return super().records
 
     @property
     def text(self) -> str:
-        self.settle()
+        self.drain()
         return super().text
 
-    def settle(self) -> None:
-        eventually("all is delivered", lambda: not logs._queue.behind, 10)
+    def drain(self) -> None:
+        eventually("the log queue is empty", lambda: not logs._queue.behind, 10)
 
 
 @pytest.fixture
-def caplog(request: pytest.FixtureRequest) -> Iterator[Told]:
-    told = Told(request.node, _ispytest=True)
-    yield told
-    told._finalize()
+def caplog(request: pytest.FixtureRequest) -> Iterator[DrainedLogCapture]:
+    capture = DrainedLogCapture(request.node, _ispytest=True)
+    yield capture
+    capture._finalize()
 
 
 @pytest.fixture
 def closed() -> Iterator[str]:
-    """A URL whose port nobody listens on, and nobody else can take."""
+    """The URL of a reserved port that refuses connections."""
     with socket.socket() as s:
         s.bind(("127.0.0.1", 0))
         yield f"http://127.0.0.1:{s.getsockname()[1]}"
@@ -100,11 +99,11 @@ def pytest_sessionstart() -> None:
 
 
 def pytest_collection_finish() -> None:
-    gc.freeze()                                 # the tests and their modules are no garbage
+    gc.freeze()                                 # keep the collected tests out of later collections
 
 
 def pytest_ignore_collect(collection_path: Path) -> bool | None:
-    """A debug run does not load the files whose tests it would all skip."""
+    """In a debug build, do not even import files whose tests would all be skipped."""
     if not COMPILED or not collection_path.match("test_*.py"):
         return None
     from tests.sim.live import COUNTED
@@ -129,7 +128,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
     for item in items:
         if COUNTED and not item.nodeid.startswith(DEBUGGED):
-            item.add_marker(pytest.mark.skip(reason="the release build's run has shown it"))
+            item.add_marker(pytest.mark.skip(reason="runs with the release build only"))
 
 
 @pytest.hookimpl(wrapper=True)
@@ -141,24 +140,24 @@ def pytest_runtest_makereport(item: pytest.Item) -> Iterator[None]:
 
 
 @pytest.fixture(autouse=True)
-def _nothing_is_left(request: pytest.FixtureRequest) -> Iterator[None]:
-    if not COMPILED or not request.node.nodeid.startswith(HELD_TO_IT):
+def _check_for_leaks(request: pytest.FixtureRequest) -> Iterator[None]:
+    if not COMPILED or not request.node.nodeid.startswith(LEAK_CHECKED):
         yield
         return
     from tests.sim.live import COUNTED, blocks
 
     before = blocks() if COUNTED else {}
     yield
-    if not COUNTED or FAILED in request.node.stash:     # its frames are kept, to be shown
+    if not COUNTED or FAILED in request.node.stash:     # the traceback keeps its objects alive
         return
     request.node.funcargs.clear()
-    for _ in range(COLLECTIONS):                # what a generator held goes after the generator
-        if not left_after(before, blocks()):
+    for _ in range(COLLECTIONS):                # a generator's locals are freed one collection later
+        if not leaked(before, blocks()):
             break
         gc.collect()
-    left = left_after(before, blocks())
-    assert not left, f"blocks of the core that nobody freed: {left}"
+    left = leaked(before, blocks())
+    assert not left, f"the core leaked these blocks: {left}"
 
 
-def left_after(before: dict[str, int], now: dict[str, int]) -> dict[str, int]:
+def leaked(before: dict[str, int], now: dict[str, int]) -> dict[str, int]:
     return {name: n - before.get(name, 0) for name, n in now.items() if n > before.get(name, 0)}
