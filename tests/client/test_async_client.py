@@ -1,5 +1,7 @@
-"""AsyncClient: what holds of `Client` holds of it, and what only tasks do. Real nodes have their
-part in tests/client/test_async_cluster.py."""
+"""AsyncClient against a fake node: the tests of `Client`, plus concurrency and cancellation.
+
+test_async_cluster.py tests it against real nodes.
+"""
 import asyncio
 import threading
 
@@ -11,74 +13,85 @@ from tests.support.blocking_client import RUNS, Awaited
 from tests.support.engines import run, until
 from tests.support.fake_node import Handler, Peer, drop
 
-# Each of these runs here with an AsyncClient. What is missing is of threads, or of older names.
+# Tests of `Client` that also run with an AsyncClient. Those of threads and legacy names do not.
 SHARED = [
-    "test_put_get_delete", "test_a_key_has_a_name", "test_a_fork_has_a_connection_of_its_own",
-    "test_one_vocabulary", "test_refused_connection_goes_to_the_next",
-    "test_not_proposed_goes_to_the_next", "test_a_proxy_may_have_sent_it_before",
-    "test_a_write_is_not_repeated_once_its_result_may_be_forgotten",
-    "test_silence_is_unknown_for_a_write",
-    "test_connection_closed_while_idle_is_no_unknown_outcome",
-    "test_an_interrupted_answer_is_not_taken_for_the_next", "test_a_timeout_without_end",
-    "test_nobody_answers", "test_another_server", "test_a_silent_node_does_not_eat_the_time_of_the_"
-    "others", "test_an_answer_that_is_late_still_counts",
-    "test_a_cluster_that_is_usually_slow_gets_no_copies",
-    "test_without_a_leader_it_is_known_that_nothing_was_changed", "test_no_copy_is_sent_late",
-    "test_an_answer_in_drops_does_not_outlast_the_timeout",
-    "test_a_refusal_before_all_was_sent_is_read", "test_a_name_with_several_addresses",
-    "test_a_name_is_looked_up_again_when_its_node_has_moved",
-    "test_a_name_server_that_is_silent_does_not_outlast_the_timeout",
-    "test_a_name_that_does_not_exist", "test_the_health_port_is_named",
-    "test_the_port_of_the_other_nodes_is_named",
+    "test_put_get_delete",
+    "test_empty_key_is_rejected_without_a_request",
+    "test_forked_child_uses_its_own_connection",
+    "test_arguments_shared_with_store_and_engine",
+    "test_refused_connection_fails_over",
+    "test_not_proposed_fails_over",
+    "test_outcome_is_unknown_if_a_proxy_may_have_retried",
+    "test_write_is_not_retried_after_the_retry_window",
+    "test_write_without_a_response_has_an_unknown_outcome",
+    "test_connection_closed_while_idle_is_not_an_unknown_outcome",
+    "test_interrupted_response_is_not_mistaken_for_the_next",
+    "test_infinite_timeout",
+    "test_all_nodes_are_unreachable",
+    "test_server_that_is_not_dengine",
+    "test_silent_node_does_not_use_up_the_timeout",
+    "test_late_response_is_still_used",
+    "test_no_hedged_requests_to_a_cluster_that_is_usually_slow",
+    "test_write_without_a_leader_is_known_to_have_failed",
+    "test_no_retry_is_sent_after_the_retry_window",
+    "test_trickling_response_does_not_outlast_the_timeout",
+    "test_early_rejection_is_read_while_still_sending",
+    "test_host_name_with_several_addresses",
+    "test_host_name_is_resolved_again_when_the_node_has_moved",
+    "test_hanging_dns_lookup_does_not_outlast_the_timeout",
+    "test_unresolvable_host_name",
+    "test_error_identifies_the_health_port",
+    "test_error_identifies_the_raft_port",
 ]
 silent = test_client.silent
 
 
 @pytest.mark.parametrize("loop", RUNS)
 @pytest.mark.parametrize("name", SHARED)
-def test_as_the_blocking_one(name: str, loop: str, request: pytest.FixtureRequest,
-                             monkeypatch: pytest.MonkeyPatch) -> None:
+def test_behaves_like_the_blocking_client(
+        name: str, loop: str, request: pytest.FixtureRequest,
+        monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(test_client, "Client", Awaited)
     monkeypatch.setattr(Awaited, "run", staticmethod(RUNS[loop]))
     test = getattr(test_client, name)
-    wanted = test.__code__.co_varnames[:test.__code__.co_argcount]
-    test(**{fixture: request.getfixturevalue(fixture) for fixture in wanted})
+    fixtures = test.__code__.co_varnames[:test.__code__.co_argcount]
+    test(**{fixture: request.getfixturevalue(fixture) for fixture in fixtures})
 
 
-# ------------------------------------------------------------------------------- safe repetition
-def test_no_copy_is_sent_after_the_loop_stood_still(
+# ------------------------------------------------------------------------------------ safe retries
+def test_no_retry_is_sent_after_the_loop_was_blocked(
         peer: Peer, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A handler that blocks may hold up a copy for longer than nodes know its key."""
+    """A blocked loop could delay a retry until the nodes have forgotten its idempotency key."""
     monkeypatch.setattr("dengine.client._retry.RETRY_WINDOW_S", 0.3)
-    asked = threading.Event()
-    peer.fail = lambda h: asked.set() or drop(h)  # type: ignore[func-returns-value]
+    received = threading.Event()
+    peer.fail = lambda h: received.set() or drop(h)  # type: ignore[func-returns-value]
 
     async def main() -> None:
         async with AsyncClient(peer.url, timeout=60) as client:
             writing = asyncio.create_task(client.put("k", "v"))
-            await until("the first copy is there", asked.is_set)
+            await until("the first attempt arrives", received.is_set)
             before = len(peer.requests)
             threading.Event().wait(0.5)
             with pytest.raises(errors.OutcomeUnknownError):
                 await writing
-            assert len(peer.requests) <= before + 1, "one may have been on its way"
+            assert len(peer.requests) <= before + 1, "one retry may have been in flight"
 
     run(main())
 
 
-def test_an_answer_that_came_while_the_loop_stood_still_counts(peer: Peer) -> None:
-    """Also if the time of the call is over by then."""
+def test_response_that_arrived_while_the_loop_was_blocked_is_used(peer: Peer) -> None:
+    """This holds even if the call's timeout has expired by then."""
     async def main() -> None:
         async with AsyncClient(peer.url, timeout=0.5) as client:
             writing = asyncio.create_task(client.put("k", "v"))
-            await until("it is asked", lambda: peer.requests)
+            await until("the request arrives", lambda: peer.requests)
             threading.Event().wait(0.7)
             assert await writing == 1
 
     run(main())
 
 
-# ------------------------------------------------------------------------------- many calls
+# ------------------------------------------------------------------------------------- concurrency
 @pytest.mark.parametrize("uv", [False, True])
 def test_many_calls_share_few_connections(peer: Peer, uv: bool) -> None:
     ports: set[int] = set()
@@ -95,28 +108,28 @@ def test_many_calls_share_few_connections(peer: Peer, uv: bool) -> None:
     assert len(ports) == 5
 
 
-def test_connections_that_are_needed_no_more_are_closed(peer: Peer) -> None:
+def test_idle_connections_are_closed(peer: Peer) -> None:
     async def main() -> None:
         async with AsyncClient(peer.url, timeout=60) as client:
-            place, = client._endpoints[0].addresses
+            address, = client._endpoints[0].addresses
             await asyncio.gather(*(client.put("k", "v") for _ in range(5)))
-            assert len(place.idle) == 5
-            for connection in place.idle[:3]:
+            assert len(address.idle) == 5
+            for connection in address.idle[:3]:
                 connection.used -= 60
             await client.get("k")
-            assert len(place.idle) == 2
+            assert len(address.idle) == 2
 
     run(main())
 
 
-def test_to_wait_for_a_turn_is_part_of_the_time(peer: Peer) -> None:
+def test_waiting_for_a_call_slot_counts_against_the_timeout(peer: Peer) -> None:
     released = threading.Event()
     peer.fail = lambda _: not released.wait(20)
 
     async def main() -> None:
         async with AsyncClient(peer.url, timeout=60, max_calls=1) as client:
             first = asyncio.create_task(client.put("a", "1"))
-            await until("it is asked", lambda: peer.requests)
+            await until("the request arrives", lambda: peer.requests)
             with pytest.raises(errors.OverloadedError, match=r"nothing was changed.*max_calls"):
                 await client.put("b", "2", timeout=0.05)
             released.set()
@@ -127,7 +140,7 @@ def test_to_wait_for_a_turn_is_part_of_the_time(peer: Peer) -> None:
     assert b"b" not in peer.store
 
 
-def test_an_open_range_takes_no_turn(peer: Peer) -> None:
+def test_open_range_does_not_hold_a_call_slot(peer: Peer) -> None:
     async def main() -> None:
         async with AsyncClient(peer.url, timeout=60, max_calls=1) as client:
             await client.put("a", "1")
@@ -140,8 +153,8 @@ def test_an_open_range_takes_no_turn(peer: Peer) -> None:
 
 # ------------------------------------------------------------------------------- cancellation
 @pytest.mark.parametrize("uv", [False, True])
-def test_a_cancelled_call_leaves_no_connection_that_is_half_used(peer: Peer, uv: bool) -> None:
-    """Else the next one to use it would get the answer to another request."""
+def test_cancelled_call_discards_its_connection(peer: Peer, uv: bool) -> None:
+    """Otherwise the next call on that connection would receive the wrong response."""
     released = threading.Event()
     resets: list[type[BaseException]] = []
 
@@ -159,16 +172,16 @@ def test_a_cancelled_call_leaves_no_connection_that_is_half_used(peer: Peer, uv:
 
     async def main() -> None:
         async with AsyncClient(peer.url, timeout=60) as client:
-            place, = client._endpoints[0].addresses
+            address, = client._endpoints[0].addresses
             await client.put("k", "v")
             slow = [asyncio.create_task(client.get("slow")) for _ in range(3)]
-            await until("all are asked", lambda: peer.requests.count("GET /kv/slow") == 3)
+            await until("all requests arrive", lambda: peer.requests.count("GET /kv/slow") == 3)
             for task in slow:
                 task.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await slow[0]
             await asyncio.wait(slow)
-            assert not place.busy
+            assert not address.busy
             assert not client._polls
             assert await client.get("k") == b"v"
             released.set()
@@ -178,58 +191,46 @@ def test_a_cancelled_call_leaves_no_connection_that_is_half_used(peer: Peer, uv:
     assert resets == [ConnectionResetError] * 3
 
 
-def test_a_range_as_a_list(peer: Peer) -> None:
-    async def main() -> None:
-        async with AsyncClient(peer.url, timeout=60) as client:
-            await asyncio.gather(client.put("a", "1"), client.put("b", "2"))
-            assert await client.items() == [(b"a", b"1"), (b"b", b"2")]
-            keys = client.keys()
-            assert await anext(keys) == b"a"
-            assert await keys == [b"b"]
-
-    run(main())
-
-
-def test_a_range_that_is_cancelled_or_left(peer: Peer) -> None:
+def test_abandoned_range_releases_its_connection(peer: Peer) -> None:
     peer.store = {b"%05d" % n: (bytes(1000), 1) for n in range(20_000)}
 
     async def main() -> None:
         async with AsyncClient(peer.url, timeout=60) as client:
-            place, = client._endpoints[0].addresses
+            address, = client._endpoints[0].addresses
             async for _ in client.items():
-                assert len(place.busy) == 1
+                assert len(address.busy) == 1
                 break
-            assert not place.busy
+            assert not address.busy
             items = client.items()
             await anext(items)
             await items.aclose()
-            assert not place.busy
+            assert not address.busy
             assert await items == []
             assert await client.get("00001") == bytes(1000)
 
     run(main())
 
 
-# ------------------------------------------------------------------------------- life
-def test_closing_lets_calls_end(peer: Peer) -> None:
+# -------------------------------------------------------------------------------------- life cycle
+def test_close_lets_pending_calls_finish(peer: Peer) -> None:
     released = threading.Event()
     peer.fail = lambda _: not released.wait(20)
 
     async def main() -> None:
         async with AsyncClient(peer.url, timeout=60) as client:
-            place, = client._endpoints[0].addresses
+            address, = client._endpoints[0].addresses
             writing = [asyncio.create_task(client.put(f"k{n}", "v")) for n in range(3)]
-            await until("all are asked", lambda: len(peer.requests) == 3)
+            await until("all requests arrive", lambda: len(peer.requests) == 3)
         released.set()
         assert sorted(await asyncio.gather(*writing)) == [1, 2, 3]
-        assert not place.idle
-        assert not place.busy
+        assert not address.idle
+        assert not address.busy
 
     run(main())
 
 
-def test_one_loop_after_the_other(peer: Peer) -> None:
-    """As a program does that calls asyncio.run more than once, with calls that had to wait."""
+def test_client_can_be_used_from_successive_loops(peer: Peer) -> None:
+    """A program may call asyncio.run more than once, with calls that have to wait for a slot."""
     client = AsyncClient(peer.url, timeout=60, max_calls=2)
 
     async def main() -> None:
@@ -241,7 +242,7 @@ def test_one_loop_after_the_other(peer: Peer) -> None:
     assert len(peer.requests) == 20
 
 
-def test_what_is_refused() -> None:
+def test_invalid_arguments() -> None:
     with pytest.raises(errors.ConfigError, match="none given"):
         AsyncClient([])
     with pytest.raises(ValueError, match="max_calls must be at least 1, not 0"):

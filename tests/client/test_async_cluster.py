@@ -1,4 +1,4 @@
-"""AsyncClient with three real nodes: a leader that is killed, one that is silent, wrong ports."""
+"""AsyncClient against three real nodes: a killed leader, a paused leader, and wrong ports."""
 import asyncio
 import os
 import signal
@@ -24,14 +24,14 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture
 def urls(cluster: Cluster) -> list[str]:
-    """Of all, the leader first: it is the one that is asked."""
+    """The URLs of all nodes, with the leader first so that the client tries it first."""
     leader = cluster.wait_leader()
     nodes = sorted(cluster.nodes.values(), key=lambda node: node.id != leader)
     return [f"http://127.0.0.1:{node.http}" for node in nodes]
 
 
-def test_the_leader_is_killed_during_writes(cluster: Cluster, urls: list[str]) -> None:
-    """None is lost, and none applied twice: each takes one revision."""
+def test_leader_is_killed_during_writes(cluster: Cluster, urls: list[str]) -> None:
+    """No write is lost or applied twice: each takes exactly one revision."""
     leader = cluster.wait_leader()
 
     async def main(threads: ThreadPoolExecutor) -> None:
@@ -44,7 +44,7 @@ def test_the_leader_is_killed_during_writes(cluster: Cluster, urls: list[str]) -
                     revisions.append(await client.put(f"w{writer}", str(n)))
 
             writing = [asyncio.create_task(write(writer)) for writer in range(WRITERS)]
-            await until("some are written", lambda: len(revisions) > WRITERS * CALLS // 4)
+            await until("some writes succeed", lambda: len(revisions) > WRITERS * CALLS // 4)
             assert len(revisions) < WRITERS * CALLS
             await asyncio.get_running_loop().run_in_executor(threads, cluster.kill, leader)
             await asyncio.gather(*writing)
@@ -62,8 +62,8 @@ def test_the_leader_is_killed_during_writes(cluster: Cluster, urls: list[str]) -
         cluster.restart(leader)
 
 
-def test_a_node_that_is_silent(cluster: Cluster, urls: list[str]) -> None:
-    """It is stopped, so its kernel still takes connections; then it goes on."""
+def test_paused_leader(cluster: Cluster, urls: list[str]) -> None:
+    """The kernel still accepts connections for a process that SIGSTOP has paused."""
     process = cluster.nodes[cluster.wait_leader()].process
     assert process is not None
 
@@ -83,39 +83,39 @@ def test_a_node_that_is_silent(cluster: Cluster, urls: list[str]) -> None:
 
 def test_wrong_ports(cluster: Cluster) -> None:
     async def main() -> None:
-        for port, says in ((cluster.nodes[1].raft, "Raft"), (cluster.nodes[1].health, "health")):
+        for port, name in ((cluster.nodes[1].raft, "Raft"), (cluster.nodes[1].health, "health")):
             async with AsyncClient(f"127.0.0.1:{port}") as client:
                 for call in (client.get("k"), client.put("k", "v")):
-                    with pytest.raises(errors.RequestError, match=f"{says}.*use its HTTP port"):
+                    with pytest.raises(errors.RequestError, match=f"{name}.*use its HTTP port"):
                         await call
 
     run(main())
 
 
-def test_many_calls_and_some_that_are_cancelled(cluster: Cluster, urls: list[str]) -> None:
-    """Whoever stays gets the answer to his own request, and the node few connections."""
+def test_many_calls_of_which_some_are_cancelled(cluster: Cluster, urls: list[str]) -> None:
+    """Each remaining call gets its own response, and the number of connections stays bounded."""
     leader = cluster.wait_leader()
 
     async def main() -> None:
         async with AsyncClient(urls, timeout=15, max_calls=20) as client:
             await asyncio.gather(*(client.put(f"m{n}", str(n)) for n in range(200)))
             calls = [asyncio.create_task(client.get(f"m{n % 200}")) for n in range(1000)]
-            await until("some have ended", lambda: sum(call.done() for call in calls) > 100)
+            await until("some calls finish", lambda: sum(call.done() for call in calls) > 100)
             for call in calls[::7]:
                 call.cancel()
-            answers = await asyncio.gather(*calls, return_exceptions=True)
+            results = await asyncio.gather(*calls, return_exceptions=True)
             assert cluster.metrics(leader)["http_connections"] <= 20
-            for n, answer in enumerate(answers):
-                assert answer == str(n % 200).encode() or (
-                    n % 7 == 0 and isinstance(answer, asyncio.CancelledError))
+            for n, result in enumerate(results):
+                assert result == str(n % 200).encode() or (
+                    n % 7 == 0 and isinstance(result, asyncio.CancelledError))
 
     run(main())
-    eventually("its connections are closed",
+    eventually("the connections are closed",
                lambda: cluster.metrics(leader)["http_connections"] == 0, 5.0)
 
 
-def test_a_fork_within_the_loop(cluster: Cluster, urls: list[str]) -> None:
-    """The child has connections and a loop of its own; the calls of the parent go on."""
+def test_fork_inside_a_running_loop(cluster: Cluster, urls: list[str]) -> None:
+    """The child uses its own loop and connections, and the parent's calls continue."""
     async def main() -> None:
         async with AsyncClient(urls, timeout=15) as client:
             await client.put("fork", "1")
@@ -132,22 +132,8 @@ def test_a_fork_within_the_loop(cluster: Cluster, urls: list[str]) -> None:
     run(main(), uv=False)
 
 
-def test_conditions(urls: list[str]) -> None:
-    async def main() -> None:
-        async with AsyncClient(urls, timeout=15) as client:
-            first = await client.put("c", "1", if_revision=0)
-            with pytest.raises(errors.ConflictError) as raised:
-                await client.delete("c", if_revision=0)
-            assert raised.value.revision == first
-            assert await client.delete("c", if_revision=first) is True
-            assert await client.delete("c", if_revision=0) is False
-            assert await client.get("c", b"none") == b"none"
-
-    run(main())
-
-
 def test_ranges_of_both_clients(cluster: Cluster, urls: list[str]) -> None:
-    """Of one state each, whatever is written meanwhile."""
+    """Each range is read at one revision, regardless of concurrent writes."""
     pairs = [(b"r/%04d" % n, b"\xff" * (n % 300)) for n in range(2500)]
 
     async def main() -> None:

@@ -1,4 +1,4 @@
-"""The blocking client, against a small HTTP server in this process."""
+"""The blocking client, against a fake node in this process."""
 
 import errno
 import math
@@ -35,13 +35,13 @@ def test_put_get_delete(peer):
     assert peer.requests[1] == "GET /kv/a%2Fb%20%C3%BC%25?consistency=eventual"
 
 
-def test_a_key_has_a_name(peer):
-    with Client(peer.url) as client, pytest.raises(errors.RequestError, match="key must not be empty"):
+def test_empty_key_is_rejected_without_a_request(peer):
+    with Client(peer.url) as client, pytest.raises(errors.RequestError, match="not be empty"):
         client.put("", "v")
     assert not peer.requests
 
 
-def test_a_fork_has_a_connection_of_its_own(peer):
+def test_forked_child_uses_its_own_connection(peer):
     ports = []
     peer.fail = lambda h: ports.append(h.client_address[1])
     with Client(peer.url) as client:
@@ -51,13 +51,13 @@ def test_a_fork_has_a_connection_of_its_own(peer):
     assert ports[0] == ports[2] != ports[1]
 
 
-def test_conditions(peer):
+def test_legacy_condition_arguments(peer):
     with Client(peer.url) as client:
         first = client.put("k", "1", if_none_match=True)
-        with pytest.raises(errors.ConflictError, match="the key 'k' already exists, at revision 1") as e:
+        with pytest.raises(errors.ConflictError, match="'k' already exists, at revision 1") as e:
             client.put("k", "2", if_none_match=True)
         with pytest.raises(errors.ConflictError):
-            client.put("k", "2", if_match=0)            # as `if_revision` of the others
+            client.put("k", "2", if_match=0)            # the same as if_revision=0
         with pytest.raises(TypeError, match="bytes or str, not int"):
             client.put("k", 2)
         assert e.value.revision == first
@@ -67,30 +67,29 @@ def test_conditions(peer):
         assert client.delete("k", if_match=second)
 
 
-def test_one_vocabulary(peer):
-    """As Store and Engine have it."""
+def test_arguments_shared_with_store_and_engine(peer):
     with Client(peer.url) as client:
         assert client.get("k", b"none") == b"none"
         assert client.get("k", 7) == 7
         first = client.put("k", "1", if_revision=0)
-        with pytest.raises(errors.ConflictError, match="the key 'k' already exists, at revision 1"):
+        with pytest.raises(errors.ConflictError, match="'k' already exists, at revision 1"):
             client.put("k", "2", if_revision=0)
         with pytest.raises(errors.ConflictError, match="is at revision 1, not at 7"):
             client.delete("k", if_revision=7)
         assert client.delete("k", if_revision=first) is True
         assert client.delete("k", if_revision=0) is False
         peer.fail = drop
-        begun = time.monotonic()
+        started = time.monotonic()
         for call in (client.get, client.entry, client.delete):
             with pytest.raises(errors.UnavailableError):
                 call("k", timeout=0.1)
-        assert time.monotonic() - begun < 3
-        with pytest.raises(ValueError, match="timeout must be a number of seconds, not nan"):
+        assert time.monotonic() - started < 3
+        with pytest.raises(ValueError, match=r"timeout.*not nan"):
             client.get("k", timeout=math.nan)
 
 
-def test_older_names(peer):
-    """A policy as the second argument of `get` was a consistency, and is one until 0.3."""
+def test_legacy_spellings(peer):
+    """A read policy as the second argument of `get` is still treated as the consistency."""
     with Client(peer.url) as client:
         with pytest.warns(DeprecationWarning, match="write consistency='lease'") as warned:
             assert client.get("none", "lease") is None
@@ -98,12 +97,12 @@ def test_older_names(peer):
         assert peer.requests == ["GET /kv/none?consistency=lease"]
         assert client.get("none", "other") == "other"
         for more in ({"if_match": 1}, {"if_match": 1, "if_none_match": True}):
-            with pytest.raises(errors.RequestError, match="one valid condition: nothing was changed"):
+            with pytest.raises(errors.RequestError, match="one valid condition"):
                 client.put("k", "v", if_revision=3, **more)
         assert client.put("k", "v", if_revision=0, if_none_match=True) == 1
 
 
-def test_what_cannot_be_asked_is_refused_by_name(peer):
+def test_invalid_arguments_are_rejected_without_a_request(peer):
     for timeout in ("1", None, float("nan")):
         with pytest.raises(errors.ConfigError, match=r"timeout must be a number"):
             Client(peer.url, timeout=timeout)
@@ -114,19 +113,19 @@ def test_what_cannot_be_asked_is_refused_by_name(peer):
     assert peer.requests == []
 
 
-def test_refused_connection_goes_to_the_next(peer, closed):
+def test_refused_connection_fails_over(peer, closed):
     with Client([closed, peer.url]) as client:
         assert client.put("k", "v") == 1
         assert client.get("k") == b"v"
     assert len(peer.requests) == 2
 
 
-def test_not_proposed_goes_to_the_next(peer):
+def test_not_proposed_fails_over(peer):
     with serving() as other, Client([peer.url, other.url]) as client:
         peer.fail = lambda h: h.problem(503, "not_proposed") or True
         assert client.put("k", "v") == 1
         assert client.put("k", "v") == 2
-    assert len(peer.requests) == 1  # the one that answered is asked first
+    assert len(peer.requests) == 1  # the node that responded last is tried first
     assert len(other.requests) == 2
 
 
@@ -136,7 +135,7 @@ def test_not_proposed_goes_to_the_next(peer):
     lambda h: h.answer(503, b"a proxy's own") or True,
     lambda h: h.answer(500, b'["no object"]') or True,
 ])  # fmt: skip
-def test_an_unknown_outcome_is_repeated_under_the_same_key(peer, fail):
+def test_unknown_outcome_is_retried_with_the_same_idempotency_key(peer, fail):
     peer.fail = fail
     with serving() as other:
         for write in (lambda client: client.put("k", "v"), lambda client: client.delete("k")):
@@ -151,7 +150,7 @@ def test_an_unknown_outcome_is_repeated_under_the_same_key(peer, fail):
 
 
 @pytest.mark.parametrize(("status", "code"), [(507, "no_space"), (413, "value_too_large")])
-def test_a_refusal_after_an_unknown_outcome_leaves_it_unknown(peer, status, code):
+def test_rejection_after_an_unknown_outcome_is_still_unknown(peer, status, code):
     with serving() as other, Client([peer.url, other.url]) as client:
         peer.fail = drop
         other.fail = lambda h: h.problem(status, code) or True
@@ -159,14 +158,14 @@ def test_a_refusal_after_an_unknown_outcome_leaves_it_unknown(peer, status, code
             client.put("k", "v")
 
 
-def test_a_proxy_may_have_sent_it_before(peer):
-    """It says under which key: then an attempt before the last may be applied."""
+def test_outcome_is_unknown_if_a_proxy_may_have_retried(peer):
+    """The Idempotency-Key in the response shows that an earlier attempt may have been applied."""
     peer.fail = lambda h: h.answer(503, b'{"code":"not_proposed"}', Idempotency_Key="k") or True
     with Client(peer.url, timeout=0.2) as client, pytest.raises(errors.OutcomeUnknownError):
         client.put("k", "v")
 
 
-def test_a_write_is_not_repeated_once_its_result_may_be_forgotten(peer, monkeypatch):
+def test_write_is_not_retried_after_the_retry_window(peer, monkeypatch):
     monkeypatch.setattr("dengine.client._retry.RETRY_WINDOW_S", 0.0)
     with serving() as other, Client([peer.url, other.url]) as client:
         peer.fail = drop
@@ -175,7 +174,7 @@ def test_a_write_is_not_repeated_once_its_result_may_be_forgotten(peer, monkeypa
         assert not other.requests
 
 
-def test_silence_is_unknown_for_a_write(peer):
+def test_write_without_a_response_has_an_unknown_outcome(peer):
     released = threading.Event()
     peer.fail = lambda _: released.wait(10)
     with Client(peer.url, timeout=0.05) as client, pytest.raises(errors.OutcomeUnknownError):
@@ -185,7 +184,7 @@ def test_silence_is_unknown_for_a_write(peer):
     released.set()
 
 
-def test_connection_closed_while_idle_is_no_unknown_outcome(peer):
+def test_connection_closed_while_idle_is_not_an_unknown_outcome(peer):
     def close_after(handler: Handler) -> bool:
         handler.close_connection = True
         return False
@@ -195,11 +194,11 @@ def test_connection_closed_while_idle_is_no_unknown_outcome(peer):
         for n in range(1, 4):
             assert client.put("k", "v") == n
             for connection in client._endpoints[0].addresses[0].idle:
-                select.select([connection.sock], [], [])        # the end of the stream has come
+                select.select([connection.sock], [], [])        # wait for EOF
     assert len(peer.keys) == 3
 
 
-def test_an_interrupted_answer_is_not_taken_for_the_next(peer, monkeypatch):
+def test_interrupted_response_is_not_mistaken_for_the_next(peer, monkeypatch):
     def interrupt(*_: object) -> None:
         raise KeyboardInterrupt
 
@@ -209,14 +208,14 @@ def test_an_interrupted_answer_is_not_taken_for_the_next(peer, monkeypatch):
             patch.setattr(Connection, "receive", interrupt)
             with pytest.raises(KeyboardInterrupt):
                 client.get("a")
-        place, = client._endpoints[0].addresses
-        assert not place.idle
-        assert not place.busy
+        target, = client._endpoints[0].addresses
+        assert not target.idle
+        assert not target.busy
         assert client.get("none") is None
 
 
-def test_a_timeout_without_end(peer, closed, monkeypatch):
-    """Is one for the answer: who is not there is not asked for ever."""
+def test_infinite_timeout(peer, closed, monkeypatch):
+    """It applies to the wait for a response. Unreachable nodes are not retried forever."""
     monkeypatch.setattr("dengine.client._retry.UNLIMITED_RETRY_S", 0.2)
     with Client([closed, peer.url], timeout=math.inf) as client:
         assert client.put("k", "v") == 1
@@ -224,7 +223,7 @@ def test_a_timeout_without_end(peer, closed, monkeypatch):
         client.put("k", "v")
 
 
-def test_nobody_answers(closed):
+def test_all_nodes_are_unreachable(closed):
     with Client([closed, closed], timeout=0.2) as client:
         with pytest.raises(errors.NotProposedError, match=r"nothing was changed.*refused.*refused"):
             client.put("k", "v")
@@ -240,15 +239,15 @@ def test_nobody_answers(closed):
     (404, "no_such_route", errors.RequestError),
     (414, "", errors.TooLargeError),
 ])  # fmt: skip
-def test_refusals(peer, status, code, kind):
+def test_error_statuses_map_to_exceptions(peer, status, code, kind):
     peer.fail = lambda h: h.problem(status, code) or True
     with Client(peer.url) as client, pytest.raises(kind) as e:
         client.get("k")
     assert type(e.value) is kind
 
 
-def test_another_server(peer):
-    """It may be one that writes, whatever it answers."""
+def test_server_that_is_not_dengine(peer):
+    """The server may have applied the write, whatever its response was."""
     peer.fail = lambda h: h.answer(200, b"<html>") or True
     with Client(peer.url, timeout=0.2) as client:
         with pytest.raises(errors.UnavailableError, match="not from a node"):
@@ -257,10 +256,10 @@ def test_another_server(peer):
             client.put("k", "v")
 
 
-# ------------------------------------------------------------------- nodes that are silent or away
+# ------------------------------------------------------------------- unresponsive and absent nodes
 @pytest.fixture
 def silent() -> Iterator[socket.socket]:
-    """It takes connections and says nothing, as a frozen process does: its kernel takes them."""
+    """A socket that accepts connections but never responds, like that of a paused process."""
     with socket.create_server(("127.0.0.1", 0), backlog=64) as listener:
         yield listener
 
@@ -269,32 +268,33 @@ def url_of(listener: socket.socket) -> str:
     return f"http://127.0.0.1:{listener.getsockname()[1]}"
 
 
-def test_a_silent_node_does_not_eat_the_time_of_the_others(peer, silent):
+def test_silent_node_does_not_use_up_the_timeout(peer, silent):
     with Client([url_of(silent), peer.url], timeout=60) as client:
-        begun = time.monotonic()
+        started = time.monotonic()
         assert client.put("k", "v") == 1
         assert client.get("k") == b"v"
-        assert time.monotonic() - begun < 5
+        assert time.monotonic() - started < 5
     kept, _ = silent.accept()
     with kept:
         request = kept.recv(4096)
         assert f"Idempotency-Key: {peer.keys[0]}".encode() in request
-        with pytest.raises(ConnectionResetError):       # at once: nothing more can arrive
+        with pytest.raises(ConnectionResetError):       # reset, so nothing can arrive late
             kept.recv(1)
     silent.settimeout(0)
-    with pytest.raises(BlockingIOError):                # the read asked the one who had answered
+    with pytest.raises(BlockingIOError):                # the read went to the node that responded
         silent.accept()
 
 
-def test_an_answer_that_is_late_still_counts(peer, silent, monkeypatch):
-    """Who is silent for a moment is not given up when another is asked."""
+def test_late_response_is_still_used(peer, silent, monkeypatch):
+    """A hedged request to another node does not cancel the first attempt."""
     monkeypatch.setattr("dengine.client._retry.HEDGE_DELAY_S", 0.01)
-    peer.fail = lambda _: select.select([silent], [], [], 10) and False  # until that one is asked
+    # wait for the hedged request
+    peer.fail = lambda _: select.select([silent], [], [], 10) and False
     with Client([peer.url, url_of(silent)], timeout=60) as client:
         assert client.put("k", "v") == 1
 
 
-def test_a_cluster_that_is_usually_slow_gets_no_copies(peer, monkeypatch):
+def test_no_hedged_requests_to_a_cluster_that_is_usually_slow(peer, monkeypatch):
     monkeypatch.setattr("dengine.client._retry.HEDGE_DELAY_S", 0.0)
     with serving() as other, Client([peer.url, other.url], timeout=60) as client:
         client._latency.seconds = 10.0
@@ -303,8 +303,8 @@ def test_a_cluster_that_is_usually_slow_gets_no_copies(peer, monkeypatch):
         assert not other.requests
 
 
-def test_without_a_leader_it_is_known_that_nothing_was_changed(peer, monkeypatch):
-    """All say so at their deadline, and nobody is asked whose answer would come too late."""
+def test_write_without_a_leader_is_known_to_have_failed(peer, monkeypatch):
+    """Nodes report this at their deadline. No attempt starts whose response would be too late."""
     monkeypatch.setattr("dengine.client._retry.HEDGE_DELAY_S", 0.05)
 
     def no_leader(handler: Handler) -> bool:
@@ -325,15 +325,15 @@ def test_without_a_leader_it_is_known_that_nothing_was_changed(peer, monkeypatch
 def test_threads_do_not_wait_for_each_other(silent):
     with Client(url_of(silent), timeout=0.5) as client, ThreadPoolExecutor(8) as threads:
         def seconds(_: int) -> float:
-            begun = time.monotonic()
+            started = time.monotonic()
             with pytest.raises(errors.UnavailableError, match="no response"):
                 client.get("k")
-            return time.monotonic() - begun
+            return time.monotonic() - started
 
         assert max(threads.map(seconds, range(8))) < 1.5
 
 
-def test_threads_have_connections_of_their_own_and_keep_them(peer):
+def test_threads_use_separate_connections_and_reuse_them(peer):
     together = threading.Barrier(4)
     ports = []
     peer.fail = lambda h: ports.append(h.client_address[1]) or (together.wait(10) and False)
@@ -343,23 +343,23 @@ def test_threads_have_connections_of_their_own_and_keep_them(peer):
     assert len(set(ports)) == 4
 
 
-def test_a_node_that_is_not_there_yet_is_waited_for():
-    """Refused connections do not end a call before its time; nor does a restart."""
+def test_client_waits_for_a_node_to_start():
+    """Neither a refused connection nor a restart ends a call before its timeout."""
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
         port = free.getsockname()[1]
     with Client(f"127.0.0.1:{port}", timeout=60) as client, ThreadPoolExecutor(1) as thread:
-        place = client._endpoints[0].addresses[0]
+        target = client._endpoints[0].addresses[0]
         for _ in range(2):
             writing = thread.submit(client.put, "k", "v")
-            eventually("it is refused", lambda: place.failed, 10)
+            eventually("the connection is refused", lambda: target.failed, 10)
             with serving(port):
                 assert writing.result(10) == 1
                 client.close()
 
 
-def test_no_copy_is_sent_late(peer, monkeypatch):
-    """However much time is left, and also where a connection takes its time."""
+def test_no_retry_is_sent_after_the_retry_window(peer, monkeypatch):
+    """This holds however much of the timeout is left, and also if connecting is slow."""
     monkeypatch.setattr("dengine.client._retry.RETRY_WINDOW_S", 0.3)
     times = []
     peer.fail = lambda h: times.append(time.monotonic()) or drop(h)
@@ -367,18 +367,18 @@ def test_no_copy_is_sent_late(peer, monkeypatch):
         client.put("k", "v")
     assert len(times) > 2
     assert times[-1] - times[0] < 0.4
-    copies = Attempts(0.3)
-    copies.begin(time.monotonic() - 0.4)
+    attempts = Attempts(0.3)
+    attempts.begin(time.monotonic() - 0.4)
     connection = Connection(socket.AF_INET, ("127.0.0.1", peer.server_port), [])
-    connection.start(b"PUT /kv/late HTTP/1.1\r\n\r\n", copies)
+    connection.start(b"PUT /kv/late HTTP/1.1\r\n\r\n", attempts)
     with pytest.raises(TransportError, match="in time"):
         connection.advance()
     connection.abort()
 
 
-def test_the_kernel_does_not_keep_what_never_arrives(silent, monkeypatch):
-    """Else it would go on sending after the client, and its process, have given up."""
-    assert RETRY_WINDOW_S + UNACKNOWLEDGED_MS / 1000 < 30         # for so long nodes know the key
+def test_kernel_drops_data_that_is_never_acknowledged(silent, monkeypatch):
+    """Otherwise the kernel would keep sending after the client has given up or exited."""
+    assert RETRY_WINDOW_S + UNACKNOWLEDGED_MS / 1000 < 30  # how long nodes retain idempotency keys
     monkeypatch.setattr("dengine.client._connection.UNACKNOWLEDGED_MS", 300)
     connection = Connection(socket.AF_INET, silent.getsockname(), [])
     connection.start(bytes(50 << 20), Attempts(None))
@@ -393,7 +393,7 @@ def test_the_kernel_does_not_keep_what_never_arrives(silent, monkeypatch):
     connection.abort()
 
 
-def test_an_answer_in_drops_does_not_outlast_the_timeout(peer):
+def test_trickling_response_does_not_outlast_the_timeout(peer):
     def drip(handler: Handler) -> bool:
         handler.send_response(200)
         handler.end_headers()
@@ -404,14 +404,14 @@ def test_an_answer_in_drops_does_not_outlast_the_timeout(peer):
         return True
 
     peer.fail = drip
-    begun = time.monotonic()
+    started = time.monotonic()
     with Client(peer.url, timeout=0.3) as client, pytest.raises(errors.UnavailableError):
         client.get("k")
-    assert time.monotonic() - begun < 2
+    assert time.monotonic() - started < 2
 
 
-def test_a_refusal_before_all_was_sent_is_read(silent):
-    """As nodes and proxies do with what is too large: they answer, and close."""
+def test_early_rejection_is_read_while_still_sending(silent):
+    """Nodes and proxies respond to an oversized request at once and close the connection."""
     def refuse() -> None:
         connection, _ = silent.accept()
         with connection:
@@ -430,7 +430,7 @@ def test_ipv6():
     except OSError:
         pytest.skip("this machine has no IPv6")
 
-    def say() -> None:
+    def respond() -> None:
         connection, _ = listener.accept()
         with connection:
             assert b"Host: [::1]:" in connection.recv(4096)
@@ -439,20 +439,20 @@ def test_ipv6():
 
     with listener, ThreadPoolExecutor(1) as thread, Client(
             f"[::1]:{listener.getsockname()[1]}", timeout=60) as client:
-        said = thread.submit(say)
+        responded = thread.submit(respond)
         assert client.get("k") is None
-        said.result()
+        responded.result()
 
 
 @pytest.mark.parametrize("answer", [
-    b"HTTP/1.1 200 OK\r\n{}\r\n",                                     # its end: the connection's
+    b"HTTP/1.1 200 OK\r\n{}\r\n",                                     # the body ends at EOF
     b"HTTP/1.1 200 OK\r\n{}Transfer-Encoding: chunked\r\n\r\n3\r\na b\r\n1\r\nc\r\n0\r\n\r\n",
     b"HTTP/1.1 103 Early Hints\r\nLink: a\r\n\r\nHTTP/1.1 200 OK\r\n{}Content-Length: 4\r\n\r\n",
     b"HTTP/1.0 200 OK\r\n{}content-length: 4\r\n\r\n",
 ], ids=["until the end", "chunks", "hints first", "HTTP 1.0"])
-def test_forms_of_an_answer(silent, answer):
-    """As proxies make them."""
-    def say() -> None:
+def test_response_framings(silent, answer):
+    """Proxies produce all of these."""
+    def respond() -> None:
         connection, _ = silent.accept()
         with connection:
             connection.recv(4096)
@@ -462,46 +462,46 @@ def test_forms_of_an_answer(silent, answer):
                 connection.sendall(b"a bc")
 
     with ThreadPoolExecutor(1) as thread, Client(url_of(silent), timeout=60) as client:
-        thread.submit(say)
+        thread.submit(respond)
         assert client.entry("k") == (b"a bc", 7, 9)
 
 
-# -------------------------------------------------------------------------------------- names
-def names(monkeypatch: pytest.MonkeyPatch, *found: str) -> list[str]:
-    """`node.example` has these addresses from now on. What was asked."""
-    asked: list[str] = []
+# --------------------------------------------------------------------------------------------- DNS
+def fake_dns(monkeypatch: pytest.MonkeyPatch, *found: str) -> list[str]:
+    """Make `node.example` resolve to these addresses. Return a list that records the lookups."""
+    lookups: list[str] = []
     lookup = socket.getaddrinfo
 
     def answer(host: bytes, port: int, **more: int) -> list[object]:
         if host != b"node.example" or more.get("flags"):
             return lookup(host, port, **more)
-        asked.append("node.example")
+        lookups.append("node.example")
         return [entry for address in found for entry in lookup(address, port, **more)]
 
     monkeypatch.setattr(socket, "getaddrinfo", answer)
-    return asked
+    return lookups
 
 
-def test_a_name_with_several_addresses(peer, monkeypatch):
-    """Of which only one answers, as localhost has ::1 where the server listens on IPv4 only."""
-    asked = names(monkeypatch, "::1", "127.0.0.2", "127.0.0.1")
+def test_host_name_with_several_addresses(peer, monkeypatch):
+    """Only one address works, as when localhost includes ::1 but the server listens on IPv4."""
+    lookups = fake_dns(monkeypatch, "::1", "127.0.0.2", "127.0.0.1")
     with Client(f"node.example:{peer.server_port}", timeout=60) as client:
         for n in range(1, 4):
             assert client.put("k", "v") == n
-    assert asked == ["node.example"]
+    assert lookups == ["node.example"]
 
 
-def test_a_name_is_looked_up_again_when_its_node_has_moved(peer, monkeypatch):
-    names(monkeypatch, "127.0.0.2")
+def test_host_name_is_resolved_again_when_the_node_has_moved(peer, monkeypatch):
+    fake_dns(monkeypatch, "127.0.0.2")
     with Client(f"node.example:{peer.server_port}", timeout=0.2) as client:
         with pytest.raises(errors.NotProposedError, match=r"\(127\.0\.0\.2\): Connection refused"):
             client.put("k", "v")
-        names(monkeypatch, "127.0.0.1")
+        fake_dns(monkeypatch, "127.0.0.1")
         client._timeout = 60
         assert client.put("k", "v") == 1
 
 
-def test_a_name_server_that_is_silent_does_not_outlast_the_timeout(peer, monkeypatch):
+def test_hanging_dns_lookup_does_not_outlast_the_timeout(peer, monkeypatch):
     released = threading.Event()
     lookup = socket.getaddrinfo
     monkeypatch.setattr(socket, "getaddrinfo", lambda host, *rest, **more: lookup(
@@ -514,14 +514,14 @@ def test_a_name_server_that_is_silent_does_not_outlast_the_timeout(peer, monkeyp
     released.set()
 
 
-def test_a_name_that_does_not_exist():
+def test_unresolvable_host_name():
     with Client("no..name:1", timeout=0.2) as client, pytest.raises(
             errors.UnavailableError, match=r"cannot resolve no\.\.name"):
         client.get("k")
 
 
 # -------------------------------------------------------------------------------- wrong ports
-def test_the_health_port_is_named(peer):
+def test_error_identifies_the_health_port(peer):
     peer.fail = lambda h: h.wfile.write(problem(Problem.NO_CHECK)) and drop(h)
     with Client(peer.url) as client:
         for call in (lambda: client.get("k"), lambda: client.put("k", "v")):
@@ -529,7 +529,7 @@ def test_the_health_port_is_named(peer):
                 call()
 
 
-def test_the_port_of_the_other_nodes_is_named(peer):
+def test_error_identifies_the_raft_port(peer):
     assert any(RAFT.decode() in words for words in FAULTS.values())
     peer.fail = lambda h: h.wfile.write(b"\x50\0\0\0\1" + RAFT) and drop(h)
     with Client(peer.url) as client, pytest.raises(errors.RequestError, match=r"Raft.*HTTP port"):

@@ -1,4 +1,4 @@
-"""Endpoints as people write them: what is taken, and what the refusal of the rest says to write."""
+"""Endpoint parsing: the accepted spellings, and the corrections that errors suggest."""
 
 import pytest
 
@@ -18,11 +18,11 @@ from dengine.client._endpoint import Endpoint
     ("http://[fe80::1%lo]:8081//", "http://[fe80::1%lo]:8081"),
     ("http://bücher.example:1", "http://xn--bcher-kva.example:1"),
 ])
-def test_what_is_taken(text: str, url: str) -> None:
+def test_valid_endpoints(text: str, url: str) -> None:
     assert Endpoint(text).url == url
 
 
-@pytest.mark.parametrize(("text", "says"), [
+@pytest.mark.parametrize(("text", "message"), [
     ("https://x:1/kv", "use https://x:1$"),
     ("http://x:1/kv", "use http://x:1$"),
     ("x:1?a=b", "use http://x:1$"),
@@ -42,17 +42,15 @@ def test_what_is_taken(text: str, url: str) -> None:
     ("http//x:1", "use http://HOST:PORT"),
     ("http:/x:1", "use http://HOST:PORT"),
 ])
-def test_what_is_refused_says_what_to_write(text: str, says: str) -> None:
-    with pytest.raises(errors.ConfigError, match=says):
+def test_invalid_endpoints_suggest_a_correction(text: str, message: str) -> None:
+    with pytest.raises(errors.ConfigError, match=message):
         Endpoint(text)
 
 
-def test_several_in_one_text_or_in_a_list() -> None:
+def test_several_endpoints_in_a_string_or_a_list() -> None:
     for several in ("a:1, b:2,", ["a:1", "b:2"], ("a:1, b:2",)):
         with Client(several) as client:
             assert [endpoint.name for endpoint in client._endpoints] == ["a:1", "b:2"]
     for none in ("", " , ", [], [""]):
         with pytest.raises(errors.ConfigError, match="endpoint"):
             Client(none)
-    with pytest.raises(errors.ConfigError, match="timeout must be a number of seconds, not nan"):
-        Client("a:1", timeout=float("nan"))

@@ -10,20 +10,20 @@ from tests.support.cluster import Answer, Cluster, request
 
 
 def put(cluster: Cluster, node: int, key: str, value: str, **headers: str) -> Answer:
-    own = {name.replace("_", "-"): text for name, text in headers.items()}
-    return request(cluster.nodes[node].http, "PUT", f"/kv/{key}", value.encode(), own)
+    hyphenated = {name.replace("_", "-"): text for name, text in headers.items()}
+    return request(cluster.nodes[node].http, "PUT", f"/kv/{key}", value.encode(), hyphenated)
 
 
 @pytest.mark.long
-def test_one_request_changes_once(tmp_path: Path) -> None:
-    """Through every node, at once and later, after the leader's death, after a restart of all."""
+def test_retried_request_is_applied_once(tmp_path: Path) -> None:
+    """Retry on every node: concurrently, after killing the leader, and after a full restart."""
     small = {"raft.snapshot.entries": 50, "raft.snapshot.keep_bytes": 0}
     with Cluster(tmp_path, settings=small) as cluster:
         with ThreadPoolExecutor(9) as pool:
-            answers = list(pool.map(
+            responses = list(pool.map(
                 lambda i: put(cluster, i % 3 + 1, "k", "v", Idempotency_Key="a"), range(9)))
-        assert {a.status for a in answers} == {200}
-        assert {a.json["revision"] for a in answers} == {1}
+        assert {a.status for a in responses} == {200}
+        assert {a.json["revision"] for a in responses} == {1}
         created = {"Idempotency_Key": "b", "If_None_Match": "*"}
         assert put(cluster, 1, "new", "v", **created).json == {"revision": 2}
         assert put(cluster, 2, "new", "v", **created).json == {"revision": 2}, "no 412"

@@ -1,6 +1,5 @@
-"""Ranges over HTTP, of both clients: which keys, pages, one state, and answers that break off."""
+"""Range reads of both HTTP clients: bounds, pages, isolation and truncated responses."""
 import gc
-import json
 import threading
 from collections.abc import Iterator
 from typing import Any
@@ -9,7 +8,8 @@ import pytest
 
 from dengine import Client, Page, errors
 from tests.support.blocking_client import Awaited
-from tests.support.fake_node import Handler, Peer, drop, serving
+from tests.support.fake_node import Peer, drop, serving
+from tests.support.fake_streams import ITEM, stream
 
 PAIRS = [(b"a", b"0"), (b"b/1", b"1"), (b"b/2", b"2"), (b"b/3", b"\xff\n"), (b"b/\xff", b""),
          (b"c", b"4")]
@@ -18,49 +18,49 @@ INNER = PAIRS[1:5]
 
 @pytest.fixture(params=[Client, Awaited], ids=["blocking", "asyncio"])
 def client(request: pytest.FixtureRequest, peer: Peer) -> Iterator[Any]:
-    """Of a server that has PAIRS."""
+    """A client of a fake node that contains PAIRS."""
     peer.store = {key: (value, 10 + n) for n, (key, value) in enumerate(PAIRS)}
     peer.revision = 20
     with request.param(peer.url, timeout=60) as client:
         yield client
 
 
-def test_which_keys(client: Any) -> None:
+def test_bounds_and_limits(client: Any) -> None:
     assert list(client.items()) == PAIRS
     assert list(client.items("b/")) == INNER
     assert list(client.keys(b"b/")) == [key for key, _ in INNER]
     assert list(client.values("b/", "b/2")) == [value for _, value in INNER[1:]]
     assert list(client.items(start="b", end="b/3", reverse=True)) == INNER[1::-1]
-    assert list(client.items(end="")) == PAIRS, "an empty bound is none"
+    assert list(client.items(end="")) == PAIRS, "an empty bound means no bound"
     assert list(client.keys(limit=2)) == [b"a", b"b/1"]
     assert list(client.keys(limit=0)) == []
     assert client.count("b/") == 4
     assert client.count("none") == 0
 
 
-def test_what_is_asked(client: Any, peer: Peer) -> None:
+def test_query_string_and_argument_validation(client: Any, peer: Peer) -> None:
     list(client.keys("ü", "ü/&", end=b"\xff=", limit=3, reverse=True, consistency="eventual"))
     assert peer.requests == ["GET /kv?prefix=%C3%BC&start=%C3%BC%2F%26&end=%FF%3D&limit=3&reverse=1"
                              "&consistency=eventual&keys=1"]
-    for call, wrong in ((client.count, {"prefix": 1}), (client.keys, {"start": None}), (
-            client.items, {"limit": "a"}), (client.values, {"limit": -1}), (
-            client.scan, {"limit": 10_001})):
+    for call, wrong in ((client.count, {"prefix": 1}), (client.keys, {"start": None}),
+                        (client.items, {"limit": "a"}), (client.values, {"limit": -1}),
+                        (client.scan, {"limit": 10_001})):
         with pytest.raises((TypeError, ValueError)):
             call(**wrong)
     assert len(peer.requests) == 1
 
 
-def test_bounds_that_lie_apart(client: Any, peer: Peer) -> None:
-    """A node says that no key can fit them; in Python there is nothing, as in a Store."""
-    for apart in ({"prefix": "b", "start": "c"}, {"start": "b", "end": "a"}, {
-            "prefix": "b", "end": "a"}):
-        assert list(client.keys(**apart)) == []
-        assert client.scan(**apart) == Page([], 20, None)
+def test_disjoint_bounds_give_an_empty_range(client: Any, peer: Peer) -> None:
+    """A node would reject such bounds. The client returns no items, as a Store does."""
+    for bounds in ({"prefix": "b", "start": "c"}, {"start": "b", "end": "a"},
+                   {"prefix": "b", "end": "a"}):
+        assert list(client.keys(**bounds)) == []
+        assert client.scan(**bounds) == Page([], 20, None)
         assert peer.requests[-1] == "GET /kv?start=-&end=-"
     assert client.count("b/", "a") == 4
 
 
-def test_page_by_page(client: Any) -> None:
+def test_pagination(client: Any) -> None:
     for reverse, bound in ((False, "start"), (True, "end")):
         found, pages, more = [], 0, {}
         while True:
@@ -76,8 +76,8 @@ def test_page_by_page(client: Any) -> None:
         assert pages == 2
 
 
-def test_a_range_of_many_pieces(client: Any, peer: Peer) -> None:
-    """Lines lie across the pieces in which they come; the connection is kept afterwards."""
+def test_large_range_in_many_reads(client: Any, peer: Peer) -> None:
+    """Lines are split across socket reads, and the connection is reused afterwards."""
     peer.store = {b"%05d" % n: (b"\xff" * (n % 700), n + 1) for n in range(1500)}
     ports = []
     peer.fail = lambda h: ports.append(h.client_address[1])
@@ -86,7 +86,7 @@ def test_a_range_of_many_pieces(client: Any, peer: Peer) -> None:
     assert len({*ports}) == 1
 
 
-def test_a_node_that_does_not_answer_is_passed_over(client: Any, peer: Peer) -> None:
+def test_range_read_fails_over(client: Any, peer: Peer) -> None:
     peer.fail = drop
     with serving() as other, type(client)([peer.url, other.url], timeout=60) as both:
         assert list(both.items()) == []
@@ -94,37 +94,23 @@ def test_a_node_that_does_not_answer_is_passed_over(client: Any, peer: Peer) -> 
         assert len(other.requests) == 2
 
 
-def stream(handler: Handler, *lines: object, end: bytes = b"") -> bool:
-    """The beginning of an answer, whose connection then ends."""
-    handler.wfile.write(b"HTTP/1.1 200 OK\r\nDengine-Revision: 1\r\nTransfer-Encoding: chunked\r\n"
-                        b"\r\n")
-    for line in lines:
-        text = json.dumps(line).encode() + b"\n"
-        handler.wfile.write(b"%x\r\n%b\r\n" % (len(text), text))
-    handler.wfile.write(end)
-    return drop(handler)
-
-
-ITEM = {"key": "k", "value": "v", "revision": 1}
-
-
-@pytest.mark.parametrize(("lines", "end", "says"), [
+@pytest.mark.parametrize(("lines", "end", "message"), [
     ([], b"", "mid-response"),
     ([ITEM], b"", "mid-response"),
     ([ITEM], b"0\r\n\r\n", "truncated"),
     ([ITEM, {"revision": 1, "next": "k2", "code": "too_slow", "detail": "It is over. Go on."}],
      b"0\r\n\r\n", r"It is over; read it faster, or in pages with scan\(\)"),
 ])
-def test_an_answer_that_breaks_off_is_no_end(
-        client: Any, peer: Peer, lines: list[object], end: bytes, says: str) -> None:
+def test_truncated_response_raises(
+        client: Any, peer: Peer, lines: list[object], end: bytes, message: str) -> None:
     peer.fail = lambda h: stream(h, *lines, end=end)
-    with pytest.raises(errors.UnavailableError, match=says):
+    with pytest.raises(errors.UnavailableError, match=message):
         list(client.items())
     peer.fail = lambda _: False
     assert client.get("a") == b"0"
 
 
-def test_silence_within_an_answer_has_a_limit(client: Any, peer: Peer) -> None:
+def test_stalled_response_times_out(client: Any, peer: Peer) -> None:
     released = threading.Event()
     peer.fail = lambda h: stream(h, ITEM) and released.wait(20)
     with pytest.raises(errors.UnavailableError, match=r"no response for 0\.2 s"):
@@ -132,14 +118,14 @@ def test_silence_within_an_answer_has_a_limit(client: Any, peer: Peer) -> None:
     released.set()
 
 
-def test_a_refusal_is_read_whole(client: Any, peer: Peer) -> None:
+def test_error_response_is_read_completely(client: Any, peer: Peer) -> None:
     peer.fail = lambda h: h.problem(400, "not_supported_yet") or True
     with pytest.raises(errors.RequestError, match="is not_supported_yet"):
         client.items()
 
 
-def test_the_state_is_that_of_the_call(peer: Peer) -> None:
-    """Also of one that is read later; one that is not read to its end lets its connection go."""
+def test_range_is_read_at_the_revision_of_the_call(peer: Peer) -> None:
+    """This holds if it is consumed later. An abandoned range releases its connection."""
     with Client(peer.url, timeout=60) as client:
         client.put("a", "1")
         client.put("b", "2")
@@ -148,15 +134,15 @@ def test_the_state_is_that_of_the_call(peer: Peer) -> None:
         assert next(before) == b"a"
         assert list(before) == [b"b"]
         peer.store = {b"%05d" % n: (bytes(1000), 1) for n in range(20_000)}
-        place, = client._endpoints[0].addresses
+        address, = client._endpoints[0].addresses
         items = client.items()
         next(items)
-        assert len(place.busy) == 1
+        assert len(address.busy) == 1
         items.close()
-        assert not place.busy
+        assert not address.busy
         assert list(items) == []
         items = client.items()
         next(items)
         del items
         gc.collect()
-        assert not place.busy
+        assert not address.busy

@@ -1,4 +1,7 @@
-"""No copy of a write arrives after its result is forgotten: the numbers, and a real cut."""
+"""No retry of a write may arrive after the nodes have forgotten its idempotency key.
+
+The tests check the arithmetic of the timeouts, and then a real network partition.
+"""
 import json
 import os
 import re
@@ -9,8 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from dengine import AsyncClient, client
+from dengine import AsyncClient, Client
 from dengine._server.http import idempotency
+from dengine.client._retry import RETRY_WINDOW_S
 from dengine.config._schema import Http
 from tests.chaos.ground import missing
 from tests.support.cluster import ROOT
@@ -19,28 +23,29 @@ HTTP = Http()
 
 
 def seconds(config: str, name: str) -> float:
-    """A time-out of a shipped proxy, the longest where it stands twice."""
+    """Return a timeout from a shipped proxy configuration, the longest if it occurs twice."""
     found = re.findall(rf"^\s*{name}\s+([\d.]+)s\b", (ROOT / "config" / config).read_text(), re.M)
     return max(map(float, found))
 
 
-def test_results_outlive_all_copies() -> None:
+def test_idempotency_results_outlive_all_retries() -> None:
     idle, late = idempotency.safe_timeouts(HTTP.idle_timeout_ms, HTTP.idempotency_retention_ms)
     sent = idempotency.CLIENT_MS + idempotency.PROXY_MS
-    assert (sent + idempotency.HANDSHAKE_MS + late + idempotency.LINK_MS < HTTP.idempotency_retention_ms)
+    assert (sent + idempotency.HANDSHAKE_MS + late + idempotency.LINK_MS
+            < HTTP.idempotency_retention_ms)
     assert idle == HTTP.idle_timeout_ms, "as configured"
-    assert late >= idle + 2000, "whoever pauses for less than that has time for a new leader"
+    assert late >= idle + 2000, "a client that was idle must have time left for an election"
     assert 1000 * sum(2 ** n for n in range(idempotency.HANDSHAKES + 1)) == idempotency.HANDSHAKE_MS
 
 
 @pytest.mark.parametrize("retention", [20_000, 30_000, 3_600_000])
-def test_a_configured_time_is_kept_as_far_as_it_is_safe(retention: int) -> None:
+def test_configured_idle_timeout_is_capped_at_a_safe_value(retention: int) -> None:
     idle, late = idempotency.safe_timeouts(75_000, retention)
     assert idle <= 75_000
     assert idle < late < retention / 2
 
 
-def test_nginx_sends_no_copy_later() -> None:
+def test_nginx_retries_within_the_window() -> None:
     last = (seconds("nginx.conf", "proxy_next_upstream_timeout")
             + seconds("nginx.conf", "proxy_connect_timeout"))
     assert last * 1000 <= idempotency.PROXY_MS
@@ -51,7 +56,7 @@ def test_nginx_sends_no_copy_later() -> None:
     assert int(kept[1]) * 1000 < HTTP.idle_timeout_ms
 
 
-def test_haproxy_sends_no_copy_later() -> None:
+def test_haproxy_retries_within_the_window() -> None:
     retries = re.search(r"^\s*retries (\d+)", (ROOT / "config/haproxy.cfg").read_text(), re.M)
     assert retries is not None
     attempt = seconds("haproxy.cfg", "timeout server") + seconds("haproxy.cfg", "timeout connect")
@@ -59,21 +64,21 @@ def test_haproxy_sends_no_copy_later() -> None:
     assert seconds("haproxy.cfg", "timeout server") * 1000 > HTTP.request_timeout_ms
 
 
-def test_the_clients_send_no_copy_later() -> None:
-    """One plan for both; tests/client/test_client.py has the call that keeps to it."""
-    assert client.REPEAT_S * 1000 <= idempotency.CLIENT_MS
-    assert client.Client._steps is AsyncClient._steps
+def test_clients_retry_within_the_window() -> None:
+    """Both clients share the retry logic, and test_client.py checks that it obeys the window."""
+    assert RETRY_WINDOW_S * 1000 <= idempotency.CLIENT_MS
+    assert Client._steps is AsyncClient._steps
 
 
-def why_not() -> str:
-    """Why this machine cannot show it; "": it can."""
+def skip_reason() -> str:
+    """Return why this machine cannot run the partition test, or "" if it can."""
     absent = [p for p in ("nginx", "haproxy") if not shutil.which(p, path="/usr/sbin:/usr/bin")]
     return missing() or (f"not installed: {', '.join(absent)}" if absent else "")
 
 
 @pytest.mark.long
-@pytest.mark.skipif(bool(why := why_not()) and os.environ.get("DENGINE_CI") != "1", reason=why)
-def test_a_copy_that_comes_when_its_path_heals(tmp_path: Path) -> None:
+@pytest.mark.skipif(bool(why := skip_reason()) and os.environ.get("DENGINE_CI") != "1", reason=why)
+def test_retry_that_arrives_when_a_partition_heals(tmp_path: Path) -> None:
     done = subprocess.run(
         ["unshare", "--net", "--mount", "--propagation", "private", sys.executable, "-m",
          "tests.http.cut", str(tmp_path)],
@@ -83,4 +88,4 @@ def test_a_copy_that_comes_when_its_path_heals(tmp_path: Path) -> None:
         p.read_text()[-2000:] for p in tmp_path.glob("*log*"))
     held = json.loads(done.stdout)
     assert {held[f"{way}1"] for way in ("nginx", "haproxy", "new")} == {"newer"}, "as shipped"
-    assert (held["nginx2"], held["new2"]) == ("old", "old"), "without defence: the copies did come"
+    assert (held["nginx2"], held["new2"]) == ("old", "old"), "unprotected, the retries are applied"

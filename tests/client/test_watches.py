@@ -1,10 +1,10 @@
-"""Watches and mirrors over HTTP, of both clients: at real nodes that die, and at fakes that lie."""
+"""Watches and mirrors of both HTTP clients, against scripted fakes and real nodes that crash."""
 from __future__ import annotations
 
 import random
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -13,58 +13,27 @@ import pytest
 from dengine import AsyncClient, Client, Event, errors
 from tests.support.cluster import Cluster, eventually
 from tests.support.engines import run
-from tests.support.fake_node import Handler, Peer, drop, serving
+from tests.support.fake_node import Peer, drop, serving
+from tests.support.fake_streams import change_at, compacted, progress, watch_stream
 
 KEYS = 8
 
 
-def one(revision: int, key: str = "k", value: object = "v") -> bytes:
-    text = "null" if value is None else f'"{value}"'
-    return (f'id: {revision}\ndata: [{{"key":"{key}","value":{text},"revision":{revision}}}]\n\n'
-            ).encode()
-
-
-def at(revision: int) -> bytes:
-    return b"id: %d\n\n" % revision
-
-
-def compacted(revision: int) -> bytes:
-    return b'event: compacted\ndata: {"revision":%d,"detail":"."}\n\n' % revision
-
-
-def says(*pieces: bytes | threading.Event) -> Callable[[Handler], bool]:
-    """A stream of these pieces, whose connection then ends. An Event is waited for."""
-    def answer(handler: Handler) -> bool:
-        if not handler.path.startswith("/watch"):
-            return False
-        handler.wfile.write(b"HTTP/1.1 200 OK\r\nDengine-Revision: 1\r\nTransfer-Encoding: chunked"
-                            b"\r\n\r\n")
-        for piece in pieces:
-            if isinstance(piece, threading.Event):
-                piece.wait(20)
-            else:
-                handler.wfile.write(b"%x\r\n%b\r\n" % (len(piece), piece))
-        handler.close_connection = True         # not reset: what was written arrives
-        return True
-
-    return answer
-
-
-class Watching:
-    """`count` events of a watch of either client."""
+class WatchReader:
+    """Reads events from a watch of either client class."""
 
     def __init__(self, kind: type, urls: list[str], **options: float) -> None:
         self.kind, self.urls, self.options = kind, urls, options
 
-    def take(self, count: int, **asked: Any) -> tuple[list[Event], int]:
-        """And where the watch is then."""
+    def take(self, count: int, **query: Any) -> tuple[list[Event], int]:
+        """Return `count` events and the revision of the watch after them."""
         if self.kind is Client:
-            with Client(self.urls, **self.options) as client, client.watch(**asked) as watch:
+            with Client(self.urls, **self.options) as client, client.watch(**query) as watch:
                 return [next(watch) for _ in range(count)], watch.revision
 
         async def main() -> tuple[list[Event], int]:
             async with (AsyncClient(self.urls, **self.options) as client,
-                        client.watch(**asked) as watch):
+                        client.watch(**query) as watch):
                 return [await anext(watch) for _ in range(count)], watch.revision
 
         return run(main())
@@ -85,53 +54,53 @@ def revisions(events: list[Event]) -> list[int]:
     return [event.revision for event in events]
 
 
-# ---------------------------------------------------------------------------- at fake nodes
-def test_a_watch_goes_on_where_a_stream_broke(kind: Any, peer: Peer, other: Peer) -> None:
-    event = one(5)
-    peer.fail = says(at(3), one(4), event[:20])
-    other.fail = says(at(4), event[:33], event[33:], at(7), one(9))
-    found, revision = Watching(kind, [peer.url, other.url]).take(3, key="ü&", previous=True)
+# -------------------------------------------------------------------------------------- fake nodes
+def test_watch_resumes_where_the_stream_broke(kind: Any, peer: Peer, other: Peer) -> None:
+    event = change_at(5)
+    peer.fail = watch_stream(progress(3), change_at(4), event[:20])
+    other.fail = watch_stream(progress(4), event[:33], event[33:], progress(7), change_at(9))
+    found, revision = WatchReader(kind, [peer.url, other.url]).take(3, key="ü&", previous=True)
     assert revisions(found) == [4, 5, 9]
     assert revision == 8
     assert peer.requests == ["GET /watch?key=%C3%BC%26&previous=1"]
     assert other.requests == ["GET /watch?key=%C3%BC%26&previous=1&since=4"]
 
 
-def test_a_node_that_falls_silent_is_left(kind: Any, peer: Peer, other: Peer) -> None:
-    over = threading.Event()
-    peer.fail = says(at(3), one(4), over)
-    other.fail = says(at(4), one(5))
+def test_watch_leaves_a_node_that_goes_silent(kind: Any, peer: Peer, other: Peer) -> None:
+    finished = threading.Event()
+    peer.fail = watch_stream(progress(3), change_at(4), finished)
+    other.fail = watch_stream(progress(4), change_at(5))
     try:
-        found, _ = Watching(kind, [peer.url, other.url], silence=0.2).take(2, since=3)
+        found, _ = WatchReader(kind, [peer.url, other.url], silence=0.2).take(2, since=3)
         assert revisions(found) == [4, 5]
     finally:
-        over.set()
+        finished.set()
 
 
-def test_what_one_node_has_forgotten_another_may_know(kind: Any, peer: Peer, other: Peer) -> None:
-    peer.fail = says(at(3), compacted(9))
-    other.fail = says(at(3), one(4))
-    found, _ = Watching(kind, [peer.url, other.url]).take(1, since=3)
+def test_compacted_watch_tries_the_other_nodes(kind: Any, peer: Peer, other: Peer) -> None:
+    peer.fail = watch_stream(progress(3), compacted(9))
+    other.fail = watch_stream(progress(3), change_at(4))
+    found, _ = WatchReader(kind, [peer.url, other.url]).take(1, since=3)
     assert revisions(found) == [4]
-    other.fail = says(at(3), compacted(7))
+    other.fail = watch_stream(progress(3), compacted(7))
     with pytest.raises(errors.CompactedError, match="the changes after revision 3") as e:
-        Watching(kind, [peer.url, other.url]).take(1, since=3)
+        WatchReader(kind, [peer.url, other.url]).take(1, since=3)
     assert e.value.revision == 7
 
 
-def test_a_refusal_is_final(kind: Any, peer: Peer, other: Peer) -> None:
+def test_rejected_watch_is_not_retried(kind: Any, peer: Peer, other: Peer) -> None:
     peer.fail = lambda h: h.problem(400, "bad_query") is None
     with pytest.raises(errors.RequestError, match="is bad_query"):
-        Watching(kind, [peer.url, other.url]).take(1, since=3)
+        WatchReader(kind, [peer.url, other.url]).take(1, since=3)
     assert not other.requests
     peer.fail = drop
     with pytest.raises(errors.UnavailableError):
-        Watching(kind, [peer.url], timeout=0.1).take(1)
+        WatchReader(kind, [peer.url], timeout=0.1).take(1)
 
 
-def test_a_time_out_is_no_end(peer: Peer) -> None:
+def test_watch_is_usable_after_a_timeout(peer: Peer) -> None:
     more = threading.Event()
-    peer.fail = says(at(3), at(6), more, one(7))
+    peer.fail = watch_stream(progress(3), progress(6), more, change_at(7))
     with Client(peer.url) as client, client.watch("k", timeout=0.1) as watch:
         with pytest.raises(TimeoutError):
             next(watch)
@@ -140,24 +109,24 @@ def test_a_time_out_is_no_end(peer: Peer) -> None:
         assert next(watch).revision == 7
 
 
-def test_who_waits_notices_that_the_watch_is_closed(peer: Peer) -> None:
-    over = threading.Event()
-    peer.fail = says(at(3), over)
+def test_close_wakes_a_waiting_thread(peer: Peer) -> None:
+    finished = threading.Event()
+    peer.fail = watch_stream(progress(3), finished)
     found = []
     with Client(peer.url) as client:
         watch = client.watch("k")
         thread = threading.Thread(target=lambda: found.append([*watch]))
         thread.start()
-        eventually("it waits", watch._lock.locked, 5.0)
+        eventually("the thread is waiting", watch._lock.locked, 5.0)
         watch.close()
         thread.join()
-    over.set()
+    finished.set()
     assert found == [[]]
 
 
-# ---------------------------------------------------------------------------- at real nodes
+# -------------------------------------------------------------------------------------- real nodes
 class Written:
-    """What was acknowledged, by revision, and the state that it makes."""
+    """The acknowledged changes by revision, and the resulting state."""
 
     def __init__(self) -> None:
         self.changes: dict[int, tuple[bytes, bytes | None]] = {}
@@ -177,12 +146,12 @@ class Written:
 
 
 def follow(client: Client, seed: int, last: int, found: list[tuple[int, bytes, Any]]) -> None:
-    """One key or all, slowly or not; now and then by a new watch."""
+    """Watch one key or all keys, depending on the seed, and occasionally reopen the watch."""
     rng = random.Random(seed)
-    asked: dict[str, Any] = {"key": b"%d" % (seed % KEYS)} if seed % 2 else {}
+    query: dict[str, Any] = {"key": b"%d" % (seed % KEYS)} if seed % 2 else {}
     since = 0
     while since < last:
-        with client.watch(**asked, since=since, timeout=0.5) as watch:
+        with client.watch(**query, since=since, timeout=0.5) as watch:
             try:
                 for event in watch:
                     found += [(event.revision, c.key, c.value) for c in event.changes]
@@ -196,7 +165,7 @@ def follow(client: Client, seed: int, last: int, found: list[tuple[int, bytes, A
 
 
 @pytest.mark.long
-def test_everything_comes_once_and_in_order_while_nodes_die(tmp_path: Path) -> None:
+def test_events_arrive_once_and_in_order_while_nodes_crash(tmp_path: Path) -> None:
     rng, written, last = random.Random(1), Written(), 200
     with Cluster(tmp_path) as cluster:
         urls = [f"http://127.0.0.1:{node.http}" for node in cluster.nodes.values()]

@@ -1,2 +1,1 @@
-"""One suite for every way to use dengine: all must give the same results and raise the same errors.
-"""
+"""Contract tests: every class and transport must give the same results and errors."""

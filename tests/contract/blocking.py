@@ -1,4 +1,4 @@
-"""Makes an Engine or an AsyncClient look like a blocking class, so that one test serves both."""
+"""Wraps an Engine or an AsyncClient in a blocking interface, so that tests can be shared."""
 import asyncio
 import inspect
 import threading
@@ -25,7 +25,7 @@ def loop_in_thread():
 
 
 def run(loop, function, *args, **named):
-    """Calls the function in the loop, and awaits what it returns."""
+    """Call the function on the loop, and await its result if that is awaitable."""
     async def call():
         result = function(*args, **named)
         return await result if inspect.isawaitable(result) else result
@@ -54,7 +54,7 @@ class Blocking:
             self._loop, found, *args, **{key: unwrapped(each) for key, each in named.items()}))
 
     def transact(self, function, **named):
-        """Runs the blocking function in a thread, against the awaited transaction."""
+        """Run the blocking function in a thread, with a wrapper around the async transaction."""
         return self.__getattr__("transact")(
             lambda t: asyncio.to_thread(function, Blocking(t, self._loop)), **named)
 
@@ -63,7 +63,7 @@ class Blocking:
                                         **named)
 
     def __enter__(self):
-        """`async with` has to begin and end in one task."""
+        """Run the `async with` in a task of its own, because it must enter and exit in one task."""
         entered, self._leave = Future(), Future()
 
         async def body():

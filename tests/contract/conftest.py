@@ -1,4 +1,4 @@
-"""`db`: an empty store with the machine "bank", through each class and each kind of connection."""
+"""The `db` fixture: an empty store with the state machine "bank", for each class and transport."""
 from contextlib import ExitStack, contextmanager
 
 import pytest
@@ -11,8 +11,8 @@ from tests.deploy.test_proxies import running
 from tests.support.cluster import Cluster, request
 
 MACHINES = {"machines": {"bank": "tests.contract.bank:Bank"}}
-WAYS = ["Store", "Engine", *(f"{kind}-{route}" for route in ("plain", "secure", "nginx")
-                             for kind in ("Client", "AsyncClient"))]
+VARIANTS = ["Store", "Engine", *(f"{kind}-{transport}" for transport in ("plain", "secure", "nginx")
+                                 for kind in ("Client", "AsyncClient"))]
 
 
 @pytest.fixture(scope="package")
@@ -23,7 +23,7 @@ def cluster(tmp_path_factory):
 
 @pytest.fixture(scope="package")
 def plain(cluster):
-    """A follower, which forwards every write."""
+    """Client arguments for a follower, which forwards every write."""
     follower = next(node for node in cluster.nodes.values() if node.id != cluster.wait_leader())
     return {"endpoints": f"http://127.0.0.1:{follower.http}"}
 
@@ -38,41 +38,41 @@ def nginx(cluster, tmp_path_factory):
 
 @pytest.fixture(scope="package")
 def secure(tmp_path_factory):
-    """TLS, and a token without the right admin."""
-    folder = tmp_path_factory.mktemp("secure")
-    write_certificates(folder / "certs", [CertSpec("n1", ("127.0.0.1",))], 30)
-    nodes = Cluster(folder, 1, settings=MACHINES)
-    nodes.encrypt(folder / "certs", access__required=True)
+    """Client arguments for a node with TLS, with a token that lacks the admin permission."""
+    directory = tmp_path_factory.mktemp("secure")
+    write_certificates(directory / "certs", [CertSpec("n1", ("127.0.0.1",))], 30)
+    nodes = Cluster(directory, 1, settings=MACHINES)
+    nodes.encrypt(directory / "certs", access__required=True)
     with nodes:
         node = nodes.nodes[1]
         admin = {"Authorization": f"Bearer {(node.data / 'admin.token').read_text().strip()}"}
-        made = request(node.health, "PUT", "/admin/tokens/app",
-                       b'{"rights": ["read", "write", "watch"]}', admin)
-        yield {"endpoints": f"https://127.0.0.1:{node.http}", "token": made.json["token"],
-               "ca": folder / "certs" / "ca.crt"}
+        created = request(node.health, "PUT", "/admin/tokens/app",
+                          b'{"rights": ["read", "write", "watch"]}', admin)
+        yield {"endpoints": f"https://127.0.0.1:{node.http}", "token": created.json["token"],
+               "ca": directory / "certs" / "ca.crt"}
 
 
 @contextmanager
-def opened(way, request, folder):
-    kind, _, route = way.partition("-")
-    login = request.getfixturevalue(route) if route else {}
+def opened(variant, request, directory):
+    kind, _, transport = variant.partition("-")
+    login = request.getfixturevalue(transport) if transport else {}
     with ExitStack() as stack:
         if kind == "Store":
-            yield stack.enter_context(dengine.open(folder, strategy="MemFirst",
+            yield stack.enter_context(dengine.open(directory, strategy="MemFirst",
                                                    machines={"bank": Bank()}))
         elif kind == "Client":
             yield stack.enter_context(dengine.Client(**login, timeout=20))
         else:
             loop = stack.enter_context(loop_in_thread())
-            inner = (dengine.AsyncClient(**login, timeout=20) if route else
-                     dengine.Engine.open(folder, machines={"bank": Bank()}))
+            inner = (dengine.AsyncClient(**login, timeout=20) if transport else
+                     dengine.Engine.open(directory, machines={"bank": Bank()}))
             stack.enter_context(Blocking(inner, loop))
-            if not route:
+            if not transport:
                 run(loop, inner.wait_leader, 20)
             yield Blocking(inner, loop)
 
 
-@pytest.fixture(params=WAYS)
+@pytest.fixture(params=VARIANTS)
 def db(request, tmp_path):
     with opened(request.param, request, tmp_path / "data") as found:
         found.delete_range(start=b"\0")

@@ -58,7 +58,7 @@ def test_exported_classes_are_named_after_the_package(name):
     ("outcome", "Outcome", (True, 1, None)),
 ])
 def test_pickles_of_version_0_2_still_load(module, name, fields):
-    """They name the module in which 0.2 defined the class."""
+    """Those pickles refer to the module in which 0.2 defined the class."""
     program = f"""
 import pickle, dengine
 old = b"\\x80\\x02cdengine.{module}\\n{name}\\n" + pickle.dumps({fields!r}, 2)[2:-1] + b"\\x81."

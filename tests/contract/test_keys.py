@@ -11,7 +11,7 @@ from tests.support.cluster import eventually
 SOON_S = 20
 
 
-def test_random_commands_do_what_the_model_does(db, request):
+def test_random_commands_match_the_model(db, request):
     model = Model()
     model.revision = db.scan().revision
     generator = Generator(random.Random(1), model)
@@ -22,9 +22,9 @@ def test_random_commands_do_what_the_model_does(db, request):
         assert perform(db, command) == perform(model, command), command
 
 
-def test_a_key_with_a_zero_byte_works_or_the_error_names_the_proxy(db, request):
+def test_key_with_a_zero_byte_works_or_the_error_blames_the_proxy(db, request):
     db.txn(then=[{"put": {"key": "a\0", "value": "v"}}])
-    if "nginx" in request.node.name:    # it accepts no %00 in a path
+    if "nginx" in request.node.name:    # nginx rejects %00 in a path
         with pytest.raises(errors.RequestError, match="a proxy has refused the key"):
             db.get("a\0")
     else:
@@ -33,7 +33,7 @@ def test_a_key_with_a_zero_byte_works_or_the_error_names_the_proxy(db, request):
 
 @pytest.mark.parametrize("key", ["a/b", "a//b/", "../a", "..", "a b+c%2F?x=1#y", "ü\n", "k" * 4096,
                                  b"\xff" * 4096], ids=lambda key: ascii(key[:9]))
-def test_any_key_comes_back_unchanged(db, key):
+def test_any_key_round_trips(db, key):
     raw = key.encode() if isinstance(key, str) else key
     with db.watch(key, timeout=SOON_S) as watch:
         revision = db.put(key, raw, ttl=600)
@@ -43,7 +43,7 @@ def test_any_key_comes_back_unchanged(db, key):
     assert db.delete(key)
 
 
-BAD = {
+BAD_CALLS = {
     "an empty key": (errors.TooLargeError, lambda db: db.put("", "v")),
     "a long key": (errors.TooLargeError, lambda db: db.put("k" * 4097, "v")),
     "a long key in a batch": (errors.TooLargeError, lambda db: write(db, "k" * 4097, "v")),
@@ -57,12 +57,12 @@ BAD = {
     "a wrong revision": (errors.ConflictError, lambda db: db.put("k", "v", if_revision=2**40)),
     "a ttl of 0": (errors.RequestError, lambda db: db.put("k", "v", ttl=0)),
     "a ttl that is NaN": (errors.RequestError, lambda db: db.put("k", "v", ttl=float("nan"))),
-    "a lease that has ended": (errors.LeaseLostError, lambda db: db.put("k", "v", lease=12345)),
+    "an unknown lease": (errors.LeaseLostError, lambda db: db.put("k", "v", lease=12345)),
     "a negative lease": (errors.RequestError, lambda db: db.put("k", "v", lease=-1)),
     "a huge addend": (errors.RequestError, lambda db: db.add("k", 2**64)),
     "a negative limit": (errors.ArgumentError, lambda db: list(db.items(limit=-1))),
     "a deletion without bounds": (errors.RequestError, lambda db: db.delete_range()),
-    "an unknown step": (errors.RequestError, lambda db: db.txn(then=[{"fly": {"key": "k"}}])),
+    "an unknown operation": (errors.RequestError, lambda db: db.txn(then=[{"fly": {"key": "k"}}])),
     "a negative since": (errors.ArgumentError, lambda db: db.watch("k", since=-1)),
     "a key and a prefix": (errors.ArgumentError, lambda db: db.watch("k", prefix="k")),
     "a negative timeout": (errors.ArgumentError, lambda db: db.watch("k", timeout=-1)),
@@ -78,7 +78,7 @@ def write(db, key, value):
 
 def test_bad_arguments_raise_the_same_error(db):
     raised = {}
-    for name, (kind, call) in BAD.items():
+    for name, (kind, call) in BAD_CALLS.items():
         try:
             raised[name] = repr(call(db))
         except Exception as error:
@@ -88,7 +88,7 @@ def test_bad_arguments_raise_the_same_error(db):
     assert db.count() == 0
 
 
-def test_a_watch_from_now_gives_only_later_changes(db):
+def test_watch_from_now_delivers_only_later_changes(db):
     for n in range(20):
         db.put("k", "before")
         with db.watch("k", timeout=SOON_S) as watch:
@@ -96,7 +96,7 @@ def test_a_watch_from_now_gives_only_later_changes(db):
             assert next(watch).changes[0].value == str(n).encode()
 
 
-def test_a_watch_can_be_polled(db):
+def test_watch_can_be_polled(db):
     def poll():
         try:
             return next(watch)
@@ -109,7 +109,7 @@ def test_a_watch_can_be_polled(db):
         assert eventually("the change arrives", poll, SOON_S).revision == revision
 
 
-def test_a_mirror_takes_text_and_survives_its_callback(db):
+def test_mirror_accepts_str_keys_and_survives_a_failing_callback(db):
     seen = []
 
     def changed(event):
@@ -122,10 +122,10 @@ def test_a_mirror_takes_text_and_survives_its_callback(db):
         assert "m/k" in mirror.keys()  # noqa: SIM118
         assert ("m/k", "b") in mirror.items()
         assert not mirror.stale
-        eventually("both changes were given", lambda: seen == revisions, SOON_S)
+        eventually("both changes are delivered", lambda: seen == revisions, SOON_S)
 
 
-def test_contending_transactions_take_turns(db):
+def test_contending_transactions_need_few_retries(db):
     runs = []
 
     def take(t):
@@ -139,7 +139,7 @@ def test_contending_transactions_take_turns(db):
     assert len(runs) <= 5 * 40
 
 
-def test_a_transaction_that_always_conflicts_gives_up(db, monkeypatch):
+def test_transaction_that_always_conflicts_gives_up(db, monkeypatch):
     def interfere(t):
         t.get("k")
         db.add("k")

@@ -1,4 +1,4 @@
-"""Leases, locks and leads."""
+"""Leases, locks and leader election."""
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -23,7 +23,7 @@ def is_held(db, name):
         return True
 
 
-def test_the_keys_of_a_lease_go_with_it(db):
+def test_releasing_a_lease_deletes_its_keys(db):
     with db.lease() as lease:
         db.put("k", "v", lease=lease)
         assert lease.keys() == [b"k"]
@@ -31,7 +31,7 @@ def test_the_keys_of_a_lease_go_with_it(db):
     assert db.get("k") is None
 
 
-def test_waiters_get_the_lock_in_the_order_in_which_they_asked(db):
+def test_waiters_acquire_the_lock_in_fifo_order(db):
     held = []
 
     def work(number):
@@ -45,7 +45,8 @@ def test_waiters_get_the_lock_in_the_order_in_which_they_asked(db):
             waiters = []
             for number in range(4):
                 waiters.append(pool.submit(work, number))
-                eventually("it waits", lambda n=number: len(queue(db, "order")) == n + 2, SOON_S)
+                eventually("the waiter is queued",
+                           lambda n=number: len(queue(db, "order")) == n + 2, SOON_S)
             assert held == []
         for waiter in waiters:
             waiter.result()
@@ -54,7 +55,7 @@ def test_waiters_get_the_lock_in_the_order_in_which_they_asked(db):
     assert queue(db, "order") == []
 
 
-def test_a_waiter_that_gives_up_does_not_let_the_next_one_in(db):
+def test_waiter_that_times_out_does_not_let_the_next_one_in(db):
     def wait(timeout):
         with db.lock("job", timeout=timeout):
             return db.get("state")
@@ -62,11 +63,12 @@ def test_a_waiter_that_gives_up_does_not_let_the_next_one_in(db):
     with ThreadPoolExecutor(2) as pool:
         with db.lock("job"):
             impatient = pool.submit(wait, 0.5)
-            eventually("it waits", lambda: impatient.done() or len(queue(db, "job")) == 2, SOON_S)
+            eventually("the waiter is queued",
+                       lambda: impatient.done() or len(queue(db, "job")) == 2, SOON_S)
             patient = pool.submit(wait, None)
             with pytest.raises(TimeoutError, match="timed out waiting for the lock 'job'"):
                 impatient.result()
-            eventually("one is left", lambda: len(queue(db, "job")) == 2, SOON_S)
+            eventually("one waiter is left", lambda: len(queue(db, "job")) == 2, SOON_S)
             db.put("state", "released")
         assert patient.result() == b"released"
 
@@ -83,7 +85,7 @@ def test_range_deletes_leave_a_lock_alone(db):
     assert db.count() == 1
 
 
-def test_writes_to_the_key_of_a_lock_are_refused(db):
+def test_writes_to_a_lock_key_are_rejected(db):
     def batch(key, value, **conditions):
         with db.batch(**conditions) as changes:
             changes["other"] = "v"
@@ -106,19 +108,19 @@ def test_writes_to_the_key_of_a_lock_are_refused(db):
                 write()
         assert list(db.keys()) == [key]
         assert db.entry(key).mod_revision == lock.token
-        db.put("users/lock@0000000000000001", "only looks like one")
+        db.put("users/lock@0000000000000001", "not a real lock key")
         assert db.delete("users/lock@0000000000000001")
     assert not is_held(db, "users")
 
 
-def test_a_copy_of_a_lock_key_does_not_block_the_lock(db):
+def test_copy_of_a_lock_key_does_not_block_the_lock(db):
     db.put("job/lock@0010000000001234", "copied from another store")
     assert not is_held(db, "job")
     assert db.count() == 0
 
 
-def test_no_lock_is_under_another(db):
-    db.put("a/1", "a key that somebody has")
+def test_nested_lock_names_are_independent(db):
+    db.put("a/1", "an application key")
     with db.lock("a", timeout=0) as a, db.lock("a/b", timeout=0) as b, \
             db.lock("a/lock", timeout=0), db.lock(b"\xff/\1", timeout=0) as odd:
         for lock in (a, b, odd):
@@ -126,7 +128,7 @@ def test_no_lock_is_under_another(db):
         assert (a.fence, odd.name) == ((b"a", a.token), b"\xff/\1")
 
 
-def test_the_limits_of_a_name_and_a_ttl(db):
+def test_limits_of_lock_name_and_ttl(db):
     assert txn_builder.WAITERS == locks.WAITERS
     with db.lock(b"\xff" * locks.MAX_NAME_BYTES) as lock:
         db.put("k" * 1000, "v", fence=lock)
@@ -141,8 +143,8 @@ def test_the_limits_of_a_name_and_a_ttl(db):
             db.lock("ttl", ttl=ttl)
 
 
-def test_a_fence_that_no_lock_has_is_refused(db):
-    """A token of 0 would be that of a lock that nobody holds."""
+def test_invalid_fence_is_rejected(db):
+    """In particular, a fencing token of 0 would match a lock that nobody holds."""
     for fence in (("f", 0), ("f", -1), ("f", 2**64), ("f", "x"), ("f", True), ("f" * 4091, 1),
                   ("f" * 70_000, 1), "f", 5):
         with pytest.raises(errors.RequestError):
@@ -152,7 +154,7 @@ def test_a_fence_that_no_lock_has_is_refused(db):
         assert db.put("k", "v")
 
 
-def test_a_lead_is_taken_again_after_a_loss_in_an_exception_group(db):
+def test_lead_campaigns_again_after_a_loss_inside_an_exception_group(db):
     tokens = []
 
     def main(lead=None):

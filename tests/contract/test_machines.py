@@ -25,25 +25,25 @@ def test_arguments_and_results_keep_their_types(db, account):
     assert bank.last(account, consistency="linearizable") == (payment, {2})
 
 
-def test_values_that_json_lacks(db):
+def test_values_that_json_cannot_represent(db):
     limits = {(1, 2): float("inf")}
     assert db.machine("bank", Bank).echo(limits) == limits
 
 
-def test_bytes_are_not_taken_for_text(db):
+def test_bytes_are_not_accepted_as_str(db):
     for bank in (db.machine("bank"), db.machine("bank", Bank)):
         with pytest.raises(errors.RequestError, match="Expected `str`, got `bytes`"):
             bank.balance(b"ann")
 
 
-def test_a_refusal_changes_nothing(db, account):
+def test_refused_command_changes_nothing(db, account):
     bank = db.machine("bank", Bank)
     with pytest.raises(dengine.Refused, match=r"(?i)^not enough money"):
         bank.pay(account, Payment(Decimal(-1), DAY))
     assert bank.pay(account, Payment(Decimal(3), DAY)) == 3
 
 
-def test_no_exception_of_a_command_stops_a_node(db, account):
+def test_no_exception_in_a_command_stops_the_node(db, account):
     bank = db.machine("bank", Bank)
     for how in ("KeyError", "MemoryError", "SystemExit", "KeyboardInterrupt", "GeneratorExit",
                 "StopIteration", "Unprintable"):
@@ -52,14 +52,14 @@ def test_no_exception_of_a_command_stops_a_node(db, account):
     assert bank.pay(account, Payment(Decimal(3), DAY)) == 3
 
 
-def test_an_exception_of_a_query_is_a_request_error(db, account):
+def test_exception_in_a_query_is_a_request_error(db, account):
     with pytest.raises(errors.RequestError, match=account):
         db.machine("bank", Bank).last(account)
     with pytest.raises(errors.RequestError, match="failed with StopIteration"):
         db.machine("bank", Bank).find(account)
 
 
-def test_no_field_of_an_argument_is_dropped(db, account):
+def test_unknown_field_of_an_argument_is_rejected(db, account):
     @dataclass
     class Discounted(Payment):
         discount: int = 5

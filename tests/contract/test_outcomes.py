@@ -1,5 +1,4 @@
-"""One table says what every outcome means: HTTP, Store, Engine, Client and the pages agree with it.
-"""
+"""The HTTP API, Store, Engine, Client and the manual all agree with the table of outcomes."""
 from __future__ import annotations
 
 import asyncio
@@ -23,7 +22,7 @@ from tests.support.fake_node import Peer, drop
 from tests.support.fake_node import serving as serving_kv
 
 GET, PUT = 0, 1
-TOLD = {row.status: name for name, row in OUTCOMES.items() if row.status}
+BY_STATUS = {row.status: name for name, row in OUTCOMES.items() if row.status}
 FAILURES = [name for name, row in OUTCOMES.items() if row.error]
 
 
@@ -33,15 +32,18 @@ def page(name: str) -> str:
 
 # --------------------------------------------------------------------------------- the table
 def test_every_status_and_every_problem_has_a_row() -> None:
-    assert {*TOLD} == {*Status.__members__} - {"OK", "STATUSES"}
-    assert len(TOLD) == sum(bool(row.status) for row in OUTCOMES.values())
-    assert {*Problem.__members__} - {"NONE", "NAMELESS", "PROBLEMS"} <= {*OUTCOMES}
-    others = {*OUTCOMES} - {*Problem.__members__} - {"REFUSED"}     # that is a machine's own word
+    assert {*BY_STATUS} == {*Status.__members__} - {"OK", "STATUSES"}
+    assert len(BY_STATUS) == sum(bool(row.status) for row in OUTCOMES.values())
+    assert {*Problem.__members__} - {"NONE", "FIRST_UNNAMED", "PROBLEMS"} <= {*OUTCOMES}
+    others = {*OUTCOMES} - {*Problem.__members__} - {"REFUSED"}     # raised by state machines
     assert all(OUTCOMES[name].status for name in others)
 
 
-def test_rows_that_a_client_cannot_tell_apart_mean_the_same() -> None:
-    """Those with one code; and below 500 those with one status, which a proxy may answer alone."""
+def test_rows_that_a_client_cannot_distinguish_are_equivalent() -> None:
+    """Compare rows with the same code, and rows with the same status below 500.
+
+    A proxy may respond with such a status and no code.
+    """
     meanings = defaultdict(set)
     for row in OUTCOMES.values():
         meanings[row.code].add((row.http, row.client_error or row.error, row.data, row.action))
@@ -51,7 +53,7 @@ def test_rows_that_a_client_cannot_tell_apart_mean_the_same() -> None:
 
 
 @pytest.mark.parametrize("name", OUTCOMES)
-def test_a_row_is_consistent(name: str) -> None:
+def test_row_is_consistent(name: str) -> None:
     row = OUTCOMES[name]
     for text in filter(None, (row.what, row.advice, row.python_advice)):
         assert text.strip(" .;") == text
@@ -65,23 +67,23 @@ def test_a_row_is_consistent(name: str) -> None:
 
 # ------------------------------------------------------------------------------------- HTTP
 @pytest.mark.parametrize("name", OUTCOMES)
-def test_the_answer_has_what_the_row_says(name: str) -> None:
+def test_problem_response_matches_its_row(name: str) -> None:
     row = OUTCOMES[name]
     head, _, body = problem(NUMBERS[name]).decode().partition("\r\n\r\n")
-    said = json.loads(body)
+    fields = json.loads(body)
     assert title(NUMBERS[name]) == (row.http, row.code)
-    assert head.startswith(f"HTTP/1.1 {row.http} {said['title']}\r\n")
-    assert (said["status"], said["code"]) == (row.http, row.code)
-    assert said["detail"] == row.detail() + "."
+    assert head.startswith(f"HTTP/1.1 {row.http} {fields['title']}\r\n")
+    assert (fields["status"], fields["code"]) == (row.http, row.code)
+    assert fields["detail"] == row.detail() + "."
     assert (f"\r\nRetry-After: {row.wait_s}\r\n" in head) == (row.wait_s > 0)
     assert row.headers in head
 
 
-def test_http_answers_every_status_by_its_row() -> None:
+def test_http_maps_every_status_to_its_row() -> None:
     async def test(server: Server) -> None:
         server.driver.hold = True
         async with server.client() as client:
-            for status, name in TOLD.items():
+            for status, name in BY_STATUS.items():
                 row = OUTCOMES[name]
                 client.send(request(b"GET" if row.data is Data.READ else b"PUT", b"/kv/a"))
                 await server.eventually(lambda: server.driver.submitted == 1)
@@ -94,27 +96,27 @@ def test_http_answers_every_status_by_its_row() -> None:
 
 
 # ------------------------------------------------------------------------- Store and Engine
-def same(error: BaseException, row: OutcomeSpec) -> bool:
+def matches_row(error: BaseException, row: OutcomeSpec) -> bool:
     return type(error) is row.error and row.data.value in str(error)
 
 
-def test_an_engine_raises_what_the_row_says(tmp_path: Path) -> None:
+def test_engine_raises_the_error_of_the_row(tmp_path: Path) -> None:
     async def main() -> None:
         async with Engine.open(tmp_path / "n", loop="current") as e:
-            for status, name in TOLD.items():
+            for status, name in BY_STATUS.items():
                 row = OUTCOMES[name]
                 call = told.engine(e, GET if row.data is Data.READ else PUT, Status[status])
                 if row.error is None:
-                    assert await call == 1                  # what was asked for instead
+                    assert await call == 1                  # the result of the follow-up request
                 else:
                     with pytest.raises(row.error) as raised:
                         await call
-                    assert same(raised.value, row)
+                    assert matches_row(raised.value, row)
 
     asyncio.run(main())
 
 
-def test_a_store_that_fell_apart_is_not_read(tmp_path: Path) -> None:
+def test_engine_with_torn_state_refuses_reads(tmp_path: Path) -> None:
     async def main() -> None:
         async with Engine.open(tmp_path / "n", loop="current") as e:
             await e.put("k", "v")
@@ -125,27 +127,27 @@ def test_a_store_that_fell_apart_is_not_read(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
-def test_a_store_raises_what_the_row_says(tmp_path: Path) -> None:
+def test_store_raises_the_error_of_the_row(tmp_path: Path) -> None:
     with dengine.open(tmp_path / "s") as s:
-        for status, name in TOLD.items():
+        for status, name in BY_STATUS.items():
             row = OUTCOMES[name]
             if row.error and status not in ("CONFLICT", "STOPPED"):
                 with pytest.raises(row.error) as raised:
                     told.store(s, Status[status])
-                assert same(raised.value, row)
+                assert matches_row(raised.value, row)
         with pytest.raises(errors.ConflictError) as refused:
             s.put("k", "v", if_revision=3)
-        assert same(refused.value, OUTCOMES["CONFLICTED"])
+        assert matches_row(refused.value, OUTCOMES["CONFLICTED"])
     with pytest.raises(errors.ClosedError):
         told.store(s, Status["STOPPED"])
 
 
-def test_what_stopped_a_node_is_named() -> None:
+def test_errors_name_the_failure_that_stopped_the_node() -> None:
     broken = errors.StorageError("the disk is gone")
     assert isinstance(failure("HAS_STOPPED", broken), errors.StorageError)
     assert isinstance(failure("HAS_STOPPED", errors.ClosedError("it ended")), errors.ClosedError)
     unknown = failure("OUTCOME_UNKNOWN", broken)
-    assert same(unknown, OUTCOMES["OUTCOME_UNKNOWN"])
+    assert matches_row(unknown, OUTCOMES["OUTCOME_UNKNOWN"])
     assert "the disk is gone" in str(unknown)
 
 
@@ -155,7 +157,7 @@ def refuse(peer: Peer, name: str) -> None:
 
 
 @pytest.mark.parametrize("name", FAILURES)
-def test_a_client_raises_what_the_row_says(peer: Peer, name: str) -> None:
+def test_client_raises_the_error_of_the_row(peer: Peer, name: str) -> None:
     row = OUTCOMES[name]
     refuse(peer, name)
     with Client(peer.url, timeout=0.1) as client:
@@ -172,7 +174,7 @@ def test_a_client_raises_what_the_row_says(peer: Peer, name: str) -> None:
 
 
 @pytest.mark.parametrize("name", FAILURES)
-def test_a_client_goes_on_as_the_row_says(peer: Peer, name: str) -> None:
+def test_client_retries_only_if_the_row_allows_it(peer: Peer, name: str) -> None:
     row = OUTCOMES[name]
     refuse(peer, name)
     with serving_kv() as other, Client([peer.url, other.url], timeout=60) as client:
@@ -186,7 +188,7 @@ def test_a_client_goes_on_as_the_row_says(peer: Peer, name: str) -> None:
 
 
 @pytest.mark.parametrize("name", FAILURES)
-def test_behind_a_proxy_that_repeats_what_passes_is_unknown(peer: Peer, name: str) -> None:
+def test_transient_errors_from_a_retrying_proxy_are_unknown_outcomes(peer: Peer, name: str) -> None:
     row = OUTCOMES[name]
     answer = json.dumps({"code": row.code, "detail": row.detail()}).encode()
     peer.fail = lambda h: h.answer(row.http, answer, Idempotency_Key="k") or True
@@ -196,18 +198,18 @@ def test_behind_a_proxy_that_repeats_what_passes_is_unknown(peer: Peer, name: st
         client.put("k", "v")
 
 
-def test_the_words_of_a_conflict_are_shared(peer: Peer, tmp_path: Path) -> None:
-    said = []
+def test_conflict_message_is_the_same_for_store_and_client(peer: Peer, tmp_path: Path) -> None:
+    messages = []
     with dengine.open(tmp_path / "s") as s, Client(peer.url) as client:
-        for call in (lambda: s.put("k", "v", if_revision=3), lambda: client.put(
-                "k", "v", if_match=3)):
+        for call in (lambda: s.put("k", "v", if_revision=3),
+                     lambda: client.put("k", "v", if_match=3)):
             with pytest.raises(errors.ConflictError) as raised:
                 call()
-            said.append(str(raised.value))
-    assert said == [str(conflict(b"k", 3, 0))] * 2
+            messages.append(str(raised.value))
+    assert messages == [str(conflict(b"k", 3, 0))] * 2
 
 
-# ------------------------------------------------------------------------------------- pages
+# ------------------------------------------------------------------------------------------ manual
 def test_troubleshooting_pairs_exceptions_with_their_codes() -> None:
     pairs = re.findall(r"`(\w+Error)` \((\d+) `(\w+)`\)", page("troubleshooting"))
     assert len(pairs) >= 8

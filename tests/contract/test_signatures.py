@@ -1,6 +1,6 @@
-"""Store, Engine, Client and AsyncClient have one vocabulary: the same calls, the same arguments.
+"""Store, Engine, Client and AsyncClient have the same methods with the same arguments.
 
-Each exception is listed with its reason; one that is no longer needed fails too.
+Each deviation is listed with its reason. A deviation that no longer exists also fails the test.
 """
 import inspect
 from typing import Any
@@ -12,8 +12,8 @@ from dengine import AsyncClient, Client, Engine, Store
 CLASSES: dict[str, Any] = {
     "Store": Store, "Engine": Engine, "Client": Client, "AsyncClient": AsyncClient}
 RANGE = "prefix start *end *limit *reverse *consistency *timeout"
-# A * is before what is given by name only.
-VOCABULARY = {
+# A * marks a keyword-only argument.
+SIGNATURES = {
     "get": "key default *consistency *timeout", "entry": "key *consistency *timeout",
     "item": "key *consistency *timeout",
     "put": "key value *if_revision *ttl *lease *fence *timeout",
@@ -29,14 +29,14 @@ VOCABULARY = {
 }
 LOCAL = {"*consistency", "*timeout"}
 MISSING = {
-    "Store": {name: (LOCAL, "it reads its own memory, and a write ends with its disk")
-              for name in {*VOCABULARY} - {"watch", "transact"}},
+    "Store": {name: (LOCAL, "reads are local, and writes wait only for the disk")
+              for name in {*SIGNATURES} - {"watch", "transact"}},
 }
-MORE = {
-    "Client.put": ({"*if_match", "*if_none_match"}, "its names for if_revision in 0.1"),
-    "Client.delete": ({"*if_match"}, "its name for if_revision in 0.1"),
+EXTRA = {
+    "Client.put": ({"*if_match", "*if_none_match"}, "the 0.1 spellings of if_revision"),
+    "Client.delete": ({"*if_match"}, "the 0.1 spelling of if_revision"),
 }
-OTHERWISE = {"Client.entry": ("key consistency *timeout", "0.1 took it by position")}
+DIFFERENT = {"Client.entry": ("key consistency *timeout", "consistency was positional in 0.1")}
 
 
 def arguments(function: Any) -> list[str]:
@@ -44,23 +44,23 @@ def arguments(function: Any) -> list[str]:
     return ["*" * (p.kind is p.KEYWORD_ONLY) + p.name for p in found]
 
 
-@pytest.mark.parametrize("name", VOCABULARY)
+@pytest.mark.parametrize("name", SIGNATURES)
 @pytest.mark.parametrize("kind", CLASSES)
-def test_a_call_has_the_arguments_of_all(kind: str, name: str) -> None:
+def test_method_has_the_common_signature(kind: str, name: str) -> None:
     full = f"{kind}.{name}"
     found = arguments(getattr(CLASSES[kind], name))
-    if full in OTHERWISE:
-        assert found == OTHERWISE[full][0].split()
+    if full in DIFFERENT:
+        assert found == DIFFERENT[full][0].split()
         return
     missing = MISSING.get(kind, {}).get(name, (set(), ""))[0]
-    more = MORE.get(full, (set(), ""))[0]
-    wanted = [argument for argument in VOCABULARY[name].split() if argument not in missing]
-    assert [argument for argument in found if argument not in more] == wanted
-    assert more <= {*found}
+    extra = EXTRA.get(full, (set(), ""))[0]
+    expected = [argument for argument in SIGNATURES[name].split() if argument not in missing]
+    assert [argument for argument in found if argument not in extra] == expected
+    assert extra <= {*found}
 
 
-@pytest.mark.parametrize("name", VOCABULARY)
-def test_defaults_are_those_of_all(name: str) -> None:
+@pytest.mark.parametrize("name", SIGNATURES)
+def test_defaults_are_the_same_in_all_classes(name: str) -> None:
     defaults: dict[str, set[object]] = {}
     for kind in CLASSES.values():
         for parameter in inspect.signature(getattr(kind, name, lambda: None)).parameters.values():

@@ -1,7 +1,6 @@
-"""Engine as its user sees it: one node, then three in one process, from any loop and thread.
+"""The Engine API with one and three nodes: calls, timeouts, cancellation and leadership.
 
-The calls, their deadlines and cancellation, and leadership. How an engine lives and ends is in
-test_engine_life.py, kill -9 of processes in test_engine_processes.py.
+test_lifecycle.py covers starting and closing, and test_processes.py covers kill -9.
 """
 
 import asyncio
@@ -31,11 +30,6 @@ from dengine.errors import (
 )
 from tests.support.cluster import Cluster
 from tests.support.engines import Loop, others, run, three, until
-
-
-@pytest.fixture(params=["own", "current"])
-def loop(request: pytest.FixtureRequest) -> Loop:
-    return request.param
 
 
 # ------------------------------------------------------------------------------------------- calls
@@ -70,7 +64,7 @@ def test_one_node(tmp_path: Path, loop: Loop, uv: bool) -> None:
     run(main(), uv)
 
 
-def test_what_is_refused_at_once(tmp_path: Path, loop: Loop) -> None:
+def test_invalid_arguments_raise_before_the_await(tmp_path: Path, loop: Loop) -> None:
     async def main() -> None:
         async with Engine.open(tmp_path / "n", loop=loop) as e:
             bad: Any
@@ -82,10 +76,10 @@ def test_what_is_refused_at_once(tmp_path: Path, loop: Loop) -> None:
                     e.put("k", bad)
             for bad in (-1, float("nan"), float("inf"), -0.5, 1e9):
                 for call in (e.get, e.delete):
-                    with pytest.raises(ValueError, match="timeout must be None or a number of seconds"):
+                    with pytest.raises(ValueError, match="timeout must be"):
                         call("k", timeout=bad) if call == e.delete else e.put("k", "", timeout=bad)
             bad = "strong"
-            with pytest.raises(ValueError, match="consistency must be one of linearizable, lease"):
+            with pytest.raises(ValueError, match="consistency must be one of"):
                 e.get("k", consistency=bad)
             for key, value in (("", ""), ("k" * 4097, ""), ("k", "v" * ((16 << 20) + 1))):
                 with pytest.raises(TooLargeError):
@@ -100,14 +94,15 @@ def test_what_is_refused_at_once(tmp_path: Path, loop: Loop) -> None:
     run(main())
 
 
-def test_where_it_is_opened(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_open_accepts_a_directory_or_a_configuration(
+        tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     (tmp_path / "c.toml").write_text(
         '[cluster]\nnode_id = 1\ndb_root_dir = "db"\n'
         'initial_cluster = [{ id = 1, address = "127.0.0.1:9081" }]\n')
     for where in ("c", "c.toml", Path("c.toml")):
         assert Engine.open(where).config.cluster.db_root_dir == "db"
-    (tmp_path / "c").mkdir()  # a directory of that name is the node's own
+    (tmp_path / "c").mkdir()  # an existing directory takes precedence over c.toml
     assert Engine.open("c").config.cluster.db_root_dir == "c"
     assert Engine.open(".").config.cluster.db_root_dir == "."
     changed = Engine.open("c.toml", overrides={"http.request_timeout_ms": 77}).config
@@ -130,7 +125,7 @@ def test_three_nodes(tmp_path: Path, loop: Loop) -> None:
                 for reader in engines:
                     assert await reader.get("k") == b"%d" % i
                     assert await reader.get("k", consistency="lease") == b"%d" % i
-                assert writer.get_eventual("k") == b"%d" % i  # it reads its own write
+                assert writer.get_eventual("k") == b"%d" % i  # read your own writes
             for e in engines:
                 with pytest.raises(ConflictError) as conflict:
                     await e.put("k", "x", if_revision=1)
@@ -142,14 +137,14 @@ def test_three_nodes(tmp_path: Path, loop: Loop) -> None:
     run(main())
 
 
-def test_an_entry_is_made_after_the_lease_was_looked_at(
+def test_entry_object_is_built_after_the_lease_check(
         tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Making one runs code, and so may other threads: a node that did not lead may lead by then,
-    but the value was copied before."""
-    makers: list[int] = []
+    """Building an Entry runs Python code and lets other threads run. The node could become the
+    leader in that time, and the lease check would then approve a value that was read before."""
+    threads_used: list[int] = []
 
     def entry(*fields: Any) -> Entry:
-        makers.append(threading.get_ident())
+        threads_used.append(threading.get_ident())
         return Entry(*fields)
 
     async def main() -> None:
@@ -157,16 +152,16 @@ def test_an_entry_is_made_after_the_lease_was_looked_at(
             leader, _ = others(engines)
             await leader.put("k", "v")
             for node in engines:
-                await until("it is applied", lambda n=node: n.get_eventual("k") == b"v")
+                await until("the put is applied", lambda n=node: n.get_eventual("k") == b"v")
                 assert await node.entry("k", consistency="lease") == (b"v", 1, 1)
-            assert makers.count(threading.get_ident()) <= 1
+            assert threads_used.count(threading.get_ident()) <= 1
 
     monkeypatch.setattr(task, "Entry", entry)
     run(main())
 
 
 def test_calls_from_several_loops_and_threads(tmp_path: Path, loop: Loop) -> None:
-    """Two threads with loops of their own, one of each kind, and one without."""
+    """Use one thread with uvloop, one with asyncio's loop, and one without a loop."""
     failed: list[BaseException] = []
     done: list[int] = []
 
@@ -178,7 +173,7 @@ def test_calls_from_several_loops_and_threads(tmp_path: Path, loop: Loop) -> Non
                 await asyncio.wait_for(e.put(f"{name}/x", "v"), 0)
         done.append(1)
 
-    def look(e: Engine) -> None:
+    def read_eventual(e: Engine) -> None:
         while len(done) < 2 and not failed:
             value = e.get_eventual("uv/0")
             assert value is None or 0 <= int(value) < 100
@@ -196,17 +191,17 @@ def test_calls_from_several_loops_and_threads(tmp_path: Path, loop: Loop) -> Non
                                overrides={"raft.persistence.strategy": "MemFirst"}) as e:
             threads = [threading.Thread(target=caught(target)) for target in (
                 lambda: run(use(e, "uv"), True), lambda: run(use(e, "std"), False),
-                lambda: look(e))]
+                lambda: read_eventual(e))]
             for thread in threads:
                 thread.start()
-            await until("all end", lambda: not any(t.is_alive() for t in threads))
+            await until("all threads finish", lambda: not any(t.is_alive() for t in threads))
             assert not failed
             assert await e.get("std/4") == b"99"
 
     run(main())
 
 
-def test_loops_that_call_for_the_first_time_at_once(tmp_path: Path) -> None:
+def test_concurrent_first_calls_from_many_loops(tmp_path: Path) -> None:
     async def main() -> None:
         async with Engine.open(tmp_path / "n") as e:
             start = threading.Barrier(16)
@@ -228,7 +223,7 @@ def test_loops_that_call_for_the_first_time_at_once(tmp_path: Path) -> None:
     run(with_a_thread_for_each())
 
 
-# ------------------------------------------------------------------------ deadlines, cancellation
+# ----------------------------------------------------------------------- timeouts and cancellation
 def test_cancellation(tmp_path: Path, loop: Loop) -> None:
     async def main() -> None:
         async with Engine.open(tmp_path / "n", loop=loop) as e:
@@ -257,7 +252,7 @@ def test_cancellation(tmp_path: Path, loop: Loop) -> None:
                 await asyncio.wait_for(asyncio.shield(kept), 0)
             assert await kept
             assert await e.get("kept") == b"v"
-            await until("nothing is left", lambda: not any(
+            await until("no request is pending", lambda: not any(
                 e.status()["counters"][name] for name in
                 ("writes_in_flight", "writes_waiting", "reads_waiting")))
 
@@ -273,7 +268,7 @@ def test_cancellation(tmp_path: Path, loop: Loop) -> None:
 
 
 def test_without_a_leader(tmp_path: Path, loop: Loop) -> None:
-    """Two of three are away: what was not proposed says so at its deadline."""
+    """With two of three nodes down, writes time out with NotProposedError."""
     async def main() -> None:
         node = Cluster(tmp_path).nodes[1]
         async with Engine.open(node.config, loop=loop,
@@ -296,8 +291,8 @@ def test_without_a_leader(tmp_path: Path, loop: Loop) -> None:
     run(main())
 
 
-def test_the_leader_goes(tmp_path: Path) -> None:
-    """Writes under way end as done or as unknown, and what was acknowledged stays."""
+def test_leader_shuts_down_during_writes(tmp_path: Path) -> None:
+    """Writes in flight succeed or have an unknown outcome, and acknowledged writes survive."""
     async def main() -> None:
         async with three(tmp_path, http__request_timeout_ms=2000) as engines:
             leader, rest = others(engines)
@@ -318,10 +313,10 @@ def test_the_leader_goes(tmp_path: Path) -> None:
 
             writers = [asyncio.create_task(write(e, f"{n}/{i}"))
                        for n, e in enumerate(rest) for i in range(10)]
-            await until("all wrote", lambda: len(acknowledged) == 20)
+            await until("every writer succeeds", lambda: len(acknowledged) == 20)
             await leader.close()
             acknowledged.clear()
-            await until("all write again", lambda: len(acknowledged) == 20)
+            await until("every writer succeeds again", lambda: len(acknowledged) == 20)
             stop.set()
             await asyncio.gather(*writers)
             for name, newest in acknowledged.items():
@@ -349,7 +344,7 @@ def test_leadership(tmp_path: Path, loop: Loop) -> None:
 
             before = await rest[0].wait_leader()
             listener = asyncio.create_task(listen())
-            await until("the first", lambda: seen)
+            await until("the first notification", lambda: seen)
             assert seen[0] == Leadership(seen[0].term, before, False)
             async for change in leader.leadership():
                 assert change == Leadership(seen[0].term, before, True)
@@ -369,21 +364,21 @@ def test_leadership(tmp_path: Path, loop: Loop) -> None:
     run(main())
 
 
-def test_a_late_listener_keeps_little(tmp_path: Path) -> None:
+def test_slow_leadership_listener_has_a_bounded_queue(tmp_path: Path) -> None:
     async def main() -> None:
         async with Engine.open(tmp_path / "n") as e:
             listener = e.leadership()
             await anext(listener)
-            told = threading.Event()
+            notified = threading.Event()
 
             def change() -> None:
                 for _ in range(10 * CHANGES):
                     e._role_changed()
-                told.set()
+                notified.set()
 
             assert e._node is not None
             e._node.loop.call_soon_threadsafe(change)
-            told.wait()  # this loop stands still meanwhile: it is late
+            notified.wait()  # blocks this loop, so the listener falls behind
             assert len(e._listeners[0]._changes) == CHANGES
             for _ in range(CHANGES):
                 await anext(listener)

@@ -1,6 +1,6 @@
-"""A read that needs no waiting gives a future that is finished: it is one as asyncio's own are.
+"""A read that needs no waiting returns a finished future that behaves like asyncio's.
 
-Each test but the last few asks the same of both, in each kind of loop.
+Most tests run against both kinds of future, on each kind of event loop.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ import pytest
 from dengine import Engine
 from tests.support.engines import run
 
-Make = Callable[[Any], "asyncio.Future[Any]"]       # a future of the running loop, with that result
+Make = Callable[[Any], "asyncio.Future[Any]"]       # creates a finished future on the running loop
 Run = Callable[[Coroutine[Any, Any, Any]], Any]
 VALUES = [b"v", None, (), (1, 2), ValueError("a value"), StopIteration(3), StopIteration]
 
@@ -48,7 +48,7 @@ def make(request: pytest.FixtureRequest, engine: Engine) -> Make:
 
 
 @pytest.fixture(params=["uvloop", "asyncio", "debug"])
-def go(request: pytest.FixtureRequest) -> Run:
+def run_main(request: pytest.FixtureRequest) -> Run:
     async def debugged(main: Coroutine[Any, Any, Any]) -> Any:
         asyncio.get_running_loop().set_debug(True)
         return await main
@@ -58,8 +58,8 @@ def go(request: pytest.FixtureRequest) -> Run:
     return lambda main: run(main, request.param == "uvloop")
 
 
-# ------------------------------------------------------------------------------- what it says
-def test_it_is_a_future_and_finished(make: Make, go: Run) -> None:
+# ------------------------------------------------------------------------------------------- state
+def test_is_a_finished_future(make: Make, run_main: Run) -> None:
     async def main() -> None:
         future = make(b"v")
         assert asyncio.isfuture(future)
@@ -83,19 +83,19 @@ def test_it_is_a_future_and_finished(make: Make, go: Run) -> None:
         assert {future: 1}[future] == 1
         assert future != make(b"v")
 
-    go(main())
+    run_main(main())
 
 
-def test_how_it_looks(make: Make, go: Run) -> None:
+def test_repr(make: Make, run_main: Run) -> None:
     async def main() -> None:
         assert re.fullmatch(r"<Future finished result=b'v'( created at \S+)?>", repr(make(b"v")))
         assert len(repr(make(b"v" * 1000))) < 200
 
-    go(main())
+    run_main(main())
 
 
 # ------------------------------------------------------------------------------------- await
-def test_await_gives_the_value_each_time_and_at_once(make: Make, go: Run) -> None:
+def test_await_returns_the_value_repeatedly_without_yielding(make: Make, run_main: Run) -> None:
     class Delegates:
         def __init__(self, future: "asyncio.Future[Any]") -> None:
             self.future = future
@@ -104,8 +104,8 @@ def test_await_gives_the_value_each_time_and_at_once(make: Make, go: Run) -> Non
             return (yield from self.future)
 
     async def main() -> None:
-        turned: list[int] = []
-        asyncio.get_running_loop().call_soon(turned.append, 1)
+        loop_ran: list[int] = []
+        asyncio.get_running_loop().call_soon(loop_ran.append, 1)
         for value in VALUES:
             future = make(value)
             for _ in range(2):
@@ -117,15 +117,15 @@ def test_await_gives_the_value_each_time_and_at_once(make: Make, go: Run) -> Non
                 with pytest.raises(StopIteration) as end:
                     next(future.__await__())
                 assert end.value.value is value
-        assert not turned               # it never gave way to the loop
+        assert not loop_ran               # no await yielded to the loop
         await asyncio.sleep(0)
-        assert turned
+        assert loop_ran
 
-    go(main())
+    run_main(main())
 
 
-def test_a_task_that_is_handed_it_goes_on(make: Make, go: Run) -> None:
-    """asyncio's protocol, spoken by hand: as by libraries with an `await` of their own."""
+def test_task_resumes_when_the_future_is_yielded_to_it(make: Make, run_main: Run) -> None:
+    """Follow asyncio's future protocol by hand, as libraries with their own awaitables do."""
     class ByHand:
         def __await__(self) -> Generator[Any, None, Any]:
             future: Any = make(b"v")
@@ -138,11 +138,11 @@ def test_a_task_that_is_handed_it_goes_on(make: Make, go: Run) -> None:
     async def main() -> None:
         assert await ByHand() == b"v"
 
-    go(main())
+    run_main(main())
 
 
 # --------------------------------------------------------------------------------- callbacks
-def test_callbacks_are_called_soon_in_order(make: Make, go: Run) -> None:
+def test_callbacks_are_called_soon_in_order(make: Make, run_main: Run) -> None:
     async def main() -> None:
         future = make(b"v")
         called: list[Any] = []
@@ -157,7 +157,7 @@ def test_callbacks_are_called_soon_in_order(make: Make, go: Run) -> None:
         for callback in (first, second, first):
             future.add_done_callback(callback)
         assert not called
-        assert future.remove_done_callback(first) == 0              # they are on their way
+        assert future.remove_done_callback(first) == 0              # already scheduled
         await asyncio.sleep(0)
         assert called == [("first", future), ("second", future), ("first", future)]
         with pytest.raises(TypeError):
@@ -165,10 +165,10 @@ def test_callbacks_are_called_soon_in_order(make: Make, go: Run) -> None:
         with pytest.raises(TypeError):
             future.add_done_callback(first, contextvars.copy_context())     # type: ignore[misc]
 
-    go(main())
+    run_main(main())
 
 
-def test_callbacks_have_their_context(make: Make, go: Run) -> None:
+def test_callbacks_have_their_context(make: Make, run_main: Run) -> None:
     name = contextvars.ContextVar("name", default="none")
 
     async def main() -> None:
@@ -186,11 +186,11 @@ def test_callbacks_have_their_context(make: Make, go: Run) -> None:
         await make(b"v")
         assert name.get() == "later"
 
-    go(main())
+    run_main(main())
 
 
-# ---------------------------------------------------------------------------- asyncio's tools
-def test_asyncio_takes_it(make: Make, go: Run) -> None:
+# ------------------------------------------------------------------------------- asyncio functions
+def test_asyncio_functions_accept_it(make: Make, run_main: Run) -> None:
     async def wait(future: "asyncio.Future[Any]") -> Any:
         return await future
 
@@ -217,30 +217,30 @@ def test_asyncio_takes_it(make: Make, go: Run) -> None:
         with pytest.raises(TypeError, match="a coroutine was expected"):
             loop.create_task(future)                    # type: ignore[arg-type]  # noqa: RUF006
 
-    go(main())
+    run_main(main())
 
 
-def test_a_cancelled_task_that_awaits_it_ends_at_its_next_wait(make: Make, go: Run) -> None:
+def test_cancellation_is_delivered_at_the_next_real_wait(make: Make, run_main: Run) -> None:
     async def main() -> None:
         async def reads() -> None:
             task = asyncio.current_task()
             assert task is not None
             task.cancel()
             assert await make(b"v") == b"v"
-            went_on.append(1)
+            reached.append(1)
             await asyncio.sleep(0)
-            went_on.append(2)
+            reached.append(2)
 
-        went_on: list[int] = []
+        reached: list[int] = []
         with pytest.raises(asyncio.CancelledError):
             await asyncio.create_task(reads())
-        assert went_on == [1]
+        assert reached == [1]
 
-    go(main())
+    run_main(main())
 
 
-def test_it_belongs_to_its_loop(make: Make) -> None:
-    async def made() -> "asyncio.Future[Any]":
+def test_is_bound_to_its_loop(make: Make) -> None:
+    async def create() -> "asyncio.Future[Any]":
         return make(b"v")
 
     async def elsewhere(future: "asyncio.Future[Any]") -> None:
@@ -252,7 +252,7 @@ def test_it_belongs_to_its_loop(make: Make) -> None:
             await asyncio.gather(future, make(b"w"))
 
     loop = asyncio.new_event_loop()
-    future = loop.run_until_complete(made())
+    future = loop.run_until_complete(create())
     assert loop.run_until_complete(future) == b"v"
     run(elsewhere(future))
     loop.close()
@@ -262,7 +262,7 @@ def test_it_belongs_to_its_loop(make: Make) -> None:
 
 
 # ------------------------------------------------------------------------------------- memory
-def test_it_goes_when_nobody_needs_it(make: Make, go: Run) -> None:
+def test_is_freed_when_unreferenced(make: Make, run_main: Run) -> None:
     class Value:
         future: Any
 
@@ -274,16 +274,16 @@ def test_it_goes_when_nobody_needs_it(make: Make, go: Run) -> None:
         del future
         assert gone == [reference]
         value = Value()
-        value.future = make(value)              # which holds the value
-        there = weakref.ref(value)
+        value.future = make(value)              # a reference cycle
+        value_ref = weakref.ref(value)
         del value
         gc.collect()
-        assert there() is None
+        assert value_ref() is None
 
-    go(main())
+    run_main(main())
 
 
-def test_it_is_not_copied(make: Make, go: Run) -> None:
+def test_cannot_be_copied_or_pickled(make: Make, run_main: Run) -> None:
     async def main() -> None:
         future = make(b"v")
         for protocol in range(pickle.HIGHEST_PROTOCOL + 1):
@@ -293,15 +293,15 @@ def test_it_is_not_copied(make: Make, go: Run) -> None:
             with pytest.raises(TypeError, match="pickle"):
                 copied(future)
 
-    go(main())
+    run_main(main())
 
 
-# ------------------------------------------------------------------------------------ ours alone
+# --------------------------------------------------------------------------- dengine's future only
 def ours(engine: Engine) -> "asyncio.Future[Any]":
     return engine.get("none", b"v", consistency="eventual")
 
 
-def test_nobody_else_makes_one(engine: Engine) -> None:
+def test_cannot_be_instantiated_or_subclassed(engine: Engine) -> None:
     async def main() -> None:
         kind = type(ours(engine))
         assert kind is not asyncio.Future
@@ -323,14 +323,14 @@ def test_nobody_else_makes_one(engine: Engine) -> None:
     run(main())
 
 
-def test_the_loop_is_the_one_that_runs(engine: Engine) -> None:
-    """Also when the last call came from another, ended or not, in this thread or in others."""
+def test_is_created_on_the_running_loop(engine: Engine) -> None:
+    """The previous call may have come from another loop, stopped or running, in any thread."""
     async def here() -> None:
         assert ours(engine).get_loop() is asyncio.get_running_loop()
 
-    async def in_turns(meet: threading.Barrier) -> None:
+    async def alternate(barrier: threading.Barrier) -> None:
         for _ in range(50):
-            meet.wait(20)
+            barrier.wait(20)
             await here()
 
     first, second = asyncio.new_event_loop(), asyncio.new_event_loop()
@@ -339,9 +339,9 @@ def test_the_loop_is_the_one_that_runs(engine: Engine) -> None:
             loop.run_until_complete(here())
             with pytest.raises(RuntimeError, match="no running event loop"):
                 ours(engine)
-    meet = threading.Barrier(2)
+    barrier = threading.Barrier(2)
     with ThreadPoolExecutor(2) as threads:
-        for each in [threads.submit(loop.run_until_complete, in_turns(meet))
+        for each in [threads.submit(loop.run_until_complete, alternate(barrier))
                      for loop in (first, second)]:
             each.result()
         with pytest.raises(RuntimeError, match="no running event loop"):

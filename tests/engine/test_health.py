@@ -1,4 +1,4 @@
-"""The health port of an Engine: what it answers, and that it lives and ends with its node."""
+"""The health port of an Engine: its responses, and that it opens and closes with the node."""
 import asyncio
 import contextlib
 import os
@@ -14,41 +14,36 @@ import dengine
 from dengine import Engine, errors
 from dengine._node.node import Node
 from dengine.cli import root
-from tests.engine.test_lifecycle import fail_log
 from tests.support.cluster import Answer, Cluster, free_ports, request
+from tests.support.data_directory import fail_log
 from tests.support.engines import Loop, others, run, three, until
 from tests.support.processes import child, finish, waiting_fork
 
 
-@pytest.fixture(params=["own", "current"])
-def loop(request: pytest.FixtureRequest) -> Loop:
-    return request.param
-
-
-async def ask(port: int, path: str, method: str = "GET") -> Answer:
+async def fetch(port: int, path: str, method: str = "GET") -> Answer:
     return await asyncio.to_thread(request, port, method, path)
 
 
 def command(*arguments: object) -> str:
-    """What `dengine ...` prints; it must succeed."""
+    """Run `dengine` with these arguments, require success, and return its output."""
     done = CliRunner().invoke(root, [str(a) for a in arguments])
     assert done.exit_code == 0, done.output
     return done.output
 
 
-def test_the_commands_work_as_for_a_served_node(tmp_path: Path) -> None:
+def test_cli_commands_work_as_with_a_server(tmp_path: Path) -> None:
     async def main() -> None:
         async with three(tmp_path, health=True) as engines:
             leader, followers = others(engines)
             await leader.put("k", "v")
             health = ",".join(f"127.0.0.1:{e.config.http.health_port}" for e in engines)
-            asked = asyncio.to_thread(command, "status", "--health", health)
-            assert (await asked).count(" ready ") == 3
-            asked = asyncio.to_thread(command, "member", "list", "--health", health)
-            assert (await asked).count("voter") == 3
+            output = asyncio.to_thread(command, "status", "--health", health)
+            assert (await output).count(" ready ") == 3
+            output = asyncio.to_thread(command, "member", "list", "--health", health)
+            assert (await output).count("voter") == 3
             to = followers[0].config.cluster.node_id
-            asked = asyncio.to_thread(command, "transfer", "--to", to, "--health", health)
-            assert await asked == f"node {to} leads\n"
+            output = asyncio.to_thread(command, "transfer", "--to", to, "--health", health)
+            assert await output == f"node {to} leads\n"
             port = followers[0].config.http.health_port
             await asyncio.to_thread(command, "snapshot", "--health", f"127.0.0.1:{port}")
             backup = child("from dengine.__main__ import main; main()", "backup",
@@ -67,30 +62,31 @@ def test_checks_and_metrics(tmp_path: Path, loop: Loop, uv: bool) -> None:
         [port] = free_ports(1)
         async with Engine.open(tmp_path / "n", loop=loop, health_port=port) as e:
             await e.put("k", "v")
-            assert (await ask(port, "/primary")).status == 200
-            assert (await ask(port, "/replica")).status == 503
-            metrics = (await ask(port, "/metrics")).body.decode()
+            assert (await fetch(port, "/primary")).status == 200
+            assert (await fetch(port, "/replica")).status == 503
+            metrics = (await fetch(port, "/metrics")).body.decode()
             assert 'dengine_role{role="leader"} 1.0' in metrics
-            assert "dengine_http" not in metrics        # there is no such port
-            refused = await ask(port, "/admin/member/add?id=2&address=127.0.0.1:1", "POST")
+            assert "dengine_http" not in metrics        # an Engine has no HTTP API port
+            refused = await fetch(port, "/admin/member/add?id=2&address=127.0.0.1:1", "POST")
             assert (refused.status, refused.json["code"]) == (400, "bad_change")
             assert "opened by its directory only" in refused.json["detail"]
-        assert (await ask(port, "/health")).status == 0
+        assert (await fetch(port, "/health")).status == 0
 
     run(main(), uv)
 
 
-def test_nothing_is_opened_unless_it_is_asked_for(tmp_path: Path) -> None:
+def test_health_port_is_closed_by_default(tmp_path: Path) -> None:
     async def main() -> None:
         node = Cluster(tmp_path, n=1).nodes[1]
-        with socket.create_server(("127.0.0.1", node.health)):      # which its file names
+        with socket.create_server(("127.0.0.1", node.health)):      # the port in its configuration
             async with Engine.open(node.config) as e:
                 await e.put("k", "v")
 
     run(main())
 
 
-def test_a_taken_port_is_named_and_a_failed_start_leaves_none(tmp_path: Path, loop: Loop) -> None:
+def test_port_in_use_is_reported_and_a_failed_start_releases_the_port(
+        tmp_path: Path, loop: Loop) -> None:
     async def main() -> None:
         [port] = free_ports(1)
 
@@ -105,12 +101,12 @@ def test_a_taken_port_is_named_and_a_failed_start_leaves_none(tmp_path: Path, lo
             await engine().start()
         for _ in range(2):
             async with engine():
-                assert (await ask(port, "/health")).status == 200
+                assert (await fetch(port, "/health")).status == 200
 
     run(main())
 
 
-@pytest.mark.parametrize(("arguments", "says"), [
+@pytest.mark.parametrize(("arguments", "message"), [
     ({"health_port": 0}, "health_port = 0: invalid port"),
     ({"health_port": "10001"}, "health_port = '10001': invalid port"),
     ({"health_port": True}, "health_port = True: invalid port"),
@@ -118,40 +114,41 @@ def test_a_taken_port_is_named_and_a_failed_start_leaves_none(tmp_path: Path, lo
     ({"health_port": 1, "health_host": "127.0.0.1:1"}, "health_host = '127.0.0.1:1': invalid host"),
     ({"health_port": 1, "health_host": "[::1]"}, "without port and brackets"),
 ])
-def test_bad_arguments(tmp_path: Path, arguments: dict[str, Any], says: str) -> None:
+def test_bad_arguments(tmp_path: Path, arguments: dict[str, Any], message: str) -> None:
     with pytest.raises(errors.ConfigError) as refused:
         Engine.open(tmp_path / "n", **arguments)
-    assert says in str(refused.value)
+    assert message in str(refused.value)
     assert not (tmp_path / "n").exists()
 
 
-def test_the_port_of_the_other_nodes_is_none_for_checks(tmp_path: Path) -> None:
+def test_health_port_must_differ_from_the_raft_port(tmp_path: Path) -> None:
     node = Cluster(tmp_path).nodes[1]
     with pytest.raises(errors.ConfigError, match=r"cluster\.listen_address.*choose another port"):
         Engine.open(node.config, health_port=node.raft)
 
 
-def test_checks_fail_while_it_stops(tmp_path: Path, loop: Loop,
-                                    monkeypatch: pytest.MonkeyPatch) -> None:
+def test_checks_fail_during_shutdown(
+        tmp_path: Path, loop: Loop, monkeypatch: pytest.MonkeyPatch) -> None:
     seen: list[int] = []
 
-    async def hand_over(_: Node) -> None:
-        seen.extend([(await ask(port, path)).status for path in ("/primary", "/ready", "/health")])
+    async def resign(_: Node) -> None:
+        for path in ("/primary", "/ready", "/health"):
+            seen.append((await fetch(port, path)).status)
 
     [port] = free_ports(1)
 
     async def main() -> None:
         async with Engine.open(tmp_path / "n", loop=loop, health_port=port) as e:
             await e.put("k", "v")
-            assert (await ask(port, "/ready")).status == 200
-            monkeypatch.setattr(Node, "resign", hand_over)
+            assert (await fetch(port, "/ready")).status == 200
+            monkeypatch.setattr(Node, "resign", resign)
 
     run(main())
     assert seen == [503, 503, 200]
 
 
-def test_a_node_that_failed_answers_no_checks(tmp_path: Path, loop: Loop) -> None:
-    """Its process lives on, and a supervisor has to see it."""
+def test_failed_node_closes_its_health_port(tmp_path: Path, loop: Loop) -> None:
+    """The process keeps running, so this is how a supervisor detects the failure."""
     async def main() -> None:
         [port] = free_ports(1)
         async with Engine.open(tmp_path / "n", loop=loop, health_port=port) as e:
@@ -159,12 +156,12 @@ def test_a_node_that_failed_answers_no_checks(tmp_path: Path, loop: Loop) -> Non
             fail_log(tmp_path / "n")
             with contextlib.suppress(errors.OutcomeUnknownError, errors.StorageError):
                 await e.put("k", "w")
-            assert (await ask(port, "/health")).status == 0
+            assert (await fetch(port, "/health")).status == 0
 
     run(main())
 
 
-def test_a_forked_child_does_not_hold_the_port(tmp_path: Path, loop: Loop) -> None:
+def test_forked_child_does_not_hold_the_port(tmp_path: Path, loop: Loop) -> None:
     async def main() -> None:
         [port] = free_ports(1)
         e = Engine.open(tmp_path / "n", loop=loop, health_port=port)
@@ -172,35 +169,36 @@ def test_a_forked_child_does_not_hold_the_port(tmp_path: Path, loop: Loop) -> No
         with waiting_fork():
             await e.close()
             async with Engine.open(tmp_path / "n", loop=loop, health_port=port):
-                assert (await ask(port, "/health")).status == 200
+                assert (await fetch(port, "/health")).status == 200
 
     run(main())
 
 
-def test_a_loop_that_stands_still_holds_no_port(tmp_path: Path) -> None:
+def test_unreferenced_engine_on_a_stopped_loop_releases_the_port(tmp_path: Path) -> None:
     [port] = free_ports(1)
-    home = asyncio.new_event_loop()
+    node_loop = asyncio.new_event_loop()
     e = Engine.open(tmp_path / "n", loop="current", health_port=port)
-    home.run_until_complete(e.start())
+    node_loop.run_until_complete(e.start())
     del e
     with socket.create_server(("127.0.0.1", port)):
         pass
-    home.run_until_complete(asyncio.wait(asyncio.all_tasks(home), timeout=10))
-    home.close()
+    node_loop.run_until_complete(asyncio.wait(asyncio.all_tasks(node_loop), timeout=10))
+    node_loop.close()
 
 
-@pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning")      # else uvloop closes it never
-def test_a_closed_loop_has_closed_the_port(tmp_path: Path) -> None:
-    """And its connections: their numbers belong to other files by now, which nothing must touch."""
-    home = uvloop.new_event_loop()
+@pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning")      # or uvloop never closes it
+def test_close_does_not_touch_descriptors_of_a_closed_loop(tmp_path: Path) -> None:
+    """The loop has closed the port and its connections, and other files reuse the descriptors."""
+    node_loop = uvloop.new_event_loop()
     [port] = free_ports(1)
     e = Engine.open(tmp_path / "n", loop="current", health_port=port)
-    home.run_until_complete(e.start())
+    node_loop.run_until_complete(e.start())
     checks = e._engine_thread._checks
     assert checks is not None
     with socket.create_connection(("127.0.0.1", port)):
-        home.run_until_complete(until("it is there", lambda: checks.health.server.connections))
-        home.close()
+        node_loop.run_until_complete(
+            until("the connection is accepted", lambda: checks.health.server.connections))
+        node_loop.close()
         files = [(tmp_path / f"{n}").open("w+") for n in range(20)]
         asyncio.run(e.close())
     for file in files:

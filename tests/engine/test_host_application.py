@@ -1,4 +1,4 @@
-"""A node in a program with ways of its own: loops that stop, log handlers that raise, slow DNS."""
+"""A node inside an uncooperative application: stopped loops, failing log handlers, slow DNS."""
 
 import asyncio
 import logging
@@ -20,38 +20,38 @@ from tests.support.cluster import Cluster
 from tests.support.engines import run, three
 
 
-def test_cancelled_with_its_loop_while_it_closes(tmp_path: Path) -> None:
+def test_all_tasks_are_cancelled_while_the_engine_closes(tmp_path: Path) -> None:
     async def main() -> None:
         engine = Engine.open(tmp_path / "n", loop="current")
         await engine.start()
         await engine.put("k", "v")
         for task in asyncio.all_tasks() - {asyncio.current_task()}:
-            task.cancel()               # and `run` cancels those that are left once more
+            task.cancel()               # `asyncio.run` then cancels the remaining tasks again
 
     asyncio.run(main())
     with dengine.open(tmp_path / "n") as store:
         assert store["k"] == b"v"
 
 
-def test_closed_while_its_loop_stands_still(tmp_path: Path) -> None:
-    """And it dials nobody when its loop runs again."""
+def test_close_while_the_loop_is_stopped(tmp_path: Path) -> None:
+    """The node must not connect to its peers when the loop runs again."""
     node = Cluster(tmp_path).nodes[2]
-    home = asyncio.new_event_loop()
+    node_loop = asyncio.new_event_loop()
     engine = Engine.open(node.config, loop="current")
-    home.run_until_complete(engine.start())
+    node_loop.run_until_complete(engine.start())
     run(asyncio.wait_for(engine.close(), 10))
     datadir.Directory(node.data).close()
-    _, left = home.run_until_complete(asyncio.wait(asyncio.all_tasks(home), timeout=10))
-    home.close()
+    _, left = node_loop.run_until_complete(asyncio.wait(asyncio.all_tasks(node_loop), timeout=10))
+    node_loop.close()
     assert not left
 
 
-def test_a_log_handler_that_raises_hides_no_leader(
+def test_failing_log_handler_does_not_hide_leader_changes(
         tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     class Broken(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:
             if "leads" in record.getMessage():
-                raise ConnectionError("the server of the logs is away")
+                raise ConnectionError("the log server is down")
 
     async def main() -> None:
         async with three(tmp_path) as engines:
@@ -72,7 +72,7 @@ def test_a_log_handler_that_raises_hides_no_leader(
         logger.removeHandler(handler)
 
 
-def test_a_directory_alone_takes_no_members(tmp_path: Path) -> None:
+def test_engine_opened_by_directory_cannot_add_members(tmp_path: Path) -> None:
     async def main() -> None:
         async with Engine.open(tmp_path / "n") as engine:
             with pytest.raises(RequestError, match="open it with a configuration"):
@@ -81,25 +81,25 @@ def test_a_directory_alone_takes_no_members(tmp_path: Path) -> None:
     run(main())
 
 
-def test_a_name_that_hangs_holds_up_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
-    asked: list[str] = []
-    answers = threading.Event()
-    ask = socket.getaddrinfo
+def test_hanging_dns_lookup_does_not_block_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    lookups: list[str] = []
+    released = threading.Event()
+    getaddrinfo = socket.getaddrinfo
 
     def slowly(host: str, *more: Any, **options: Any) -> Any:
         if not options.get("flags"):
-            asked.append(host)
+            lookups.append(host)
             if host == "silent":
-                answers.wait()
-            return ask("127.0.0.1", *more, **options)
-        return ask(host, *more, **options)
+                released.wait()
+            return getaddrinfo("127.0.0.1", *more, **options)
+        return getaddrinfo(host, *more, **options)
 
     async def main() -> None:
         silent = [asyncio.ensure_future(resolver.addresses_of("silent")) for _ in range(50)]
         assert await resolver.addresses_of("quick") == ["127.0.0.1"]
         assert await resolver.addresses_of("::1") == ["::1"]
         silent.pop().cancel()
-        answers.set()
+        released.set()
         assert await asyncio.gather(*silent) == [["127.0.0.1"]] * 49
         monkeypatch.undo()
         with pytest.raises(OSError, match=r"Name or service|failure"):
@@ -107,13 +107,13 @@ def test_a_name_that_hangs_holds_up_no_other(monkeypatch: pytest.MonkeyPatch) ->
 
     monkeypatch.setattr(socket, "getaddrinfo", slowly)
     run(main())
-    assert sorted(asked) == ["quick", "silent"]
+    assert sorted(lookups) == ["quick", "silent"]
 
 
-def test_a_store_is_never_without_a_core(tmp_path: Path) -> None:
+def test_store_is_usable_before_init(tmp_path: Path) -> None:
     class Early(Store):
         def __init__(self, *arguments: Any) -> None:
-            self.found = self.get("k")  # before its parent is made
+            self.found = self.get("k")  # before Store.__init__ has run
             super().__init__(*arguments)
 
     settings = dengine.config.single(tmp_path / "n")
@@ -123,7 +123,8 @@ def test_a_store_is_never_without_a_core(tmp_path: Path) -> None:
         Store.__new__(Store)            # type: ignore[call-arg]
 
 
-def test_an_interrupted_open_locks_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_open_releases_the_lock(
+        tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def interrupt(_: Lock) -> None:
         acquire(_)
         raise KeyboardInterrupt
@@ -136,7 +137,7 @@ def test_an_interrupted_open_locks_nothing(tmp_path: Path, monkeypatch: pytest.M
     dengine.open(tmp_path / "n").close()
 
 
-def test_closed_while_it_takes_a_snapshot(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_close_during_a_snapshot(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     done = SnapshotRequest.done
     monkeypatch.setattr(SnapshotRequest, "done", lambda saving: store.close() or done(saving))
     store["k"] = "v"
@@ -144,8 +145,8 @@ def test_closed_while_it_takes_a_snapshot(store: Store, monkeypatch: pytest.Monk
         store.snapshot()
 
 
-def test_a_python_that_was_built_with_old_headers(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Those of conda do not name each option of sockets that Linux has had for long."""
+def test_python_built_with_old_kernel_headers(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Conda's Python lacks the constants for some socket options that Linux has long supported."""
     monkeypatch.delattr(socket, "TCP_NOTSENT_LOWAT")
     with socket.socket() as port:
         service.set_client_timeouts(port, 1000)

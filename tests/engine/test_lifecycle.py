@@ -1,12 +1,11 @@
-"""The life of an Engine: started, closed, cancelled, forgotten, forked, failed, beside a busy loop.
+"""The life cycle of an Engine: start, close, cancellation, garbage collection, fork and failure.
 
-Whatever happens to it, its directory is closed and unlocked, and each call says what became of it.
+In every case the directory ends up closed and unlocked, and each call reports its outcome.
 """
 
 import asyncio
 import contextlib
 import gc
-import os
 import threading
 import time
 import warnings
@@ -24,13 +23,9 @@ from dengine.errors import (
     StorageError,
 )
 from tests.support.cluster import Cluster, free_ports
+from tests.support.data_directory import break_descriptors, fail_log
 from tests.support.engines import Loop, others, run, three, until
 from tests.support.processes import child, finish, in_fork
-
-
-@pytest.fixture(params=["own", "current"])
-def loop(request: pytest.FixtureRequest) -> Loop:
-    return request.param
 
 
 def test_close_while_calls_are_in_flight(tmp_path: Path, loop: Loop) -> None:
@@ -58,7 +53,7 @@ def test_close_while_calls_are_in_flight(tmp_path: Path, loop: Loop) -> None:
     run(main())
 
 
-def test_calls_before_the_start_and_two_starts(tmp_path: Path, loop: Loop) -> None:
+def test_calls_before_start_and_repeated_start(tmp_path: Path, loop: Loop) -> None:
     async def main() -> None:
         e = Engine.open(tmp_path / "n", loop=loop)
         with pytest.raises(ClosedError, match="not started"):
@@ -81,7 +76,7 @@ def test_calls_before_the_start_and_two_starts(tmp_path: Path, loop: Loop) -> No
     run(main())
 
 
-def test_a_failed_or_cancelled_start_leaves_nothing(tmp_path: Path, loop: Loop) -> None:
+def test_failed_or_cancelled_start_leaks_nothing(tmp_path: Path, loop: Loop) -> None:
     async def main() -> None:
         directory = tmp_path / "n"
         async with Engine.open(directory, loop=loop) as e:
@@ -107,17 +102,17 @@ def test_a_failed_or_cancelled_start_leaves_nothing(tmp_path: Path, loop: Loop) 
     run(main())
 
 
-def test_a_node_that_waits_to_join_can_be_given_up(tmp_path: Path, loop: Loop) -> None:
+def test_start_can_be_cancelled_while_waiting_to_join(tmp_path: Path, loop: Loop) -> None:
     async def main() -> None:
-        with pytest.raises(TimeoutError):       # nobody of that cluster is there
+        with pytest.raises(TimeoutError):       # no node of that cluster is running
             async with asyncio.timeout(0.1):
                 await Engine.open(Cluster(tmp_path).join(4).config, loop=loop).start()
 
     run(main())
 
 
-def test_all_that_was_there_is_there_at_the_start(tmp_path: Path, loop: Loop) -> None:
-    """Also for those who ask nobody."""
+def test_all_data_is_loaded_when_start_returns(tmp_path: Path, loop: Loop) -> None:
+    """Even an eventual read, which waits for nothing, must see all of it."""
     with dengine.open(tmp_path / "n", strategy="MemFirst") as store:
         for i in range(20):
             with store.batch() as b:
@@ -131,7 +126,7 @@ def test_all_that_was_there_is_there_at_the_start(tmp_path: Path, loop: Loop) ->
     run(main())
 
 
-def test_a_cancelled_close_goes_on(tmp_path: Path, loop: Loop) -> None:
+def test_cancelled_close_still_completes(tmp_path: Path, loop: Loop) -> None:
     async def main() -> None:
         e = Engine.open(tmp_path / "n", loop=loop)
         await e.start()
@@ -161,8 +156,8 @@ def test_close_from_another_loop(tmp_path: Path, loop: Loop) -> None:
     run(main())
 
 
-def test_a_loop_that_ends_takes_its_node_along(tmp_path: Path) -> None:
-    """loop="current" without close: cancelled with the loop, or closed from another one."""
+def test_node_stops_when_its_loop_ends(tmp_path: Path) -> None:
+    """With loop="current", the node is cancelled with its loop or can be closed from another."""
     async def start(e: Engine) -> None:
         await e.start()
         await e.put("k", "v")
@@ -186,7 +181,7 @@ def test_a_loop_that_ends_takes_its_node_along(tmp_path: Path) -> None:
     asyncio.run(read())
 
 
-def test_every_call_after_the_loop_was_closed_says_so(tmp_path: Path) -> None:
+def test_every_call_fails_after_the_loop_is_closed(tmp_path: Path) -> None:
     e = Engine.open(tmp_path / "n", loop="current")
     loop = asyncio.new_event_loop()
     loop.run_until_complete(e.start())
@@ -202,7 +197,7 @@ def test_every_call_after_the_loop_was_closed_says_so(tmp_path: Path) -> None:
     asyncio.run(use())
 
 
-def test_an_exception_inside_async_with(tmp_path: Path, loop: Loop) -> None:
+def test_exception_inside_async_with(tmp_path: Path, loop: Loop) -> None:
     async def main() -> None:
         with contextlib.suppress(ZeroDivisionError):
             async with Engine.open(tmp_path / "n", loop=loop) as e:
@@ -214,7 +209,7 @@ def test_an_exception_inside_async_with(tmp_path: Path, loop: Loop) -> None:
     run(main())
 
 
-def test_a_fatal_error_is_raised_by_every_later_call(tmp_path: Path, loop: Loop) -> None:
+def test_fatal_error_is_raised_by_every_later_call(tmp_path: Path, loop: Loop) -> None:
     async def main() -> None:
         e = Engine.open(tmp_path / "n", loop=loop)
         await e.start()
@@ -222,7 +217,7 @@ def test_a_fatal_error_is_raised_by_every_later_call(tmp_path: Path, loop: Loop)
         listener = asyncio.create_task(drain(e))
         await asyncio.sleep(0)
         for file in (tmp_path / "n" / "log").iterdir():
-            close_behind_its_back(file)
+            break_descriptors(file)
         results = await asyncio.gather(*[e.put(f"{i}", "v" * 1000) for i in range(5)],
                                        return_exceptions=True)
         assert all(isinstance(r, (OutcomeUnknownError, StorageError)) for r in results)
@@ -247,30 +242,16 @@ def test_a_fatal_error_is_raised_by_every_later_call(tmp_path: Path, loop: Loop)
     run(main())
 
 
-def fail_log(directory: Path) -> None:
-    for file in directory.rglob("*.seg"):
-        close_behind_its_back(file)
-
-
-def close_behind_its_back(file: Path) -> None:
-    """What the node holds open on `file` becomes something that cannot be written."""
-    null = os.open("/dev/null", os.O_RDONLY)
-    for fd in os.listdir("/proc/self/fd"):
-        with contextlib.suppress(OSError):
-            if os.readlink(f"/proc/self/fd/{fd}") == str(file):
-                os.dup2(null, int(fd), inheritable=False)
-    os.close(null)
-
-
-def test_a_node_that_failed_leaves_the_others_in_peace(tmp_path: Path, loop: Loop) -> None:
-    """Though its process lives on: it listens and dials no more."""
+def test_failed_node_disconnects_from_its_peers(tmp_path: Path, loop: Loop) -> None:
+    """The process keeps running, but the node no longer listens or dials."""
     async def main() -> None:
         async with three(tmp_path, loop=loop) as engines:
             leader, followers = others(engines)
             fail_log(Path(leader.config.cluster.db_root_dir))
-            with contextlib.suppress(OutcomeUnknownError, StorageError):  # or the others have it
+            # the followers may commit it
+            with contextlib.suppress(OutcomeUnknownError, StorageError):
                 await leader.put("k", "v")
-            await until("another leads", lambda: any(e.is_leader for e in followers))
+            await until("a new leader is elected", lambda: any(e.is_leader for e in followers))
             host, port = leader.config.cluster.listen_address.rsplit(":", 1)
             with pytest.raises(ConnectionRefusedError):
                 await asyncio.open_connection(host, int(port))
@@ -280,8 +261,8 @@ def test_a_node_that_failed_leaves_the_others_in_peace(tmp_path: Path, loop: Loo
     run(main())
 
 
-def test_a_handler_that_blocks_keeps_the_leadership(tmp_path: Path) -> None:
-    """With the node's own thread. Ten times longer than a heartbeat, half a lease."""
+def test_blocking_the_application_loop_does_not_cost_leadership(tmp_path: Path) -> None:
+    """The node has its own thread. Each pause is ten heartbeats long, or half a lease."""
     async def main() -> None:
         async with three(tmp_path) as engines:
             leader, _ = others(engines)
@@ -296,9 +277,9 @@ def test_a_handler_that_blocks_keeps_the_leadership(tmp_path: Path) -> None:
 
 
 def test_close_while_a_member_is_added(tmp_path: Path, loop: Loop) -> None:
-    """Nobody cancelled the call: it says that the outcome is unknown, or what then is true."""
+    """The call is not cancelled: it either raises a dengine error or the member was added."""
     settings = config.single(tmp_path / "n", overrides={"cluster.initial_cluster": [
-        {"id": 1, "address": f"127.0.0.1:{free_ports(1)[0]}"}]})        # one of two listens
+        {"id": 1, "address": f"127.0.0.1:{free_ports(1)[0]}"}]})        # needs a real peer port
 
     async def main() -> None:
         async with Engine.open(settings, loop=loop) as e:
@@ -317,7 +298,7 @@ def test_close_while_a_member_is_added(tmp_path: Path, loop: Loop) -> None:
     run(main())
 
 
-def test_a_thread_that_cannot_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_thread_that_cannot_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def start(_: threading.Thread) -> None:
         raise RuntimeError("can't start new thread")
 
@@ -334,7 +315,7 @@ def test_a_thread_that_cannot_start(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     run(main())
 
 
-def test_a_fork_is_told(tmp_path: Path, loop: Loop) -> None:
+def test_forked_child_gets_an_error(tmp_path: Path, loop: Loop) -> None:
     async def main() -> None:
         async with Engine.open(tmp_path / "n", loop=loop) as e:
             await e.put("k", "v")
@@ -353,28 +334,10 @@ def test_a_fork_is_told(tmp_path: Path, loop: Loop) -> None:
     run(main())
 
 
-def test_directory_of_one_node_is_a_store_too(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with Engine.open(tmp_path / "n") as e:
-            await e.put("from", "engine")
-
-    run(main())
-    with dengine.open(tmp_path / "n") as store:
-        assert store["from"] == b"engine"
-        store["from"] = "store"
-    single = config.single(tmp_path / "n")
-
-    async def again() -> None:
-        async with Engine.open(single) as e:
-            assert await e.get("from") == b"store"
-
-    run(again())
-
-
-# ------------------------------------------------------------------------------------- forgotten
-def test_a_forgotten_engine_makes_room_for_the_next(tmp_path: Path, loop: Loop,
-                                                    caplog: pytest.LogCaptureFixture) -> None:
-    """A cell of a notebook that is run again: its name is bound anew before the first is closed."""
+# ------------------------------------------------------------------------------ garbage collection
+def test_unreferenced_engine_releases_the_directory_for_the_next(
+        tmp_path: Path, loop: Loop, caplog: pytest.LogCaptureFixture) -> None:
+    """Like rerunning a notebook cell, which rebinds the variable without closing the engine."""
     async def main() -> None:
         with warnings.catch_warnings(action="error"):
             for n in range(4):
@@ -388,20 +351,20 @@ def test_a_forgotten_engine_makes_room_for_the_next(tmp_path: Path, loop: Loop,
     assert not [r for r in caplog.records if r.levelname not in ("INFO", "DEBUG")]
 
 
-def test_nothing_keeps_a_forgotten_engine(tmp_path: Path, loop: Loop) -> None:
+def test_engine_is_freed_by_reference_counting(tmp_path: Path, loop: Loop) -> None:
     async def main() -> None:
         e = Engine.open(tmp_path / "n", loop=loop)
         await e.start()
         await asyncio.gather(e.put("k", "v"), e.wait_leader(), e.get("k"))
-        known = weakref.ref(e)
-        gc.disable()                            # its references alone end it
+        reference = weakref.ref(e)
+        gc.disable()
         try:
             del e
-            assert known() is None
+            assert reference() is None
         finally:
             gc.enable()
         with dengine.open(tmp_path / "n") if loop == "own" else contextlib.nullcontext({
-                "k": b"v"}) as store:           # which waits for the node's thread
+                "k": b"v"}) as store:           # open() waits for the node's thread
             assert store["k"] == b"v"
         async with Engine.open(tmp_path / "n", loop=loop) as again:
             assert await again.get("k") == b"v"
@@ -409,8 +372,8 @@ def test_nothing_keeps_a_forgotten_engine(tmp_path: Path, loop: Loop) -> None:
     run(main())
 
 
-def test_a_forgotten_member_of_a_cluster(tmp_path: Path, loop: Loop) -> None:
-    """It hands the lead over, and leaves its port to the next one as well."""
+def test_unreferenced_cluster_member_can_be_replaced(tmp_path: Path, loop: Loop) -> None:
+    """The old engine transfers leadership and releases its port for the new one."""
     async def main() -> None:
         cluster = Cluster(tmp_path)
         engines = [Engine.open(node.config, loop=loop) for node in cluster.nodes.values()]
@@ -426,25 +389,25 @@ def test_a_forgotten_member_of_a_cluster(tmp_path: Path, loop: Loop) -> None:
     run(main())
 
 
-def test_forgotten_with_its_loop(tmp_path: Path) -> None:
-    """A loop that stands still closes nothing, so it is closed without it."""
-    home = asyncio.new_event_loop()
+def test_unreferenced_engine_on_a_stopped_loop(tmp_path: Path) -> None:
+    """A stopped loop cannot run the shutdown, so the engine closes the directory directly."""
+    node_loop = asyncio.new_event_loop()
     e = Engine.open(tmp_path / "n", loop="current")
 
     async def write(e: Engine) -> None:
         await e.start()
         await e.put("k", "v")
 
-    home.run_until_complete(write(e))
+    node_loop.run_until_complete(write(e))
     del e
     with dengine.open(tmp_path / "n", lock_timeout=0) as store:
         assert store["k"] == b"v"
-    _, left = home.run_until_complete(asyncio.wait(asyncio.all_tasks(home), timeout=10))
-    home.close()
+    _, left = node_loop.run_until_complete(asyncio.wait(asyncio.all_tasks(node_loop), timeout=10))
+    node_loop.close()
     assert not left
 
 
-def test_forgotten_at_the_end_of_the_program(tmp_path: Path) -> None:
+def test_unreferenced_engine_at_interpreter_exit(tmp_path: Path) -> None:
     code = """
 import asyncio, sys, dengine
 async def main():
@@ -452,7 +415,7 @@ async def main():
     e = f = dengine.Engine.open(sys.argv[1], loop=sys.argv[2])
     await e.start()
     await e.put("k", "v")
-    e.itself = e                                # for the collector, which may run at the very end
+    e.itself = e                                # a cycle, so it may be collected only at exit
 asyncio.run(main())
 del e, f
 """

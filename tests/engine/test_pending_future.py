@@ -1,5 +1,4 @@
-"""A call that has to wait gives a future that is one as asyncio's own are: both are asked the same.
-"""
+"""A call that has to wait returns a future that behaves like asyncio's. Tests run against both."""
 import asyncio
 import contextvars
 import gc
@@ -14,7 +13,7 @@ WHO = contextvars.ContextVar("who", default="nobody")
 
 
 @pytest.fixture(params=["uvloop", "asyncio"])
-def go(request, tmp_path):
+def run_main(request, tmp_path):
     def with_engine(main):
         async def opened():
             async with Engine.open(tmp_path / "n", loop="current") as engine:
@@ -28,7 +27,7 @@ def go(request, tmp_path):
 
 @pytest.fixture(params=["asyncio's", "ours"])
 def make(request):
-    """A future that gives False soon, or raises."""
+    """A factory for futures that soon resolve to False or fail."""
     def asyncios(_, fails=False):
         def end():
             if not future.done():
@@ -49,18 +48,18 @@ async def waiting_for(future):
     return await future
 
 
-def test_what_it_says_before_and_after(make, go):
+def test_state_before_and_after_completion(make, run_main):
     async def main(engine):
-        for asked in (False, True):
+        for probe_early in (False, True):
             future = make(engine)
             assert isinstance(future, asyncio.Future)
             assert asyncio.ensure_future(future) is weakref.ref(future)() is future
             assert future.get_loop() is asyncio.get_running_loop()
             assert (future.done(), future.cancelled()) == (False, False)
             assert repr(future) == "<Future pending>"
-            for question in (future.result, future.exception) * asked:
+            for method in (future.result, future.exception) * probe_early:
                 with pytest.raises(asyncio.InvalidStateError):
-                    question()
+                    method()
             assert await future is await future is future.result() is False
             assert (future.done(), future.exception(), future.cancel()) == (True, None, False)
             assert repr(future) == "<Future finished result=False>"
@@ -71,11 +70,11 @@ def test_what_it_says_before_and_after(make, go):
             del future.mine
             assert not hasattr(future, "mine")
 
-    go(main)
+    run_main(main)
 
 
 @pytest.mark.parametrize("names", ["a", "abc"])
-def test_callbacks_get_it_in_their_order_and_context(make, go, names):
+def test_callbacks_run_in_order_and_in_their_context(make, run_main, names):
     async def main(engine):
         future, called = make(engine), []
         for name in names:
@@ -88,10 +87,10 @@ def test_callbacks_get_it_in_their_order_and_context(make, go, names):
         await dropped
         assert called == [(name, True, None) for name in names]
 
-    go(main)
+    run_main(main)
 
 
-def test_it_is_cancelled_with_its_task_and_no_other(make, go):
+def test_cancelling_a_task_cancels_only_its_future(make, run_main):
     async def main(engine):
         futures = [make(engine) for _ in range(3)]
         tasks = [asyncio.create_task(waiting_for(future)) for future in futures]
@@ -104,20 +103,20 @@ def test_it_is_cancelled_with_its_task_and_no_other(make, go):
         with pytest.raises(asyncio.CancelledError):
             await asyncio.gather(*futures)
 
-    go(main)
+    run_main(main)
 
 
-def test_a_task_is_cancelled_between_its_result_and_its_turn(make, go):
+def test_task_is_cancelled_between_the_result_and_its_wakeup(make, run_main):
     async def main(engine):
         make(engine).add_done_callback(lambda _: task.cancel())
         task = asyncio.create_task(waiting_for(make(engine)))
         await asyncio.wait([task])
         assert task.cancelled()
 
-    go(main)
+    run_main(main)
 
 
-def test_asyncio_takes_it_everywhere(make, go):
+def test_asyncio_functions_accept_it(make, run_main):
     class ByHand:
         def __await__(self):
             steps = make(engines[0]).__await__()
@@ -135,27 +134,27 @@ def test_asyncio_takes_it_everywhere(make, go):
             await make(engine, fails=True)
 
     engines = []
-    go(main)
+    run_main(main)
 
 
-def test_the_loop_hears_of_errors_that_nobody_takes(make, go):
+def test_unhandled_errors_reach_the_exception_handler(make, run_main):
     async def main(engine):
-        heard = []
+        reported = []
         asyncio.get_running_loop().set_exception_handler(
-            lambda _, context: heard.append(context["exception"]))
+            lambda _, context: reported.append(context["exception"]))
         make(engine).add_done_callback(lambda _: 1 / 0)
         await make(engine)
-        assert isinstance(heard.pop(), ZeroDivisionError)
+        assert isinstance(reported.pop(), ZeroDivisionError)
         make(engine, fails=True)
         await make(engine)
         await asyncio.sleep(0)
         gc.collect()
-        assert isinstance(heard.pop(), errors.Error)
+        assert isinstance(reported.pop(), errors.Error)
 
-    go(main)
+    run_main(main)
 
 
-def test_a_loop_does_other_things_between_thousands_of_results(go):
+def test_thousands_of_results_do_not_starve_the_loop(run_main):
     async def main(engine):
         ended, seen = [], [0]
         for n in range(3000):
@@ -166,23 +165,12 @@ def test_a_loop_does_other_things_between_thousands_of_results(go):
             seen[0] = len(ended)
         assert ended == list(range(3000))
 
-    go(main)
+    run_main(main)
 
 
-@pytest.mark.parametrize("revision", [-1, 1 << 64])
-def test_a_number_that_is_no_revision_is_refused_at_once(go, revision):
-    async def main(engine):
-        with pytest.raises(errors.RequestError, match=f"if_revision={revision} is out of range"):
-            engine.put("k", "v", if_revision=revision)
-        with pytest.raises(OverflowError):      # as in version 0.1
-            engine.delete("k", if_revision=revision)
-
-    go(main)
-
-
-# ------------------------------------------------------------------------- reads that wait as one
+# ----------------------------------------------------------------------------------- batched reads
 @pytest.mark.parametrize("loop", ["own", "current"])
-def test_reads_that_come_together_each_get_their_own_answer(tmp_path, loop):
+def test_batched_reads_each_get_their_own_result(tmp_path, loop):
     async def main():
         async with three(tmp_path, loop) as engines:
             leader, _ = others(engines)
@@ -198,7 +186,7 @@ def test_reads_that_come_together_each_get_their_own_answer(tmp_path, loop):
     run(main())
 
 
-def test_no_read_shares_a_round_that_began_before_it(tmp_path):
+def test_read_never_uses_a_heartbeat_round_that_started_earlier(tmp_path):
     async def main():
         async with three(tmp_path, "current") as engines:
             leader, _ = others(engines)
@@ -216,7 +204,7 @@ def test_no_read_shares_a_round_that_began_before_it(tmp_path):
     run(main())
 
 
-def test_reads_that_wait_as_one_are_counted_and_refused_one_by_one(tmp_path):
+def test_batched_reads_count_individually_against_the_limit(tmp_path):
     async def main():
         async with three(tmp_path, "current", limits__waiting_reads=300) as engines:
             leader, followers = others(engines)

@@ -1,4 +1,4 @@
-"""Engines in processes of their own: how their interpreters end, and kill -9 of a leader."""
+"""Engines in separate processes: interpreter exit without close, and kill -9 of the leader."""
 
 import json
 import signal
@@ -11,7 +11,7 @@ import dengine
 from tests.support.cluster import Cluster
 from tests.support.processes import WAIT_S, child, finish
 
-FORGOTTEN = """
+NEVER_CLOSED = """
 import asyncio, sys
 import dengine, uvloop
 where, loop, strategy, ending = sys.argv[1:]
@@ -33,9 +33,9 @@ asyncio.run(main()) if ending != "uvloop" else uvloop.run(main())
 
 @pytest.mark.parametrize("loop", ["own", "current"])
 @pytest.mark.parametrize("ending", ["return", "exit", "raise", "keep", "uvloop"])
-def test_exit_without_close_neither_hangs_nor_crashes(tmp_path: Path, loop: str,
-                                                      ending: str) -> None:
-    code, out, err = finish(child(FORGOTTEN, tmp_path / "n", loop, "MemFirst", ending))
+def test_exit_without_close_neither_hangs_nor_crashes(
+        tmp_path: Path, loop: str, ending: str) -> None:
+    code, out, err = finish(child(NEVER_CLOSED, tmp_path / "n", loop, "MemFirst", ending))
     assert out == "written\n"
     assert code == {"exit": 3, "raise": 1}.get(ending, 0), err
     assert ("ZeroDivisionError" in err) == (ending == "raise")
@@ -84,7 +84,7 @@ asyncio.run(main())
 
 
 class Member:
-    """A process with one engine that writes until its stdin ends and says what was acknowledged."""
+    """A process whose engine writes until stdin closes and prints each acknowledged key."""
 
     def __init__(self, config: Path, name: str) -> None:
         self.process = child(MEMBER, config, name, stdin=subprocess.PIPE)
@@ -92,7 +92,7 @@ class Member:
         self.leader: int | None = None
 
     def step(self) -> bool:
-        """Takes its next line; False: it has ended."""
+        """Read the next line of output. Return False at the end of the output."""
         assert self.process.stdout is not None
         line = self.process.stdout.readline()
         if not line.endswith(b"]\n"):
@@ -102,17 +102,17 @@ class Member:
         return True
 
     def write(self, count: int, not_under: int | None = None) -> None:
-        """Until so many more writes are acknowledged, the last under another leader."""
+        """Wait for `count` more acknowledged writes and for a leader other than `not_under`."""
         goal = len(self.acknowledged) + count
         while len(self.acknowledged) < goal or self.leader == not_under:
             assert self.step(), self.process.stderr and self.process.stderr.read().decode()
 
-    def ask_to_end(self) -> None:
+    def request_stop(self) -> None:
         assert self.process.stdin is not None
         self.process.stdin.close()
 
     def end(self) -> int:
-        """Takes all that it said; its exit status."""
+        """Read the remaining output and return the exit status."""
         while self.step():
             pass
         return self.process.wait(WAIT_S)
@@ -120,7 +120,7 @@ class Member:
 
 @pytest.mark.long
 def test_kill_9_of_the_leader(tmp_path: Path) -> None:
-    """The others go on; what anybody was told is in every log, that of the dead one too."""
+    """The others continue, and every acknowledged write reaches all nodes, the killed one too."""
     nodes = Cluster(tmp_path).nodes
     members = {i: Member(node.config, str(i)) for i, node in nodes.items()}
     everyone = list(members.values())
@@ -137,7 +137,7 @@ def test_kill_9_of_the_leader(tmp_path: Path) -> None:
         everyone[-1].write(20)
         running = [m for m in everyone if m is not members[killed]]
         for member in running:
-            member.ask_to_end()
+            member.request_stop()
         assert [member.end() for member in running] == [0, 0, 0]
     finally:
         for member in everyone:

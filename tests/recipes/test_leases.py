@@ -1,5 +1,5 @@
-"""Leases and keys with a time to live as users meet them: Store, Engine, HTTP and both clients."""
-# ruff: noqa: PT012 - the end of a `with` raises, and what comes before must not
+"""Leases and keys with a TTL, through Store, Engine, HTTP, both clients and the CLI."""
+# ruff: noqa: PT012 - only leaving the `with` block may raise
 from __future__ import annotations
 
 import asyncio
@@ -38,7 +38,7 @@ s.put("l", "v", lease=lease)
 
 
 def threads() -> list[str]:
-    """Those of leases and of time: other threads may belong to the fixtures of other tests."""
+    """Return the names of the lease and timer threads. Others may belong to unrelated fixtures."""
     return [t.name for t in threading.enumerate() if t.name in ("dengine-leases", "dengine-time")]
 
 
@@ -50,12 +50,12 @@ def store(tmp_path: Path) -> Any:
 
 
 # --------------------------------------------------------------------------------------- Store
-def test_the_keys_of_a_lease_go_with_it(store: Store) -> None:
+def test_keys_attach_to_and_detach_from_a_lease(store: Store) -> None:
     store["stays"] = b"v"
     with store.lease() as lease:
         store.put("a", "1", lease=lease)
         store.put("b", "2", lease=lease)
-        store.put("b", "3")                     # takes it off
+        store.put("b", "3")                     # detaches the key from the lease
         assert lease.keys() == [b"a"]
         found = store.item("a")
         assert found == (b"1", 2, 2, 1, lease.id, found and found.remaining)
@@ -69,29 +69,29 @@ def test_the_keys_of_a_lease_go_with_it(store: Store) -> None:
         store.put("c", "1", lease=lease)
 
 
-def test_a_key_goes_when_its_time_is_over(store: Store) -> None:
-    """Though nobody writes; then no thread is left."""
-    begun = time.monotonic()
+def test_key_expires_after_its_ttl(store: Store) -> None:
+    """The key expires without further writes, and the timer thread then exits."""
+    started = time.monotonic()
     store.put("k", "v", ttl=0.3)
     assert threads() == ["dengine-time"]
     assert b"k" in store
-    eventually("the key goes", lambda: "k" not in store, WAIT_S)
-    assert 0.3 <= time.monotonic() - begun < 2.3
-    eventually("its thread ends", lambda: not threads(), WAIT_S)
+    eventually("the key expires", lambda: "k" not in store, WAIT_S)
+    assert 0.3 <= time.monotonic() - started < 2.3
+    eventually("the timer thread exits", lambda: not threads(), WAIT_S)
     store.put("k", "v", ttl=0.1)
-    eventually("another one came", lambda: "k" not in store, WAIT_S)
+    eventually("a new timer thread expires the key", lambda: "k" not in store, WAIT_S)
 
 
-def test_time_does_not_count_while_a_store_is_closed(tmp_path: Path) -> None:
+def test_ttl_is_paused_while_the_store_is_closed(tmp_path: Path) -> None:
     with dengine.open(tmp_path / "s") as s:
         s.put("k", "v", ttl=0.4)
     time.sleep(0.5)
     with dengine.open(tmp_path / "s") as s:
         assert "k" in s
-        eventually("the key goes", lambda: "k" not in s, WAIT_S)
+        eventually("the key expires", lambda: "k" not in s, WAIT_S)
 
 
-def test_a_backup_has_its_leases(tmp_path: Path) -> None:
+def test_restore_and_recover_keep_ttls(tmp_path: Path) -> None:
     with dengine.open(tmp_path / "s") as s:
         s.put("k", "v", ttl=60)
         file = s.snapshot()
@@ -107,8 +107,8 @@ def test_a_backup_has_its_leases(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("leases_before", [0, 1])
-def test_a_restored_store_gives_no_id_of_a_lease_again(tmp_path: Path, leases_before: int) -> None:
-    """Programs may still hold the leases that were made after the backup."""
+def test_restored_store_does_not_reuse_lease_ids(tmp_path: Path, leases_before: int) -> None:
+    """Programs may still hold leases that were granted after the backup."""
     with dengine.open(tmp_path / "s") as s:
         s.put("k", "v", ttl=60 if leases_before else None)
         file = s.snapshot()
@@ -118,8 +118,8 @@ def test_a_restored_store_gives_no_id_of_a_lease_again(tmp_path: Path, leases_be
             assert new.id > old.id
 
 
-def test_the_longest_time_survives_a_snapshot(tmp_path: Path) -> None:
-    """What may be written may be read again."""
+def test_maximum_ttl_survives_a_snapshot(tmp_path: Path) -> None:
+    """The snapshot loader must accept every TTL that a write accepts."""
     with dengine.open(tmp_path / "s") as s:
         s.put("k", "v", ttl=MAX_TTL_S)
         s.snapshot()
@@ -130,14 +130,14 @@ def test_the_longest_time_survives_a_snapshot(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("id", [2**52, 2**63])
-def test_an_id_that_may_be_given_to_another_lease_is_refused(store: Store, id: int) -> None:
+def test_lease_id_in_the_automatic_range_is_rejected(store: Store, id: int) -> None:
     before = store.revision
     with pytest.raises(RequestError, match="choose another"):
         calls.grant_sync(store, 1000, id)
     assert store.revision == before
 
 
-def test_a_lease_belongs_to_its_process(store: Store) -> None:
+def test_forked_child_does_not_inherit_a_lease(store: Store) -> None:
     with store.lease() as lease:
         store.put("k", "v", lease=lease)
         child = os.fork()
@@ -148,20 +148,20 @@ def test_a_lease_belongs_to_its_process(store: Store) -> None:
         assert "k" in store
 
 
-def test_a_process_ends_while_it_holds_leases(tmp_path: Path) -> None:
+def test_process_exits_cleanly_while_holding_leases(tmp_path: Path) -> None:
     done = subprocess.run([sys.executable, "-W", "error", "-c", EXIT, str(tmp_path / "s")],
                           cwd=ROOT, capture_output=True, text=True, timeout=20)
     assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
 
 
-def test_a_closed_store_loses_its_leases(tmp_path: Path) -> None:
+def test_closed_store_loses_its_leases(tmp_path: Path) -> None:
     s = dengine.open(tmp_path / "s", strategy="MemFirst")
     with pytest.raises(LeaseLostError, match="closed"), s.lease(1) as lease:
         s.close()
-        eventually("it is lost", lambda: lease.lost, WAIT_S)
+        eventually("the lease is lost", lambda: lease.lost, WAIT_S)
 
 
-def test_a_time_that_is_none_is_refused(store: Store) -> None:
+def test_invalid_ttl_and_use_outside_with(store: Store) -> None:
     for ttl in (0, -1, 0.5, 2e9, float("nan"), float("inf"), "10", None, True):
         with pytest.raises(RequestError, match="ttl must be a number"):
             store.lease(ttl)                    # type: ignore[arg-type]
@@ -170,7 +170,7 @@ def test_a_time_that_is_none_is_refused(store: Store) -> None:
 
 
 # --------------------------------------------------------------------------------------- Engine
-def test_a_body_whose_lease_is_lost_is_cancelled(tmp_path: Path) -> None:
+def test_body_is_cancelled_when_its_lease_is_lost(tmp_path: Path) -> None:
     async def main() -> None:
         async with Engine.open(tmp_path / "e") as e:
             async with e.lease(1) as lease:
@@ -184,12 +184,12 @@ def test_a_body_whose_lease_is_lost_is_cancelled(tmp_path: Path) -> None:
                     await asyncio.sleep(60)
             with pytest.raises(LeaseLostError):
                 async with e.lease(1) as lease:
-                    lease._lose("it is over")
-                    for _ in range(2):      # its timer and its renewer see it in one moment
+                    lease._lose("the test expired it")
+                    for _ in range(2):      # the timer and the renewer notice at the same time
                         lease._check_lost()
                     await asyncio.sleep(60)
             task = asyncio.create_task(hold(e))
-            await until("it is held", lambda: e._renewers)
+            await until("the lease is held", lambda: e._renewers)
             task.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await task
@@ -201,58 +201,58 @@ def test_a_body_whose_lease_is_lost_is_cancelled(tmp_path: Path) -> None:
     run(main())
 
 
-class Nodes:
-    """They answer a renewal once they have ended the second lease, and say that they did so later.
-    `slow`: they end it when its time is over."""
+class FakeCluster:
+    """A fake cluster that delays a renewal until the second lease is revoked, and responds to the
+    renewal before the revocation. With `slow`, it revokes only after that lease has run out."""
 
     def __init__(self, slow: bool) -> None:
         self._renewers: dict[asyncio.AbstractEventLoop, AsyncRenewer] = {}
         self.slow, self.leases = slow, [AsyncLease(self, 10, None), AsyncLease(self, 1, None)]
         self.granted = 0
-        self.asked, self.ended = asyncio.Event(), asyncio.Event()
+        self.renewing, self.ended = asyncio.Event(), asyncio.Event()
 
-    async def _grant(self, ttl: float, within_s: float | None) -> int:
+    async def _grant(self, ttl: float, timeout_s: float | None) -> int:
         self.granted += 1
         return self.granted
 
-    async def _renew(self, ids: Collection[int], within_s: float) -> Collection[int]:
-        self.asked.set()
+    async def _renew(self, ids: Collection[int], timeout_s: float) -> Collection[int]:
+        self.renewing.set()
         await self.ended.wait()
         return [2]
 
-    async def _revoke(self, id: int, within_s: float | None) -> bool:
+    async def _revoke(self, id: int, timeout_s: float | None) -> bool:
         if self.slow:
-            await until("its time is over", lambda: self.leases[1].lost)
+            await until("the lease runs out", lambda: self.leases[1].lost)
         self.ended.set()
-        for _ in range(10):                     # turns of the loop, in which the renewal is heard
+        for _ in range(10):                     # let the renewer process its response
             await asyncio.sleep(0)
         return True
 
-    async def _keys_of(self, id: int, within_s: float | None) -> list[bytes]:
+    async def _keys_of(self, id: int, timeout_s: float | None) -> list[bytes]:
         return []
 
 
-@pytest.mark.parametrize("how", ["at the end", "late", "by hand"])
-def test_the_end_of_a_lease_is_not_taken_for_its_loss(how: str) -> None:
-    """By a renewal that was under way, while another lease is held: nobody is cancelled."""
+@pytest.mark.parametrize("how", ["on exit", "late", "explicit"])
+def test_revoking_a_lease_is_not_mistaken_for_losing_it(how: str) -> None:
+    """A renewal in flight reports the revoked lease as gone, which must not cancel any task."""
     async def main() -> None:
-        nodes = Nodes(slow=how == "late")
-        async with nodes.leases[0] as other, nodes.leases[1] as lease:
-            await nodes.asked.wait()
-            if how == "by hand":
+        fake = FakeCluster(slow=how == "late")
+        async with fake.leases[0] as other, fake.leases[1] as lease:
+            await fake.renewing.wait()
+            if how == "explicit":
                 await lease.revoke()
         assert other.why == ENDED
 
     run(main())
 
 
-def test_a_lease_that_is_granted_too_late_is_lost() -> None:
-    """A node counted from any moment after it was asked."""
-    class Late(Nodes):
-        async def _grant(self, ttl: float, within_s: float | None) -> int:
+def test_lease_that_is_granted_too_late_is_lost() -> None:
+    """The node may have started the TTL at any moment after the request was sent."""
+    class Late(FakeCluster):
+        async def _grant(self, ttl: float, timeout_s: float | None) -> int:
             end = now() + SAFE_FRACTION * ttl
-            await until("it is too late", lambda: now() > end)
-            return await super()._grant(ttl, within_s)
+            await until("the safe part of the TTL has passed", lambda: now() > end)
+            return await super()._grant(ttl, timeout_s)
 
     async def main() -> None:
         with pytest.raises(LeaseLostError, match="it was not renewed"):
@@ -263,7 +263,7 @@ def test_a_lease_that_is_granted_too_late_is_lost() -> None:
 
 
 # --------------------------------------------------------------------------------------- HTTP
-BAD = {
+BAD_REQUESTS = {
     ("POST", "/leases", b""): "The body is not valid JSON",
     ("POST", "/leases", b'{"ttl": 0}'): "The ttl must be a number",
     ("POST", "/leases", b'{"ttl": "10"}'): "The ttl must be a number",
@@ -283,29 +283,29 @@ def test_leases_over_http(tmp_path: Path) -> None:
         port = cluster.nodes[1].http
         url = f"http://127.0.0.1:{port}"
 
-        def ask(method: str, path: str, body: bytes = b"", status: int = 200,
-                **headers: str) -> Any:
-            answer = request(port, method, path, body, headers)
-            assert answer.status == status, answer.body
-            return answer.json
+        def call(method: str, path: str, body: bytes = b"", status: int = 200,
+                 **headers: str) -> Any:
+            response = request(port, method, path, body, headers)
+            assert response.status == status, response.body
+            return response.json
 
         once = {"Idempotency-Key": "once"}
-        made = ask("POST", "/leases", b'{"ttl": 20}', **once)
-        assert made == {"id": 2**52, "ttl": 20, "remaining": 20, "keys": []}
-        assert ask("POST", "/leases", b'{"ttl": 20}', **once) == made
-        path = f"/leases/{made['id']}"
-        ask("PUT", f"/kv/a%FF?lease={made['id']}", b"v")
-        assert ask("GET", path)["keys"] == [{"base64": "Yf8="}]
-        assert ask("GET", "/item/a%FF")["lease"] == made["id"]
-        assert ask("GET", "/item/b", status=404)["code"] == "key_not_found"
-        assert ask("POST", "/leases/renew", b'{"ids": [%d.0, 5]}' % made["id"]) == {
+        granted_lease = call("POST", "/leases", b'{"ttl": 20}', **once)
+        assert granted_lease == {"id": 2**52, "ttl": 20, "remaining": 20, "keys": []}
+        assert call("POST", "/leases", b'{"ttl": 20}', **once) == granted_lease
+        path = f"/leases/{granted_lease['id']}"
+        call("PUT", f"/kv/a%FF?lease={granted_lease['id']}", b"v")
+        assert call("GET", path)["keys"] == [{"base64": "Yf8="}]
+        assert call("GET", "/item/a%FF")["lease"] == granted_lease["id"]
+        assert call("GET", "/item/b", status=404)["code"] == "key_not_found"
+        assert call("POST", "/leases/renew", b'{"ids": [%d.0, 5]}' % granted_lease["id"]) == {
             "renewed": 1, "gone": [5]}
-        for (method, target, body), why in BAD.items():
-            assert why in ask(method, target, body, 400)["detail"], target
-        assert ask("GET", "/leases/renew", status=405)["code"] == "method_not_allowed"
-        assert ask("DELETE", path) == {"ended": True}
-        assert ask("DELETE", path) == {"ended": False}
-        assert ask("GET", path, status=404)["code"] == "lease_not_found"
+        for (method, target, body), why in BAD_REQUESTS.items():
+            assert why in call(method, target, body, 400)["detail"], target
+        assert call("GET", "/leases/renew", status=405)["code"] == "method_not_allowed"
+        assert call("DELETE", path) == {"ended": True}
+        assert call("DELETE", path) == {"ended": False}
+        assert call("GET", path, status=404)["code"] == "lease_not_found"
         with Client(url) as c:
             with c.lease(1) as lease:
                 c.put("k", "v", lease=lease)
@@ -315,12 +315,12 @@ def test_leases_over_http(tmp_path: Path) -> None:
                 assert found is not None
                 assert found[:5] == (b"v", found[1], found[1], 1, lease.id)
             assert c.item("k") is None
-        eventually("its thread ends", lambda: not threads(), WAIT_S)
-        run(held_by_a_task(url))
-        on_the_command_line(url)
+        eventually("the renewal thread exits", lambda: not threads(), WAIT_S)
+        run(check_async_client(url))
+        check_cli(url)
 
 
-async def held_by_a_task(url: str) -> None:
+async def check_async_client(url: str) -> None:
     async with AsyncClient(url) as c:
         async with c.lease(1) as lease:
             await c.put("k", "v", lease=lease)
@@ -332,7 +332,7 @@ async def held_by_a_task(url: str) -> None:
                 await c.put("k", "v", lease=lease)
 
 
-def on_the_command_line(url: str) -> None:
+def check_cli(url: str) -> None:
     def dengine(*arguments: object, status: int = 0) -> str:
         done = CliRunner().invoke(root, ["lease", *map(str, arguments), "--endpoint", url])
         assert done.exit_code == status, done.output

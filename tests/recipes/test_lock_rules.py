@@ -1,5 +1,6 @@
-"""Who holds a lock, at a store that is played; and what a keeper ends. Each rule is removed once,
-in a copy of the module: the checks must notice.
+"""The rules for holding a lock, against a fake store, and the processes that the watchdog kills.
+
+Each mutant removes one rule from a copy of the module, and the checks must detect it.
 """
 from __future__ import annotations
 
@@ -24,38 +25,38 @@ from tests.support.cluster import eventually
 
 SOON_S = 10.0
 CAUGHT = (AssertionError, pytest.fail.Exception, TimeoutError)
-LOCKS, KEEPER = Path(locks.__file__).read_text(), Path(watchdog.__file__).read_text()
-LOCK_BUGS = {
-    "the newest one holds it": ("if each.revision <= token", "if each.revision >= token"),
-    "whoever has no key any more holds it": (
+LOCKS, WATCHDOG = Path(locks.__file__).read_text(), Path(watchdog.__file__).read_text()
+LOCK_MUTANTS = {
+    "the newest waiter acquires it": ("if each.revision <= token", "if each.revision >= token"),
+    "a waiter without a key acquires it": (
         "if found.pop(token, None) == key else None", "if found.pop(token, 1) else None"),
-    "it is given though its lease is over": (
+    "it is acquired with an expired lease": (
         "        self._lease.check()  # the process may have been paused\n", ""),
-    "its key stays when it is given up": ("if_revision=0, lease=self._lease.id", "if_revision=0"),
-    "a lock has the keys of another one": (
+    "release leaves its key behind": ("if_revision=0, lease=self._lease.id", "if_revision=0"),
+    "nested names share a queue": (
         "self.waiters = self.raw + WAITERS", "self.waiters = self.raw"),
 }
-KEEPER_BUGS = {
-    "waits for news": ("or now() >= self.until - self.grace", "or False"),
-    "asks only": ("            kill_all()\n", ""),
-    "forgets who left their parents": ("    adopt()\n", ""),
+WATCHDOG_MUTANTS = {
+    "ignores the deadline": ("or now() >= self.until - self.grace", "or False"),
+    "never sends SIGKILL": ("            kill_all()\n", ""),
+    "misses orphaned processes": ("    adopt()\n", ""),
 }
 
 
 class Lease:
-    """`over`: its time is over when somebody has looked so often who waits."""
+    """A fake lease that expires once the store has served `expires_after` queue reads."""
 
-    def __init__(self, store: Store, id: int, over: int) -> None:
-        self.store, self.id, self.over = store, id, over
+    def __init__(self, store: Store, id: int, expires_after: int) -> None:
+        self.store, self.id, self.expires_after = store, id, expires_after
         self.ttl, self.why, self.remaining = 10.0, "", 5.0
 
     @property
     def lost(self) -> bool:
-        return self.store.looks >= self.over
+        return self.store.queue_reads >= self.expires_after
 
     def check(self) -> None:
         if self.lost:
-            raise LeaseLostError("over")
+            raise LeaseLostError("expired")
 
     def __enter__(self) -> None: ...
 
@@ -64,24 +65,26 @@ class Lease:
 
 
 class Store:
-    """It has keys, each with its lease, and a revision."""
+    """A fake store with a revision and a list of (key, lease ID) pairs."""
 
-    def __init__(self, *over: int) -> None:
+    def __init__(self, *expires_after: int) -> None:
         self.keys: list[tuple[KeyValue, int | None]] = []
-        self.revision = self.looks = self.leases = 0
-        self.over = [*over]
+        self.revision = self.queue_reads = self.leases = 0
+        self.expires_after = [*expires_after]
 
     def lease(self, ttl: float) -> Lease:
         self.leases += 1
-        return Lease(self, self.leases, self.over.pop(0) if self.over and self.leases > 1 else 99)
+        expires_after = self.expires_after.pop(0) if self.expires_after and self.leases > 1 else 99
+        return Lease(self, self.leases, expires_after)
 
     def put(self, key: bytes, value: str, *, if_revision: int, lease: int | None = None) -> int:
         self.revision += 1
         self.keys.append((KeyValue(key, value.encode(), self.revision), lease))
         return self.revision
 
-    def _lock_position(self, prefix: bytes, key: bytes, token: int, timeout: float) -> locks.QueuePosition:
-        self.looks += 1
+    def _lock_position(self, prefix: bytes, key: bytes, token: int,
+                       timeout: float) -> locks.QueuePosition:
+        self.queue_reads += 1
         waiting = [seen for seen, _ in self.keys if seen.key.startswith(prefix)]
         return locks.QueuePosition(locks.key_ahead(waiting, key, token), self.revision)
 
@@ -98,10 +101,10 @@ def check_locks(module: Any) -> None:
         pass
     assert store.keys == []
 
-    store = Store(1)                            # over while it is asked who waits
+    store = Store(1)                            # the lease expires during the first queue read
     with module.Lock(store, "a", 10, 1) as lock:
         assert not lock.lost
-        assert lock.token == 2, "it has asked again"
+        assert lock.token == 2, "the waiter must have queued again"
 
     waiting = [KeyValue(b"a1", b"", 4), KeyValue(b"a2", b"", 9), KeyValue(b"a3", b"", 6)]
     assert module.key_ahead(waiting, b"a1", 4) == b""
@@ -116,24 +119,27 @@ def module_of(source: str) -> ModuleType:
     return module
 
 
-def test_a_lock_has_one_holder() -> None:
+def test_lock_has_one_holder() -> None:
     check_locks(module_of(LOCKS))
 
 
-@pytest.mark.parametrize("bug", LOCK_BUGS)
-def test_a_lock_with_this_bug_is_noticed(bug: str) -> None:
-    old, new = LOCK_BUGS[bug]
+@pytest.mark.parametrize("mutant", LOCK_MUTANTS)
+def test_lock_mutant_is_detected(mutant: str) -> None:
+    old, new = LOCK_MUTANTS[mutant]
     assert LOCKS.count(old) == 1
     with pytest.raises(CAUGHT):
         check_locks(module_of(LOCKS.replace(old, new)))
 
 
-# --------------------------------------------------------------------------------------- keepers
+# ---------------------------------------------------------------------------------------- watchdog
 @contextmanager
-def kept(source: str, folder: Path, seconds: float) -> Iterator[tuple[list[int], socket.socket]]:
-    """A command that obeys no SIGTERM, with what it has started in a session of its own and left;
-    and the channel of its keeper, which has so many seconds."""
-    file = folder / "keeper.py"
+def watched(source: str, directory: Path,
+            seconds: float) -> Iterator[tuple[list[int], socket.socket]]:
+    """Run a command under a watchdog that expires in `seconds`. Yield the PIDs and its channel.
+
+    The command ignores SIGTERM and leaves an orphan in another session.
+    """
+    file = directory / "watchdog.py"
     file.write_text(source)
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     pids: list[int] = []
@@ -142,11 +148,11 @@ def kept(source: str, folder: Path, seconds: float) -> Iterator[tuple[list[int],
             [sys.executable, "-I", "-S", str(file), str(theirs.fileno()),
              str(watchdog.now() + seconds), "0.05", "sh", "-c",
              "trap '' TERM; (setsid sleep 100 & echo $! >> pids); echo $$ >> pids; "
-             "while :; do sleep 0.01; done"], cwd=folder, pass_fds=[theirs.fileno()])
+             "while :; do sleep 0.01; done"], cwd=directory, pass_fds=[theirs.fileno()])
         theirs.close()
         try:
-            written = folder / "pids"
-            pids += eventually("both run", lambda: (found := [
+            written = directory / "pids"
+            pids += eventually("both processes start", lambda: (found := [
                 *map(int, written.read_text().split())] if written.exists() else [])[1:] and found,
                 SOON_S)
             yield pids, ours
@@ -157,35 +163,35 @@ def kept(source: str, folder: Path, seconds: float) -> Iterator[tuple[list[int],
             process.wait()
 
 
-def runs(pid: int) -> bool:
+def is_running(pid: int) -> bool:
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] not in "ZX"
     except OSError:
         return False
 
 
-def check_keeper(source: str, folder: Path) -> None:
-    """It was told nothing more, and its time is over."""
-    with kept(source, folder, 0.5) as (pids, channel):
+def check_watchdog(source: str, directory: Path) -> None:
+    """Check that the watchdog kills both processes if its deadline is not extended."""
+    with watched(source, directory, 0.5) as (pids, channel):
         channel.settimeout(1.5)
         with suppress(TimeoutError):
             channel.recv(watchdog.ENDED.size)
-        assert not any(map(runs, pids))
+        assert not any(map(is_running, pids))
 
 
-def test_a_keeper_ends_all(tmp_path: Path) -> None:
-    check_keeper(KEEPER, tmp_path)
+def test_watchdog_kills_all_processes_at_its_deadline(tmp_path: Path) -> None:
+    check_watchdog(WATCHDOG, tmp_path)
 
 
-@pytest.mark.parametrize("bug", KEEPER_BUGS)
-def test_a_keeper_with_this_bug_is_noticed(bug: str, tmp_path: Path) -> None:
-    old, new = KEEPER_BUGS[bug]
-    assert KEEPER.count(old) == 1
+@pytest.mark.parametrize("mutant", WATCHDOG_MUTANTS)
+def test_watchdog_mutant_is_detected(mutant: str, tmp_path: Path) -> None:
+    old, new = WATCHDOG_MUTANTS[mutant]
+    assert WATCHDOG.count(old) == 1
     with pytest.raises(CAUGHT):
-        check_keeper(KEEPER.replace(old, new), tmp_path)
+        check_watchdog(WATCHDOG.replace(old, new), tmp_path)
 
 
-def test_a_keeper_ends_all_when_nobody_is_there_any_more(tmp_path: Path) -> None:
-    with kept(KEEPER, tmp_path, 100) as (pids, channel):
+def test_watchdog_kills_all_processes_when_its_channel_closes(tmp_path: Path) -> None:
+    with watched(WATCHDOG, tmp_path, 100) as (pids, channel):
         channel.close()
-        eventually("they end", lambda: not any(map(runs, pids)), SOON_S)
+        eventually("both processes exit", lambda: not any(map(is_running, pids)), SOON_S)

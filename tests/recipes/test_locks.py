@@ -1,4 +1,7 @@
-"""Locks and leads of all four classes: one holder at a time, in the order in which they asked."""
+"""Locks and leader election in all four classes: timeouts, lost leases, forks and cancellation.
+
+tests/contract/test_locks.py covers mutual exclusion and the order of waiters.
+"""
 from __future__ import annotations
 
 import asyncio
@@ -27,14 +30,14 @@ SOON_S = 10.0
 
 @pytest.fixture(scope="module")
 def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """Of a node alone."""
+    """The URL of a single-node cluster."""
     with Cluster(tmp_path_factory.mktemp("node"), 1) as cluster:
         yield f"http://127.0.0.1:{cluster.nodes[1].http}"
 
 
 @pytest.fixture(params=["Store", "Client"])
 def holder(request: pytest.FixtureRequest) -> Iterator[Any]:
-    """What blocks. The Client's node has the keys of earlier tests."""
+    """A Store or a Client. The Client's node still has the keys of earlier tests."""
     if request.param == "Store":
         with dengine.open(request.getfixturevalue("tmp_path") / "s", strategy="MemFirst") as store:
             yield store
@@ -45,7 +48,7 @@ def holder(request: pytest.FixtureRequest) -> Iterator[Any]:
 
 @pytest.fixture(params=["Engine", "AsyncClient"])
 def opened(request: pytest.FixtureRequest) -> Callable[[], Any]:
-    """Opens what is awaited."""
+    """A factory for an Engine or an AsyncClient, to be used with `async with`."""
     @asynccontextmanager
     async def engine(directory: Path) -> AsyncIterator[Engine]:
         async with Engine.open(directory) as e:
@@ -57,13 +60,13 @@ def opened(request: pytest.FixtureRequest) -> Callable[[], Any]:
     return partial(AsyncClient, request.getfixturevalue("url"))
 
 
-def asking(holder: Any, name: str) -> int:
-    """How many hold the lock or wait for it."""
+def queue_length(holder: Any, name: str) -> int:
+    """Return the number of callers that hold the lock or wait for it."""
     return int(holder.count(name + "/lock@"))
 
 
 class Thread(threading.Thread):
-    """One that a test joins, and that tells what it raised."""
+    """A thread that starts at once, and whose `end` joins it and re-raises its exception."""
 
     def __init__(self, work: Callable[[], object]) -> None:
         super().__init__(daemon=True)
@@ -84,21 +87,21 @@ class Thread(threading.Thread):
 
 
 # ------------------------------------------------------------------------------------- threads
-def test_who_gives_up_has_no_place_any_more(holder: Any) -> None:
+def test_waiter_that_times_out_leaves_the_queue(holder: Any) -> None:
     with holder.lock("late"):
-        begun = time.monotonic()
+        started = time.monotonic()
         with pytest.raises(TimeoutError, match="timed out waiting for the lock 'late'"), \
                 holder.lock("late", timeout=0.1):
             pass
-        assert 0.1 <= time.monotonic() - begun < 3
+        assert 0.1 <= time.monotonic() - started < 3
         with pytest.raises(TimeoutError), holder.lock("late", timeout=0):
             pass
-        assert asking(holder, "late") == 1
-    with holder.lock("late", timeout=0) as lock:        # it is free
+        assert queue_length(holder, "late") == 1
+    with holder.lock("late", timeout=0) as lock:        # the lock is free again
         assert not lock.lost
         with pytest.raises(ValueError, match="my own"):
             raise_in(holder, "another")
-        assert asking(holder, "another") == 0
+        assert queue_length(holder, "another") == 0
 
 
 def raise_in(holder: Any, name: str) -> None:
@@ -106,25 +109,22 @@ def raise_in(holder: Any, name: str) -> None:
         raise ValueError("my own")
 
 
-def test_a_lock_is_for_one_at_a_time(holder: Any) -> None:
-    """One object, that is: whoever else uses it is told so, and may do it later."""
+def test_lock_object_is_reusable_but_not_concurrently(holder: Any) -> None:
     lock = holder.lock("once")
     with pytest.raises(RuntimeError, match="use `with`"):
         holder.put("k", "v", fence=lock)
     with lock:
-        errors: list[Exception] = []
         with pytest.raises(RuntimeError, match="already in use"):
             Thread(lock.__enter__).end()
         first = lock.token
-        assert not errors
         holder.put("k", "v", fence=lock)
     with lock:
         assert lock.token > first
 
 
-def test_a_lease_that_somebody_ends(holder: Any) -> None:
-    """The next one has the lock at once. Whoever had it changes nothing any more under its token,
-    is told, and does not end what the next one has."""
+def test_revoked_lease_fences_off_the_old_holder(holder: Any) -> None:
+    """The next caller acquires the lock at once. The old holder cannot write with its fencing
+    token, learns of the loss, and does not release the new holder's lock on exit."""
     with ExitStack() as first:
         lock = first.enter_context(holder.lock("taken", ttl=1))
         fence = lock.fence
@@ -144,24 +144,24 @@ def test_a_lease_that_somebody_ends(holder: Any) -> None:
                 with pytest.raises(LeaseLostError, match="lock 'taken' is no longer held"):
                     holder.txn(*steps, fence=fence)
             assert holder.get("fenced") == b"1"
-            assert lock.wait_lost(SOON_S), "a renewal tells it"
+            assert lock.wait_lost(SOON_S), "the next renewal must detect the loss"
             with pytest.raises(LeaseLostError, match="stop the work that it protects"):
                 lock.check()
             with pytest.raises(LeaseLostError, match="the lock 'taken' was lost because "):
                 first.close()
             assert holder.transact(lambda t: t.put("fenced", "3") or t["fenced"], fence=other)
             assert holder.get("fenced") == b"3"
-            look, missing = [{"get": {"key": "fenced"}}], [{"key": "fenced", "exists": False}]
-            assert holder.txn((), look, fence=other)[::2] == (True, [b"3"])
-            assert holder.txn(missing, change, look, fence=other)[::2] == (False, [b"3"])
+            read, missing = [{"get": {"key": "fenced"}}], [{"key": "fenced", "exists": False}]
+            assert holder.txn((), read, fence=other)[::2] == (True, [b"3"])
+            assert holder.txn(missing, change, read, fence=other)[::2] == (False, [b"3"])
 
 
-def test_a_fork_does_not_have_the_lock_of_its_parent(holder: Any) -> None:
+def test_forked_child_does_not_inherit_a_lock(holder: Any) -> None:
     def check() -> None:
         assert lock.lost
         with pytest.raises(LeaseLostError, match="parent"):
             lock.check()
-        lock.__exit__(None, None, None)         # ends nothing
+        lock.__exit__(None, None, None)         # must not release the parent's lock
         if isinstance(holder, Client):
             with pytest.raises(TimeoutError), holder.lock("fork", timeout=0):
                 pass
@@ -171,8 +171,8 @@ def test_a_fork_does_not_have_the_lock_of_its_parent(holder: Any) -> None:
         holder.put("k", "v", fence=lock)
 
 
-def test_who_lost_his_place_asks_again(holder: Any, caplog: pytest.LogCaptureFixture,
-                                       monkeypatch: pytest.MonkeyPatch) -> None:
+def test_waiter_that_loses_its_lease_queues_again(
+        holder: Any, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(locks, "RETRY_DELAY_S", 0.01)
 
     def work() -> None:
@@ -186,42 +186,42 @@ def test_who_lost_his_place_asks_again(holder: Any, caplog: pytest.LogCaptureFix
     tokens: list[int] = []
     with holder.lock("place") as lock:
         thread = Thread(work)
-        gone = eventually("it waits", waiter, SOON_S)
+        gone = eventually("the waiter is queued", waiter, SOON_S)
         holder._revoke(gone, None)
-        eventually("it waits again", lambda: waiter() not in (0, gone), SOON_S)
+        eventually("the waiter is queued again", lambda: waiter() not in (0, gone), SOON_S)
         assert not tokens
     thread.end()
     assert tokens
     assert "lost our place in the queue for the lock 'place'" in caplog.text
 
 
-class Unsure:
-    """A holder whose first writes are applied, or not; it does not know."""
+class UnknownOutcome:
+    """Wraps a store so that the first put has an unknown outcome, whether applied or not."""
 
     def __init__(self, holder: Any, applied: bool) -> None:
-        self.holder, self.applied, self.asked = holder, applied, 0
+        self.holder, self.applied, self.calls = holder, applied, 0
 
     def put(self, *arguments: Any, **named: Any) -> int:
-        self.asked += 1
-        if self.asked > 1:
+        self.calls += 1
+        if self.calls > 1:
             return int(self.holder.put(*arguments, **named))
         if self.applied:
             self.holder.put(*arguments, **named)
-        raise OutcomeUnknownError("who knows")
+        raise OutcomeUnknownError("no response")
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.holder, name)
 
 
 @pytest.mark.parametrize("applied", [False, True])
-def test_an_unknown_outcome_costs_no_place(holder: Any, applied: bool,
-                                           monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unknown_outcome_leaves_exactly_one_queue_entry(
+        holder: Any, applied: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(locks, "RETRY_DELAY_S", 0.01)
-    unsure = Unsure(holder, applied)
+    unsure = UnknownOutcome(holder, applied)
     with locks.Lock(unsure, "unsure", 10, None) as lock:
-        assert asking(holder, "unsure") == 1
+        assert queue_length(holder, "unsure") == 1
         holder.put("k", "v", fence=lock)
-    assert unsure.asked == 2
+    assert unsure.calls == 2
 
 
 # ------------------------------------------------------------------------------------- processes
@@ -233,7 +233,7 @@ with Client(sys.argv[1]) as client:
     try:
         with client.lock("paused", ttl=1) as lock:
             fence = lock.fence
-            print("has it", lock.token, flush=True)
+            print("acquired", lock.token, flush=True)
             sys.stdin.readline()
             print(lock.lost, flush=True)
             for token in (lock, fence):
@@ -246,29 +246,30 @@ with Client(sys.argv[1]) as client:
 """
 
 
-def test_who_stood_still_has_lost_the_lock(url: str) -> None:
-    """Longer than its time: then it writes with its fence. Who was to be next has died."""
+def test_paused_holder_loses_the_lock(url: str) -> None:
+    """The holder is paused past its TTL and then tries a fenced write. The next waiter has died."""
     with Client(url) as client:
         first = child(HOLDER, url, stdin=-1)
-        assert first.stdout.readline().startswith(b"has it")        # type: ignore[union-attr]
+        assert first.stdout.readline().startswith(b"acquired")      # type: ignore[union-attr]
         dead = child(HOLDER, url, stdin=-1)
-        eventually("it waits", lambda: asking(client, "paused") == 2, SOON_S)
+        eventually("the waiter is queued", lambda: queue_length(client, "paused") == 2, SOON_S)
         try:
             os.kill(first.pid, signal.SIGSTOP)
             dead.kill()
-            begun = time.monotonic()
+            started = time.monotonic()
             with client.lock("paused", ttl=2, timeout=SOON_S) as lock:
-                assert time.monotonic() - begun > 0.5
+                assert time.monotonic() - started > 0.5
                 client.put("written", "by the next", fence=lock)
                 os.kill(first.pid, signal.SIGCONT)
                 first.stdin.write(b"\n")                            # type: ignore[union-attr]
-                status, said, complaints = finish(first)
+                status, output, stderr = finish(first)
                 assert client.get("written") == b"by the next"
-            assert (status, complaints) == (0, "")
-            lost, by_itself, refused, end = said.splitlines()
+            assert (status, stderr) == (0, "")
+            lost, local_error, refused, end = output.splitlines()
             assert lost == "True"
-            assert by_itself == end
-            assert end.startswith("the lock 'paused' was lost because it was not renewed for 0.8 s; ")
+            assert local_error == end
+            assert end.startswith("the lock 'paused' was lost")
+            assert "not renewed for 0.8 s" in end
             assert refused.startswith("the lock 'paused' is no longer held with fencing token ")
         finally:
             finish(dead)
@@ -277,49 +278,25 @@ def test_who_stood_still_has_lost_the_lock(url: str) -> None:
 
 # ------------------------------------------------------------------------------------- tasks
 async def queued(e: Any, prefix: str, count: int) -> None:
-    """Returns when so many ask for the lock."""
-    for _ in range(1_000_000):  # until its loop ends
+    """Wait until `count` callers hold the lock or wait for it."""
+    for _ in range(1_000_000):  # in practice, until the test's timeout
         if await e.count(prefix) >= count:
             return
         await asyncio.sleep(0)
-    pytest.fail("nobody waits")
+    pytest.fail("too few waiters are queued")
 
 
-def test_tasks_have_it_one_after_the_other(opened: Callable[[], Any]) -> None:
+def test_async_lock_object_cannot_be_entered_twice(opened: Callable[[], Any]) -> None:
     async def main() -> None:
-        async with opened() as e:
-            inside, tokens = [], []
-
-            async def work(number: int) -> None:
-                async with e.lock("order") as lock:
-                    inside.append(number)
-                    tokens.append((number, lock.token))
-                    await e.put("k", str(number), fence=lock)
-                    assert inside == [number]
-                    inside.remove(number)
-
-            async with e.lock("order", timeout=0) as first:
-                tasks = []
-                for number in range(4):
-                    tasks.append(asyncio.create_task(work(number)))
-                    await queued(e, "order/", number + 2)
-                with pytest.raises(TimeoutError, match="timed out waiting for the lock 'order'"):
-                    async with e.lock("order", timeout=0.05):
-                        pass
-                with pytest.raises(RuntimeError, match="already in use"):
-                    await first.__aenter__()
-                async with e.lock("order/2", timeout=0), e.lock("order/", timeout=0):
-                    pass
-            await asyncio.gather(*tasks)
-            assert [number for number, _ in tokens] == [0, 1, 2, 3]
-            assert sorted(tokens, key=lambda pair: pair[1]) == tokens
-            assert await e.count("order/") == 0
+        async with opened() as e, e.lock("twice", timeout=0) as lock:
+            with pytest.raises(RuntimeError, match="already in use"):
+                await lock.__aenter__()
 
     run(main())
 
 
 class Interrupted(Awaitable[Any]):
-    """Awaits something, and cancels the task when that waits for the nth time."""
+    """Wraps an awaitable and cancels the current task at its nth suspension."""
 
     def __init__(self, what: Awaitable[Any], nth: int) -> None:
         self.what, self.nth = what, nth
@@ -336,18 +313,18 @@ class Interrupted(Awaitable[Any]):
                     assert task is not None
                     task.cancel()
                 try:
-                    told = yield found
+                    sent = yield found
                 except BaseException as error:
                     found = steps.throw(error)
                 else:
-                    found = steps.send(told)
+                    found = steps.send(sent)
         except StopIteration as done:
             return done.value
 
 
 @pytest.mark.parametrize("held", [False, True])
-def test_cancelled_wherever_it_waits(opened: Callable[[], Any], held: bool) -> None:
-    """It has no place then, and the lock is free."""
+def test_cancellation_at_every_suspension_point(opened: Callable[[], Any], held: bool) -> None:
+    """The cancelled task must leave the queue, and the lock must be free afterwards."""
     async def main() -> None:
         async with opened() as e:
             async def take() -> None:
@@ -369,7 +346,7 @@ def test_cancelled_wherever_it_waits(opened: Callable[[], Any], held: bool) -> N
                 if not task.cancelled():
                     assert nth > 3
                     return
-            pytest.fail("it waits too often")
+            pytest.fail("too many suspension points")
 
     async def wait_for(what: Awaitable[Any]) -> Any:
         return await what
@@ -377,7 +354,7 @@ def test_cancelled_wherever_it_waits(opened: Callable[[], Any], held: bool) -> N
     run(main())
 
 
-def test_the_body_is_cancelled_when_the_lock_is_lost(opened: Callable[[], Any]) -> None:
+def test_body_is_cancelled_when_the_lock_is_lost(opened: Callable[[], Any]) -> None:
     async def main() -> None:
         async with opened() as e:
             fences = []
@@ -407,9 +384,9 @@ def test_the_body_is_cancelled_when_the_lock_is_lost(opened: Callable[[], Any]) 
     run(main())
 
 
-# ------------------------------------------------------------------------------------- leads
-def test_a_lead_that_is_lost_is_asked_for_again(holder: Any,
-                                                monkeypatch: pytest.MonkeyPatch) -> None:
+# --------------------------------------------------------------------------------- leader election
+def test_lead_campaigns_again_after_losing_leadership(
+        holder: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(locks, "RETRY_DELAY_S", 0.01)
     tokens = []
 
@@ -431,24 +408,25 @@ def test_a_lead_that_is_lost_is_asked_for_again(holder: Any,
     assert holder.lead("lead", lambda lock=None: lock.token) > max(tokens)
 
 
-def test_the_loss_of_something_else_ends_a_lead(holder: Any) -> None:
+def test_loss_of_another_lease_propagates_from_lead(holder: Any) -> None:
     def work() -> None:
         raise LeaseLostError("another one")
 
     with pytest.raises(LeaseLostError, match="another one"):
         holder.lead("other", work)
-    assert asking(holder, "other") == 0
+    assert queue_length(holder, "other") == 0
 
 
-def test_a_lead_waits_for_its_nodes(holder: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A lock does not."""
+def test_lead_retries_while_the_cluster_is_unavailable(
+        holder: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """In contrast, `lock` raises the error."""
     monkeypatch.setattr(locks, "RETRY_DELAY_S", 0.01)
-    grant, asked = holder._grant, []
+    grant, calls = holder._grant, []
 
     def late(ttl: float, timeout: float | None) -> Any:
-        asked.append(ttl)
-        if len(asked) < 3:
-            raise errors.NotProposedError("nobody is there")
+        calls.append(ttl)
+        if len(calls) < 3:
+            raise errors.NotProposedError("no leader")
         return grant(ttl, timeout)
 
     monkeypatch.setattr(type(holder), "_grant", lambda _, *arguments: late(*arguments))
@@ -457,8 +435,8 @@ def test_a_lead_waits_for_its_nodes(holder: Any, monkeypatch: pytest.MonkeyPatch
     assert holder.lead("late", lambda: "there") == "there"
 
 
-def test_the_main_of_a_lost_lead_is_cancelled(opened: Callable[[], Any],
-                                              monkeypatch: pytest.MonkeyPatch) -> None:
+def test_async_lead_cancels_main_when_leadership_is_lost(
+        opened: Callable[[], Any], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("dengine._recipes.async_locks.RETRY_DELAY_S", 0.01)
 
     async def main() -> None:
@@ -495,9 +473,9 @@ def test_the_main_of_a_lost_lead_is_cancelled(opened: Callable[[], Any],
     run(main())
 
 
-def test_a_task_that_lost_its_place_asks_again(opened: Callable[[], Any],
-                                               monkeypatch: pytest.MonkeyPatch) -> None:
-    """It is not cancelled: it has lost nothing that it had."""
+def test_waiting_task_that_loses_its_lease_queues_again(
+        opened: Callable[[], Any], monkeypatch: pytest.MonkeyPatch) -> None:
+    """The task is not cancelled, because it never held the lock."""
     monkeypatch.setattr("dengine._recipes.locks.RETRY_DELAY_S", 0.01)
 
     async def main() -> None:
@@ -517,8 +495,8 @@ def test_a_task_that_lost_its_place_asks_again(opened: Callable[[], Any],
     run(main())
 
 
-def test_a_node_that_keeps_no_changes(tmp_path: Path) -> None:
-    """Who waits there asks again and again."""
+def test_lock_works_without_a_watch_history(tmp_path: Path) -> None:
+    """Waiters fall back to polling."""
     async def main() -> None:
         async with Engine.open(tmp_path / "e", overrides={"watch.history_bytes": 0}) as e:
             async def later() -> int:

@@ -1,4 +1,4 @@
-"""Mirrors of a Store and of an Engine: what they show, what they tell of, and how they heal."""
+"""Mirrors of Store and Engine: their content, their callbacks, and how they resynchronize."""
 from __future__ import annotations
 
 import asyncio
@@ -17,11 +17,11 @@ from tests.support.engines import run
 SMALL = {"watch.history_bytes": 64 << 10}
 
 
-def test_a_mirror_follows_its_prefix(tmp_path: Path) -> None:
+def test_mirror_follows_its_prefix(tmp_path: Path) -> None:
     with dengine.open(tmp_path / "s", strategy="MemFirst") as s:
         s.update({"a/1": "x", "b": "-"})
-        told: list[Event] = []
-        with s.mirror("a/", on_change=told.append) as mirror:
+        events: list[Event] = []
+        with s.mirror("a/", on_change=events.append) as mirror:
             assert dict(mirror) == {b"a/1": b"x"}
             assert mirror["a/1"] == mirror[b"a/1"] == b"x"
             with s.batch() as batch:
@@ -36,24 +36,24 @@ def test_a_mirror_follows_its_prefix(tmp_path: Path) -> None:
             mirror.wait(s.put("b", "other"), 10)
             with pytest.raises(TimeoutError, match="revision 4; the mirror is at revision 3"):
                 mirror.wait(4, 0)
-        assert told == [Event(2, (Change(b"a/2", b"y", 2, None), Change(b"a/1", None, 2, b"x")))]
+        assert events == [Event(2, (Change(b"a/2", b"y", 2, None), Change(b"a/1", None, 2, b"x")))]
         with pytest.raises(ClosedError):
             mirror["a/2"]
 
 
-def test_a_mirror_that_was_left_behind_tells_what_differs(tmp_path: Path) -> None:
-    """While its user is busy with one event, the history passes it by."""
+def test_mirror_that_falls_behind_reports_the_difference(tmp_path: Path) -> None:
+    """While the callback is busy with one event, the history drops the following ones."""
     async def main() -> None:
         async with Engine.open(tmp_path / "e", overrides=SMALL) as e:
-            told: list[Event] = []
-            busy, go_on = asyncio.Event(), asyncio.Event()
+            events: list[Event] = []
+            busy, resume = asyncio.Event(), asyncio.Event()
 
             async def on_change(event: Event) -> None:
-                told.append(event)
+                events.append(event)
                 busy.set()
-                await go_on.wait()
-                if len(told) == 1:
-                    raise ValueError("the mirror logs it and goes on")
+                await resume.wait()
+                if len(events) == 1:
+                    raise ValueError("the mirror must log this and continue")
 
             await e.put("gone", "1")
             async with e.mirror(on_change=on_change) as mirror:
@@ -64,21 +64,21 @@ def test_a_mirror_that_was_left_behind_tells_what_differs(tmp_path: Path) -> Non
                     last = await e.put("k", b"%d" % n + b"v" * 10_000)
                 await e.delete("k")
                 last = await e.put("new", "1")
-                go_on.set()
+                resume.set()
                 await mirror.wait(last)
                 assert dict(mirror) == {b"first": b"1", b"new": b"1"}
-            assert told[1:] == [Event(last, (Change(b"gone", None, last, b"1"),
-                                             Change(b"new", b"1", last, None)))]
+            assert events[1:] == [Event(last, (Change(b"gone", None, last, b"1"),
+                                               Change(b"new", b"1", last, None)))]
 
     run(main())
 
 
-def test_a_mirror_ends_with_its_store(tmp_path: Path) -> None:
+def test_mirror_stops_when_unreferenced_or_its_store_closes(tmp_path: Path) -> None:
     with dengine.open(tmp_path / "s") as s:
         mirror = s.mirror()
-        forgotten = s.mirror()
-        thread = forgotten._thread
-        del forgotten
+        unreferenced = s.mirror()
+        thread = unreferenced._thread
+        del unreferenced
         gc.collect()
         s.put("k", "v")
         thread.join(10)

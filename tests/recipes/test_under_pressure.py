@@ -1,4 +1,4 @@
-"""Locks, leases, watches and stores at ten times their usual size, and in unkind surroundings."""
+"""Locks, leases, watches and stores at large scale and in hostile environments."""
 import asyncio
 import gc
 import logging
@@ -40,8 +40,8 @@ def url(node):
 
 
 # ---------------------------------------------------------------------------------------- locks
-def test_the_requests_for_a_lock_grow_with_its_waiters(url, monkeypatch):
-    """The node allows four watches: only the first waiter of a process needs one."""
+def test_lock_requests_grow_linearly_with_the_waiters(url, monkeypatch):
+    """The node allows only four watches, but only the first waiter of a process needs one."""
     paths, drive = [], AsyncClient._drive
     monkeypatch.setattr(AsyncClient, "_drive", lambda self, wanted, timeout: (
         paths.append(wanted.path), drive(self, wanted, timeout))[1])
@@ -64,15 +64,15 @@ def test_the_requests_for_a_lock_grow_with_its_waiters(url, monkeypatch):
 def test_renewals_do_not_wait_for_other_calls(url):
     async def main():
         async with AsyncClient(url, max_calls=1) as client:
-            await client._loop_slots()[0].acquire()     # as a call that takes long
+            await client._loop_slots()[0].acquire()     # simulate a slow call
             async with client.lease(1) as lease:
                 granted = lease._sent
-                await until("it is renewed", lambda: lease._sent > granted)
+                await until("the lease is renewed", lambda: lease._sent > granted)
 
     run(main())
 
 
-def test_a_release_that_fails_is_retried(url, caplog, monkeypatch):
+def test_release_that_fails_is_retried(url, caplog, monkeypatch):
     with Client(url) as client:
         failures, revoke = [errors.UnavailableError("down")] * 2, client._revoke
 
@@ -111,25 +111,25 @@ def test_locks_work_after_many_interrupts(tmp_path):
                     armed.clear()
             with store.lock("afterwards", ttl=3) as lock:
                 granted = lock.renewed
-                eventually("it is renewed", lambda: lock.renewed > granted, SOON_S)
+                eventually("the lease is renewed", lambda: lock.renewed > granted, SOON_S)
 
     in_fork(interrupted)
 
 
-def test_a_fence_in_the_query_of_a_transaction_is_not_ignored(node):
-    answer = request(node.http, "POST", "/txn?lock=job&token=1",
-                     b'{"then": [{"put": {"key": "late", "value": "v"}}]}')
-    assert (answer.status, request(node.http, "GET", "/kv/late").status) == (400, 404)
+def test_fence_in_the_query_string_of_a_transaction_is_rejected(node):
+    response = request(node.http, "POST", "/txn?lock=job&token=1",
+                       b'{"then": [{"put": {"key": "late", "value": "v"}}]}')
+    assert (response.status, request(node.http, "GET", "/kv/late").status) == (400, 404)
 
 
-def test_an_etcd_range_delete_lists_only_what_it_deleted(tmp_path):
+def test_etcd_range_delete_lists_only_what_it_deleted(tmp_path):
     (port,) = free_ports(1)
     with Cluster(tmp_path, 1, settings={"etcd.port": port}) as one, \
             Client(f"127.0.0.1:{one.nodes[1].http}") as client, client.lock("a"):
         client.put("a/k", "v")
-        answer = request(port, "POST", "/v3/kv/deleterange",
-                         b'{"key": "AA==", "range_end": "AA==", "prev_kv": true}').json
-        assert (answer["deleted"], [kv["key"] for kv in answer["prev_kvs"]]) == ("1", ["YS9r"])
+        response = request(port, "POST", "/v3/kv/deleterange",
+                           b'{"key": "AA==", "range_end": "AA==", "prev_kv": true}').json
+        assert (response["deleted"], [kv["key"] for kv in response["prev_kvs"]]) == ("1", ["YS9r"])
 
 
 def test_clear_and_popitem_leave_a_lock_alone(store):
@@ -141,7 +141,7 @@ def test_clear_and_popitem_leave_a_lock_alone(store):
         store.put("k", "v", fence=lock)
 
 
-def test_a_lock_is_still_protected_after_a_snapshot_and_a_restart(tmp_path):
+def test_lock_key_is_still_protected_after_a_snapshot_and_a_restart(tmp_path):
     def hold_and_die():
         store = dengine.open(tmp_path)
         store.lock("a", ttl=600).__enter__()
@@ -155,18 +155,18 @@ def test_a_lock_is_still_protected_after_a_snapshot_and_a_restart(tmp_path):
             store[next(iter(store))] = "v"
 
 
-def test_a_limited_range_delete_and_an_addition_skip_a_lock_alike(store):
+def test_add_after_a_limited_range_delete_accounts_for_a_skipped_lock_key(store):
     store.update({"a/m": "no number", "a/n": "no number"})
     with store.lock("a"):
-        steps = [{"delete_range": {"prefix": "a/", "limit": 1}}, {"add": {"key": "a/m"}}]
-        assert store.txn(then=steps).results == [1, 1]
+        operations = [{"delete_range": {"prefix": "a/", "limit": 1}}, {"add": {"key": "a/m"}}]
+        assert store.txn(then=operations).results == [1, 1]
         with pytest.raises(errors.RequestError, match="not an integer"):
-            store.txn(then=[steps[0], {"add": {"key": "a/n"}}])
+            store.txn(then=[operations[0], {"add": {"key": "a/n"}}])
 
 
-def test_a_blocking_lead_refuses_an_async_function(store):
+def test_blocking_lead_rejects_an_async_function(store):
     async def main():
-        """It would run after the lead was given up."""
+        """This coroutine would only run after leadership has been released."""
 
     for function in (main, lambda: main()):
         with pytest.raises(errors.RequestError, match="main is async"):
@@ -174,7 +174,7 @@ def test_a_blocking_lead_refuses_an_async_function(store):
 
 
 # --------------------------------------------------------------------------------------- expiry
-def test_more_keys_expire_than_one_tick_removes_without_a_pause(tmp_path):
+def test_mass_expiry_does_not_pause_between_ticks(tmp_path):
     async def main():
         async with Engine.open(tmp_path) as engine:
             await engine.wait_leader()
@@ -187,7 +187,7 @@ def test_more_keys_expire_than_one_tick_removes_without_a_pause(tmp_path):
                 while await engine.count() > 1:
                     await anext(watch)
                     times.append((await engine.item("clock")).remaining)
-            # In the time of the log, which a slow machine stretches less than pauses would.
+            # Measured on the log's clock, which a slow machine stretches less than pauses would.
             assert times[0] - times[-1] < 0.35
 
     run(main())
@@ -213,7 +213,7 @@ def test_changes_of_other_keys_never_end_a_watch(tmp_path):
     run(main())
 
 
-def test_a_watch_gets_its_change_from_a_revision_that_is_partly_forgotten(tmp_path):
+def test_watch_receives_its_change_from_a_partly_evicted_revision(tmp_path):
     async def main():
         async with Engine.open(tmp_path, overrides={"watch.history_bytes": 65536}) as engine:
             await engine.wait_leader()
@@ -227,7 +227,7 @@ def test_a_watch_gets_its_change_from_a_revision_that_is_partly_forgotten(tmp_pa
 
 
 @pytest.mark.long
-def test_a_node_without_a_quorum_says_that_its_streams_are_stale(tmp_path):
+def test_node_without_a_quorum_reports_stale_watches_and_mirrors(tmp_path):
     async def main():
         async with three(tmp_path) as engines:
             leader, (follower, other) = others(engines)
@@ -235,17 +235,17 @@ def test_a_node_without_a_quorum_says_that_its_streams_are_stale(tmp_path):
                 await asyncio.gather(leader.close(), other.close())
                 with pytest.raises(errors.UnavailableError, match="lost contact with the leader"):
                     await anext(watch)
-                await until("the mirror says so", lambda: mirror.stale)
+                await until("the mirror is stale", lambda: mirror.stale)
 
     run(main())
 
 
 @pytest.mark.long
-def test_a_node_without_a_quorum_ends_its_http_watches(tmp_path):
+def test_node_without_a_quorum_ends_its_http_watches(tmp_path):
     with Cluster(tmp_path, 3) as cluster:
         port = cluster.nodes[3].http
         with Client(f"127.0.0.1:{port}", timeout=1) as client:
-            eventually("it has a leader", lambda: cluster.check(3, "/ready") == 200, SOON_S)
+            eventually("the node is ready", lambda: cluster.check(3, "/ready") == 200, SOON_S)
             with client.watch("k", timeout=SOON_S) as watch:
                 cluster.kill(1, 2)
                 with pytest.raises(errors.UnavailableError):
@@ -253,7 +253,7 @@ def test_a_node_without_a_quorum_ends_its_http_watches(tmp_path):
         assert request(port, "GET", "/watch?key=k&since=0").status == 503
 
 
-def test_a_watch_from_now_on_a_follower_leaves_out_acknowledged_writes(tmp_path):
+def test_watch_from_now_on_a_follower_leaves_out_acknowledged_writes(tmp_path):
     async def main():
         async with three(tmp_path) as engines:
             leader, (follower, _) = others(engines)
@@ -266,7 +266,7 @@ def test_a_watch_from_now_on_a_follower_leaves_out_acknowledged_writes(tmp_path)
     run(main())
 
 
-def test_a_watch_times_out_while_it_waits_to_reconnect(url):
+def test_watch_times_out_while_it_waits_to_reconnect(url):
     with Client(url) as client, client.watch("reconnect", timeout=0) as watch:
         watch._state.disconnect()
         watch._state.next_at += 3600
@@ -274,7 +274,7 @@ def test_a_watch_times_out_while_it_waits_to_reconnect(url):
             next(watch)
 
 
-def test_an_interrupt_inside_the_http_parser_reaches_the_caller(url, monkeypatch):
+def test_interrupt_inside_the_http_parser_reaches_the_caller(url, monkeypatch):
     def interrupt(*_):
         raise KeyboardInterrupt
 
@@ -283,7 +283,7 @@ def test_an_interrupt_inside_the_http_parser_reaches_the_caller(url, monkeypatch
         client.get("k")
 
 
-def test_a_child_neither_reads_nor_breaks_the_streams_of_its_parent(url):
+def test_forked_child_neither_reads_nor_breaks_the_streams_of_its_parent(url):
     with Client(url) as client, client.watch("forked", timeout=SOON_S) as watch:
         def child():
             with pytest.raises(errors.ForkedError):
@@ -298,7 +298,7 @@ def test_a_child_neither_reads_nor_breaks_the_streams_of_its_parent(url):
 
 def test_callbacks_of_a_blocking_mirror(store):
     async def awaited(event):
-        """Nothing would await it."""
+        """A blocking mirror cannot await this."""
 
     def changed(event):
         try:
@@ -313,11 +313,11 @@ def test_callbacks_of_a_blocking_mirror(store):
     store.mirror(on_change=lambda _: seen.append("nobody refers to this mirror"))
     gc.collect()
     store["k"] = "v"
-    eventually("both were called", lambda: len(seen) == 2, SOON_S)
+    eventually("both callbacks run", lambda: len(seen) == 2, SOON_S)
     assert "wait() inside on_change would never return" in max(seen)
 
 
-# --------------------------------------------------------------------------------- surroundings
+# ------------------------------------------------------------------------------------ environments
 def test_gevent(tmp_path, url):
     assert python("""
         import asyncio, sys, dengine
@@ -355,7 +355,7 @@ def test_exit_handlers_that_were_registered_first_can_use_a_store(tmp_path):
         assert store["last"] == b"words"
 
 
-def test_a_store_whose_files_are_deleted_stops(tmp_path):
+def test_store_stops_when_its_files_are_deleted(tmp_path):
     store = dengine.open(tmp_path / "s")
     (tmp_path / "s" / "lock").unlink()
     with pytest.raises(errors.LockedError, match="its lock file was deleted"):
@@ -366,7 +366,7 @@ def test_a_store_whose_files_are_deleted_stops(tmp_path):
     store.close()
 
 
-def test_update_with_a_value_that_is_none_changes_nothing(store):
+def test_update_with_a_none_value_changes_nothing(store):
     store["mail"] = "kept"
     with pytest.raises(TypeError):
         store.update({"name": "Ann", "mail": None})

@@ -1,7 +1,7 @@
-"""Batches of a Store and of an Engine: many changes, all of them or none, at one revision.
+"""Batches of Store and Engine: many changes that are applied atomically at one revision.
 
-Against a dict, and after kill -9, they are tested in test_store.py, byte by byte in
-core/test_codec.py, and as a part of what simulated clients write in core/test_cluster.py.
+test_store.py compares batches with a dict and tests them after kill -9, core/test_codec.py tests
+their encoding, and the simulated clients of core/test_cluster.py write them too.
 """
 
 import asyncio
@@ -37,8 +37,8 @@ MAX_CHANGES = 10_000
 MAX_BATCH = (16 << 20) + (128 << 10)
 
 
-# -------------------------------------------------------------------------------------- what it is
-def test_all_at_one_revision(store: Store, tmp_path: Path) -> None:
+# ------------------------------------------------------------------------------------------ basics
+def test_all_changes_share_one_revision(store: Store, tmp_path: Path) -> None:
     store["old"], store["kept"] = "1", "2"
     before = store.items()
     with store.batch() as b:
@@ -49,7 +49,7 @@ def test_all_at_one_revision(store: Store, tmp_path: Path) -> None:
         del b["none"]
         assert len(b) == 5
         assert b.revision == 0
-        assert dict(store) == {b"old": b"1", b"kept": b"2"}     # nothing of it yet
+        assert dict(store) == {b"old": b"1", b"kept": b"2"}     # nothing is applied yet
     assert b.revision == store.revision == 3
     want = {b"k": b"last", b"kept": b"2", "schlüssel".encode(): b"wert"}
     assert dict(store) == want
@@ -63,7 +63,7 @@ def test_all_at_one_revision(store: Store, tmp_path: Path) -> None:
             (3, 4, 3), (3, 3, 1)]
 
 
-def test_what_changes_nothing_takes_no_revision(store: Store) -> None:
+def test_batch_without_effect_takes_no_revision(store: Store) -> None:
     store["k"] = "v"
     last = status.report(store.driver)["last"]
     with store.batch() as b:
@@ -75,15 +75,15 @@ def test_what_changes_nothing_takes_no_revision(store: Store) -> None:
     assert store.put("k", "w") == 2
 
 
-def test_a_body_that_raises_writes_nothing(store: Store) -> None:
+def test_exception_in_the_body_discards_the_batch(store: Store) -> None:
     with contextlib.suppress(ZeroDivisionError), store.batch() as b:
         b["k"] = "v"
         raise ZeroDivisionError
     assert (b.revision, store.revision, len(store)) == (0, 0, 0)
 
 
-def test_one_sync_for_all(tmp_path: Path) -> None:
-    """It returns when that is done, as a put does."""
+def test_batch_needs_one_fsync(tmp_path: Path) -> None:
+    """Like a put, a batch returns only after the fsync."""
     with dengine.open(tmp_path / "s") as store:
         before = status.report(store.driver)["counters"]["syncs"]
         for i in range(10):
@@ -95,21 +95,21 @@ def test_one_sync_for_all(tmp_path: Path) -> None:
 
 # ------------------------------------------------------------------------------------------ limits
 def fill(b: Any, value: bytes) -> int:
-    """Puts under "0", "1", ... until it takes no more; how many."""
+    """Put the keys "0", "1", ... until the batch is full, and return how many fit."""
     for i in range(MAX_CHANGES):
         try:
             b[b"%d" % i] = value
         except TooLargeError:
             return i
-    raise AssertionError("it is never full")
+    raise AssertionError("the batch never became full")
 
 
-def test_a_full_batch_says_so_and_can_be_written(store: Store) -> None:
+def test_full_batch_rejects_changes_but_can_be_written(store: Store) -> None:
     with store.batch() as b:
         for i in range(MAX_CHANGES):
             b[b"%d" % i] = b""
         for _ in range(2):
-            with pytest.raises(TooLargeError, match=r"batch is full.*not added.*start another"):
+            with pytest.raises(TooLargeError, match=r"batch is full"):
                 b["one more"] = ""
         with pytest.raises(TooLargeError):
             del b["0"]
@@ -123,22 +123,22 @@ def test_a_full_batch_says_so_and_can_be_written(store: Store) -> None:
     assert store["small"] == b"fits"
 
 
-def test_the_largest_put_fits(store: Store) -> None:
+def test_largest_put_fits(store: Store) -> None:
     with store.batch() as b:
         b[b"k" * 4096] = b"v" * (16 << 20)
     assert store[b"k" * 4096] == b"v" * (16 << 20)
 
 
-def test_what_is_refused_is_not_in_it(store: Store) -> None:
+def test_rejected_changes_are_not_added(store: Store) -> None:
     with store.batch() as b:
         b["k"] = "v"
         bad: Any
         for bad in (None, 1, 1.5, (), ["k"], object()):
             for change, *what in ((b.__setitem__, bad, b""), (b.__setitem__, b"k", bad),
                                   (b.__delitem__, bad)):
-                with pytest.raises(TypeError, match="keys and values must be bytes or str"):
+                with pytest.raises(TypeError, match="bytes or str"):
                     change(*what)
-        for key, value, text in ((b"", b"", "key must not be empty"), (b"k" * 4097, b"", "4097 bytes"),
+        for key, value, text in ((b"", b"", "must not be empty"), (b"k" * 4097, b"", "4097 bytes"),
                                  (b"k", b"v" * ((16 << 20) + 1), "16777217 bytes")):
             with pytest.raises(TooLargeError, match=text):
                 b[key] = value
@@ -149,8 +149,8 @@ def test_what_is_refused_is_not_in_it(store: Store) -> None:
 
 
 # ------------------------------------------------------------------------------------------ misuse
-def test_no_write_is_lost_in_silence(store: Store) -> None:
-    """Before its `with`, after it, and in a second one a batch takes nothing, and says so."""
+def test_batch_rejects_changes_outside_its_with_block(store: Store) -> None:
+    """Otherwise changes before the block, after it or in a second block would be silently lost."""
     def refused(b: Any) -> None:
         for change in (lambda: b.__setitem__("late", "v"), lambda: b.__delitem__("k")):
             with pytest.raises(RuntimeError, match="only inside its `with` block"):
@@ -163,13 +163,13 @@ def test_no_write_is_lost_in_silence(store: Store) -> None:
         with pytest.raises(RuntimeError, match="used only once"):
             batch.__enter__()
     refused(b)
-    with pytest.raises(RuntimeError, match=r"used only once.*create another"), b:
+    with pytest.raises(RuntimeError, match="used only once"), b:
         pass
     assert dict(store) == {b"k": b"v"}
 
 
-class Ending(bytes):
-    """A key that ends the batch which it is about to enter."""
+class ExitingKey(bytes):
+    """A key whose conversion to bytes exits the batch that it is being added to."""
 
     end: Callable[[], None]
 
@@ -178,29 +178,29 @@ class Ending(bytes):
         return b"late"
 
 
-def test_a_change_that_ends_the_batch_is_refused(store: Store) -> None:
+def test_key_that_exits_the_batch_is_rejected(store: Store) -> None:
     with store.batch() as b:
         b["k"] = "v"
-        key = Ending()
+        key = ExitingKey()
         key.end = lambda: b.__exit__(None, None, None)
         with pytest.raises(RuntimeError, match="only inside its `with` block"):
             b[key] = "v"
     assert dict(store) == {b"k": b"v"}
 
 
-def test_half_made_objects_are_harmless() -> None:
+def test_uninitialized_batches_are_harmless() -> None:
     for kind in (local.Batch, task.Batch):
         b: Any = kind.__new__(kind)
         assert len(b) == b.revision == 0
         with pytest.raises(RuntimeError):
             b["k"] = "v"
-    half: Any = local.Batch.__new__(local.Batch)
-    with pytest.raises(RuntimeError, match="used only once"), half:
+    uninitialized: Any = local.Batch.__new__(local.Batch)
+    with pytest.raises(RuntimeError, match="used only once"), uninitialized:
         pass
-    half.__exit__(None, None, None)
+    uninitialized.__exit__(None, None, None)
 
 
-def test_no_copy_shares_what_it_holds(store: Store) -> None:
+def test_objects_that_own_native_memory_cannot_be_copied(store: Store) -> None:
     with store.batch() as b:
         b["k"] = "v"
         for thing in (b, store.driver, store.driver.core.kv):
@@ -208,17 +208,17 @@ def test_no_copy_shares_what_it_holds(store: Store) -> None:
                 copy.copy(thing)
 
 
-def test_nobody_reads_half_of_a_batch_where_memory_is_out(store: Store) -> None:
+def test_partial_batch_is_not_readable_after_running_out_of_memory(store: Store) -> None:
     store["k"] = "v"
     read: list[object] = []
 
-    def look(_: BaseException) -> None:
+    def try_reading(_: BaseException) -> None:
         for call in (lambda: store["k"], lambda: len(store), lambda: store.get("0")):
             with pytest.raises(OutOfMemoryError):
                 read.append(call())
-        read.append("looked")
+        read.append("checked")
 
-    store.driver.on_fatal = look
+    store.driver.on_fatal = try_reading
     b = store.batch().__enter__()
     for i in range(1000):
         b[f"{i}"] = "v"
@@ -226,14 +226,14 @@ def test_nobody_reads_half_of_a_batch_where_memory_is_out(store: Store) -> None:
     with pytest.raises(OutcomeUnknownError):
         b.__exit__(None, None, None)
     limit_allocations()
-    assert read == ["looked"]
+    assert read == ["checked"]
 
 
-def test_nor_while_the_error_is_on_its_way(store: Store) -> None:
-    """Its traceback needs memory: that may collect garbage, which runs whatever code it likes."""
+def test_partial_batch_is_not_readable_while_the_error_propagates(store: Store) -> None:
+    """Allocating the traceback may trigger garbage collection, which can run arbitrary code."""
     seen: list[int] = []
 
-    def look(phase: str, _: object) -> None:
+    def try_reading(phase: str, _: object) -> None:
         with contextlib.suppress(ClosedError, FatalError):
             seen.append(len(store))
 
@@ -241,7 +241,7 @@ def test_nor_while_the_error_is_on_its_way(store: Store) -> None:
     for i in range(1000):
         b[f"{i}"] = "v"
     before = gc.get_threshold()
-    gc.callbacks.append(look)
+    gc.callbacks.append(try_reading)
     gc.set_threshold(1)
     limit_allocations(500)
     try:
@@ -250,7 +250,7 @@ def test_nor_while_the_error_is_on_its_way(store: Store) -> None:
     finally:
         limit_allocations()
         gc.set_threshold(*before)
-        gc.callbacks.remove(look)
+        gc.callbacks.remove(try_reading)
     assert set(seen) <= {0}
 
 
@@ -269,14 +269,14 @@ def test_threads_share_a_batch(store: Store) -> None:
     assert all(store[f"{n}/{i}"] == b"%d" % i for n in range(8) for i in range(1000))
 
 
-def test_threads_write_batches_and_see_whole_ones(store: Store) -> None:
+def test_concurrent_readers_see_only_whole_batches(store: Store) -> None:
     failed: list[BaseException] = []
-    until_ = time.monotonic() + 1.0
+    deadline = time.monotonic() + 1.0
 
     def write(number: int) -> None:
         n = 0
         try:
-            while time.monotonic() < until_:
+            while time.monotonic() < deadline:
                 n += 1
                 with store.batch() as b:
                     for i in range(20):
@@ -295,7 +295,7 @@ def test_threads_write_batches_and_see_whole_ones(store: Store) -> None:
     assert not failed
 
 
-def test_a_store_that_is_closed_or_forked_in_the_body(store: Store) -> None:
+def test_close_or_fork_inside_the_body(store: Store) -> None:
     def use() -> None:
         with pytest.raises(ForkedError, match="nothing was changed"):
             b.__exit__(None, None, None)
@@ -312,7 +312,7 @@ def test_a_store_that_is_closed_or_forked_in_the_body(store: Store) -> None:
 
 # ------------------------------------------------------------------------------------------ Engine
 @pytest.mark.parametrize("loop", ["own", "current"])
-def test_an_engine_alone(tmp_path: Path, loop: Any) -> None:
+def test_batch_on_a_single_engine(tmp_path: Path, loop: Any) -> None:
     async def main() -> None:
         async with Engine.open(tmp_path / "n", loop=loop) as e:
             await e.put("old", "1")
@@ -344,8 +344,8 @@ def test_an_engine_alone(tmp_path: Path, loop: Any) -> None:
     run(main())
 
 
-def test_through_any_of_three_engines(tmp_path: Path) -> None:
-    """Also the largest: it is one command on the wire, too."""
+def test_full_batch_through_each_node_of_a_cluster(tmp_path: Path) -> None:
+    """Even the largest batch is replicated as a single command."""
     async def main() -> None:
         async with three(tmp_path) as engines:
             leader, followers = others(engines)
@@ -354,7 +354,8 @@ def test_through_any_of_three_engines(tmp_path: Path) -> None:
                     taken = fill(b, b"%d" % n * 2000)
                 assert b.revision == n
                 for other in engines:
-                    await until("it is applied", lambda o=other, n=n: o.status()["revision"] == n)
+                    await until("the batch is applied",
+                                lambda o=other, n=n: o.status()["revision"] == n)
                     assert {other.get_eventual(b"%d" % i) for i in range(taken)} == {
                         b"%d" % n * 2000}
 

@@ -1,6 +1,6 @@
-"""Damaged directories: nothing is silently lost, and `check` agrees with the start.
+"""Damaged directories: no data is silently lost, and `dengine check` agrees with startup.
 
-The short form of `python -m tests.torture.corrupt`, which takes every bit and every length.
+This is a sample of `python -m tests.torture.corrupt`, which tries every bit and every length.
 """
 import errno
 import re
@@ -18,7 +18,7 @@ from tests.torture.corrupt import PUTS, Bench, Damage, Table, torture, victims
 from tests.torture.directories import CAPACITY, Victim, fill, loaded, small_store, victim
 from tests.torture.start import PATH, names_of, reader_of, start
 
-STEP = 1009             # a prime: all bits of a byte, and all parts of a page, have their turn
+STEP = 1009             # a prime, so that every bit position and every part of a page is sampled
 
 
 @pytest.fixture(scope="module")
@@ -26,7 +26,7 @@ def all_victims(tmp_path_factory: pytest.TempPathFactory) -> list[Victim]:
     return victims(tmp_path_factory.mktemp("victims"))
 
 
-def test_check_of_what_is_not_damaged(all_victims: list[Victim]) -> None:
+def test_check_passes_undamaged_directories(all_victims: list[Victim]) -> None:
     for v in all_victims:
         disk = Disk(1, CAPACITY)
         disk.keep_no_memo()
@@ -47,8 +47,8 @@ def test_no_damage_is_silent(all_victims: list[Victim]) -> None:
     assert all(table.totals()[outcome] for outcome in ("right", "refused", "cut", "unproven"))
 
 
-def test_a_block_that_cannot_be_read(all_victims: list[Victim]) -> None:
-    """Each read fails once: `check` names file and offset, and the start refuses as well."""
+def test_unreadable_block(all_victims: list[Victim]) -> None:
+    """Fail each read in turn: `check` must name the file and offset, and startup must fail."""
     v = all_victims[0]
     for nth in range(1, 8):
         disk = Disk(1, CAPACITY)
@@ -68,15 +68,15 @@ def test_a_block_that_cannot_be_read(all_victims: list[Victim]) -> None:
 
 
 @pytest.mark.parametrize("kind", ["removed", "emptied", "truncated"])
-def test_a_lost_newest_segment_is_refused(tmp_path: Path, kind: str) -> None:
+def test_lost_newest_segment_is_detected(tmp_path: Path, kind: str) -> None:
     v = victim(tmp_path, "DiskFirst", "closed", PUTS)
     path = next(p for p in v.files if v.kinds[p] == "newest segment")
     left = {"removed": None, "emptied": b"", "truncated": v.files[path][:1000]}[kind]
     assert Bench(v).run(Damage(kind, path, 0, left))[0] == "refused"
 
 
-def test_a_name_with_the_last_epoch(tmp_path: Path) -> None:
-    """A file of rubbish with such a name is refused, and costs no later write."""
+def test_bogus_segment_with_the_highest_epoch(tmp_path: Path) -> None:
+    """The file is rejected, and the store opens normally once it has been removed."""
     with small_store(tmp_path, "DiskFirst") as store:
         fill(store, 0, 1)
     (tmp_path / "log" / "ffffffffffffffff.seg").touch()
@@ -88,8 +88,8 @@ def test_a_name_with_the_last_epoch(tmp_path: Path) -> None:
         assert len(store) == 1
 
 
-def test_the_bench_notices(tmp_path: Path) -> None:
-    """A start that finds other content is silent, one that raises something else a crash."""
+def test_harness_detects_wrong_content_and_crashes(tmp_path: Path) -> None:
+    """Different content after startup counts as "silent", an unexpected exception as "crash"."""
     v = victim(tmp_path, "DiskFirst", "closed", PUTS)
     path = f"{PATH}/meta"
     nothing = Damage("bit", path, 0, v.files[path])

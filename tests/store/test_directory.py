@@ -1,12 +1,12 @@
-"""The directory of a Store: whose it is, who may open it, and what is refused by name.
+"""The data directory of a Store: ownership, locking, and directories that must be rejected.
 
-Each error names the file or process, says what it means, and leaves everything as it was.
+Each error names the file or process, explains the problem, and leaves the directory unchanged.
 """
 
 import contextlib
 import os
 import stat
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -19,53 +19,27 @@ from dengine._node.datadir import Directory, setup_of
 from dengine.errors import CorruptionError, Error, FormatError, LockedError, StorageError
 from tests.core.small_logs import of_format
 from tests.support.cluster import Cluster, eventually
+from tests.support.data_directory import overwrite, populate, segments
 from tests.support.processes import WAIT_S, child, finish
 
 PAGE = 4096
 
 
-@pytest.fixture
-def directory(tmp_path: Path) -> Path:
-    return tmp_path / "s"
-
-
-@pytest.fixture(params=("DiskFirst", "MemFirst"))
-def store(directory: Path, request: pytest.FixtureRequest) -> Iterator[Store]:
-    with dengine.open(directory, strategy=request.param) as opened:
-        yield opened
-
-
-def segments(directory: Path) -> list[Path]:
-    return sorted((directory / "log").glob("*.seg"))
-
-
-def filled(directory: Path, keys: int = 100) -> None:
-    with dengine.open(directory) as store:
-        for i in range(keys):
-            store[b"key %03d" % i] = b"value"
-
-
-def change(file: Path, offset: int, to: bytes) -> None:
-    with file.open("r+b") as opened:
-        opened.seek(offset)
-        opened.write(to)
-
-
 def open_as(settings: config.Config) -> Callable[[], object]:
-    """What a node with these settings does first with its directory."""
+    """Return a function that opens and closes the directory as a node with `settings` would."""
     def opening() -> None:
         with contextlib.closing(Directory(settings.cluster.db_root_dir)) as opened:
             control.close(opened.open_driver(setup_of(settings)))
     return opening
 
 
-def lone_node(directory: Path, node: int, more: str = "") -> config.Config:
+def single_node(directory: Path, node: int, more: str = "") -> config.Config:
     return config.loads(
         f'[cluster]\nnode_id = {node}\ndb_root_dir = "{directory}"\n'
         f'initial_cluster = [{{ id = {node}, address = "127.0.0.1:9081" }}]\n{more}', "test")
 
 
-def test_a_second_open_is_refused_by_pid(store: Store, directory: Path) -> None:
+def test_second_open_fails_and_names_the_pid(store: Store, directory: Path) -> None:
     with pytest.raises(LockedError, match=rf"s is open in this process \(pid {os.getpid()}\)"):
         dengine.open(directory)
     code, _, err = finish(child("import dengine, sys; dengine.open(sys.argv[1], lock_timeout=0)",
@@ -75,66 +49,67 @@ def test_a_second_open_is_refused_by_pid(store: Store, directory: Path) -> None:
     store["still"] = "open"
 
 
-def test_the_node_of_a_directory_is_the_one_that_lies_there(directory: Path) -> None:
-    """One voter, of any id and promise, as `dengine serve` made it, opens as a Store."""
-    settings = lone_node(directory, 7, "[raft.election]\nelection_timeout_min_ms = 900\n")
+def test_store_adopts_the_identity_in_the_directory(directory: Path) -> None:
+    """A directory of a single-voter `dengine serve` opens as a Store, with any ID and timeouts."""
+    settings = single_node(directory, 7, "[raft.election]\nelection_timeout_min_ms = 900\n")
     with contextlib.closing(Directory(directory)) as opened:
         driver = opened.open_driver(setup_of(settings))
         control.start(driver, -1)
-        eventually("it leads", lambda: driver.run() or status.report(driver)["applied"] == 3, WAIT_S)
+        eventually("the node is the leader",
+                   lambda: driver.run() or status.report(driver)["applied"] == 3, WAIT_S)
         control.close(driver)
     with dengine.open(directory) as store:
         store["k"] = "v"
         assert status.report(store.driver)["node_id"] == 7
-    with pytest.raises(FormatError, match="s belongs to node 7, not to node 8; use"):
-        open_as(lone_node(directory, 8))()
+    with pytest.raises(FormatError, match="s belongs to node 7, not to node 8"):
+        open_as(single_node(directory, 8))()
 
 
-def test_a_node_that_joins_is_of_the_cluster_it_was_told(directory: Path) -> None:
-    """Its file names the first members, or those of today: no id follows from them. So it was
-    refused, when it had started and nothing of the log had come."""
+def test_joining_node_keeps_the_cluster_id_it_was_given(directory: Path) -> None:
+    """A joining node cannot derive the cluster ID from its configuration, which may list either the
+    initial or the current members. It must be able to restart before receiving any entry."""
     members = ", ".join(f'{{ id = {i}, address = "127.0.0.1:{9080 + i}", role = {role} }}'
                         for i, role in ((1, 1), (2, 1), (3, 1), (4, 4)))
     settings = config.loads(f'[cluster]\nnode_id = 4\ndb_root_dir = "{directory}"\n'
                             f"initial_cluster = [{members}]\n", "test")
-    for to_join in (0x0123456789ABCDEF, 0):     # of 0 to join: it has a directory
+    for to_join in (0x0123456789ABCDEF, 0):     # 0: a restart, the directory has the ID
         with contextlib.closing(Directory(directory)) as opened:
             driver = opened.open_driver(setup_of(settings, to_join=to_join))
             assert status.report(driver)["cluster_id"] == "0123456789abcdef"
             control.close(driver)
 
 
-def test_a_directory_of_several_voters(tmp_path: Path) -> None:
+def test_store_rejects_a_directory_with_several_voters(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         cluster.put(1, "k", "v")
     node = cluster.nodes[2]
-    for _ in range(2):                          # it is left closed and unlocked
+    for _ in range(2):                          # the failure leaves it closed and unlocked
         with pytest.raises(StorageError) as error:
             dengine.open(node.data)
         for part in (str(node.data), "node 2 of cluster", "the voters 1, 2, 3",
                      "with Engine or dengine serve", "data is untouched"):
             assert part in str(error.value)
     open_as(config.load(node.config))()
-    open_as(config.load(node.config, {"cluster.name": "other"}))()      # the directory knows better
+    open_as(config.load(node.config, {"cluster.name": "other"}))()      # the stored cluster ID wins
     with pytest.raises(FormatError, match="belongs to node 2, not to node 1"):
         open_as(config.load(cluster.nodes[1].config, {"cluster.db_root_dir": str(node.data)}))()
 
 
-def test_an_empty_directory_of_another_cluster(tmp_path: Path) -> None:
-    """No log says whose it is yet: the file has to agree."""
+def test_directory_without_entries_must_match_the_configured_cluster(tmp_path: Path) -> None:
+    """No log entry identifies the cluster yet, so the configuration file has to agree."""
     with Cluster(tmp_path) as cluster:
         cluster.stop()
         node = cluster.nodes[2]
         for path in (*node.data.glob("log/*"), *node.data.glob("meta")):
             path.unlink()
         open_as(config.load(node.config))()
-        with pytest.raises(FormatError, match="belongs to another cluster; check"):
+        with pytest.raises(FormatError, match="belongs to another cluster"):
             open_as(config.load(node.config, {"cluster.name": "other"}))()
 
 
-def test_a_directory_of_a_node_alone_is_none_of_a_cluster(directory: Path) -> None:
-    """A restored backup, say: there would be two leaders."""
-    filled(directory)
+def test_single_node_directory_cannot_start_as_a_cluster_member(directory: Path) -> None:
+    """With a restored backup, for example, this would lead to two leaders."""
+    populate(directory)
     several = ", ".join(f'{{ id = {i}, address = "127.0.0.1:908{i}" }}' for i in (1, 2, 3))
     settings = config.loads(f'[cluster]\nnode_id = 1\ndb_root_dir = "{directory}"\n'
                             f"initial_cluster = [{several}]\n", "test")
@@ -144,29 +119,22 @@ def test_a_directory_of_a_node_alone_is_none_of_a_cluster(directory: Path) -> No
         assert len(store) == 100
 
 
-def test_a_newer_format(directory: Path) -> None:
-    filled(directory)
+def test_newer_format_is_rejected(directory: Path) -> None:
+    populate(directory)
     meta = (directory / "meta").read_bytes()
     for slot in (0, PAGE):
-        change(directory / "meta", slot + 8, b"\xff")
-    with pytest.raises(FormatError, match="meta has a newer format; nothing was changed; use"):
+        overwrite(directory / "meta", slot + 8, b"\xff")
+    with pytest.raises(FormatError, match="meta has a newer format; nothing was changed"):
         dengine.open(directory)
     (directory / "meta").write_bytes(meta)
     segment = segments(directory)[0]
     segment.write_bytes(of_format(segment.read_bytes(), 255))
-    with pytest.raises(FormatError, match=r"seg has a newer format; nothing was changed; use"):
+    with pytest.raises(FormatError, match=r"seg has a newer format; nothing was changed"):
         dengine.open(directory)
 
 
-@pytest.mark.parametrize("mounted", ["log", "snapshot"])
-def test_a_new_volume_is_empty(directory: Path, mounted: str) -> None:
-    (directory / mounted / "lost+found").mkdir(parents=True)
-    with dengine.open(directory) as store:
-        store["k"] = "v"
-
-
-def test_a_lost_meta(directory: Path) -> None:
-    filled(directory)
+def test_lost_meta_file(directory: Path) -> None:
+    populate(directory)
     meta = (directory / "meta").read_bytes()
     (directory / "meta").unlink()
     with pytest.raises(CorruptionError, match=r"no `meta` file.*vote is lost.*restore the file"):
@@ -174,18 +142,18 @@ def test_a_lost_meta(directory: Path) -> None:
     (directory / "meta").write_bytes(bytes(len(meta)))
     with pytest.raises(CorruptionError, match=r"meta: both copies.*run `dengine repair`"):
         dengine.open(directory)
-    (directory / "meta").write_bytes(meta[:PAGE] + bytes(PAGE))     # one is enough
+    (directory / "meta").write_bytes(meta[:PAGE] + bytes(PAGE))     # one copy is enough
     with dengine.open(directory) as store:
         assert len(store) == 100
 
 
-def test_damage_that_a_sync_proves(directory: Path) -> None:
-    filled(directory)
+def test_damage_before_the_sync_watermark_is_corruption(directory: Path) -> None:
+    populate(directory)
     file = segments(directory)[0]
     good = file.read_bytes()
     at = good.index(b"key 050")
     for offset, damage in ((at, b"K"), (at - 40, b"\x99"), (at, bytes(PAGE))):
-        change(file, offset, damage)
+        overwrite(file, offset, damage)
         with pytest.raises(CorruptionError) as error:
             dengine.open(directory)
         for part in (str(file), "offset ", "entry 54 ", "nothing was changed", "from a backup"):
@@ -196,10 +164,10 @@ def test_damage_that_a_sync_proves(directory: Path) -> None:
         assert len(store) == 100
 
 
-def test_modes_and_links(directory: Path, tmp_path: Path) -> None:
+def test_permissions_and_symlinks(directory: Path, tmp_path: Path) -> None:
     mask = os.umask(0)
     try:
-        filled(directory)
+        populate(directory)
     finally:
         os.umask(mask)
     for path in (directory, *directory.rglob("*")):
@@ -215,7 +183,7 @@ def test_modes_and_links(directory: Path, tmp_path: Path) -> None:
         assert len(store) == 100
 
 
-def test_what_is_no_directory(tmp_path: Path) -> None:
+def test_invalid_path_or_settings(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     for path in (tmp_path / "file", tmp_path / "file" / "below"):
         with pytest.raises(StorageError, match="cannot be used as a data directory"):

@@ -1,6 +1,6 @@
-"""A Store whose disk is full, or that is forked, closed or interrupted.
+"""A Store with a full disk, and one that is forked, closed or interrupted.
 
-Each error says what happened and what it means for the data; nothing acknowledged is lost.
+Each error explains what happened to the data, and no acknowledged write is lost.
 """
 
 import contextlib
@@ -8,7 +8,7 @@ import os
 import signal
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -20,22 +20,11 @@ from dengine._core.node import control, status
 from dengine._fsck.scan import scan_directory
 from dengine._node.datadir import Directory, setup_of
 from dengine.errors import ClosedError, Error, ForkedError, LockedError, OutcomeUnknownError
-from tests.store.test_directory import segments
 from tests.support.cluster import eventually
+from tests.support.data_directory import segments
 from tests.support.processes import WAIT_S, child, finish, in_fork, waiting_fork
 
 PAGE = 4096
-
-
-@pytest.fixture
-def directory(tmp_path: Path) -> Path:
-    return tmp_path / "s"
-
-
-@pytest.fixture(params=("DiskFirst", "MemFirst"))
-def store(directory: Path, request: pytest.FixtureRequest) -> Iterator[Store]:
-    with dengine.open(directory, strategy=request.param) as opened:
-        yield opened
 
 
 # ---------------------------------------------------------------------------------------- full disk
@@ -77,7 +66,7 @@ while True:
         s[b"%d" % n] = b"v" * 10000
         break
     except NoSpaceError:
-        assert time.monotonic() < until, "the room is not noticed"
+        assert time.monotonic() < until, "the free space was not noticed"
         time.sleep(0.01)
 for n in range(n + 1, n + 1001):
     s[b"%d" % n] = b"v" * 10000
@@ -87,7 +76,7 @@ print(n + 1)
 
 
 @pytest.mark.parametrize("strategy", ["DiskFirst", "MemFirst"])
-def test_a_full_disk_refuses_writes_until_it_has_room(directory: Path, strategy: Any) -> None:
+def test_full_disk_rejects_writes_until_space_is_freed(directory: Path, strategy: Any) -> None:
     code, out, err = finish(child(FULL, directory, strategy))
     assert (code, err) == (0, "")
     with dengine.open(directory) as store:
@@ -95,15 +84,16 @@ def test_a_full_disk_refuses_writes_until_it_has_room(directory: Path, strategy:
         assert all(store[b"%d" % i] == b"v" * 10000 for i in range(int(out)))
 
 
-def test_a_prepared_page_that_left_the_cache_is_not_read(store: Store, directory: Path) -> None:
-    """Memory ran short: a write would wait for the disk to read zeros."""
+def test_evicted_preallocated_pages_are_not_read_back(store: Store, directory: Path) -> None:
+    """Otherwise, after memory pressure, a write would wait for the disk to read zeros."""
 
     def read_bytes() -> int:
         lines = Path("/proc/self/io").read_text().splitlines()
         return int(dict(line.split(": ") for line in lines)["read_bytes"])
 
     store["k"] = "v"
-    eventually("it is synced", lambda: scan_directory(str(directory)).mark["index"] >= 4, WAIT_S)
+    eventually("the write is synced",
+               lambda: scan_directory(str(directory)).mark["index"] >= 4, WAIT_S)
     for segment in segments(directory):
         with segment.open("rb") as file:
             os.fsync(file.fileno())
@@ -111,10 +101,10 @@ def test_a_prepared_page_that_left_the_cache_is_not_read(store: Store, directory
     before = read_bytes()
     for n in range(500):
         store[f"k{n}"] = b"v" * 300
-    assert read_bytes() - before <= 4 * PAGE  # that of the first record, header, marks
+    assert read_bytes() - before <= 4 * PAGE  # first record, header, sync watermarks
 
 
-def test_a_store_that_cannot_even_begin_says_so(directory: Path) -> None:
+def test_open_fails_if_the_first_segment_cannot_be_allocated(directory: Path) -> None:
     code, _, err = finish(child("""
 import resource, sys
 import dengine
@@ -138,7 +128,7 @@ def every_call(s: Store) -> list[Callable[[], object]]:
             s.batch]
 
 
-def test_a_fork_is_told_and_its_parent_goes_on(store: Store, directory: Path) -> None:
+def test_forked_child_gets_an_error_and_the_parent_continues(store: Store, directory: Path) -> None:
     store["before"] = "1"
 
     def use() -> None:
@@ -156,9 +146,9 @@ def test_a_fork_is_told_and_its_parent_goes_on(store: Store, directory: Path) ->
     assert len(store) == 2
 
 
-def test_a_fork_does_not_keep_the_directory(directory: Path) -> None:
+def test_forked_child_does_not_hold_the_directory_lock(directory: Path) -> None:
     store = dengine.open(directory)
-    with waiting_fork():                        # what it shared is closed
+    with waiting_fork():                        # the child closes the inherited descriptors
         store.close()
         dengine.open(directory).close()
 
@@ -186,7 +176,7 @@ def test_fork_in_the_middle_of_writes(store: Store) -> None:
     assert store["k"] == b"v"
 
 
-# -------------------------------------------------------------------------------- close and forget
+# ---------------------------------------------------------------------------------- close and exit
 def test_close(store: Store, directory: Path) -> None:
     store["k"] = "v"
     held = store.items()
@@ -201,7 +191,7 @@ def test_close(store: Store, directory: Path) -> None:
 
 
 def test_close_while_threads_write(directory: Path) -> None:
-    """Each gets an acknowledgement, or an error that says what became of its write."""
+    """Each write is either acknowledged or fails with an error that describes its outcome."""
     store = dengine.open(directory)
     acknowledged: list[bytes] = []
     ended: list[type[BaseException]] = []
@@ -220,7 +210,7 @@ def test_close_while_threads_write(directory: Path) -> None:
     threads = [threading.Thread(target=write, args=(i,)) for i in range(8)]
     for thread in threads:
         thread.start()
-    eventually("some are written", lambda: len(acknowledged) > 50, WAIT_S)
+    eventually("some writes are acknowledged", lambda: len(acknowledged) > 50, WAIT_S)
     store.close()
     for thread in threads:
         thread.join(WAIT_S)
@@ -230,7 +220,7 @@ def test_close_while_threads_write(directory: Path) -> None:
         assert not [key for key in acknowledged if key not in again]
 
 
-def test_an_exception_inside_with(directory: Path) -> None:
+def test_exception_inside_with(directory: Path) -> None:
     with contextlib.suppress(ZeroDivisionError), dengine.open(directory) as store:
         store["k"] = "v"
         raise ZeroDivisionError
@@ -241,8 +231,8 @@ def test_an_exception_inside_with(directory: Path) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("ending", ["pass", "raise SystemExit(3)", "1 / 0", "del s"])
 @pytest.mark.parametrize("strategy", ["DiskFirst", "MemFirst"])
-def test_exit_without_close_leaves_a_clean_directory(directory: Path, ending: str,
-                                                     strategy: str) -> None:
+def test_exit_without_close_leaves_a_clean_directory(
+        directory: Path, ending: str, strategy: str) -> None:
     code, _, err = finish(child(
         "import dengine, sys\ns = dengine.open(sys.argv[1], strategy=sys.argv[2])\n"
         f"for i in range(100): s[str(i)] = 'v'\n{ending}", directory, strategy))
@@ -275,7 +265,7 @@ s = dengine.open(sys.argv[1])
 armed, hits, done = False, 0, 0
 stop = threading.Event()
 
-def on_interrupt(number, frame):            # else it might strike where this program is not ready
+def on_interrupt(number, frame):            # raise only where the loop below expects it
     global armed
     if armed:
         armed = False
@@ -314,7 +304,7 @@ def test_interrupts_raise_and_the_store_stays_usable(directory: Path, others: in
     assert finish(child(INTERRUPTED, directory, others)) == (0, "ok\n", "")
 
 
-def test_a_signal_handler_may_use_the_store(directory: Path) -> None:
+def test_signal_handler_may_use_the_store(directory: Path) -> None:
     with dengine.open(directory) as store:
         handled = 0
 

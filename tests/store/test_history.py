@@ -1,4 +1,4 @@
-"""The past of a store: what a key was at an earlier revision, and how far one may look back."""
+"""The history of a store: reads at earlier revisions, and how far back they can go."""
 from __future__ import annotations
 
 from pathlib import Path
@@ -18,8 +18,8 @@ from tests.support.engines import run
 KEYS = [b"a", b"b", b"b/1", b"b/2", b"c"]
 
 
-def test_each_state_can_be_told_from_the_newest(tmp_path: Path) -> None:
-    async def ask() -> None:
+def test_every_past_state_can_be_rebuilt_from_the_newest(tmp_path: Path) -> None:
+    async def main() -> None:
         async with Engine.open(tmp_path / "e") as engine:
             await engine.wait_leader(timeout=10)
             states: list[dict[bytes, Any]] = [{}]
@@ -39,37 +39,37 @@ def test_each_state_can_be_told_from_the_newest(tmp_path: Path) -> None:
             for revision, state in enumerate(states):
                 for low, high in ((b"", None), (b"b", b"c")):
                     changed = history.rows_at(engine, revision, low, high)
-                    there = {key: row for key, row in (now | changed).items() if row is not None}
-                    assert {key: row for key, row in there.items()
+                    rebuilt = {key: row for key, row in (now | changed).items() if row is not None}
+                    assert {key: row for key, row in rebuilt.items()
                             if low <= key and (high is None or key < high)} == {
                         key: row for key, row in state.items()
                         if low <= key and (high is None or key < high)}
 
-    run(ask())
+    run(main())
 
 
-def test_a_compaction_is_kept_and_takes_no_revision(tmp_path: Path) -> None:
+def test_compaction_is_durable_and_takes_no_revision(tmp_path: Path) -> None:
     async def compact(where: str, *revisions: int) -> tuple[list[int], int]:
         async with Engine.open(tmp_path / where, loop="current") as engine:
             await engine.wait_leader(timeout=10)
             if not history.position(engine)[0]:
                 for value in "123":
                     await engine.put("k", value)
-            told = [await history.compact(engine, revision) for revision in revisions]
+            results = [await history.compact(engine, revision) for revision in revisions]
             assert history.position(engine)[0] == 3 or where != "e"
             assert engine._node is not None
             await engine._node.take_snapshot()
-            return told, history.position(engine)[2]
+            return results, history.position(engine)[2]
 
     assert run(compact("e", 2, 2, 1, 4, 3)) == ([0, 1, 1, 2, 0], 4)
-    assert run(compact("e", 3)) == ([1], 4)             # after a start from a snapshot
+    assert run(compact("e", 3)) == ([1], 4)             # after a restart from a snapshot
     done = CliRunner().invoke(root, ["recover", str(tmp_path / "e"), str(tmp_path / "r"), "--yes"])
     assert done.exit_code == 0, done.output
     assert run(compact("r", 3)) == ([1], 4)
 
 
-def test_what_the_history_has_forgotten_is_refused(tmp_path: Path) -> None:
-    async def ask() -> None:
+def test_revisions_older_than_the_history_are_rejected(tmp_path: Path) -> None:
+    async def main() -> None:
         async with Engine.open(tmp_path / "e", overrides={"watch.history_bytes": 8192}) as engine:
             await engine.wait_leader(timeout=10)
             for i in range(500):
@@ -81,4 +81,4 @@ def test_what_the_history_has_forgotten_is_refused(tmp_path: Path) -> None:
                 history.rows_at(engine, oldest - 1, b"", None)
             assert caught.value.revision == oldest
 
-    run(ask())
+    run(main())

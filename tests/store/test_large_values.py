@@ -1,9 +1,7 @@
-"""Values of 16 MiB through every class and every file, and the refusal of one byte more."""
+"""Values of 16 MiB work in every class and file format, and one byte more is rejected."""
 import asyncio
 import json
 import random
-import subprocess
-import sys
 
 import pytest
 
@@ -11,16 +9,12 @@ import dengine
 from dengine.errors import BatchFullError, TooLargeError
 from tests.released.test_released import Load
 from tests.support.cluster import Cluster, eventually, free_ports, request
+from tests.support.run_cli import run_cli
 
 MIB = 1 << 20
 LARGEST = random.Random(1).randbytes(16 * MIB)
 TOO_LARGE = LARGEST + b"!"
 LONGEST_KEY = b"k" * 4096
-
-
-def command(*words):
-    subprocess.run([sys.executable, "-m", "dengine", *map(str, words)], check=True, timeout=60,
-                   stdout=subprocess.DEVNULL)
 
 
 @pytest.mark.long
@@ -35,9 +29,9 @@ def test_store_snapshot_backup_and_restart(tmp_path, strategy):
             with pytest.raises(BatchFullError):
                 batch["second"] = LARGEST[:MIB]
         store.put("ttl", LARGEST, ttl=3600)
-    command("check", tmp_path / "db")
-    command("backup", tmp_path / "db", tmp_path / "saved")
-    command("restore", tmp_path / "saved", tmp_path / "restored")
+    run_cli("check", tmp_path / "db")
+    run_cli("backup", tmp_path / "db", tmp_path / "saved")
+    run_cli("restore", tmp_path / "saved", tmp_path / "restored")
     for name in ("db", "restored"):
         with dengine.open(tmp_path / name) as store:
             assert {key: value == LARGEST for key, value in store.items()} == {
@@ -64,7 +58,7 @@ def test_engine_with_a_watch_and_a_transaction(tmp_path):
 
 @pytest.mark.parametrize(("settings", "limit"), [
     ({}, MIB), ({"limits.value_bytes": 3 * MIB}, 3 * MIB), ({"etcd.port": 0}, 3 * MIB // 2)])
-def test_the_limit_of_a_served_node(tmp_path, settings, limit):
+def test_value_limit_of_a_server(tmp_path, settings, limit):
     if "etcd.port" in settings:
         settings = {"etcd.port": free_ports(1)[0]}
     with Cluster(tmp_path, 1, settings=settings) as cluster:
@@ -81,12 +75,13 @@ def test_the_limit_of_a_served_node(tmp_path, settings, limit):
 
 
 @pytest.mark.long
-def test_a_transaction_at_the_limit_is_applied_or_refused(tmp_path):
-    """An Idempotency-Key makes its command longer, and must not push it over the limit unseen."""
+def test_transaction_at_the_limit_is_applied_or_rejected(tmp_path):
+    """An Idempotency-Key lengthens the command, so the size check has to include it."""
     def send(size, headers):
-        steps = [{"put": {"key": "a", "value": "x" * 16 * MIB}},
-                 {"put": {"key": "b", "value": "y" * size}}]
-        return request(port, "POST", "/txn", json.dumps({"then": steps}).encode(), headers).status
+        operations = [{"put": {"key": "a", "value": "x" * 16 * MIB}},
+                      {"put": {"key": "b", "value": "y" * size}}]
+        return request(port, "POST", "/txn", json.dumps({"then": operations}).encode(),
+                       headers).status
 
     with Cluster(tmp_path, 1, settings={"limits.value_bytes": 16 * MIB}) as cluster:
         port = cluster.nodes[1].http
@@ -102,18 +97,18 @@ def test_a_transaction_at_the_limit_is_applied_or_refused(tmp_path):
 
 
 @pytest.mark.long
-def test_a_cluster_under_load(tmp_path):
-    """Through a follower, and in a snapshot to the node that was away; the term stays."""
+def test_cluster_under_load(tmp_path):
+    """Large values pass through a follower and through a snapshot without causing an election."""
     settings = {"limits.value_bytes": 16 * MIB, "raft.snapshot.keep_bytes": 0,
                 "raft.election.election_timeout_min_ms": 2000,
                 "raft.election.election_timeout_max_ms": 3000}
     with Cluster(tmp_path, settings=settings) as cluster:
         leader = cluster.wait_leader()
-        follower, away = (node for node in cluster.nodes if node != leader)
+        follower, lagging = (node for node in cluster.nodes if node != leader)
         urls = {i: f"http://127.0.0.1:{node.http}" for i, node in cluster.nodes.items()}
         term = cluster.health(leader)["term"]
         load = Load(cluster)
-        cluster.kill(away)
+        cluster.kill(lagging)
         with dengine.Client(urls[follower], timeout=30) as client:
             client.put("blocking", LARGEST)
             with pytest.raises(TooLargeError):
@@ -130,10 +125,11 @@ def test_a_cluster_under_load(tmp_path):
         for _ in range(2):          # the log before the older snapshot is removed
             assert request(cluster.nodes[leader].health, "POST", "/admin/snapshot").status == 200
             assert cluster.put(leader, "between", "v").status == 200
-        cluster.start(away)
-        with dengine.Client(urls[away], timeout=30) as client:
-            eventually("it has both", lambda: all(client.get(key, consistency="eventual") == LARGEST
-                                                  for key in ("blocking", "async")), 30)
-        assert cluster.metrics(away)["snapshots_installed"]
+        cluster.start(lagging)
+        with dengine.Client(urls[lagging], timeout=30) as client:
+            eventually("the node has both values", lambda: all(
+                client.get(key, consistency="eventual") == LARGEST
+                for key in ("blocking", "async")), 30)
+        assert cluster.metrics(lagging)["snapshots_installed"]
         load.stop()
         assert {cluster.health(node)["term"] for node in cluster.nodes} == {term}

@@ -1,4 +1,4 @@
-"""The memory-mapped log on a real kernel: what is mapped, and that no fault becomes a signal."""
+"""The memory-mapped log on a real kernel: when it is used, and that I/O faults raise exceptions."""
 import os
 import re
 import signal
@@ -12,7 +12,7 @@ from tests.support.cluster import Cluster
 from tests.support.processes import child, finish, in_fork
 from tests.support.volumes import needs_mounts, run_on_volume
 
-# How a program may treat SIGBUS: (before it imports dengine, after its first put)
+# SIGBUS handlers that a program may install: (before importing dengine, after the first put)
 HANDLERS = {
     "none": ("", ""),
     "faulthandler before": ("faulthandler.enable()", ""),
@@ -62,10 +62,10 @@ import subprocess
 for n in range(100):
     store[b"%d" % n] = bytes(100)
 os.sync()
-for segment in glob.glob(path + "/log/*.seg"):          # its pages have to come from the disk
+for segment in glob.glob(path + "/log/*.seg"):          # force its pages to be read from disk
     with open(segment, "rb") as file:
         os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
-os.truncate(sys.argv[1] + "/../image", 0)               # which has lost all its blocks
+os.truncate(sys.argv[1] + "/../image", 0)               # the disk loses all its blocks
 device = subprocess.check_output(["findmnt", "-no", "SOURCE", sys.argv[1]], text=True).strip()
 subprocess.run(["losetup", "--set-capacity", device], check=True)
 """
@@ -75,14 +75,14 @@ def mapped_segments(pid="self"):
     return re.findall(r"rw-s .* (/\S+\.seg)$", Path(f"/proc/{pid}/maps").read_text(), re.M)
 
 
-def counted(name):
+def io_counter(name):
     return int(re.search(rf"{name}: (\d+)", Path("/proc/thread-self/io").read_text())[1])
 
 
 @pytest.mark.parametrize(("strategy", "mmap", "writes", "reads"), [
     ("MemFirst", "Always", "mmap", "mmap"), ("DiskFirst", "Always", "pwrite", "mmap"),
     ("MemFirst", "Never", "pwrite", "pread")])
-def test_the_setting_chooses_the_path(tmp_path, strategy, mmap, writes, reads):
+def test_setting_chooses_the_path(tmp_path, strategy, mmap, writes, reads):
     with dengine.open(tmp_path, strategy=strategy, mmap=mmap) as store:
         store["k"] = "v"
         report = status.report(store.driver)
@@ -93,15 +93,15 @@ def test_the_setting_chooses_the_path(tmp_path, strategy, mmap, writes, reads):
 
 def test_puts_make_almost_no_write_calls(tmp_path):
     with dengine.open(tmp_path, strategy="MemFirst", mmap="Always") as store:
-        before = counted("syscw")
+        before = io_counter("syscw")
         for n in range(100_000):
             store[b"%d" % (n % 1000)] = b"%0256d" % n
-        assert counted("syscw") - before < 1000
+        assert io_counter("syscw") - before < 1000
     with dengine.open(tmp_path, mmap="Never") as store:
         assert all(store[b"%d" % (n % 1000)] == b"%0256d" % n for n in range(99_000, 100_000))
 
 
-def test_a_forked_child_inherits_no_mapping(tmp_path):
+def test_forked_child_inherits_no_mapping(tmp_path):
     def check():
         assert not mapped_segments()
 
@@ -111,7 +111,7 @@ def test_a_forked_child_inherits_no_mapping(tmp_path):
         assert mapped_segments()
 
 
-def test_each_node_maps_its_log_and_says_so(tmp_path):
+def test_each_node_maps_its_log_and_reports_it(tmp_path):
     with Cluster(tmp_path, settings={"log.mmap": "Always"}) as cluster:
         assert cluster.put(1, "k", "v").status == 200
         for i, node in cluster.nodes.items():
@@ -122,7 +122,7 @@ def test_each_node_maps_its_log_and_says_so(tmp_path):
 
 @needs_mounts
 @pytest.mark.parametrize(("kind", "writes"), [("ext4", "mmap"), ("btrfs", "pwrite")])
-def test_the_file_system_chooses_the_path(tmp_path, kind, writes):
+def test_file_system_chooses_the_path(tmp_path, kind, writes):
     assert run_on_volume(tmp_path, kind, 128, """
 import sys, dengine
 from dengine._core.node import status
@@ -132,7 +132,7 @@ with dengine.open(sys.argv[1] + "/store", strategy="MemFirst") as store:
 
 
 @pytest.mark.parametrize("handlers", HANDLERS)
-def test_a_truncated_segment_stops_the_store(tmp_path, handlers):
+def test_truncated_segment_stops_the_store(tmp_path, handlers):
     program = OPEN.format(*HANDLERS[handlers]) + TRUNCATE + "put_until_it_fails()"
     code, out, err = finish(child(program, tmp_path))
     assert code == 0, err
@@ -140,7 +140,7 @@ def test_a_truncated_segment_stops_the_store(tmp_path, handlers):
     assert "Bus error" not in err
 
 
-def test_a_thread_that_blocks_sigbus_uses_system_calls(tmp_path):
+def test_thread_that_blocks_sigbus_uses_system_calls(tmp_path):
     code, out, err = finish(child(OPEN.format("", "") + TRUNCATE + """
 def write():
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGBUS])
@@ -153,7 +153,7 @@ threading.Thread(target=write).start()
 @needs_mounts
 @pytest.mark.parametrize("handlers", list(HANDLERS)[:3])
 @pytest.mark.parametrize("fault", [SHUT_DOWN, BAD_BLOCKS], ids=["shutdown", "bad blocks"])
-def test_a_failed_disk_is_an_exception(tmp_path, fault, handlers):
+def test_failed_disk_is_an_exception(tmp_path, fault, handlers):
     out = run_on_volume(tmp_path, "ext4", 64,
                         OPEN.format(*HANDLERS[handlers]) + fault + "put_until_it_fails()")
     assert "the log could not be" in out
@@ -162,20 +162,20 @@ def test_a_failed_disk_is_an_exception(tmp_path, fault, handlers):
 @pytest.mark.parametrize("handlers", HANDLERS)
 @pytest.mark.parametrize("cause", [FOREIGN, "os.kill(os.getpid(), signal.SIGBUS); time.sleep(5)"],
                          ids=["fault", "kill"])
-def test_a_foreign_sigbus_ends_the_process(tmp_path, cause, handlers):
+def test_foreign_sigbus_ends_the_process(tmp_path, cause, handlers):
     code, _, err = finish(child(OPEN.format(*HANDLERS[handlers]) + cause, tmp_path, cwd=tmp_path))
     assert code == -signal.SIGBUS
     assert ("Bus error" in err) == (handlers in ("faulthandler before", "faulthandler after"))
 
 
-def test_a_handler_of_the_program_still_gets_its_signal(tmp_path):
+def test_application_sigbus_handler_still_runs(tmp_path):
     program = OPEN.format("signal.signal(signal.SIGBUS, lambda *_: print('mine'))", "")
     assert finish(child(program + "signal.raise_signal(signal.SIGBUS)", tmp_path)) == (
         0, "mine\n", "")
 
 
 @pytest.mark.parametrize("strategy", ["DiskFirst", "MemFirst"])
-def test_a_store_with_one_key_is_small(tmp_path, strategy):
+def test_store_with_one_key_is_small(tmp_path, strategy):
     for _ in range(3):
         with dengine.open(tmp_path, strategy=strategy) as store:
             store["k"] = "v"

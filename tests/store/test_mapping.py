@@ -1,5 +1,4 @@
-"""A Store is a dict of bytes, as collections.abc says what that is: alone, with threads, and
-with what its views promised before they were views."""
+"""Store as a `MutableMapping` of bytes: its views, atomic methods and compare-and-swap."""
 
 import threading
 from collections.abc import ItemsView, Iterator, KeysView, MutableMapping, ValuesView
@@ -19,8 +18,8 @@ def filled(store: Store) -> Store:
 
 
 # ------------------------------------------------------------------------------ views
-def test_views_know_what_they_hold(filled: Store) -> None:
-    assert "a" in filled.keys()  # noqa: SIM118 - that is what is tested
+def test_views_support_membership_and_set_operations(filled: Store) -> None:
+    assert "a" in filled.keys()  # noqa: SIM118 - the view is under test
     assert b"a" in filled.keys()  # noqa: SIM118
     assert "c" not in filled.keys()  # noqa: SIM118
     assert "b" not in filled.keys("a")
@@ -42,18 +41,18 @@ def test_views_know_what_they_hold(filled: Store) -> None:
         assert 1 in filled.keys()  # noqa: SIM118
 
 
-def test_views_are_the_iterators_that_they_were(filled: Store) -> None:
-    """next() goes on, `for` and islice too, each item comes once, and later writes do not show."""
-    for view, all_of_it in ((filled.keys(), [b"a", b"ab", b"b"]),
-                            (filled.values(), [b"1", b"2", b"3"]),
-                            (filled.items(), [(b"a", b"1"), (b"ab", b"2"), (b"b", b"3")])):
+def test_views_are_also_iterators(filled: Store) -> None:
+    """For backward compatibility, a view is a one-shot iterator that ignores later writes."""
+    for view, expected in ((filled.keys(), [b"a", b"ab", b"b"]),
+                           (filled.values(), [b"1", b"2", b"3"]),
+                           (filled.items(), [(b"a", b"1"), (b"ab", b"2"), (b"b", b"3")])):
         assert isinstance(view, Iterator)
         filled["later"] = "4"
-        assert next(view) == all_of_it[0]
-        assert list(islice(view, 1)) == all_of_it[1:2]
-        assert "later" not in view                          # uses nothing up
+        assert next(view) == expected[0]
+        assert list(islice(view, 1)) == expected[1:2]
+        assert "later" not in view                          # does not advance the iterator
         assert len(view) == 3
-        assert list(view) == all_of_it[2:]
+        assert list(view) == expected[2:]
         assert list(view) == []
         with pytest.raises(StopIteration):
             next(view)
@@ -62,7 +61,7 @@ def test_views_are_the_iterators_that_they_were(filled: Store) -> None:
 
 
 # ------------------------------------------------------------------------------ changes
-def test_it_is_a_mutable_mapping(filled: Store) -> None:
+def test_store_is_a_mutable_mapping(filled: Store) -> None:
     assert isinstance(filled, MutableMapping)
     assert filled.pop("a") == b"1"
     assert filled.pop("a", None) is None
@@ -86,7 +85,7 @@ def test_it_is_a_mutable_mapping(filled: Store) -> None:
         filled.popitem()
 
 
-def test_it_is_still_found_in_a_set(store: Store) -> None:
+def test_store_is_hashable(store: Store) -> None:
     known = {store: "mine"}
     store["k"] = "v"
     assert known[store] == "mine"
@@ -96,8 +95,8 @@ def test_it_is_still_found_in_a_set(store: Store) -> None:
         store == {}  # noqa: B015
 
 
-def test_many_changes_take_few_writes(store: Store) -> None:
-    """As many batches as it needs: 25,000 changes are three, and each counts one revision."""
+def test_update_and_clear_use_batches(store: Store) -> None:
+    """25,000 changes need three batches, and each batch takes one revision."""
     store.update((f"{i}", "v") for i in range(25_000))
     assert (len(store), store.revision) == (25_000, 3)
     store.clear()
@@ -110,12 +109,12 @@ def test_many_changes_take_few_writes(store: Store) -> None:
     assert "k" not in store
 
 
-def test_each_step_is_one_for_all_threads(store: Store) -> None:
-    """Each of 200 keys is popped once, whoever asks; setdefault gives all the same value."""
+def test_pop_and_setdefault_are_atomic(store: Store) -> None:
+    """Each key is popped by exactly one thread, and setdefault gives all threads the same value."""
     keys = [str(i) for i in range(200)]
     store.update(dict.fromkeys(keys, "v"))
     popped: list[str] = []
-    given: dict[str, set[bytes]] = {key: set() for key in keys}
+    defaults: dict[str, set[bytes]] = {key: set() for key in keys}
     start = threading.Barrier(4)
 
     def work(name: str) -> None:
@@ -123,7 +122,7 @@ def test_each_step_is_one_for_all_threads(store: Store) -> None:
         popped.extend(key for key in keys if store.pop(key, None) is not None)
         start.wait()
         for key in keys:
-            given[key].add(store.setdefault(key, name))
+            defaults[key].add(store.setdefault(key, name))
 
     threads = [threading.Thread(target=work, args=(f"{i}",)) for i in range(4)]
     for thread in threads:
@@ -131,7 +130,7 @@ def test_each_step_is_one_for_all_threads(store: Store) -> None:
     for thread in threads:
         thread.join()
     assert sorted(popped) == sorted(keys)
-    assert {len(values) for values in given.values()} == {1}
+    assert {len(values) for values in defaults.values()} == {1}
 
 
 # ------------------------------------------------------------------------------ compare and swap

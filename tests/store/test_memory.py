@@ -1,4 +1,4 @@
-"""A process that may have no more memory: what needs some is refused, everything else goes on."""
+"""At the memory limit, writes that need more memory are rejected and everything else works."""
 
 from pathlib import Path
 
@@ -31,13 +31,13 @@ with dengine.open(sys.argv[1], strategy="MemFirst") as s:
         assert isinstance(error, MemoryError)
         assert "no memory left for more data: nothing was changed" in str(error)
     assert s["first"] == b"v" and len(s) > 50
-    for _ in range(50):                         # one that is smaller may find room
+    for _ in range(50):                         # a smaller write may still fit
         try:
             s["more"] = bytes(size)
         except NoMemoryError:
             pass
     del s["0"]
-    s.clear()                                   # deletes are taken, and make room
+    s.clear()                                   # deletes are accepted and free memory
     s["again"] = bytes(size)
 with dengine.open(sys.argv[1]) as s:
     print(list(s))
@@ -46,11 +46,11 @@ with dengine.open(sys.argv[1]) as s:
 
 @pytest.mark.long
 @pytest.mark.parametrize("size", [900_000, 20_000, 200])
-def test_a_store_refuses_what_needs_more(tmp_path: Path, size: int) -> None:
+def test_store_rejects_writes_at_the_memory_limit(tmp_path: Path, size: int) -> None:
     assert finish(child(STORE, tmp_path / "s", size)) == (0, "[b'again']\n", "")
 
 
-EATEN = LIMIT + """
+EXHAUSTED = LIMIT + """
 with dengine.open(sys.argv[1]) as s:
     s["first"] = "v"
     leave(150)
@@ -74,8 +74,8 @@ with dengine.open(sys.argv[1]) as s:
 """
 
 
-def test_a_program_that_eats_all_of_it_costs_no_store(tmp_path: Path) -> None:
-    assert finish(child(EATEN, tmp_path / "s")) == (0, "b'v'\n", "")
+def test_store_survives_an_application_that_exhausts_memory(tmp_path: Path) -> None:
+    assert finish(child(EXHAUSTED, tmp_path / "s")) == (0, "b'v'\n", "")
 
 
 ENGINE = LIMIT + """
@@ -96,7 +96,7 @@ asyncio.run(main())
 """
 
 
-def test_an_engine_refuses_what_needs_more(tmp_path: Path) -> None:
+def test_engine_rejects_writes_at_the_memory_limit(tmp_path: Path) -> None:
     assert finish(child(ENGINE, tmp_path / "s")) == (0, "b'v' True\n", "")
 
 
@@ -120,12 +120,12 @@ with dengine.open(sys.argv[1]) as s:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("of", ["log", "snapshot"])
-def test_a_store_that_needs_more_to_open(tmp_path: Path, of: str) -> None:
-    assert finish(child(FILL, tmp_path / "s", of)) == (0, "", "")
+@pytest.mark.parametrize("source", ["log", "snapshot"])
+def test_open_fails_cleanly_if_the_data_does_not_fit(tmp_path: Path, source: str) -> None:
+    assert finish(child(FILL, tmp_path / "s", source)) == (0, "", "")
     code, out, err = finish(child(OPEN, tmp_path / "s"))
     assert (code, err) == (0, "")
-    said, keys = out.splitlines()
-    assert "the node's data does not fit in this process" in said
-    assert "are safe on disk" in said
+    message, keys = out.splitlines()
+    assert "does not fit in this process" in message
+    assert "are safe on disk" in message
     assert keys == "250"

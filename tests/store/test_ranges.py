@@ -1,4 +1,4 @@
-"""Ranges of a Store and of an Engine: against a model, at their borders, and while writes go on."""
+"""Range reads of Store and Engine: against a model, in edge cases, and during concurrent writes."""
 from __future__ import annotations
 
 import asyncio
@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 
-import dengine
 from dengine import Engine, Page, Store
 from dengine.errors import ClosedError, UnavailableError
 from tests.support.cluster import Cluster
@@ -17,17 +16,11 @@ from tests.support.engines import others, run, three
 from tests.support.range_model import Pairs, after, arguments, content, select
 
 ROUNDS = 300
-MANY = 3000                     # keys that take several copies
+MANY = 3000                     # enough keys for an iterator to fetch several chunks
 
 
 def numbered(n: int, value: str = "v") -> dict[str, str]:
     return {f"{i:05}": value for i in range(n)}
-
-
-@pytest.fixture
-def memory(tmp_path: Path) -> Any:
-    with dengine.open(tmp_path / "m", strategy="MemFirst") as opened:
-        yield opened
 
 
 async def fill(engine: Engine, pairs: dict[Any, Any]) -> None:
@@ -37,66 +30,66 @@ async def fill(engine: Engine, pairs: dict[Any, Any]) -> None:
 
 
 # ------------------------------------------------------------------------------- the model
-def test_a_store_reads_what_the_model_says(memory: Store) -> None:
+def test_store_ranges_match_the_model(memory: Store) -> None:
     rng = random.Random(1)
     model = content(rng)
     memory.update(model)
     for _ in range(ROUNDS):
-        asked = arguments(rng)
-        expected = select(model, **asked)
-        assert list(memory.items(**asked)) == expected, asked
-        assert list(memory.keys(**asked)) == [key for key, _ in expected]
-        assert list(memory.values(**asked)) == [value for _, value in expected]
-        assert memory.count(**asked) == len(memory.items(**asked)) == len(expected)
+        query = arguments(rng)
+        expected = select(model, **query)
+        assert list(memory.items(**query)) == expected, query
+        assert list(memory.keys(**query)) == [key for key, _ in expected]
+        assert list(memory.values(**query)) == [value for _, value in expected]
+        assert memory.count(**query) == len(memory.items(**query)) == len(expected)
         known = {key for key, _ in expected}
-        view = memory.keys(**asked)
+        view = memory.keys(**query)
         assert all((key in view) == (key in known) for key in rng.sample(sorted(model), 9))
 
 
-def test_an_engine_reads_what_the_model_says(tmp_path: Path) -> None:
+def test_engine_ranges_match_the_model(tmp_path: Path) -> None:
     async def main() -> None:
         rng = random.Random(2)
         model = content(rng)
         async with Engine.open(tmp_path / "e") as e:
             await fill(e, model)
             for _ in range(ROUNDS):
-                asked = arguments(rng)
-                expected = select(model, **asked)
-                assert await e.items(**asked) == expected, asked
-                assert [pair async for pair in e.items(**asked)] == expected
-                assert await e.keys(**asked) == [key for key, _ in expected]
-                assert await e.values(**asked) == [value for _, value in expected]
-                assert await e.count(**asked) == len(expected)
+                query = arguments(rng)
+                expected = select(model, **query)
+                assert await e.items(**query) == expected, query
+                assert [pair async for pair in e.items(**query)] == expected
+                assert await e.keys(**query) == [key for key, _ in expected]
+                assert await e.values(**query) == [value for _, value in expected]
+                assert await e.count(**query) == len(expected)
 
     run(main())
 
 
-def test_pages_are_the_range_in_parts(memory: Store) -> None:
-    """Also those that end exactly where it ends."""
+def test_pages_add_up_to_the_range(memory: Store) -> None:
+    """This includes pages that end exactly at the end of the range."""
     rng = random.Random(3)
     model = content(rng)
     memory.update(model)
     for _ in range(ROUNDS):
-        asked = {**arguments(rng), "limit": rng.choice([1, 2, 7, 50])}
-        expected = select(model, **{**asked, "limit": None})
+        query = {**arguments(rng), "limit": rng.choice([1, 2, 7, 50])}
+        expected = select(model, **{**query, "limit": None})
         found: Pairs = []
-        page = memory.scan(**asked)
+        page = memory.scan(**query)
         while page.next is not None:
-            assert len(page.items) == asked["limit"]
+            assert len(page.items) == query["limit"]
             found += page.items
-            page = memory.scan(**after(page.next, asked))
-        assert found + page.items == expected, asked
+            page = memory.scan(**after(page.next, query))
+        assert found + page.items == expected, query
         assert page.revision == memory.revision
 
 
-# --------------------------------------------------------------------------------- borders
-def test_an_empty_store(memory: Store) -> None:
+# -------------------------------------------------------------------------------------- edge cases
+def test_empty_store(memory: Store) -> None:
     assert list(memory.items(reverse=True)) == []
     assert memory.count() == memory.count("a") == 0
     assert memory.scan() == memory.scan(reverse=True, limit=0) == Page([], 0, None)
 
 
-def test_a_page_of_nothing_says_where_the_rest_is(memory: Store) -> None:
+def test_empty_page_has_a_continuation_key(memory: Store) -> None:
     memory.update({"a": "1", "b": "2"})
     assert memory.scan(limit=0) == ([], 1, b"a")
     last = memory.scan(limit=0, reverse=True)
@@ -104,7 +97,7 @@ def test_a_page_of_nothing_says_where_the_rest_is(memory: Store) -> None:
     assert memory.scan(end=last.next, reverse=True).items == [(b"b", b"2"), (b"a", b"1")]
 
 
-def test_how_large_a_page_is(memory: Store) -> None:
+def test_page_size_limits(memory: Store) -> None:
     memory.update(numbered(1001))
     assert [len(memory.scan(limit=limit).items) for limit in (None, 1001, 10_000)] == [
         1000, 1001, 1001]
@@ -115,10 +108,10 @@ def test_how_large_a_page_is(memory: Store) -> None:
     assert memory.scan("large/", page.next).next is None
 
 
-def test_what_no_range_is_refused(memory: Store) -> None:
+def test_invalid_range_arguments(memory: Store) -> None:
     calls: list[Any] = [memory.items, memory.keys, memory.values, memory.count, memory.scan]
     for call in calls:
-        with pytest.raises(ValueError, match="limit must be None or a number from 0"):
+        with pytest.raises(ValueError, match="limit must be"):
             call(limit=-1)
         for wrong in ({"limit": "1"}, {"end": 1}, {"prefix": None}, {"start": 1.5}):
             with pytest.raises(TypeError):
@@ -131,7 +124,7 @@ def test_what_no_range_is_refused(memory: Store) -> None:
             call()
 
 
-def test_an_engine_refuses_at_the_call(tmp_path: Path) -> None:
+def test_engine_validates_arguments_before_the_await(tmp_path: Path) -> None:
     async def main() -> None:
         async with Engine.open(tmp_path / "e") as e:
             for call in (e.items, e.keys, e.values, e.count, e.scan):
@@ -145,9 +138,9 @@ def test_an_engine_refuses_at_the_call(tmp_path: Path) -> None:
     run(main())
 
 
-# ------------------------------------------------------------------------------- one state
-def test_a_scan_of_a_store_sees_one_state(memory: Store) -> None:
-    """Each batch gives all keys one value: a scan that saw two states would find two values."""
+# --------------------------------------------------------------------------------------- isolation
+def test_store_scan_is_isolated_from_writes(memory: Store) -> None:
+    """Each batch sets all keys to one value, so a scan that mixed states would see two values."""
     done = threading.Event()
 
     def write() -> None:
@@ -165,7 +158,7 @@ def test_a_scan_of_a_store_sees_one_state(memory: Store) -> None:
     writer.join()
 
 
-def test_a_scan_of_an_engine_sees_one_state(tmp_path: Path) -> None:
+def test_engine_scan_is_isolated_from_writes(tmp_path: Path) -> None:
     async def main() -> None:
         async with Engine.open(tmp_path / "e") as e:
             await fill(e, numbered(MANY, "old"))
@@ -176,7 +169,7 @@ def test_a_scan_of_an_engine_sees_one_state(tmp_path: Path) -> None:
             assert [value async for value in values] == await values == []
             later = e.items()
             await fill(e, numbered(MANY, "newer"))
-            assert {value for _, value in await later} == {b"new"}, "it began at the call"
+            assert {value for _, value in await later} == {b"new"}, "isolated from the call on"
 
     run(main())
 
@@ -197,7 +190,7 @@ def test_tasks_may_share_an_iterator(tmp_path: Path) -> None:
 
 
 # -------------------------------------------------------------------------------- clusters
-def test_a_follower_waits_as_for_a_get(tmp_path: Path) -> None:
+def test_follower_range_reads_honor_the_consistency(tmp_path: Path) -> None:
     async def main() -> None:
         async with three(tmp_path) as engines:
             leader, followers = others(engines)

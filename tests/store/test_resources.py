@@ -1,9 +1,7 @@
-"""What a Store takes of its process, and gives back: memory, descriptors, threads, garbage."""
+"""A Store limits and releases the memory, file descriptors and threads that it uses."""
 
-import ctypes
 import gc
 import os
-import resource
 import weakref
 from pathlib import Path
 
@@ -11,23 +9,13 @@ import pytest
 
 import dengine
 from dengine.errors import StorageError
-from tests.store.test_directory import change, filled, segments
+from tests.store.resident_memory import resident_bytes
+from tests.support.data_directory import overwrite, populate, segments
 from tests.support.processes import child, finish
 
 
-@pytest.fixture
-def directory(tmp_path: Path) -> Path:
-    return tmp_path / "s"
-
-
-def resident() -> int:
-    """Without what the C library keeps of freed memory, as chance has it."""
-    ctypes.CDLL(None).malloc_trim(0)
-    return int(Path("/proc/self/statm").read_text().split()[1]) * resource.getpagesize()
-
-
-def test_a_long_log_has_more_files_than_its_process_may_open(directory: Path) -> None:
-    """It leaves half of them to the program, whose limit stays as it was: for children too."""
+def test_log_with_more_segments_than_the_descriptor_limit(directory: Path) -> None:
+    """The store leaves half of the descriptors to the application and does not raise the limit."""
     code, out, err = finish(child("""
 import os, resource, subprocess, sys
 from dengine import config
@@ -50,7 +38,7 @@ for _ in range(2):
     assert (code, out, err) == (0, "60 True 40 40\n60 True 40 40\n", "")
 
 
-def test_a_process_without_a_file_to_spare_writes_again_when_it_has_some(directory: Path) -> None:
+def test_writes_resume_when_descriptors_are_available_again(directory: Path) -> None:
     code, out, err = finish(child("""
 import os, resource, sys, dengine
 from dengine.errors import NoSpaceError
@@ -81,10 +69,10 @@ store.close()
 print(refused > 0)
 """, directory))
     assert (code, out) == (0, "True\n")
-    assert all("snapshot at entry" in line and "failed" in line for line in err.splitlines()), err     # snapshots
+    assert all("snapshot at entry" in line and "failed" in line for line in err.splitlines()), err
 
 
-def test_opening_leaves_nothing_behind(directory: Path, tmp_path: Path) -> None:
+def test_open_and_close_leak_nothing(directory: Path, tmp_path: Path) -> None:
     def use(number: int) -> None:
         with dengine.open(directory, strategy="MemFirst") as store:
             store["k"] = "v"
@@ -92,24 +80,24 @@ def test_opening_leaves_nothing_behind(directory: Path, tmp_path: Path) -> None:
                 with pytest.raises(StorageError):
                     dengine.open(refused)
 
-    filled(tmp_path / "damaged")
+    populate(tmp_path / "damaged")
     file = segments(tmp_path / "damaged")[0]
-    change(file, file.read_bytes().index(b"key 050"), b"K")
+    overwrite(file, file.read_bytes().index(b"key 050"), b"K")
     for i in range(20):
         use(i)
     gc.collect()
     fds = len(os.listdir("/proc/self/fd"))
     threads = len(os.listdir("/proc/self/task"))
-    memory = resident()
+    memory = resident_bytes()
     for i in range(200):
         use(i)
     gc.collect()
     assert len(os.listdir("/proc/self/fd")) == fds
     assert len(os.listdir("/proc/self/task")) == threads
-    assert resident() - memory < 8 << 20
+    assert resident_bytes() - memory < 8 << 20
 
 
-def test_a_forgotten_store_closes_itself(directory: Path) -> None:
+def test_unreferenced_store_closes_itself(directory: Path) -> None:
     store = dengine.open(directory)
     store["k"] = "v"
     gone = weakref.ref(store)
@@ -155,11 +143,11 @@ call()
 """
 
 
-def test_a_store_whose_disk_failed_refuses_every_call(directory: Path) -> None:
+def test_every_call_fails_after_a_disk_failure(directory: Path) -> None:
     assert finish(child(BROKEN, directory)) == (0, "", "")
 
 
-def test_an_error_that_is_raised_often_keeps_no_frames(directory: Path) -> None:
+def test_repeatedly_raised_error_does_not_accumulate_frames(directory: Path) -> None:
     code, out, err = finish(child(BROKEN + """
 import gc, tracemalloc
 tracemalloc.start()
@@ -172,8 +160,8 @@ print(tracemalloc.get_traced_memory()[0] - before < 100000)
     assert out.endswith("True\n")
 
 
-def test_a_write_in_a_finalizer(directory: Path) -> None:
-    """The collector runs wherever something is allocated."""
+def test_write_in_a_finalizer(directory: Path) -> None:
+    """The garbage collector can run at any allocation, including those inside a write."""
     done = finish(child("""
 import gc, sys, dengine
 store = dengine.open(sys.argv[1], strategy="MemFirst")
@@ -184,7 +172,7 @@ gc.set_threshold(1)
 kept = []
 for i in range(3000):
     Session()
-    kept.append([i])                            # so that no list is at hand for the next
+    kept.append([i])                            # drain the free list so that new lists allocate
     store["k"] = str(i)
 gc.collect()
 assert store["last"] == b"seen" and store["k"] == b"2999" and gc.isenabled()

@@ -1,4 +1,4 @@
-"""A Store while a snapshot is written: forked, interrupted, forgotten, on a disk nearly full."""
+"""Snapshots of a Store that is forked, interrupted, garbage collected or short of disk space."""
 
 import gc
 import os
@@ -16,13 +16,13 @@ from dengine._fsck.findings import Severity
 from dengine._fsck.verify import Verification
 from dengine._node.datadir import Directory
 from dengine.errors import ForkedError, StorageError
-from tests.store.test_resources import resident
+from tests.store.resident_memory import resident_bytes
 from tests.support.cluster import eventually
 from tests.support.processes import in_fork, waiting_fork
 
 
-def test_a_fork_while_its_thread_begins(store: Store, tmp_path: Path,
-                                        monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fork_while_the_snapshot_thread_starts(
+        store: Store, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     start = threading.Thread.start
     forks = []
 
@@ -44,16 +44,16 @@ def test_a_fork_while_its_thread_begins(store: Store, tmp_path: Path,
     assert forks
 
 
-def test_a_fork_while_it_opens_does_not_keep_the_directory(tmp_path: Path) -> None:
+def test_fork_during_open_does_not_hold_the_directory_lock(tmp_path: Path) -> None:
     opening = Directory(tmp_path / "s")
     with waiting_fork():
         opening.close()
         dengine.open(tmp_path / "s").close()
 
 
-def test_a_small_one_fits_on_a_disk_nearly_full(store: Store,
-                                                monkeypatch: pytest.MonkeyPatch) -> None:
-    """The log gets more room by it than it takes; a large one might take what the log needs."""
+def test_only_a_small_snapshot_is_written_to_a_nearly_full_disk(
+        store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A small snapshot frees more log space than it uses. A large one could starve the log."""
     monkeypatch.setattr(Directory, "_free_bytes", lambda self: 1 << 20)
     store["small"] = "v"
     assert Path(store.snapshot()).exists()
@@ -66,8 +66,8 @@ def test_a_small_one_fits_on_a_disk_nearly_full(store: Store,
 
 
 @pytest.mark.parametrize("late", [False, True])
-def test_a_signal_where_it_begins(store: Store, late: bool) -> None:
-    """Its handler raises there: the next call begins again, or sees that it was begun."""
+def test_interrupt_while_a_snapshot_starts(store: Store, late: bool) -> None:
+    """The next call either starts the snapshot again or finds that it has already started."""
     begin, interrupts = store.driver.snapshots.on_snapshot, [KeyboardInterrupt()]
 
     def interrupted(work: Any) -> None:
@@ -86,8 +86,8 @@ def test_a_signal_where_it_begins(store: Store, late: bool) -> None:
     assert Path(store.snapshot()).exists()
 
 
-def test_a_store_that_is_forgotten_in_its_own_thread(tmp_path: Path,
-                                                     monkeypatch: pytest.MonkeyPatch) -> None:
+def test_last_reference_is_dropped_in_the_snapshot_thread(
+        tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     forgotten = threading.Event()
     held = [dengine.open(tmp_path / "s")]
 
@@ -111,28 +111,28 @@ def test_a_store_that_is_forgotten_in_its_own_thread(tmp_path: Path,
     eventually("the directory is unlocked", opens, 10)
 
 
-def test_a_closed_store_needs_no_collector(tmp_path: Path) -> None:
+def test_closed_store_frees_its_memory_without_garbage_collection(tmp_path: Path) -> None:
     gc.collect()
     gc.disable()
     try:
-        before = resident()
+        before = resident_bytes()
         for n in range(30):
             with dengine.open(tmp_path / f"{n}", strategy="MemFirst") as store:
                 for i in range(4):
                     store[f"{i}"] = bytes(1 << 20)
-        assert resident() - before < 60 << 20
+        assert resident_bytes() - before < 60 << 20
     finally:
         gc.enable()
 
 
-def test_a_snapshot_that_a_running_node_removes_meanwhile(
+def test_check_tolerates_a_snapshot_removed_by_a_running_node(
         store: Store, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It is no damage, which `dengine check` would report."""
-    looks: list[object] = []
+    """`dengine check` lists the files again instead of reporting damage."""
+    listings: list[object] = []
 
-    def look_and_wait(found: Verification) -> tuple[list[str], list[str]]:
-        looks.append(names := list_files(found))
-        if len(looks) == 1:
+    def list_then_snapshot(found: Verification) -> tuple[list[str], list[str]]:
+        listings.append(names := list_files(found))
+        if len(listings) == 1:
             take_snapshots()
         return names
 
@@ -142,7 +142,7 @@ def test_a_snapshot_that_a_running_node_removes_meanwhile(
             store.snapshot()
 
     list_files = scan.list_files
-    monkeypatch.setattr(scan, "list_files", look_and_wait)
+    monkeypatch.setattr(scan, "list_files", list_then_snapshot)
     take_snapshots()
     assert scan.scan_directory(str(tmp_path / "s")).verdict == Severity.FINE
-    assert len(looks) == 2
+    assert len(listings) == 2

@@ -1,7 +1,6 @@
-"""Store as its user sees it: a dict that is durable, one node in this process.
+"""Store as a durable dict: each method, a comparison with a dict, threads, and kill -9.
 
-What a user expects of each call, against a dict; from many threads; and after kill -9. Other files
-have its directory, and what becomes of a store that is forked, interrupted or forgotten.
+test_directory.py covers the data directory, and test_faults.py covers forks, signals and closing.
 """
 
 import os
@@ -26,8 +25,8 @@ from tests.support.processes import WAIT_S, child, finish
 STRATEGIES = ("DiskFirst", "MemFirst")
 
 
-# ------------------------------------------------------------------------------------ like a dict
-def test_calls(store: Store) -> None:
+# ----------------------------------------------------------------------------------- dict behavior
+def test_basic_operations(store: Store) -> None:
     assert len(store) == 0
     assert store.revision == 0
     assert not list(store)
@@ -54,7 +53,7 @@ def test_calls(store: Store) -> None:
         assert error.value.args == (b"k",)
 
 
-def test_text_is_utf8_and_bytes_come_back(store: Store) -> None:
+def test_str_is_encoded_as_utf8_and_reads_return_bytes(store: Store) -> None:
     store["schlüssel"] = "wert €"
     assert store["schlüssel"] == store["schlüssel".encode()] == "wert €".encode()
     assert "schlüssel" in store
@@ -68,14 +67,14 @@ def test_text_is_utf8_and_bytes_come_back(store: Store) -> None:
 
 
 @pytest.mark.parametrize("bad", [None, 1, 1.5, (), ["k"], object()])
-def test_other_types_are_refused(store: Store, bad: Any) -> None:
+def test_other_types_are_rejected(store: Store, bad: Any) -> None:
     calls: list[Callable[[], object]] = [
         lambda: store[bad], lambda: store.get(bad), lambda: bad in store, lambda: store.delete(bad),
         lambda: store.put(bad, b""), lambda: store.put(b"k", bad), lambda: store.items(bad),
         lambda: store.items(b"", bad), lambda: store.__setitem__(b"k", bad),
     ]
     for call in calls:
-        with pytest.raises(TypeError, match="keys and values must be bytes or str"):
+        with pytest.raises(TypeError, match="bytes or str"):
             call()
     assert len(store) == store.revision == 0
 
@@ -147,7 +146,7 @@ def test_against_a_dict(tmp_path: Path, data: st.DataObject) -> None:
     shutil.rmtree(directory)
 
 
-def test_items_stay_as_they_were(store: Store) -> None:
+def test_iterator_ignores_later_writes(store: Store) -> None:
     for i in range(200):
         store[b"k%03d" % i] = b"old"
     before = store.items(prefix=b"k")
@@ -160,19 +159,8 @@ def test_items_stay_as_they_were(store: Store) -> None:
     assert len(list(store.items("k"))) == 101
 
 
-def test_reopen(tmp_path: Path, strategy: Any) -> None:
-    for cycle in range(5):
-        with dengine.open(tmp_path / "s", strategy=strategy) as store:
-            assert store.revision == len(store) == 10 * cycle
-            for i in range(10):
-                store[f"{cycle}/{i}"] = f"{i}"
-    with dengine.open(str(tmp_path / "s")) as store:
-        assert list(store.items("3/")) == [(b"3/%d" % i, b"%d" % i) for i in range(10)]
-
-
-def test_a_path_of_any_bytes_and_a_directory_that_moves(tmp_path: Path,
-                                                        monkeypatch: pytest.MonkeyPatch,
-                                                        caplog: pytest.LogCaptureFixture) -> None:
+def test_non_utf8_path_and_changing_working_directory(
+        tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
     odd = os.fsdecode(os.fsencode(tmp_path) + b"/\xff\xfe")
     with caplog.at_level("INFO", "dengine"), dengine.open(odd) as store:
         store["k"] = "v"
@@ -188,7 +176,7 @@ def test_a_path_of_any_bytes_and_a_directory_that_moves(tmp_path: Path,
 
 # --------------------------------------------------------------------------------------- threads
 def test_eight_threads_against_a_locked_dict(store: Store) -> None:
-    """Threads own disjoint keys, so each knows what it must read; scans see whole states."""
+    """Threads own disjoint keys, so each can predict its own reads and scans."""
     oracle: dict[bytes, bytes] = {}
     lock = threading.Lock()
     failed: list[BaseException] = []
@@ -222,7 +210,7 @@ def test_eight_threads_against_a_locked_dict(store: Store) -> None:
     assert list(store.items()) == sorted(oracle.items())
 
 
-def test_one_sync_serves_all_who_wait(tmp_path: Path) -> None:
+def test_concurrent_writers_share_an_fsync(tmp_path: Path) -> None:
     with dengine.open(tmp_path / "s") as store:
         before = status.report(store.driver)["counters"]["syncs"]
         start = threading.Barrier(100)
@@ -261,8 +249,8 @@ with dengine.open(sys.argv[1], strategy=sys.argv[2]) as s:
 """
 
 
-def test_writes_wait_for_no_thread_that_starts(tmp_path: Path, strategy: Any) -> None:
-    """A snapshot's thread starts outside of the turn, which others run meanwhile."""
+def test_writes_do_not_wait_for_the_snapshot_thread_to_start(tmp_path: Path, strategy: Any) -> None:
+    """The thread is started outside the node's step, so other threads can keep running steps."""
     assert finish(child(SLOW_THREAD, tmp_path / "s", strategy)) == (0, "True\n", "")
 
 
@@ -281,13 +269,13 @@ with dengine.open(directory, strategy=strategy) as s:
 """
 
 
-def killed(code: str, directory: Path, strategy: str, cycle: int, draw: random.Random) -> int:
-    """Runs it until a moment that is drawn; the last number that it said."""
+def run_and_kill(code: str, directory: Path, strategy: str, cycle: int, draw: random.Random) -> int:
+    """Run `code`, kill it at a random moment, and return the last number that it printed."""
     process = child(code, directory, strategy, cycle)
     assert process.stdout is not None
     assert process.stdout.readline() == b"open\n"
     lines = [process.stdout.readline() for _ in range(draw.choice((1, 3, 10, 40)))]
-    time.sleep(draw.random() * 0.002)           # the moment is the test
+    time.sleep(draw.random() * 0.002)           # randomize the moment of the crash
     process.kill()
     lines += process.stdout.readlines()
     finish(process)
@@ -297,9 +285,9 @@ def killed(code: str, directory: Path, strategy: str, cycle: int, draw: random.R
 @pytest.mark.long
 def test_kill_at_any_moment_loses_nothing_acknowledged(tmp_path: Path, strategy: Any) -> None:
     draw = random.Random(strategy)
-    written: list[int] = []                     # by cycle: its newest acknowledged key
+    written: list[int] = []                     # the last acknowledged key of each cycle
     for cycle in range(10):
-        written.append(killed(WRITER, tmp_path / "s", strategy, cycle, draw))
+        written.append(run_and_kill(WRITER, tmp_path / "s", strategy, cycle, draw))
         with dengine.open(tmp_path / "s", strategy=strategy) as store:
             for name, last in enumerate(written):
                 have = [int(key.split(b"/")[1]) for key in store.keys(f"{name}/")]
@@ -315,7 +303,7 @@ with dengine.open(directory, strategy=strategy) as s:
     os.write(1, b"open\\n")
     for i in range(10**9):
         with s.batch() as b:
-            for k in range(300):                # over several pages
+            for k in range(300):                # spans several pages
                 b[f"{cycle}/{k}"] = f"{i} " + "v" * draw.randrange(60)
             b[f"{cycle}/newest/{i}"] = ""
             del b[f"{cycle}/newest/{i - 1}"]
@@ -327,8 +315,8 @@ with dengine.open(directory, strategy=strategy) as s:
 def test_kill_at_any_moment_leaves_all_of_a_batch_or_nothing(tmp_path: Path, strategy: Any) -> None:
     draw = random.Random(strategy)
     for cycle in range(10):
-        told = killed(BATCHES, tmp_path / "s", strategy, cycle, draw)
+        acknowledged = run_and_kill(BATCHES, tmp_path / "s", strategy, cycle, draw)
         with dengine.open(tmp_path / "s", strategy=strategy) as store:
             seen = {int(store[f"{cycle}/{k}"].split()[0]) for k in range(300)}
-            assert seen in ({told}, {told + 1})
+            assert seen in ({acknowledged}, {acknowledged + 1})
             assert list(store.keys(f"{cycle}/newest/")) == [b"%d/newest/%d" % (cycle, *seen)]

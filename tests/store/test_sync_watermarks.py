@@ -1,4 +1,4 @@
-"""What is synced is proven by a mark soon after, however long nothing was written before."""
+"""The sync watermark follows an fsync promptly, even after an idle period."""
 from pathlib import Path
 from typing import Any
 
@@ -9,10 +9,10 @@ from tests.support.cluster import eventually
 WAIT_S = 10.0
 
 
-def test_after_each_pause(tmp_path: Path, strategy: Any) -> None:
+def test_watermark_advances_after_each_pause(tmp_path: Path, strategy: Any) -> None:
     with dengine.open(tmp_path / "s", strategy=strategy) as store:
         for n in range(5):
             store["key"] = "value"
-            last = n + 3            # behind the configuration and the first entry of the term
-            eventually(f"a mark proves entry {last}",
-                       lambda last=last: scan_directory(str(tmp_path / "s")).mark["index"] >= last, WAIT_S)
+            last = n + 3            # after the configuration entry and the term's first entry
+            eventually(f"the watermark covers entry {last}", lambda last=last: (
+                scan_directory(str(tmp_path / "s")).mark["index"] >= last), WAIT_S)

@@ -1,5 +1,7 @@
-"""Transactions, counters, batches and deletions of ranges, against a model of the whole store; and
-`transact` while others write, while answers are lost, and while leaders end."""
+"""Transactions, counters, batches and range deletes, compared with a model of the store.
+
+Also tests `transact` with concurrent writers, lost responses and leader changes.
+"""
 from __future__ import annotations
 
 import asyncio
@@ -11,9 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from hypothesis import settings
 
-import dengine
 from dengine import Client, Engine, Store
 from dengine._core.calls import writes
 from dengine._recipes import transact
@@ -24,25 +24,18 @@ from tests.support.cluster import Cluster
 from tests.support.engines import leader_of, others, run, three, until
 from tests.support.fake_node import Peer, drop
 
-COMMANDS = 5000                 # of one seed; `python -m tests.model` does more
-seeded = settings(derandomize=True, deadline=None, max_examples=12, database=None)
-
-
-@pytest.fixture
-def memory(tmp_path: Path) -> Iterator[Store]:
-    with dengine.open(tmp_path / "m", strategy="MemFirst") as opened:
-        yield opened
+COMMANDS = 5000                 # with one seed; `python -m tests.model` runs more
 
 
 @pytest.fixture(scope="module")
 def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """Of a node alone."""
+    """The URL of a single-node cluster."""
     with Cluster(tmp_path_factory.mktemp("node"), 1) as cluster:
         yield f"http://127.0.0.1:{cluster.nodes[1].http}"
 
 
 # ------------------------------------------------------------------------------- the model
-def test_a_store_does_what_the_model_does(memory: Store) -> None:
+def test_store_matches_the_model(memory: Store) -> None:
     model = Model()
     generator = Generator(random.Random(1), model)
     for _ in range(COMMANDS):
@@ -52,26 +45,23 @@ def test_a_store_does_what_the_model_does(memory: Store) -> None:
     assert dict(memory.items()) == {key: item.value for key, item in model.store.items()}
 
 
-CLEAR = {"start": b"\0"}
-
-
 def test_nodes_agree_on_each_transaction(tmp_path: Path) -> None:
-    """Each command at any node; a lease read then sees it at every other."""
+    """Send each command to a random node. All nodes must end up with the same state."""
     async def main() -> None:
         async with three(tmp_path) as engines:
             model, rng = Model(), random.Random(3)
             generator = Generator(rng, model)
             for _ in range(300):
                 command = generator.command()
-                given = await perform_async(rng.choice(engines), command)
-                assert given == perform(model, command), command
+                result = await perform_async(rng.choice(engines), command)
+                assert result == perform(model, command), command
             digests = {(await e.pin()).digest() for e in engines}
             assert len(digests) == 1
 
     run(main())
 
 
-def test_a_range_that_was_deleted_in_part(tmp_path: Path, monkeypatch: Any) -> None:
+def test_interrupted_range_delete_reports_its_progress(tmp_path: Path, monkeypatch: Any) -> None:
     monkeypatch.setattr(writes, "DELETE_CHUNK", 1)
 
     async def main() -> None:
@@ -91,8 +81,8 @@ def test_a_range_that_was_deleted_in_part(tmp_path: Path, monkeypatch: Any) -> N
 
 
 # ------------------------------------------------------------------------------- transact
-def meddling(store: Any, then: Callable[[], object], read: Callable[[Any], object]) -> int:
-    """How often a function runs while `then` is done behind its back, once."""
+def count_runs(store: Any, then: Callable[[], object], read: Callable[[Any], object]) -> int:
+    """Return how often a transaction runs if `then` is called once between its read and commit."""
     runs = []
 
     def function(t: Any) -> None:
@@ -106,39 +96,40 @@ def meddling(store: Any, then: Callable[[], object], read: Callable[[Any], objec
     return len(runs)
 
 
-MEDDLERS: dict[str, Callable[[Any], object]] = {
-    "a key came": lambda s: s.put("r/3", ""), "a key went": lambda s: s.delete("r/1"),
-    "a key changed": lambda s: s.put("r/1", "y"),
-    "one went and one came": lambda s: (s.delete("r/1"), s.put("r/3", "")),
-    "the newest went": lambda s: s.delete("r/2"),
-    "the newest went and one changed": lambda s: (s.delete("r/2"), s.put("r/1", "z")),
-    "all went": lambda s: s.delete_range("r/"),
+CONFLICTS: dict[str, Callable[[Any], object]] = {
+    "insert": lambda s: s.put("r/3", ""), "delete": lambda s: s.delete("r/1"),
+    "update": lambda s: s.put("r/1", "y"),
+    "delete and insert": lambda s: (s.delete("r/1"), s.put("r/3", "")),
+    "delete the newest": lambda s: s.delete("r/2"),
+    "delete the newest and update": lambda s: (s.delete("r/2"), s.put("r/1", "z")),
+    "delete all": lambda s: s.delete_range("r/"),
 }
 
 
 @pytest.mark.parametrize("kind", ["Store", "Client"])
-def test_a_range_that_was_read_is_compared(kind: str, memory: Store, url: str) -> None:
+def test_transact_detects_changes_in_a_range_that_it_read(
+        kind: str, memory: Store, url: str) -> None:
     with Client(url) as client:
         store: Any = memory if kind == "Store" else client
-        for what, meddle in MEDDLERS.items():
+        for what, write in CONFLICTS.items():
             store.put("r/1", "x")
             store.put("r/2", "x")
-            assert meddling(store, partial(meddle, store), lambda t: [*t.items("r/")]) == 2, what
+            assert count_runs(store, partial(write, store), lambda t: [*t.items("r/")]) == 2, what
             store.delete_range("r/")
-        assert meddling(store, lambda: store.put("other", "x"), lambda t: [*t.items("r/")]) == 1
-        assert meddling(store, lambda: store.put("r/1", "x"), lambda t: t.get("r/1")) == 2
-        assert meddling(store, lambda: store.delete("r/1"), lambda t: t.get("r/1")) == 2
-        assert meddling(store, lambda: store.put("none", "x"), lambda t: "none" in t) == 2
+        assert count_runs(store, lambda: store.put("other", "x"), lambda t: [*t.items("r/")]) == 1
+        assert count_runs(store, lambda: store.put("r/1", "x"), lambda t: t.get("r/1")) == 2
+        assert count_runs(store, lambda: store.delete("r/1"), lambda t: t.get("r/1")) == 2
+        assert count_runs(store, lambda: store.put("none", "x"), lambda t: "none" in t) == 2
         store.delete_range(start="\0")
 
 
-def test_an_exception_counts_if_what_was_read_still_holds(url: str) -> None:
-    """Over HTTP each read has a state of its own: the sum of two accounts may be that of none."""
+def test_exception_propagates_only_if_the_reads_are_still_valid(url: str) -> None:
+    """Over HTTP each read may see a different revision, so the function may see a broken sum."""
     with Client(url) as client:
         def move(n: int) -> None:
             client.txn(then=[{"add": {"key": "x/a", "n": n}}, {"add": {"key": "x/b", "n": -n}}])
 
-        def look(t: Transaction) -> int:
+        def audit(t: Transaction) -> int:
             a = int(t["x/a"])
             if len(runs) == 0:
                 move(5)
@@ -150,18 +141,18 @@ def test_an_exception_counts_if_what_was_read_still_holds(url: str) -> None:
         runs: list[int] = []
         client.put("x/a", "7")
         client.put("x/b", "3")
-        assert client.transact(look) == 12
+        assert client.transact(audit) == 12
         assert runs == [7, 12]
         client.put("x/a", "0")
         with pytest.raises(LookupError):
-            client.transact(look)
+            client.transact(audit)
         with pytest.raises(KeyError):
             client.transact(lambda t: t["none"])
 
 
-def test_it_runs_again_only_after_a_comparison_failed() -> None:
-    """Whatever else goes wrong is raised: it may be written already."""
-    answers: list[Any] = [False, False, OutcomeUnknownError("lost")]
+def test_transact_reruns_only_after_a_failed_comparison() -> None:
+    """Any other error is raised, because the transaction may already have been applied."""
+    results: list[Any] = [False, False, OutcomeUnknownError("lost")]
     runs = []
 
     class Reader:
@@ -174,9 +165,9 @@ def test_it_runs_again_only_after_a_comparison_failed() -> None:
     def commit(compare: list[dict[str, Any]], then: list[dict[str, Any]]) -> bool:
         assert compare == [{"key": b"a", "revision": 3}]
         assert then == [{"put": {"key": b"b", "value": b"v"}}]
-        if isinstance(answer := answers.pop(0), Exception):
-            raise answer
-        return bool(answer)
+        if isinstance(outcome := results.pop(0), Exception):
+            raise outcome
+        return bool(outcome)
 
     def function(t: Transaction) -> None:
         runs.append(1)
@@ -187,8 +178,8 @@ def test_it_runs_again_only_after_a_comparison_failed() -> None:
     assert len(runs) == 3
 
 
-def test_a_lost_answer_is_asked_for_again_not_made_again(peer: Peer) -> None:
-    """The same transaction under the same key; then it is unknown."""
+def test_lost_response_retries_the_request_without_rerunning_the_function(peer: Peer) -> None:
+    """Every retry has the same idempotency key, and the outcome is finally reported as unknown."""
     runs = []
     peer.fail = lambda h: h.command == "POST" and drop(h)
 
@@ -204,7 +195,7 @@ def test_a_lost_answer_is_asked_for_again_not_made_again(peer: Peer) -> None:
     assert peer.keys[0]
 
 
-def test_threads_that_add_lose_nothing(memory: Store) -> None:
+def test_concurrent_increments_from_threads_are_not_lost(memory: Store) -> None:
     def count(t: Transaction) -> None:
         t["n"] = str(int(t.get("n", b"0")) + 1)
 
@@ -221,9 +212,9 @@ def test_threads_that_add_lose_nothing(memory: Store) -> None:
     assert (memory["n"], memory["m"]) == (b"600", b"600")
 
 
-def test_tasks_that_add_lose_nothing_while_leaders_end(tmp_path: Path) -> None:
-    """Each leaves a mark with its 1: there are as many marks as the number says, and one of each
-    that was acknowledged."""
+def test_increments_are_not_lost_during_leadership_transfers(tmp_path: Path) -> None:
+    """Each increment also writes a marker key. The counter must equal the number of markers, and
+    every acknowledged increment must have its marker."""
     async def main() -> None:
         async with three(tmp_path) as engines:
             done, unknown = set(), set()
@@ -252,16 +243,16 @@ def test_tasks_that_add_lose_nothing_while_leaders_end(tmp_path: Path) -> None:
                     await leader.transfer(rest[0].config.cluster.node_id)
 
             await asyncio.gather(end(), *[task(i) for i in range(6)])
-            marks = {*await engines[0].keys("by/", consistency="linearizable")}
-            assert int(await engines[0].get("n", b"0")) == len(marks)
-            assert done <= marks <= done | unknown
+            markers = {*await engines[0].keys("by/", consistency="linearizable")}
+            assert int(await engines[0].get("n", b"0")) == len(markers)
+            assert done <= markers <= done | unknown
             assert len(done) > 36
 
     run(main())
 
 
 # --------------------------------------------------------------------------------- arguments
-def test_a_plain_function_is_not_awaited(memory: Store) -> None:
+def test_blocking_transact_rejects_an_async_function(memory: Store) -> None:
     async def function(t: Any) -> None:
         t["a"] = "x"
 
@@ -270,19 +261,20 @@ def test_a_plain_function_is_not_awaited(memory: Store) -> None:
     assert len(memory) == 0
 
 
-def written(store: Any, **conditions: Any) -> None:
+def write_batch(store: Any, **conditions: Any) -> None:
     with store.batch(**conditions) as b:
         b["a"] = "1"
 
 
-WRONG: dict[str, Callable[[Any], object]] = {
+BAD_CALLS: dict[str, Callable[[Any], object]] = {
     "807, not 1.5": lambda s: s.add("n", 1.5), "807, not True": lambda s: s.add("n", True),
     "100 years, not 0": lambda s: s.add("n", ttl=0),
     "not an integer": lambda s: (s.put("text", "x"), s.add("text")),
     "a range without bounds": lambda s: s.delete_range(""),
     "not '3'": lambda s: s.delete_range("a", limit="3"),
     "compare must be a list of dicts, not {'key': 'a'}": lambda s: s.txn({"key": "a"}),
-    "then must be a list of dicts, not {'put'": lambda s: s.txn(then={"put": {"key": "a", "value": "b"}}),
+    "then must be a list of dicts, not {'put'": lambda s: s.txn(
+        then={"put": {"key": "a", "value": "b"}}),
     "then must be a list of dicts, not 'put'": lambda s: s.txn(then="put"),
     "a key is required": lambda s: s.txn([{"key": None, "exists": False}]),
     "in then[0].then[1]: unknown operation 'set'": lambda s: s.txn(
@@ -292,28 +284,28 @@ WRONG: dict[str, Callable[[Any], object]] = {
     "pair, not 'lock'": lambda s: s.put("a", "b", fence="lock"),
     "pair, not 5": lambda s: s.delete("a", fence=5),
     "'x'": lambda s: s.put("a", "b", fence=("lock", "x")),
-    "not ['a']": lambda s: written(s, if_revisions=["a"]),
+    "not ['a']": lambda s: write_batch(s, if_revisions=["a"]),
 }
 
 
 @pytest.mark.parametrize("kind", ["Store", "Client"])
 def test_wrong_arguments_are_explained(kind: str, memory: Store, url: str) -> None:
-    """In the same words, whoever notices them."""
+    """Store and Client use the same wording."""
     with Client(url) as client:
         store: Any = memory if kind == "Store" else client
         store.delete_range(start="\0")
-        for says, call in WRONG.items():
+        for fragment, call in BAD_CALLS.items():
             with pytest.raises(RequestError) as raised:
                 call(store)
             text = str(raised.value)
-            assert says in text[:1].lower() + text[1:]
+            assert fragment in text[:1].lower() + text[1:]
         with pytest.raises(TypeError):
             store.delete_range(5)
         store.delete_range("text")
         assert store.count() == 0
 
 
-def test_more_is_deleted_than_one_step_may(memory: Store) -> None:
+def test_range_delete_larger_than_one_operation_allows(memory: Store) -> None:
     memory.update({f"{i:05}": "" for i in range(20_003)})
     before = memory.revision
     assert memory.delete_range(start="0", limit=10_001) == 10_001

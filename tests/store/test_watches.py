@@ -1,4 +1,4 @@
-"""Watches of a Store and of an Engine: which changes they give, when, and how they end."""
+"""Watches of Store and Engine: which changes they deliver, when, and how they end."""
 from __future__ import annotations
 
 import asyncio
@@ -6,7 +6,6 @@ import contextlib
 import gc
 import random
 import threading
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -23,19 +22,13 @@ ROUNDS = 150
 KIB = 1 << 10
 
 
-@pytest.fixture
-def memory(tmp_path: Path) -> Iterator[Store]:
-    with dengine.open(tmp_path / "m", strategy="MemFirst") as opened:
-        yield opened
-
-
-def counted(of: Store | Engine, name: str) -> int:
+def counter(of: Store | Engine, name: str) -> int:
     count: int = status.report(of.driver)["counters"][name]
     return count
 
 
-def all_of(watch: Any) -> list[Event]:
-    """What a watch with a timeout of 0 has now."""
+def drain(watch: Any) -> list[Event]:
+    """Return the events that a watch with a timeout of 0 can deliver now."""
     found = []
     try:
         for event in watch:
@@ -45,11 +38,10 @@ def all_of(watch: Any) -> list[Event]:
     return found
 
 
-# -------------------------------------------------------------------------------- which changes
+# ---------------------------------------------------------------------------------------- delivery
 @pytest.mark.parametrize("seed", range(4))
-def test_watchers_are_given_what_the_model_says(seed: int, memory: Store) -> None:
-    """Some look after each write, others seldom; some begin in the past, or anew where they were.
-    """
+def test_watch_events_match_the_model(seed: int, memory: Store) -> None:
+    """Watches are read at random intervals. Some start in the past, and some are resumed."""
     rng = random.Random(seed)
     model = Model()
     watches: list[tuple[dict[str, Any], int, Any, list[Event]]] = []
@@ -70,22 +62,22 @@ def test_watchers_are_given_what_the_model_says(seed: int, memory: Store) -> Non
                         batch[key] = value
         assert memory.revision == model.revision
         if rng.random() < 0.1:
-            asked = arguments(rng)
+            query = arguments(rng)
             since = rng.choice([None, 0, rng.randrange(model.revision + 1)])
             begin = model.revision if since is None else since
-            watches.append((asked, begin, memory.watch(**asked, since=since, timeout=0), []))
-        for i, (asked, begin, watch, found) in enumerate(watches):
+            watches.append((query, begin, memory.watch(**query, since=since, timeout=0), []))
+        for i, (query, begin, watch, found) in enumerate(watches):
             if rng.random() < 0.2:
-                found += all_of(watch)
-                assert found == fitting(model, begin, **asked), asked
+                found += drain(watch)
+                assert found == fitting(model, begin, **query), query
                 assert watch.revision == model.revision
             elif rng.random() < 0.1:
-                watch = memory.watch(**asked, since=watch.revision, timeout=0)
+                watch = memory.watch(**query, since=watch.revision, timeout=0)
                 found[:] = [event for event in found if event.revision <= watch.revision]
-                watches[i] = asked, begin, watch, found
+                watches[i] = query, begin, watch, found
 
 
-def test_a_key_that_changed_several_times_at_a_revision_is_one_change(memory: Store) -> None:
+def test_several_changes_of_a_key_in_one_revision_are_merged(memory: Store) -> None:
     memory.put("old", "0")
     watch = memory.watch(previous=True, timeout=0)
     with memory.batch() as batch:
@@ -96,17 +88,17 @@ def test_a_key_that_changed_several_times_at_a_revision_is_one_change(memory: St
         del batch["new"]
         del batch["gone"]
         batch["gone"] = "3"
-    assert all_of(watch) == [Event(2, (Change(b"old", b"2", 2, b"0"),
-                                       Change(b"gone", b"3", 2, None)))]
+    assert drain(watch) == [Event(2, (Change(b"old", b"2", 2, b"0"),
+                                      Change(b"gone", b"3", 2, None)))]
 
 
-def test_the_revision_moves_when_the_next_event_is_asked_for(memory: Store) -> None:
+def test_revision_advances_when_the_next_event_is_requested(memory: Store) -> None:
     watch = memory.watch("k", timeout=0)
     for key in ("other", "k", "other", "k", "other"):
         memory.put(key, "v")
     assert watch.revision == 0
     assert next(watch).revision == 2
-    assert watch.revision == 1, "who fails with this event is given it again"
+    assert watch.revision == 1, "resuming from here must redeliver the unprocessed event"
     assert next(memory.watch("k", since=watch.revision)).revision == 2
     assert next(watch).revision == 4
     assert watch.revision == 3
@@ -115,7 +107,7 @@ def test_the_revision_moves_when_the_next_event_is_asked_for(memory: Store) -> N
     assert watch.revision == 5
 
 
-def test_what_no_watch_can_be_for_is_refused(memory: Store) -> None:
+def test_invalid_watch_arguments(memory: Store) -> None:
     for wrong in ({"key": "k", "prefix": "k"}, {"key": ""}, {"since": -1}, {"timeout": -1}):
         with pytest.raises(ValueError, match=r"\w"):
             memory.watch(**wrong)       # type: ignore[arg-type]
@@ -124,38 +116,39 @@ def test_what_no_watch_can_be_for_is_refused(memory: Store) -> None:
             memory.watch(**wrong)       # type: ignore[arg-type]
     with pytest.raises(RequestError, match="revision 1 is in the future, the store is at 0"):
         memory.watch(since=1)
-    assert counted(memory, "watches") == 0
+    assert counter(memory, "watches") == 0
 
 
-# -------------------------------------------------------------------------------- what is kept
-def small(folder: Path, size: int = 256 * KIB) -> Any:
-    return Engine.open(folder / "e", loop="current", overrides={"watch.history_bytes": size})
+# ---------------------------------------------------------------------------------- history limits
+def small_engine(directory: Path, size: int = 256 * KIB) -> Any:
+    return Engine.open(directory / "e", loop="current", overrides={"watch.history_bytes": size})
 
 
-def test_who_is_passed_by_learns_from_where_nothing_is_missing(tmp_path: Path) -> None:
+def test_slow_watch_learns_the_oldest_revision_to_resume_from(tmp_path: Path) -> None:
     async def main() -> None:
-        async with small(tmp_path) as e:
+        async with small_engine(tmp_path) as e:
             slow, other = e.watch(since=0), e.watch("never")
             waiting = asyncio.ensure_future(anext(other))
             for _ in range(60):
                 await e.put("k", b"v" * 10 * KIB)
-            with pytest.raises(CompactedError) as told:
+            with pytest.raises(CompactedError) as raised:
                 await anext(slow)
-            oldest = told.value.revision
+            oldest = raised.value.revision
             assert 0 < oldest < 60
-            assert counted(e, "history_base") == oldest
-            assert counted(e, "history_bytes") <= 256 * KIB
+            assert counter(e, "history_base") == oldest
+            assert counter(e, "history_bytes") <= 256 * KIB
             again = e.watch(since=oldest, timeout=0)
-            assert [event.revision async for event in until_late(again)] == [*range(oldest + 1, 61)]
+            assert [event.revision async for event in until_timeout(again)] == [
+                *range(oldest + 1, 61)]
             with pytest.raises(CompactedError):
                 await anext(e.watch(since=oldest - 1))
             await e.put("never", "now")
-            assert (await waiting).revision == 61, "nothing that it is for went"
+            assert (await waiting).revision == 61, "no change of its key was dropped"
 
     run(main())
 
 
-async def until_late(watch: Any) -> Any:
+async def until_timeout(watch: Any) -> Any:
     try:
         async for event in watch:
             yield event
@@ -163,9 +156,9 @@ async def until_late(watch: Any) -> Any:
         pass
 
 
-def test_a_revision_that_does_not_fit_ends_the_watches_of_its_keys(tmp_path: Path) -> None:
+def test_revision_larger_than_the_history_ends_the_watches_of_its_keys(tmp_path: Path) -> None:
     async def main() -> None:
-        async with small(tmp_path) as e:
+        async with small_engine(tmp_path) as e:
             await e.put("before", "v")
             slow = e.watch(since=0)
             waiting = asyncio.ensure_future(anext(e.watch("29")))
@@ -173,40 +166,40 @@ def test_a_revision_that_does_not_fit_ends_the_watches_of_its_keys(tmp_path: Pat
             async with e.batch() as batch:
                 for i in range(30):
                     batch[f"{i}"] = b"v" * 10 * KIB
-            for told in (waiting, anext(slow)):
+            for pending in (waiting, anext(slow)):
                 with pytest.raises(CompactedError) as error:
-                    await told
+                    await pending
                 assert error.value.revision == 2
             await e.put("after", "v")
-            assert [event.revision async for event in until_late(e.watch(since=2, timeout=0))] == [
-                3]
-            assert counted(e, "watches_compacted") == 2
+            resumed = e.watch(since=2, timeout=0)
+            assert [event.revision async for event in until_timeout(resumed)] == [3]
+            assert counter(e, "watches_compacted") == 2
 
     run(main())
 
 
-def test_without_a_history_nobody_can_watch(tmp_path: Path) -> None:
+def test_watch_requires_a_history(tmp_path: Path) -> None:
     async def main() -> None:
-        async with small(tmp_path, 0) as e:
+        async with small_engine(tmp_path, 0) as e:
             await e.put("k", "v")
             with pytest.raises(RequestError, match=r"set watch\.history_bytes above 0"):
                 e.watch()
-            assert counted(e, "history_bytes") == 0
+            assert counter(e, "history_bytes") == 0
 
     run(main())
 
 
-def test_a_start_fills_the_history_from_the_newest_snapshot_on(tmp_path: Path) -> None:
+def test_restart_rebuilds_the_history_since_the_newest_snapshot(tmp_path: Path) -> None:
     with dengine.open(tmp_path / "s") as s:
         s.put("a", "1")
         s.snapshot()
         s.put("a", "2")
         s.put("b", "1")
     with dengine.open(tmp_path / "s") as s:
-        assert [event.revision for event in all_of(s.watch(since=1, timeout=0))] == [2, 3]
-        with pytest.raises(CompactedError) as told:
+        assert [event.revision for event in drain(s.watch(since=1, timeout=0))] == [2, 3]
+        with pytest.raises(CompactedError) as raised:
             next(s.watch(since=0))
-        assert told.value.revision == 1
+        assert raised.value.revision == 1
 
 
 # -------------------------------------------------------------------------------- waiting
@@ -231,11 +224,11 @@ def test_threads_wait_for_their_changes(memory: Store) -> None:
     for thread in threads:
         thread.join()
     assert found == {i: [*range(i % 4 + 1, 401, 4)] for i in range(8)}
-    assert counted(memory, "watches") == 0
+    assert counter(memory, "watches") == 0
 
 
-def test_one_watch_may_be_shared(memory: Store) -> None:
-    """Each event is given to one of those who wait."""
+def test_threads_can_share_a_watch(memory: Store) -> None:
+    """Each event is delivered to exactly one of the waiting threads."""
     watch = memory.watch()
     found: list[int] = []
 
@@ -249,7 +242,7 @@ def test_one_watch_may_be_shared(memory: Store) -> None:
         memory.put("k", "v")
     last = memory.watch("k", since=299)
     assert next(last).revision == 300
-    while len(found) < 300:         # the others have taken them, and are about to say so
+    while len(found) < 300:         # the threads have the events but may not have recorded them
         threading.Event().wait(0.001)
     watch.close()
     for thread in threads:
@@ -257,7 +250,7 @@ def test_one_watch_may_be_shared(memory: Store) -> None:
     assert sorted(found) == [*range(1, 301)]
 
 
-def test_a_store_that_closes_ends_its_watches(tmp_path: Path) -> None:
+def test_closing_a_store_ends_its_watches(tmp_path: Path) -> None:
     raised = []
     with dengine.open(tmp_path / "s") as s:
         watch = s.watch("k")
@@ -295,12 +288,12 @@ def test_tasks_wait_for_their_changes(loop: Any, tmp_path: Path) -> None:
                 await e.put(f"k{n % 10}", "end" if n >= 30 else "v")
             assert await asyncio.gather(*tasks) == [
                 [*range(i % 10 + 1, 41, 10)] for i in range(100)]
-            assert counted(e, "watches") == 0
+            assert counter(e, "watches") == 0
 
     run(main())
 
 
-def test_who_is_cancelled_misses_nothing(tmp_path: Path) -> None:
+def test_timed_out_wait_misses_no_event(tmp_path: Path) -> None:
     async def main() -> None:
         async with Engine.open(tmp_path / "e") as e:
             watch = e.watch("k", timeout=0.001)
@@ -318,27 +311,27 @@ def test_who_is_cancelled_misses_nothing(tmp_path: Path) -> None:
     run(main())
 
 
-def test_who_is_forgotten_costs_nothing(tmp_path: Path) -> None:
+def test_unreferenced_watches_are_unregistered(tmp_path: Path) -> None:
     async def main() -> None:
         async with Engine.open(tmp_path / "e", loop="current") as e:
             for i in range(100):
-                assert [event async for event in until_late(e.watch(f"{i}", timeout=0))] == []
+                assert [event async for event in until_timeout(e.watch(f"{i}", timeout=0))] == []
                 e.watch(prefix=f"{i}")
             gc.collect()
-            left = counted(e, "watches")
-            assert left <= 1, "asyncio knows the last time-out, and with it the frame of its watch"
+            left = counter(e, "watches")
+            assert left <= 1, "only asyncio's last timeout may still refer to a watch"
             waiting = [asyncio.ensure_future(anext(e.watch("k"))) for _ in range(3)]
             await asyncio.sleep(0)
             waiting.pop().cancel()
             await asyncio.sleep(0)
-            assert counted(e, "watches") <= left + 2
+            assert counter(e, "watches") <= left + 2
             await e.put("k", "v")
             assert {(await each).revision for each in waiting} == {1}
 
     run(main())
 
 
-def test_an_engine_that_closes_ends_its_watches(tmp_path: Path) -> None:
+def test_closing_an_engine_ends_its_watches(tmp_path: Path) -> None:
     async def main() -> None:
         async with Engine.open(tmp_path / "e") as e:
             waiting = asyncio.ensure_future(anext(e.watch("k")))
@@ -356,7 +349,7 @@ def test_an_engine_that_closes_ends_its_watches(tmp_path: Path) -> None:
 
 
 # -------------------------------------------------------------------------------- clusters
-def test_a_watch_goes_on_at_another_node(tmp_path: Path) -> None:
+def test_watch_resumes_on_another_node(tmp_path: Path) -> None:
     async def main() -> None:
         async with three(tmp_path) as engines:
             leader, followers = others(engines)
@@ -373,14 +366,14 @@ def test_a_watch_goes_on_at_another_node(tmp_path: Path) -> None:
     run(main())
 
 
-def test_a_revision_that_is_still_to_come(tmp_path: Path) -> None:
+def test_watch_from_a_revision_that_the_node_has_not_applied(tmp_path: Path) -> None:
     async def main() -> None:
         async with three(tmp_path) as engines:
             leader, followers = others(engines)
             for n in range(20):
                 revision = await leader.put("k", str(n))
                 async with followers[0].watch(since=revision) as watch:
-                    assert watch.revision == revision, "it waited for it as a get does"
+                    assert watch.revision == revision, "the follower catches up first"
             with pytest.raises(RequestError, match="revision 21 is in the future"):
                 await anext(followers[0].watch(since=21))
 
