@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from dengine.cli import listing
 from tests.cli.test_cli import dengine
-from tests.client.test_ranges import ITEM, stream
+from tests.support.fake_streams import ITEM, stream
 from tests.support.cluster import ROOT
 from tests.support.fake_node import Handler, Peer
 

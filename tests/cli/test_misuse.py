@@ -19,7 +19,7 @@ from dengine import config
 from dengine.cli import root
 from dengine.client import Client
 from dengine.errors import ConfigError, CorruptionError
-from tests.store.test_directory import change, filled
+from tests.support.data_directory import overwrite, populate
 from tests.support.processes import WAIT_S
 
 PAGE = 4096
@@ -31,7 +31,7 @@ def run(*words: object) -> Result:
 
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
-    filled(tmp_path / "data")
+    populate(tmp_path / "data")
     return tmp_path / "data"
 
 
@@ -47,7 +47,7 @@ def test_a_backup_touches_no_file_but_its_own(directory: Path, tmp_path: Path) -
 def test_a_directory_that_is_filled_during_the_question(directory: Path, tmp_path: Path,
                                                         monkeypatch: pytest.MonkeyPatch) -> None:
     new = tmp_path / "new"
-    monkeypatch.setattr("click.confirm", lambda *_, **__: filled(new))
+    monkeypatch.setattr("click.confirm", lambda *_, **__: populate(new))
     refused = run("recover", directory, new)
     assert (refused.exit_code, "is not empty" in refused.output) == (1, True)
     with dengine.open(new) as store:
@@ -74,7 +74,7 @@ def test_a_log_on_another_disk(directory: Path, tmp_path: Path) -> None:
 
 
 def test_what_is_looked_at_is_not_mended(directory: Path) -> None:
-    change(directory / "meta", PAGE + 20, b"\xff")
+    overwrite(directory / "meta", PAGE + 20, b"\xff")
     before = (directory / "meta").read_bytes()
     assert run("recover", directory).exit_code == 0
     assert (directory / "meta").read_bytes() == before
@@ -83,7 +83,7 @@ def test_what_is_looked_at_is_not_mended(directory: Path) -> None:
 def test_a_repair_keeps_what_it_gives_up(directory: Path) -> None:
     """Also what stands behind the damage in the same file, which the log goes on using."""
     segment = directory / "log" / f"{1:016x}.seg"
-    change(segment, 3 * PAGE + 500, b"\xff")
+    overwrite(segment, 3 * PAGE + 500, b"\xff")
     damaged = segment.read_bytes()
     assert run("repair", directory, "--yes").exit_code == 0
     assert segment.with_suffix(".seg.corrupt").read_bytes() == damaged
@@ -91,7 +91,7 @@ def test_a_repair_keeps_what_it_gives_up(directory: Path) -> None:
 
 def test_a_hard_state_of_a_newer_format_is_not_replaced(directory: Path, tmp_path: Path) -> None:
     for slot in (0, PAGE):
-        change(directory / "meta", slot + 8, b"\x63")
+        overwrite(directory / "meta", slot + 8, b"\x63")
     before = (directory / "meta").read_bytes()
     file = tmp_path / "n1.toml"
     file.write_text(f'[cluster]\nnode_id = 1\ndb_root_dir = "{directory}"\n'

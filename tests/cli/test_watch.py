@@ -2,14 +2,14 @@
 import pytest
 
 from tests.cli.test_cli import dengine
-from tests.client.test_watches import at, compacted, one, says
+from tests.support.fake_streams import change_at, compacted, progress, watch_stream
 from tests.support.fake_node import Peer
 
 
 def test_what_is_printed(peer: Peer) -> None:
     batch = (b'id: 7\ndata: [{"key":"a\\n","value":"","revision":7},'
              b'{"key_base64":"/w==","value":null,"revision":7}]\n\n')
-    peer.fail = says(at(3), one(5, "k", "v"), one(6, "k", None), batch)
+    peer.fail = watch_stream(progress(3), change_at(5, "k", "v"), change_at(6, "k", None), batch)
     done = dengine("watch", "ü", "--end", "ü9", "--since", "3", "--limit", "3", "--endpoint",
                    peer.url)
     assert done.stdout_bytes.splitlines() == [
@@ -21,13 +21,13 @@ def test_what_is_printed(peer: Peer) -> None:
 def test_it_says_where_to_go_on(peer: Peer) -> None:
     def once(handler: object) -> bool:
         peer.fail = lambda h: h.problem(503, "unavailable") is None
-        return says(at(3), one(5))(handler)     # type: ignore[arg-type]
+        return watch_stream(progress(3), change_at(5))(handler)     # type: ignore[arg-type]
 
     peer.fail = once
     done = dengine("watch", "--key", "k", "--timeout", "0.2", "--endpoint", peer.url)
     assert (done.exit_code, done.stdout) == (3, "5\tput\tk\tv\n")
     assert "resume with --since 5" in done.stderr
-    peer.fail = says(at(3), compacted(9))
+    peer.fail = watch_stream(progress(3), compacted(9))
     done = dengine("watch", "--since", "3", "--endpoint", peer.url)
     assert done.exit_code == 1
     assert "only those after 9" in done.stderr

@@ -24,7 +24,7 @@ from dengine.errors import RequestError, TooLargeError
 from tests.etcd.clients.gateways import Gateways
 from tests.released import versions
 from tests.released.test_released import unpacked
-from tests.store.test_large_values import command
+from tests.support.run_cli import run_cli
 from tests.support.cluster import Answer, Cluster, eventually, free_ports, request
 
 MIB = 1 << 20
@@ -109,8 +109,8 @@ def check_survives(cluster: Cluster, accepted: dict[bytes, int], where: Path) ->
         check_nodes()
         for node in cluster.nodes.values():
             assert request(node.health, "POST", "/admin/snapshot", timeout=30).status == 200
-    command("backup", f"http://127.0.0.1:{cluster.nodes[1].health}", where / "saved")
-    command("restore", where / "saved", where / "restored")
+    run_cli("backup", f"http://127.0.0.1:{cluster.nodes[1].health}", where / "saved")
+    run_cli("restore", where / "saved", where / "restored")
     with dengine.open(where / "restored") as store:
         assert checksums(store) == accepted
 

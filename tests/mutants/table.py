@@ -159,7 +159,7 @@ MUTANTS = {
     68: Mutant("a bad copy of the hard state left as it is",
         "disk: meta", ("tests/core/test_meta.py::test_one_bad_slot_is_covered_and_mended",)),
     69: Mutant("a new hard state beside an old log",
-        "disk: meta", ("tests/store/test_directory.py::test_a_lost_meta",)),
+        "disk: meta", ("tests/store/test_directory.py::test_lost_meta_file",)),
     70: Mutant("MemFirst: acknowledged before it is written",
         "disk"),
     71: Mutant("MemFirst: a second no-op lets the first one go",
@@ -446,10 +446,10 @@ MUTANTS = {
         "store: transactions"),
     246: Mutant("a nested comparison sees what the steps before it have changed",
         "store: transactions", ("tests/store/test_transactions.py::"
-                                "test_a_store_does_what_the_model_does",)),
+                                "test_store_matches_the_model",)),
     247: Mutant("a key that does not exist has any value",
         "store: transactions", ("tests/store/test_transactions.py::"
-                                "test_a_store_does_what_the_model_does",)),
+                                "test_store_matches_the_model",)),
     248: Mutant("a changed key in a range that was read goes unnoticed",
         "store: transactions", ("tests/store/test_transactions.py",)),
     249: Mutant("a key that went from a range that was read goes unnoticed",
@@ -460,13 +460,13 @@ MUTANTS = {
         "store: transactions", ("tests/core/test_txn.py",)),
     252: Mutant("transact runs again though its outcome is unknown",
         "store: transactions", ("tests/store/test_transactions.py::"
-                                "test_it_runs_again_only_after_a_comparison_failed",)),
+                                "test_transact_reruns_only_after_a_failed_comparison",)),
     253: Mutant("an exception in transact counts though what was read has changed",
         "store: transactions", ("tests/store/test_transactions.py::"
-                                "test_an_exception_counts_if_what_was_read_still_holds",)),
+                                "test_exception_propagates_only_if_the_reads_are_still_valid",)),
     254: Mutant("a range that was read in transact is not compared",
         "store: transactions", ("tests/store/test_transactions.py::"
-                                "test_a_range_that_was_read_is_compared",)),
+                                "test_transact_detects_changes_in_a_range_that_it_read",)),
     220: Mutant("a lease counts from the newest tick",
         "store: leases", ("tests/core/test_lease_time.py",)),
     221: Mutant("a leader stamps no time into what it was forwarded",
@@ -502,10 +502,10 @@ MUTANTS = {
     237: Mutant("a snapshot has format 2 before the switch",
         "node: levels", ("tests/core/test_cluster_version.py",)),
     260: Mutant("a fence compares nothing",
-        "store: locks", ("tests/recipes/test_locks.py::test_a_lease_that_somebody_ends",)),
+        "store: locks", ("tests/recipes/test_locks.py::test_revoked_lease_fences_off_the_old_holder",)),
     261: Mutant("a token of 0 is that of a lock that nobody holds",
         "store: locks", ("tests/contract/test_locks.py::"
-                         "test_a_fence_that_no_lock_has_is_refused",)),
+                         "test_invalid_fence_is_rejected",)),
     270: Mutant("a snapshot lacks an order to the state machines", "store: machines"),
     271: Mutant("an order goes with the state that does not have it", "store: machines"),
     272: Mutant("a compaction goes back", "store: past", ("tests/store/test_history.py",)),
@@ -582,10 +582,10 @@ MUTANTS = {
         ("tests/machines/test_verdicts.py",)),
     325: Mutant("a transaction may remove the key of a lock", "store: locks",
         ("tests/recipes/test_under_pressure.py::"
-         "test_a_lock_is_still_protected_after_a_snapshot_and_a_restart",)),
+         "test_lock_key_is_still_protected_after_a_snapshot_and_a_restart",)),
     326: Mutant("expiry pauses between two ticks", "store: leases",
         ("tests/recipes/test_under_pressure.py::"
-         "test_more_keys_expire_than_one_tick_removes_without_a_pause",)),
+         "test_mass_expiry_does_not_pause_between_ticks",)),
     327: Mutant("a watch skips a change of its key that is no longer kept", "store: watches",
         ("tests/recipes/test_under_pressure.py::"
          "test_changes_of_other_keys_never_end_a_watch",)),
