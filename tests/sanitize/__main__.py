@@ -1,11 +1,10 @@
-"""Builds _core with sanitizers and runs what they are to watch.
+"""Build _core with sanitizers and run tests under them.
 
     python -m tests.sanitize [asan] [tsan] [store] [--short] [--seconds 300]
 
-It decides which tests run under which sanitizer and what counts as a finding: the exit status of
-each run, and a planted fault that is not reported. Builds lie in build/sanitize, a copy of this
-checkout, so that the modules that are imported here stay as they are. What the races are is in
-races.pyx, what a store must keep in threads.py.
+A part fails if a run exits with an error, or if the sanitizer misses a deliberate fault. Builds go
+to build/sanitize, a copy of this checkout, so the modules imported here are not replaced. The
+workloads for ThreadSanitizer are in races.pyx and threads.py.
 """
 import argparse
 import os
@@ -19,20 +18,20 @@ from tests.sim.live import COUNTED
 from tests.support.builds import ROOT, build
 
 TREE = ROOT / "build" / "sanitize"
-# What reads bytes that others wrote, and everything of _core that runs without processes.
+# Everything that parses external input, and all tests of _core that run in one process.
 ASAN_TESTS = ["tests/core", "tests/http", "tests/node/test_peer.py", "tests/store/test_store.py",
               "tests/store/test_directory.py", "--numprocesses", "2", "--dist", "worksteal",
-              "-k", "not leave_no_more_behind and not no_border"]   # they would measure ASan
+              "-k", "not bounded_fragmentation and not no_thrashing"]   # they would measure ASan
 ASAN_SHORT = [*(f"tests/core/test_{name}.py" for name in
                 ("codec", "frames", "meta", "recovery", "snapshot", "wire")),
               "tests/http/test_fuzz.py", "tests/http/test_vectors.py", "tests/node/test_peer.py",
               "-k", "not every_flipped and not every_truncation and not invents_an_entry"]
-# The short form watches these modules, which take such bytes apart.
+# The short form instruments only these modules, which parse external input.
 DECODERS = """base/crc raft/wire raft/members disk/record disk/recovery disk/segments disk/jobs
     disk/hard_state store/command store/txn_codec store/machine_log store/tokens
-    snapshot/file snapshot/items snapshot/metadata snapshot/leases node/peer node/inbound http/request
-    http/headers http/body http/server"""
-# Of the tests, to be compiled.
+    snapshot/file snapshot/items snapshot/metadata snapshot/leases node/peer node/inbound
+    http/request http/headers http/body http/server"""
+# Test modules to compile.
 MODULES = {"asan": "sanitize/* sim/* torture/*", "tsan": "sanitize/* sim/store"}
 RUNTIMES = {"asan": "libasan", "tsan": "libtsan"}
 PLANTS = {
@@ -41,29 +40,29 @@ PLANTS = {
              "misaligned": "runtime error: store to misaligned address"},
     "tsan": dict.fromkeys(("written", "refs", "job"), "ThreadSanitizer: data race"),
 }
-SECONDS, SHORT_SECONDS = 300, 6         # of the stress of Store
+SECONDS, SHORT_SECONDS = 300, 6         # duration of the Store stress test
 OPTIONS = {
-    # leaks: of live blocks, in the debug build (tests/conftest.py); CPython itself keeps much
+    # CPython leaks too much for detect_leaks; the debug build checks leaks (tests/conftest.py).
     "ASAN_OPTIONS": "detect_leaks=0:abort_on_error=0:halt_on_error=1:"
                     "detect_stack_use_after_return=1:malloc_context_size=8",
     "UBSAN_OPTIONS": "print_stacktrace=1:halt_on_error=1",
     "TSAN_OPTIONS": "halt_on_error=0:exitcode=66:second_deadlock_stack=1:report_signal_unsafe=0",
-    "PYTHONMALLOC": "malloc",           # else a read beyond a bytes object stays in its arena
+    "PYTHONMALLOC": "malloc",           # pymalloc's arenas would hide over-reads
     "PYTHONHASHSEED": "0",
 }
 
 
 def library(name: str) -> str:
-    """Where the compiler keeps a runtime, which must be loaded before the interpreter's own."""
+    """Return the path of a sanitizer runtime, which must be preloaded."""
     out = subprocess.run([os.environ.get("CC", "gcc"), f"-print-file-name={name}.so"],
                          check=True, capture_output=True, text=True)
     return str(Path(out.stdout.strip()).resolve())
 
 
 def command(flavour: str, *arguments: str) -> tuple[list[str], dict[str, str]]:
-    """python with the runtime preloaded: (command, environment)."""
+    """Return the command and environment that run Python with the runtime preloaded."""
     print("$", *arguments, flush=True)
-    # Addresses are not randomized: ThreadSanitizer needs places of its own.
+    # Disable address randomization: ThreadSanitizer needs fixed address ranges.
     return (["setarch", platform.machine(), "-R", sys.executable, *arguments],
             {**os.environ, **OPTIONS, "LD_PRELOAD": library(RUNTIMES[flavour])})
 
@@ -74,26 +73,26 @@ def fails(flavour: str, *arguments: str) -> bool:
 
 
 def unnoticed(flavour: str) -> list[str]:
-    """Planted faults that were not reported: then a clean run would prove nothing."""
+    """Return a failure for each deliberate fault that the sanitizer does not report."""
     failures = []
     for plant, report in PLANTS[flavour].items():
         line, env = command(flavour, "-m", "tests.sanitize.plant", plant)
-        env["TSAN_OPTIONS"] += ":halt_on_error=1"       # the first report ends it
+        env["TSAN_OPTIONS"] += ":halt_on_error=1"       # exit at the first report
         done = subprocess.run(line, cwd=TREE, env=env, capture_output=True, text=True)
         if done.returncode == 0 or report not in done.stderr:
             print(done.stdout, done.stderr, sep="")
-            failures.append(f"{flavour}: the planted fault '{plant}' was not reported")
+            failures.append(f"{flavour}: the deliberate fault '{plant}' was not reported")
     return failures
 
 
 def asan(short: bool, seconds: int) -> list[str]:
-    if short and not COUNTED:                   # the modules of a debug build fit no others
+    if short and not COUNTED:                   # debug modules cannot be mixed with others
         build(TREE, "asan", "sanitize/*", only=DECODERS)
     else:
         build(TREE, "asan", MODULES["asan"])
     failures = unnoticed("asan")
-    # A plugin may import compiled code that is not ours, with reports of its own. What is written
-    # to the file descriptor is not captured: a report comes when the process ends.
+    # Plugins may import third-party extensions that trigger reports of their own. Do not capture
+    # file descriptors, or the report would be lost when the process exits.
     if fails("asan", "-m", "pytest", "-p", "no:cacheprovider",
              "-o", "addopts=-q", "--capture=sys",
              *(ASAN_SHORT if short else ASAN_TESTS)):
@@ -106,9 +105,9 @@ def tsan(short: bool, seconds: int) -> list[str]:
     failures = unnoticed("tsan")
     share = str(max(2, seconds // 5))
     if fails("tsan", "-m", "tests.sanitize.race", "--seconds", share):
-        failures.append("tsan: a race in ring, marks, references or pins")
+        failures.append("tsan: data race in the job ring, watermarks, reference counts or pins")
     if fails("tsan", "-m", "tests.sanitize.threads", "--seconds", share):
-        failures.append("tsan: a race under Store")
+        failures.append("tsan: data race in Store")
     return failures
 
 
@@ -116,7 +115,7 @@ def store(short: bool, seconds: int) -> list[str]:
     print("$ -m tests.sanitize.threads --seconds", seconds, flush=True)
     done = subprocess.run([sys.executable, "-m", "tests.sanitize.threads", "--seconds",
                            str(seconds)], cwd=ROOT)
-    return ["store: it differs from the dict"] if done.returncode else []
+    return ["store: contents differ from the reference dict"] if done.returncode else []
 
 
 PARTS = {"asan": asan, "tsan": tsan, "store": store}
@@ -125,10 +124,11 @@ SHORT_PARTS = ("asan", "store")         # ThreadSanitizer needs a build of all m
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
-    parser.add_argument("parts", nargs="*", help=f"of {', '.join(PARTS)}; default all")
+    parser.add_argument("parts", nargs="*", help=f"any of {', '.join(PARTS)} (default: all)")
     parser.add_argument("--seconds", type=int,
-                        help=f"of the stress of Store: {SECONDS}, short {SHORT_SECONDS}")
-    parser.add_argument("--short", action="store_true", help="what CI has time for")
+                        help=f"duration of the Store stress test (default: {SECONDS}, "
+                             f"or {SHORT_SECONDS} with --short)")
+    parser.add_argument("--short", action="store_true", help="run the subset used in CI")
     args = parser.parse_args()
     seconds = args.seconds or (SHORT_SECONDS if args.short else SECONDS)
     unknown = set(args.parts) - set(PARTS)

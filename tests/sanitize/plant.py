@@ -1,9 +1,9 @@
-"""Makes one fault on purpose, so that a build that would not notice it is noticed."""
+"""Commit one deliberate fault, to verify that the sanitizer build reports it."""
 import sys
 
 from tests.sanitize.races import PLANTS, misaligned, over_read, run, use_after_free
 
-PATIENCE_S = 20.0       # until threads meet in the wrong moment, on a busy machine; mostly at once
+TIMEOUT_S = 20.0                    # upper bound on a busy machine; the race usually occurs at once
 FAULTS = {"over-read": over_read, "use-after-free": use_after_free, "misaligned": misaligned}
 
 if __name__ == "__main__":
@@ -12,4 +12,4 @@ if __name__ == "__main__":
         FAULTS[name](33)
     else:
         assert name in PLANTS
-        run(PATIENCE_S, 1, name)
+        run(TIMEOUT_S, 1, name)

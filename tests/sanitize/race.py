@@ -1,4 +1,4 @@
-"""Runs the threads of races.pyx for a while, from a seed that grows; prints what they did."""
+"""Run the threads of races.pyx with successive seeds, and print operation counts."""
 import argparse
 import time
 
@@ -21,7 +21,7 @@ def main() -> None:
         seed += 1
     print(f"seeds {args.seed} to {seed - 1}:", *(f"{n} {name}," for name, n in done.items()))
     empty = [name for name, count in done.items() if not count]
-    assert not empty, f"nothing of {empty} happened: the run proves nothing"
+    assert not empty, f"never exercised: {empty}"
 
 
 if __name__ == "__main__":

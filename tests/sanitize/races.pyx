@@ -1,9 +1,9 @@
-"""What threads share in _core, driven by C threads that never hold the GIL.
+"""Exercise the shared state of _core from C threads that never hold the GIL.
 
-The caller is the turn: it submits jobs, publishes what is written, changes the store, pins it. The
-worker's own thread runs the jobs; waiters wait for them; walkers read pinned trees and drop the
-last references. Whether it is a race is ThreadSanitizer's to say; besides, each thread checks what
-it was promised. `plant` breaks one rule on purpose.
+The calling thread acts as the driver: it submits jobs, publishes the written position, and changes
+and pins the store. The worker thread runs the jobs, waiters wait for them, and walkers read pinned
+trees and drop the last references. ThreadSanitizer detects races; each thread also checks the
+guarantees that it relies on. `plant` selects a rule to break deliberately.
 """
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free, malloc
@@ -33,27 +33,27 @@ cdef extern from "<time.h>" nogil:
 cdef enum:
     WALKERS = 3
     WAITERS = 2
-    BOXES = 4                   # pins on their way to each walker
+    BOXES = 4                   # mailbox slots for pins, per walker
     KEYS = 300                  # enough for a tree of two levels that splits and merges
     LINE = 64                   # bytes of one written record
-    SEGMENT = 3 * 4096          # bytes before the records: header and marks
+    SEGMENT = 3 * 4096          # bytes before the records: header and watermarks
     FILE = SEGMENT + 64 * LINE  # JOBS records
     WAIT_US = 2000
 
 cdef enum Plant:
     SOUND = 0
-    UNLOCKED = 1                # what is written is changed without its lock
-    UNCOUNTED = 2               # a reference is taken without the atomic
+    UNLOCKED = 1                # the written position is changed without its lock
+    UNCOUNTED = 2               # a reference count is raised non-atomically
     LATE_CHANGE = 3             # a job is changed after it was submitted
 
 PLANTS = {"": SOUND, "written": UNLOCKED, "refs": UNCOUNTED, "job": LATE_CHANGE}
 
 ctypedef struct Walker:
     pthread_t thread
-    Node *box[BOXES]            # a pin each, or NULL: given with release, taken with acquire
+    Node *box[BOXES]            # a pinned root or NULL; store-release, load-acquire
     uint64_t stop
     uint64_t walked             # pins; read after the thread has ended
-    uint64_t wrong              # trees that were not as when they were pinned
+    uint64_t wrong              # items that changed after they were pinned
 
 ctypedef struct Waiting:
     pthread_t thread
@@ -66,7 +66,7 @@ cdef Worker waited = None       # set while waiters run
 
 # ---------------------------------------------------------------------------- a disk for the ring
 ctypedef struct Memory:
-    char *bytes                 # FILE of them: what the turn's buffers held when they were written
+    char *bytes                 # FILE bytes: the contents of the file
     uint64_t now_us
     uint64_t syncs
 
@@ -93,6 +93,14 @@ cdef int memory_sync(void *ctx, int fd) noexcept nogil:
     return 0
 
 
+cdef int64_t memory_size(void *ctx, int fd) noexcept nogil:
+    return FILE
+
+
+cdef bint memory_is_removed(void *ctx, int fd) noexcept nogil:
+    return False
+
+
 cdef uint64_t memory_now_us(void *ctx) noexcept nogil:
     cdef timespec t
     clock_gettime(CLOCK_MONOTONIC, &t)
@@ -116,11 +124,11 @@ cdef void *walk(void *argument) noexcept nogil:
             seen = 0
             item = tree_seek(root, &at, NULL, 0)
             while item != NULL:
-                # the value repeats the key: an item overwritten in place would show
+                # The value repeats the revision, which exposes an item overwritten in place.
                 memcpy(&found, item.data + item.key_size, sizeof(found))
                 w.wrong += found != item.mod_revision or item.key_size != 8
                 seen += 1
-                if seen == 7:                   # held beyond the pin, as a result is
+                if seen == 7:                   # outlives the pin, as a result does
                     if kept != NULL:
                         item_drop(kept)
                     kept = <Item *>item
@@ -142,16 +150,16 @@ cdef void *wait(void *argument) noexcept nogil:
     return NULL
 
 
-# ---------------------------------------------------------------------------- the turn
-cdef class Turning:
-    """The state of one run, on the side of the caller."""
+# ---------------------------------------------------------------------------- the driver
+cdef class Stress:
+    """The calling thread's state for one run."""
     cdef KV kv
     cdef Worker worker
     cdef SyncState marks
     cdef Memory memory
     cdef Io io
     cdef char *lines                # JOBS * LINE: one buffer per slot of the ring
-    cdef uint64_t must_cover[JOBS]  # by job: what its late sync was promised to see
+    cdef uint64_t must_cover[JOBS]  # by job: the index that its delayed sync must cover
     cdef Walker walkers[WALKERS]
     cdef Waiting waiters[WAITERS]
     cdef uint64_t random
@@ -160,7 +168,7 @@ cdef class Turning:
     cdef int plant
     cdef readonly uint64_t jobs
     cdef readonly uint64_t pins
-    cdef readonly uint64_t broken   # promises
+    cdef readonly uint64_t broken   # violated guarantees
 
     def __cinit__(self, uint64_t seed, int plant):
         memset(&self.marks, 0, sizeof(self.marks))
@@ -173,6 +181,8 @@ cdef class Turning:
         self.io.ctx = &self.memory
         self.io.pwritev = memory_write
         self.io.fdatasync = memory_sync
+        self.io.size = memory_size
+        self.io.is_removed = memory_is_removed
         self.io.now_us = memory_now_us
         self.marks.written.epoch = self.marks.done.epoch = 1
         self.random = seed * 2 + 1
@@ -207,7 +217,7 @@ cdef class Turning:
         for i in range(WALKERS):
             store_release(&self.walkers[i].stop, 1)
             pthread_join(self.walkers[i].thread, NULL)
-            for b in range(BOXES):              # what no walker took any more
+            for b in range(BOXES):              # pins that no walker took
                 tree_drop(self.walkers[i].box[b])
             self.broken += self.walkers[i].wrong
         for i in range(WAITERS):
@@ -218,9 +228,9 @@ cdef class Turning:
         waited = None
         return 0
 
-    # ------------------------------------------------------------------------------- ring, marks
+    # -------------------------------------------------------------------------- ring, watermarks
     cdef int write(self) except -1:
-        """A batch: bytes in a buffer that is the job's until it is taken back."""
+        """Submit a write. The job owns its buffer until it is reaped."""
         cdef uint64_t slot = self.worker.ring.head % JOBS
         cdef Job *job = self.worker.slot()
         self.index += 1
@@ -244,7 +254,7 @@ cdef class Turning:
         p.crc = <uint32_t>self.index
 
     cdef int write_inline(self) except -1:
-        """MemFirst: the turn wrote; a late sync that has not begun covers it, else a new one."""
+        """Imitate a MemFirst write: join a delayed sync that has not started, or submit one."""
         cdef Position p
         cdef Job *job
         self.index += 1
@@ -292,7 +302,7 @@ cdef class Turning:
         return 0
 
     cdef int pin(self) except -1:
-        """To a walker whose box is empty; dropped there."""
+        """Pass a pin to a walker with an empty mailbox slot. The walker drops it."""
         cdef Walker *w = &self.walkers[self.draw(WALKERS)]
         cdef int box = <int>self.draw(BOXES)
         cdef Pin pin
@@ -309,7 +319,7 @@ cdef class Turning:
         self.pins += 1
         return 0
 
-    cdef int turn(self) except -1:
+    cdef int step(self) except -1:
         cdef int _
         if self.worker.has_slots(2):
             if self.draw(2):
@@ -319,25 +329,25 @@ cdef class Turning:
         self.reap()
         for _ in range(<int>self.draw(30)):
             self.change()
-        for _ in range(<int>self.draw(WALKERS)):       # of one tree: who drops the last?
+        for _ in range(<int>self.draw(WALKERS)):  # same tree: they race for the last reference
             self.pin()
         return 0
 
 
 def run(double seconds, uint64_t seed=1, str plant="") -> dict:
-    """Drives all of it; what was done. Raises AssertionError if a promise was broken."""
-    cdef Turning t = Turning(seed, PLANTS[plant])
+    """Run all threads and return operation counts. Raise AssertionError on a violation."""
+    cdef Stress t = Stress(seed, PLANTS[plant])
     cdef uint64_t until = memory_now_us(NULL) + <uint64_t>(seconds * 1e6)
-    cdef uint64_t turns = 0
+    cdef uint64_t steps = 0
     cdef timespec pause
     cdef int i
     pause.tv_sec = 0
     t.start()
     try:
         while memory_now_us(NULL) < until:
-            t.turn()
-            turns += 1
-            if t.draw(20) == 0:                 # the worker runs dry, and becomes idle
+            t.step()
+            steps += 1
+            if t.draw(20) == 0:                 # let the worker go idle
                 pause.tv_nsec = <long>t.draw(1000000)
                 with nogil:
                     nanosleep(&pause, NULL)
@@ -345,19 +355,19 @@ def run(double seconds, uint64_t seed=1, str plant="") -> dict:
         t.stop()
     check(t.kv)
     if t.broken:
-        raise AssertionError(f"{t.broken} promises to another thread were broken")
-    return {"turns": turns, "jobs": t.jobs, "syncs": t.memory.syncs, "pins": t.pins,
+        raise AssertionError(f"{t.broken} guarantees between threads were violated")
+    return {"steps": steps, "jobs": t.jobs, "syncs": t.memory.syncs, "pins": t.pins,
             "walked": sum([t.walkers[i].walked for i in range(WALKERS)]),
             "waits": sum([t.waiters[i].waits for i in range(WAITERS)])}
 
 
-# ------------------------------------------------------------------------- faults for the others
+# ----------------------------------------------------------- deliberate faults for ASan and UBSan
 ctypedef void (*Release)(void *) noexcept nogil
-cdef Release give = free                # the compiler would see through free itself
+cdef Release release = free                     # indirect, so that the compiler misses the bug
 
 
 def over_read(int n) -> int:
-    """One byte beyond a block of n."""
+    """Read one byte past the end of an n-byte block."""
     cdef char *block = <char *>malloc(n)
     cdef int value
     memset(block, 1, n)
@@ -367,15 +377,15 @@ def over_read(int n) -> int:
 
 
 def use_after_free(int n) -> int:
-    """A byte of a block of n that is no longer ours."""
+    """Read from an n-byte block after freeing it."""
     cdef char *block = <char *>malloc(n)
     memset(block, 1, n)
-    give(block)
+    release(block)
     return block[n - 1]
 
 
 def misaligned(int n) -> int:
-    """A number at an odd place of a block of n."""
+    """Store a 64-bit integer at an odd address in an n-byte block."""
     cdef char *block = <char *>malloc(n)
     cdef int value
     (<uint64_t *>(block + 1))[0] = n

@@ -1,11 +1,11 @@
-"""Store from 8 threads against a dict behind a lock: reads, writes, deletes, scans, pins.
+"""Stress a Store from 8 threads, and compare it with a locked dict.
 
-It decides what a store that many threads use must keep:
-- a key that one thread changes at a time reads as it was left;
-- a pin taken while nobody writes equals the dict of that moment, whenever it is walked;
-- a scan beside writers is in order, and each value is of its key and not older than the scan;
-- what is closed is what is opened again.
-It knows nothing of sanitizers: the same run is made in each build.
+The threads read, write, delete, scan and pin, and check that:
+- a key that only one thread changes at a time has the value last written;
+- an iterator created while nobody writes yields the contents of that moment, however late;
+- a scan concurrent with writers is ordered, and yields no value older than its start;
+- the contents are the same after closing and reopening.
+The same test runs in every build, with or without sanitizers.
 """
 import argparse
 import random
@@ -25,11 +25,11 @@ THREADS = 8
 KEYS = 400
 SHORTEST_S = 1.0
 STRATEGIES = ("DiskFirst", "MemFirst")
-JOIN_S = 60.0           # a thread that does not end by then hangs
+JOIN_S = 60.0           # a thread that takes longer to exit is considered hung
 
 
-class EngineBase:
-    """Many writers, or one that pins: nobody writes while it is held alone."""
+class WriterGate:
+    """A shared/exclusive lock: writers share it, and `with` excludes all of them."""
 
     def __init__(self) -> None:
         self.changed = threading.Condition()
@@ -67,8 +67,8 @@ class Run:
         self.seed = seed
         self.model: dict[bytes, bytes] = {}
         self.locks = [threading.Lock() for _ in range(KEYS)]
-        self.written = [0] * KEYS       # the newest number that was given to the key
-        self.gate = EngineBase()
+        self.written = [0] * KEYS       # by key: the number of its latest write
+        self.gate = WriterGate()
         self.stop = threading.Event()
         self.failures: list[BaseException] = []
         self.done = dict.fromkeys(("put", "delete", "get", "scan", "pin", "compared"), 0)
@@ -102,7 +102,7 @@ class Run:
             done["pin"] += 1
 
     def change(self, rng: random.Random, done: dict[str, int]) -> None:
-        """One key, by this thread alone; others are changed meanwhile."""
+        """Change one key under its lock, while other threads change other keys."""
         n = rng.randrange(KEYS)
         key = name_of(n)
         self.gate.enter()
@@ -123,12 +123,12 @@ class Run:
             self.gate.leave()
 
     def get(self, rng: random.Random) -> None:
-        """No lock: the value is the key's, and not older than what was written before."""
+        """Read without the lock. The value must belong to the key and must not be stale."""
         n = rng.randrange(KEYS)
         before = self.written[n]
         value = self.store.get(name_of(n))
         if value is not None:
-            # a put that has not returned is one ahead of nothing: its number is taken first
+            # A put takes its number first, so the stored value may be one behind.
             assert before - 1 <= number_in(n, value) <= self.written[n], (n, before, value)
 
     def scan(self, rng: random.Random) -> None:
@@ -140,10 +140,10 @@ class Run:
             assert before[n] - 1 <= number_in(n, value) <= self.written[n], (key, value)
             last = key
             if rng.random() < 0.01:
-                time.sleep(0)           # let writers in between
+                time.sleep(0)           # yield to the writers
 
     def pin(self, rng: random.Random) -> int:
-        """The store at one moment; walked later, it is still that."""
+        """Check that iterators keep showing the moment at which they were created."""
         with self.gate:
             model = dict(self.model)
             pinned = [self.store.items(), self.store.items(prefix=b"k1")]
@@ -162,7 +162,7 @@ class Run:
                 self.stop.wait(0.0005)
 
     def watch(self) -> None:
-        """What `/metrics` reads, beside all of it."""
+        """Read the status concurrently, as `/metrics` does."""
         while not self.stop.wait(0.01):
             assert status.report(self.store.driver)["keys"] <= KEYS
 
@@ -176,7 +176,7 @@ def value_of(n: int, number: int, size: int) -> bytes:
 
 
 def number_in(n: int, value: bytes) -> int:
-    """Which write of key n this is; every byte of it."""
+    """Verify that `value` is an intact value of key n, and return its write number."""
     key, number, rest = value.split(b":", 2)
     assert int(key) == n, (n, value)
     assert rest == bytes([int(number) & 0xFF]) * len(rest), (n, value)
@@ -184,7 +184,7 @@ def number_in(n: int, value: bytes) -> int:
 
 
 def stress(directory: Path, strategy: str, seconds: float, seed: int) -> dict[str, int]:
-    """One run; AssertionError or what a call raised if the store differs."""
+    """Run once and return operation counts. Re-raise the first failure of any thread."""
     named = cast(Literal["DiskFirst", "MemFirst"], strategy)
     with dengine.open(directory, strategy=named) as store:
         run = Run(store, seed)
@@ -201,7 +201,7 @@ def stress(directory: Path, strategy: str, seconds: float, seed: int) -> dict[st
             raise run.failures[0]
         assert dict(store.items()) == run.model
     with dengine.open(directory, strategy=named) as store:
-        assert dict(store.items()) == run.model, "the store that was opened again differs"
+        assert dict(store.items()) == run.model, "the contents differ after reopening"
     return run.done
 
 
@@ -219,7 +219,7 @@ def main() -> None:
             shutil.rmtree(directory)
         print(f"{strategy}:", *(f"{n} {name}," for name, n in done.items()), flush=True)
         empty = [name for name, n in done.items() if not n]
-        assert not empty, f"nothing of {empty} happened: the run proves nothing"
+        assert not empty, f"never exercised: {empty}"
 
 
 if __name__ == "__main__":

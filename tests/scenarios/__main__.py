@@ -1,4 +1,4 @@
-"""Plays scenario files: prints what they give now, or with --update writes it into them.
+"""Run scenario files and print their output, or write it back into the files with --update.
 
     python -m tests.scenarios [--update] FILE...
 """

@@ -1,7 +1,7 @@
-"""Plays a scenario file: commands in, what happened out, as docs/internals/testing.md specifies them.
+"""The interpreter for scenario files. docs/internals/testing.md describes the commands.
 
-It decides what the commands mean and how a cluster is shown. The cluster is the simulator's, with
-the shipping core in it and every invariant checked after each step, but without chance.
+Scenarios run on the simulator's cluster, with the production core and all invariants checked after
+each step, but without random timing.
 """
 from __future__ import annotations
 
@@ -18,28 +18,28 @@ from tests.sim.stage import Stage
 from tests.sim.views import build_frame, build_members, decode_command, encode_put, encode_record
 
 MS, SECOND = 1000, 1_000_000
-PATIENCE_US = 30 * SECOND       # of `until`
+TIMEOUT_US = 30 * SECOND                                # for `until`
 TIMES = {"us": 1, "ms": MS, "s": SECOND}
 SIZES = {"": 1, "KiB": 1 << 10, "MiB": 1 << 20}
 ROLES = ["precandidate", "candidate", "leader"]
 STRATEGIES = ["DiskFirst", "MemFirst"]
 POLICIES = ["linearizable", "lease", "eventual"]
 VOTE, VOTED, APPEND, HEARD, DURABLE = range(2, 7)       # kinds of frames
-FLAGS = {"pre": 1, "granted": 2, "rejected": 8}         # of frames
-VOTER = 1                                               # flag of a member
+FLAGS = {"pre": 1, "granted": 2, "rejected": 8}         # frame flags
+VOTER = 1                                               # member flag
 NOOP, COMMAND, CONFIGURATION = 1, 2, 3                  # kinds of entries
 PUT, REGISTER = 1, 16                                   # operations
-HEADER = struct.Struct("<IIQQBBHI")                     # of a record
-FRAME = re.compile(r"\d+ -> \d+: (\S+)")                # of the story, as the network tells it
+HEADER = struct.Struct("<IIQQBBHI")                     # record header
+FRAME = re.compile(r"\d+ -> \d+: (\S+)")                # a frame in the event log
 NOTHING = "(nothing)"
 
 
 class Failure(AssertionError):
-    """A command that cannot be done, or a rule that was broken: the message says where."""
+    """A command failed or an invariant was violated. The message gives the file and line."""
 
 
 def quantity(text: str, units: dict[str, int]) -> int:
-    """500ms, +3s, 64KiB."""
+    """Parse a number with a unit, such as 500ms, +3s or 64KiB."""
     match = re.fullmatch(r"([+-]?\d+)(\D*)", text)
     if match is None or match[2] not in units:
         raise Failure(f"{text!r} is not a number of {', '.join(filter(None, units))}")
@@ -51,7 +51,7 @@ def us(text: str) -> int:
 
 
 class Play:
-    """One scenario: a cluster, and what is told of it."""
+    """Runs the commands of one scenario on a cluster."""
 
     def __init__(self) -> None:
         self.stage: Any = None
@@ -62,7 +62,7 @@ class Play:
             self.stage.close()
 
     def do(self, line: str) -> list[str]:
-        """What commands, separated by semicolons, give."""
+        """Run semicolon-separated commands and return their output."""
         out = []
         for command in line.split(";"):
             name, *words = command.split()
@@ -70,15 +70,15 @@ class Play:
             if action is None:
                 raise Failure(f"no such command: {name}")
             if self.stage is None and name != "cluster":
-                raise Failure("the first command is `cluster`")
+                raise Failure("the first command must be `cluster`")
             shown = action(*words) or ()
-            out += [*self.news(), *shown]
+            out += [*self.new_events(), *shown]
         return out
 
-    def news(self) -> Iterator[str]:
-        """What the story told since it was read last, frames only where they are traced."""
-        story, self.stage.story = self.stage.story, []
-        for text in story:
+    def new_events(self) -> Iterator[str]:
+        """Yield the events logged since the last call, omitting frames that are not traced."""
+        event_log, self.stage.event_log = self.stage.event_log, []
+        for text in event_log:
             frame = FRAME.match(text)
             if not text.endswith(": asked") and (frame is None or frame[1] in self.traced):
                 yield text
@@ -87,31 +87,31 @@ class Play:
     def node(self, text: str, alive: bool | None = True) -> int:
         i = int(text) - 1 if text.isdigit() else -1
         if not 0 <= i < len(self.stage.nodes):
-            raise Failure(f"{text!r} is no node")
+            raise Failure(f"no such node: {text!r}")
         if alive is not None and self.stage.nodes[i].alive != alive:
             raise Failure(f"node {text} is {'dead' if alive else 'alive'}")
         return i
 
-    def way(self, text: str) -> tuple[int, int]:
-        """1->2."""
+    def direction(self, text: str) -> tuple[int, int]:
+        """Parse a direction such as 1->2."""
         ends = text.split("->")
         if len(ends) != 2:
-            raise Failure(f"{text!r} is no way from a node to another, such as 1->2")
+            raise Failure(f"expected a direction such as 1->2, got {text!r}")
         return self.node(ends[0], None), self.node(ends[1], None)
 
     def pairs(self, words: tuple[str, ...]) -> Iterator[tuple[int, int, bool]]:
-        """1->2 one way, 1-2 both, 1 to and from all others."""
+        """Parse links: 1->2 is one direction, 1-2 both, and 1 all links of node 1."""
         for word in words:
             if "->" in word:
-                yield *self.way(word), False
+                yield *self.direction(word), False
             elif "-" in word:
-                yield *self.way(word.replace("-", "->")), True
+                yield *self.direction(word.replace("-", "->")), True
             else:
                 a = self.node(word, None)
                 yield from ((a, b, True) for b in range(len(self.stage.nodes)) if b != a)
 
-    def turns(self) -> Iterator[tuple[int, Any]]:
-        """Each node, and its core; None: it is dead."""
+    def drivers(self) -> Iterator[tuple[int, Any]]:
+        """Return each node's ID and driver, which is None if the node is dead."""
         return ((n.index + 1, n.driver if n.alive else None) for n in self.stage.nodes)
 
     # --------------------------------------------------------------------------------- cluster
@@ -124,7 +124,7 @@ class Play:
                 options[name + "_ms"] = us(given.pop(name)) // MS
         if "segment" in given:
             options["segment_bytes"] = quantity(given.pop("segment"), SIZES)
-        if "snapshot" in given:                 # after so many entries; the log behind it goes
+        if "snapshot" in given:                 # snapshot and compact after this many entries
             options["snapshot_entries"] = int(given.pop("snapshot"))
             options["snapshot_keep_bytes"] = 0
         self.stage = Stage(int(given.pop("nodes", "3")), strategy, **options)
@@ -132,16 +132,18 @@ class Play:
             raise Failure(f"no such option: {' '.join(given)}")
 
     def do_form(self) -> Iterator[str]:
-        """All start, and go on until one leads and all agree with it."""
+        """Start all nodes, and run until they agree on a leader and its log."""
         self.stage.start()
         self.do_until("settled")
         leader = self.stage.leader()
-        self.stage.story = []
+        self.stage.event_log = []
         yield f"node {leader + 1} leads term {self.stage.states()[leader]['term']}"
 
     def do_has(self, node: str, *words: str) -> None:
-        """Before its start: the log of a node, as the terms of its entries. A leader of its last
-        term, or of term=, has sent it."""
+        """Preset a stopped node's log, given as the terms of its entries.
+
+        The entries arrive as if sent by a leader of the last of these terms, or of `term=`.
+        """
         i, given = self.node(node, False), [w for w in words if not w.startswith("term=")]
         terms = [int(w) for w in given]
         term = max([terms[-1], *(int(w[5:]) for w in words if w.startswith("term="))])
@@ -159,15 +161,15 @@ class Play:
             body += record
         head = struct.pack("<QQIQQQI", 0, 0, stage.crc(i, 0), 0, 1, len(terms), len(terms))
         sender = (i + 1) % len(stage.nodes)
-        stage.stands_in(sender, term)
+        stage.assume_leader(sender, term)
         self.hand(sender, i, build_frame(APPEND, 0, term, head + body))
         stage.run_for(50 * MS)
         stage.stop(i)
-        stage.stands_in(-1, term)
-        stage.story = []
+        stage.assume_leader(-1, term)
+        stage.event_log = []
 
     def do_promise(self, node: str, time: str) -> None:
-        """From its next start on the file of this node says so."""
+        """Set the node's minimum election timeout, effective from its next start."""
         self.stage.nodes[self.node(node, False)].setup.min_timeout_ms = us(time) // MS
 
     # -------------------------------------------------------------------------------- time
@@ -175,8 +177,8 @@ class Play:
         self.stage.run_for(us(time))
 
     def do_until(self, what: str, *words: str) -> None:
-        if not self.stage.run_until(self.condition(what, words), PATIENCE_US):
-            raise Failure(f"not within {PATIENCE_US // SECOND} s: {[*self.do_nodes()]}")
+        if not self.stage.run_until(self.condition(what, words), TIMEOUT_US):
+            raise Failure(f"not within {TIMEOUT_US // SECOND} s: {[*self.do_nodes()]}")
 
     def condition(self, what: str, words: tuple[str, ...]) -> Callable[[], bool]:
         stage, nodes = self.stage, [self.node(w, None) for w in words]
@@ -189,7 +191,7 @@ class Play:
         if what == "dead":
             return lambda: not any(stage.nodes[i].alive for i in nodes)
         if what not in ROLES:
-            raise Failure(f"until what? {what}")
+            raise Failure(f"no such condition: {what}")
         return lambda: all(stage.nodes[i].alive and stage.states()[i]["role"] == what
                            for i in nodes)
 
@@ -197,7 +199,7 @@ class Play:
         return bool(self.stage.nodes[i].alive and self.stage.primary(i))
 
     def do_campaign(self, *nodes: str) -> None:
-        """Their time-outs end, as soon as their promises allow; until they ask for votes."""
+        """Expire the nodes' election timeouts as early as allowed, and wait for the pre-vote."""
         for i in [self.node(n) for n in nodes]:
             self.stage.time_out(i)
         for n in nodes:
@@ -208,7 +210,7 @@ class Play:
 
     # ------------------------------------------------------------------------------- processes
     def do_start(self, *nodes: str) -> Iterator[str]:
-        chosen = nodes or [str(n) for n, driver in self.turns() if driver is None]
+        chosen = nodes or [str(n) for n, driver in self.drivers() if driver is None]
         for i in [self.node(n, False) for n in chosen]:
             self.stage.mend(i)
             try:
@@ -254,12 +256,11 @@ class Play:
         self.stage.free(self.node(node, None))
 
     def do_unreserve(self, node: str) -> None:
-        """Somebody removes the reserve of a dead node; its disk is full again at once."""
+        """Delete a dead node's reserve file and fill the space that this frees."""
         self.stage.lose_reserve(self.node(node, False))
 
     def do_flip(self, node: str, what: str, *numbers: str) -> None:
-        """It dies, and one bit goes bad: of a copy (0, 1) of the hard state, of an entry, or of the
-        newest snapshot."""
+        """Kill the node and flip a bit in a meta slot (0, 1), an entry or the newest snapshot."""
         i, stage = self.node(node), self.stage
         which = list(map(int, numbers))
         if what == "meta" and which:
@@ -289,25 +290,25 @@ class Play:
             self.stage.heal()
 
     def do_reset(self, word: str) -> None:
-        """The connection of two nodes breaks."""
+        """Break the connection between two nodes."""
         for a, b, _ in self.pairs((word,)):
             self.stage.disconnect(a, b)
 
     def do_hold(self, *words: str) -> None:
         for word in words:
-            self.stage.hold(*self.way(word))
+            self.stage.hold(*self.direction(word))
 
     do_release = do_heal
 
     def do_messages(self, word: str) -> Iterator[str]:
-        held = self.stage.held(*self.way(word))
+        held = self.stage.held(*self.direction(word))
         yield from (f"{n}. {text}" for n, (text, _) in enumerate(held, 1))
         if not held:
             yield NOTHING
 
     def take(self, word: str, numbers: tuple[str, ...], keep: bool = False) -> list[bytes]:
-        """Those frames that are held back, or all; they leave the line, unless they are kept."""
-        a, b = self.way(word)
+        """Return the given held frames (default: all), and dequeue them unless `keep` is set."""
+        a, b = self.direction(word)
         held = [frame for _, frame in self.stage.held(a, b)]
         chosen = [int(n) - 1 for n in numbers] or range(len(held))
         if max(chosen, default=0) >= len(held):
@@ -321,20 +322,20 @@ class Play:
 
     def do_deliver(self, word: str, *numbers: str) -> None:
         for frame in self.take(word, numbers):
-            self.hand(*self.way(word), frame)
+            self.hand(*self.direction(word), frame)
 
     def do_repeat(self, word: str, *numbers: str) -> None:
         for frame in self.take(word, numbers, keep=True):
-            self.hand(*self.way(word), frame)
+            self.hand(*self.direction(word), frame)
 
     def hand(self, a: int, b: int, frame: bytes) -> None:
         why = self.stage.hand(a, b, frame)
         if why is not None:
-            self.stage.tell(f"node {b + 1} refuses node {a + 1}: {why}")
+            self.stage.log_event(f"node {b + 1} refuses node {a + 1}: {why}")
 
     def do_append(self, word: str, entries: str, *words: str) -> None:
-        """Node 1, as it is, tells 2 of its entries 4..5 only, in a frame of their own."""
-        a, b = self.way(word)
+        """Send only the given entries, such as 4..5, from the sender's log in a separate frame."""
+        a, b = self.direction(word)
         first, last = map(int, entries.split(".."))
         given = dict(w.split("=") for w in words)
         raft, prev = self.stage.nodes[a].driver.core.raft, first - 1
@@ -346,7 +347,7 @@ class Play:
         self.hand(a, b, build_frame(APPEND, 0, term, head + body))
 
     def do_frame(self, word: str, kind: str, *words: str) -> None:
-        """A frame that somebody made up: vote, voted, heard, durable."""
+        """Inject a frame of the kind vote, voted, heard or durable."""
         given = dict(w.split("=") for w in words if "=" in w)
         flags = sum(FLAGS[w] for w in words if "=" not in w)
         fields: dict[str, tuple[int, list[str]]] = {
@@ -354,7 +355,7 @@ class Play:
             "heard": (HEARD, ["round", "last", "of"]), "durable": (DURABLE, ["last"])}
         number, names = fields[kind]
         body = b"".join(struct.pack("<Q", int(given.get(name, 0))) for name in names)
-        self.hand(*self.way(word), build_frame(number, flags, int(given["term"]), body))
+        self.hand(*self.direction(word), build_frame(number, flags, int(given["term"]), body))
 
     def do_trace(self, *kinds: str) -> None:
         self.traced = set(kinds)
@@ -370,13 +371,13 @@ class Play:
     def do_get(self, node: str, key: str, policy: str, time: str = "5s") -> None:
         self.stage.get(self.node(node), key.encode(), POLICIES.index(policy), us(time))
 
-    # ----------------------------------------------------------------------------- what it shows
+    # ---------------------------------------------------------------------------------- output
     def do_told(self) -> Iterator[str]:
         for c in self.stage.clients:
-            yield f"{c.words()}: {c.outcome()}"
+            yield f"{c.describe()}: {c.outcome()}"
 
     def do_nodes(self) -> Iterator[str]:
-        for n, driver in self.turns():
+        for n, driver in self.drivers():
             if driver is None:
                 yield f"node {n}: dead"
                 continue
@@ -387,8 +388,8 @@ class Play:
                    f"{raft.last}  commit {raft.commit}  applied {s['applied']}  {what}".rstrip())
 
     def do_logs(self) -> Iterator[str]:
-        """The terms of all entries; a bar after what this node knows to be committed."""
-        for n, driver in self.turns():
+        """Show the terms of all entries, with a bar after each node's commit index."""
+        for n, driver in self.drivers():
             if driver is None:
                 yield f"node {n}: dead"
                 continue
@@ -400,33 +401,33 @@ class Play:
         return int(HEADER.unpack_from(self.stage.record(i, index))[2]) if index else 0
 
     def do_log(self, node: str) -> Iterator[str]:
-        """What the entries are."""
+        """Show the entries of a node."""
         i = self.node(node)
         for index in range(self.stage.first(i), self.stage.nodes[i].driver.core.raft.last + 1):
             record = self.stage.record(i, index)
             length, _, term, _, kind, *_ = HEADER.unpack_from(record)
-            yield f"{index} in term {term}: {said(kind, record[HEADER.size:length])}"
+            yield f"{index} in term {term}: {describe_entry(kind, record[HEADER.size:length])}"
 
     def do_agree(self) -> Iterator[str]:
-        """All nodes have the same state, and every answer follows from the log."""
+        """Check that all nodes converge and that every response is consistent with the log."""
         self.do_until("settled")
         replay = history.check(self.stage.commands(), self.stage.clients, self.stage.configs())
-        for n, _ in self.turns():
+        for n, _ in self.drivers():
             if self.stage.items(n - 1) != replay.state:
-                raise Failure(f"node {n} has another state than the log")
+                raise Failure(f"the state of node {n} differs from the log")
         state = (pair(*item) for item in sorted(replay.state.items()))
         yield f"all nodes hold {' '.join(state) or NOTHING}"
 
 
 def runs(terms: list[int]) -> Iterator[str]:
-    """1 1 1 2, and 3x12 for many of a kind."""
+    """Format terms as 1 1 1 2, abbreviating long runs as 3x12."""
     for term, same in groupby(terms):
         n = len(list(same))
         yield from [str(term)] * n if n <= 6 else [f"{term}x{n}"]
 
 
-def said(kind: int, payload: bytes) -> str:
-    """An entry in words."""
+def describe_entry(kind: int, payload: bytes) -> str:
+    """Describe an entry."""
     if kind != COMMAND:
         return {NOOP: "no-op", CONFIGURATION: "configuration"}[kind]
     op, _, _, _, first, _, key, value = decode_command(payload)
@@ -440,7 +441,7 @@ def pair(key: bytes, value: bytes) -> str:
 
 
 def play(path: Path) -> Iterator[str]:
-    """The lines of the file as it should be: commands and comments, with what commands gave."""
+    """Yield the file's comments and commands, each command followed by its actual output."""
     current = Play()
     try:
         for number, line in enumerate(path.read_text().splitlines(), 1):

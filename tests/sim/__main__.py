@@ -1,12 +1,12 @@
-"""Simulates clusters, one for each seed: the shipping core on simulated time, network and disks.
+"""Simulate one cluster per seed: the production core on a simulated clock, network and disks.
 
     python -m tests.sim --seeds 1000 [--from 1] [--workers 2] [--minutes 10] [--evidence FILE]
     python -m tests.sim --seed 42 [--trace]
     python -m tests.sim --plan FILE [--trace]
 
-Every 100th seed runs twice: the hashes of its events must be equal. It decides which seeds run and
-what is reported; what a seed stands for is in plan.py. Exit status: 0, 1 a violation, 2 something
-that a campaign of 1,000 seeds or more must have met was never met.
+Every 100th seed runs twice, and the digests of its events must be equal. plan.py derives a run from
+its seed. The exit status is 1 after a violation, and 2 if a campaign of at least 1,000 seeds missed
+a situation listed in cover.py.
 """
 from __future__ import annotations
 
@@ -27,20 +27,20 @@ from tests.sim.run import replay, run, totals
 from tests.sim.shrink import shrink
 from tests.support.evidence import commit, core, load, save
 
-TWICE = 100                     # every so many seeds one runs twice
-ENOUGH = 10                     # failures after which a campaign goes no further
-FULL = 1000                     # seeds after which a zero in the table is a failure
+REPEAT_EVERY = 100              # every nth seed runs twice
+MAX_FAILURES = 10               # a campaign stops after more failures than this
+COVERAGE_SEEDS = 1000           # a campaign of this size must reach every expected situation
 
 
 def one(seed: int) -> dict[str, Any]:
-    """Runs a seed: what happened, or what went wrong."""
-    gc.disable()                                # a run leaves few cycles: collected between runs
+    """Run a seed and return its statistics or its error."""
+    gc.disable()                                # a run leaves few cycles; collect between runs
     try:
         current = run(seed)
         result = {"seed": seed, "steps": current.cluster.steps, "us": current.cluster.now_us,
                   "clients": len(current.cluster.clients), "counts": totals(current),
                   "digest": current.cluster.digest}
-        if seed % TWICE == 0:
+        if seed % REPEAT_EVERY == 0:
             again = run(seed).cluster.digest
             if again != result["digest"]:
                 result["wrong"] = f"two runs differ: {result['digest']:x} and {again:x}"
@@ -59,8 +59,8 @@ def seeds_until(first: int, count: int, until: float) -> Iterator[int]:
 
 
 def campaign(first: int, count: int, workers: int, minutes: float | None) -> dict[str, Any]:
-    """Runs seeds and reports while they run. Totals, with what failed."""
-    began = told = time.monotonic()
+    """Run seeds, printing progress, and return the totals and failures."""
+    began = reported = time.monotonic()
     until = began + minutes * 60 if minutes else float("inf")
     sums: Counter[str] = Counter()
     counts: Counter[str] = Counter()
@@ -70,16 +70,16 @@ def campaign(first: int, count: int, workers: int, minutes: float | None) -> dic
         if "wrong" in r:
             wrong.append(r)
             print(f"seed {r['seed']}: {r['wrong']}"[:600], flush=True)
-            if len(wrong) > ENOUGH:
+            if len(wrong) > MAX_FAILURES:
                 break
         sums["steps"] += r.get("steps", 0)
         sums["us"] += r.get("us", 0)
         sums["clients"] += r.get("clients", 0)
         counts.update(r.get("counts", {}))
-        if time.monotonic() - told > 5:
-            told = time.monotonic()
+        if time.monotonic() - reported > 5:
+            reported = time.monotonic()
             print(f"{sums['seeds']} seeds, {sums['steps']:,} steps, "
-                  f"{sums['steps'] / (told - began):,.0f} a second, "
+                  f"{sums['steps'] / (reported - began):,.0f} a second, "
                   f"{sums['us'] / 1e6:,.0f} s simulated", file=sys.stderr, flush=True)
     return {"first": first, "seeds": sums["seeds"], "steps": sums["steps"],
             "simulated_s": sums["us"] // 1_000_000, "requests": sums["clients"],
@@ -88,13 +88,13 @@ def campaign(first: int, count: int, workers: int, minutes: float | None) -> dic
 
 
 def results(seeds: Iterator[int], workers: int) -> Iterator[dict[str, Any]]:
-    """Of each seed, as they come. A few are given out ahead, so that a campaign ends in time."""
-    with ProcessPoolExecutor(workers, initializer=gc.freeze) as pool:   # modules are no garbage
-        under_way = {pool.submit(one, seed) for seed in islice(seeds, 4 * workers)}
+    """Yield results as they complete. Few seeds are queued, so a campaign stops on time."""
+    with ProcessPoolExecutor(workers, initializer=gc.freeze) as pool:   # modules stay alive
+        pending = {pool.submit(one, seed) for seed in islice(seeds, 4 * workers)}
         try:
-            while under_way:
-                done, under_way = wait(under_way, return_when=FIRST_COMPLETED)
-                under_way |= {pool.submit(one, seed) for seed in islice(seeds, len(done))}
+            while pending:
+                done, pending = wait(pending, return_when=FIRST_COMPLETED)
+                pending |= {pool.submit(one, seed) for seed in islice(seeds, len(done))}
                 for future in done:
                     yield future.result()       # raises if a worker died
         finally:
@@ -119,29 +119,29 @@ def never_met(done: dict[str, Any]) -> list[str]:
 
 
 def keep(file: Path, done: dict[str, Any]) -> None:
-    """Adds a campaign to the evidence; those of an older core stay, and are counted apart."""
+    """Add a campaign to the evidence file. Those of an older core are kept, but not totalled."""
     kept = load(file)
     kept["campaigns"].append({"core": core(), "commit": commit("."), **done})
     save(file, kept)
     same = [c for c in kept["campaigns"] if c["core"] == core()]
-    print(f"\nof this core: {sum(c['steps'] for c in same):,} steps, "
+    print(f"\ntotal for this core: {sum(c['steps'] for c in same):,} steps, "
           f"{sum(c['seeds'] for c in same):,} seeds, "
           f"{sum(len(c['violations']) for c in same)} violations; in {file}")
 
 
 def failed(p: Plan, trace: bool) -> int:
-    """One plan, alone: 1 if it fails, with the shortest plan that fails alike."""
+    """Run one plan. If it fails, shrink and save it, and return 1."""
     try:
         current = run(p)
     except Exception as error:
-        print(f"{type(error).__name__}: {error}\n\n{p}\n\nshorter:")
-        short, _ = shrink(p, error, tell=lambda line: print("  " + line, flush=True))
+        print(f"{type(error).__name__}: {error}\n\n{p}\n\nshrinking:")
+        short, _ = shrink(p, error, output=lambda line: print("  " + line, flush=True))
         file = Path("logs/sim", f"{p.seed}.json")
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_text(short.dumps() + "\n")
         print()
         replay(short) if trace else print(short)
-        print(f"\nagain: python -m tests.sim --plan {file} --trace")
+        print(f"\nto reproduce: python -m tests.sim --plan {file} --trace")
         return 1
     if trace:
         replay(p)
@@ -151,14 +151,14 @@ def failed(p: Plan, trace: bool) -> int:
 
 def main() -> int:
     parser = argparse.ArgumentParser("python -m tests.sim", description=__doc__.split("\n")[0])
-    parser.add_argument("--seeds", type=int, default=1000, help="how many")
-    parser.add_argument("--from", type=int, default=1, dest="first", help="the first")
+    parser.add_argument("--seeds", type=int, default=1000, help="number of seeds")
+    parser.add_argument("--from", type=int, default=1, dest="first", help="first seed")
     parser.add_argument("--workers", type=int, default=len(os.sched_getaffinity(0)))
-    parser.add_argument("--minutes", type=float, help="no new seed is begun after")
-    parser.add_argument("--evidence", type=Path, help="a file that the totals are added to")
-    parser.add_argument("--seed", type=int, help="this one alone")
-    parser.add_argument("--plan", type=Path, help="this plan alone")
-    parser.add_argument("--trace", action="store_true", help="tell the newest 200 events")
+    parser.add_argument("--minutes", type=float, help="start no new seed after this time")
+    parser.add_argument("--evidence", type=Path, help="add the totals to this file")
+    parser.add_argument("--seed", type=int, help="run only this seed")
+    parser.add_argument("--plan", type=Path, help="run only this saved plan")
+    parser.add_argument("--trace", action="store_true", help="print the last 200 events")
     a = parser.parse_args()
     if a.plan:
         return failed(Plan.loads(a.plan.read_text()), a.trace)
@@ -170,11 +170,11 @@ def main() -> int:
         keep(a.evidence, done)
     if done["violations"]:
         seed = done["violations"][0]["seed"]
-        print(f"\ntold, and made shorter: python -m tests.sim --seed {seed} --trace")
+        print(f"\nto shrink and trace it: python -m tests.sim --seed {seed} --trace")
         return 1
-    missing = never_met(done) if done["seeds"] >= FULL else []
+    missing = never_met(done) if done["seeds"] >= COVERAGE_SEEDS else []
     for name in missing:
-        print(f"never met: {name}")
+        print(f"never reached: {name}")
     return 2 if missing else 0
 
 

@@ -1,4 +1,4 @@
-"""Raft alone, for tests that read like the paper: one call in, named messages out."""
+"""The Raft state machine without I/O, for unit tests. Each input returns the messages sent."""
 from collections import namedtuple
 
 from libc.stdint cimport uint64_t
@@ -18,7 +18,7 @@ cdef class BareRaft:
     cdef Raft raft
     cdef public uint64_t now
     cdef public uint64_t entry_bytes
-    cdef readonly bint save                 # a hard state waits to be saved
+    cdef readonly bint save                 # the hard state needs to be saved
 
     def __init__(self, uint64_t id=1, int nodes=3, log=(), uint64_t term=0, uint64_t vote=0,
                  uint64_t commit=0, bint formed=True, bint start_rule=False, uint64_t seed=7,
@@ -50,25 +50,27 @@ cdef class BareRaft:
         for i in range(nodes):
             if i + 1 != <int>id:
                 self.raft.link_up(i + 1, self.now)
-        if not start_rule:                  # it started long ago
+        if not start_rule:                  # as if it had started long ago
             self.raft.no_vote_until_us = 0
 
     # ------------------------------------------------------------------------------------ inputs
     def tick(self, ms=0):
-        """Time goes on by so many milliseconds, then the clock is looked at."""
+        """Advance the clock by `ms`, then tick."""
         self.now += ms * MS
         self.raft.tick(self.now)
         return self.take()
 
     def campaigns(self):
-        """Time goes on to its election timeout."""
+        """Advance the clock to the election timeout, then tick."""
         self.now = max(self.now, self.raft.election_due_us)
         return self.tick()
 
     def step(self, int kind, uint64_t peer, uint64_t term, uint64_t index=0, uint64_t index_term=0,
              entries=(), uint64_t commit=0, uint64_t round=0, int flags=0, uint64_t last=0):
-        """One message; `entries` are terms, `last` is their end unless given. See `cut_to` and
-        `append_from` after it."""
+        """Deliver one message. `entries` are terms, and `last` defaults to the last of them.
+
+        The effect on the log is reported in `cut_to` and `append_from`.
+        """
         cdef Message m
         cdef Run runs[RUNS]
         memset(&m, 0, sizeof(m))
@@ -93,13 +95,13 @@ cdef class BareRaft:
         return self.take()
 
     def saved(self):
-        """The hard state is on disk."""
+        """Report that the hard state is on disk."""
         self.save = False
         self.raft.persisted(self.raft.version, 0, 0, self.now)
         return self.take()
 
     def durable(self, uint64_t index, uint64_t term=0):
-        """Its own log is on disk up to here; `term` of that entry when it was written."""
+        """Report that the log is on disk up to `index`, which had `term` when it was written."""
         self.raft.persisted(0, term or self.raft.terms.at(index), index, self.now)
         return self.take()
 
@@ -108,7 +110,7 @@ cdef class BareRaft:
         return self.take()
 
     def read(self, uint64_t ticket, bint lease=False):
-        """The grants that follow at once, and what is sent."""
+        """Request a read index, and return the reads that are granted immediately."""
         self.raft.read(ticket, lease, self.now)
         return self.grants()
 
@@ -137,7 +139,7 @@ cdef class BareRaft:
 
     # ----------------------------------------------------------------------------------- outputs
     def take(self):
-        """Ready, as the turn takes it; grants are kept."""
+        """Consume the Ready as the driver does, and return its messages. Grants are kept."""
         cdef Message m
         cdef size_t n
         cdef int i

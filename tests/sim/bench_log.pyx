@@ -1,6 +1,7 @@
-"""The log with flusher and recovery, and the hard state, as the turn drives them: step by step.
+"""Test harnesses that drive the log and the hard state step by step, as the driver does.
 
-On a Disk, or on the real kernel (disk None). The workers have no thread until `start`.
+They run on a simulated Disk, or on real files if `disk` is None. The workers have no threads until
+`start` is called.
 """
 import os
 
@@ -9,7 +10,7 @@ from libc.string cimport memset
 from libc.stdlib cimport free
 
 from dengine._core.base.interfaces cimport (CLAIM_WRITING, JOB_META, JOB_SYNC, JOB_WRITE, JOB_ZEROS,
-                                         PAGE, Io, Job)
+                                            PAGE, Io, Job)
 from dengine._core.base.fields cimport padded
 from dengine._core.base.kernel cimport kernel
 from dengine._core.disk.hard_state cimport Meta
@@ -30,14 +31,14 @@ cdef enum:
 
 
 cdef RecoveredLog find(Segments segments, list names):
-    """In the log of a node that has no snapshot."""
+    """Recover the log of a node that has no snapshot."""
     cdef Base base
     memset(&base, 0, sizeof(base))
     return recover(segments, names, &base, 0, NULL, None)
 
 
 def found(Disk disk not None, str directory="log") -> RecoveredLog:
-    """What a start finds, and nothing else of a start."""
+    """Run only the recovery scan, and return its result."""
     cdef Segments segments = Segments()
     segments.open(&disk.io, directory.encode(), 7, 9, 1 << 14, Worker())
     cdef RecoveredLog result = find(segments, disk.names(directory))
@@ -46,12 +47,12 @@ def found(Disk disk not None, str directory="log") -> RecoveredLog:
 
 
 def discard(bytes path not None, int fd=-1) -> int:
-    """As a worker removes a file, on the real kernel."""
+    """Remove a real file the way a worker does."""
     return kernel().discard(NULL, path, fd)
 
 
 cdef class LogBench:
-    """One log from its opening to its end. After a crash of the disk it is dropped, not closed."""
+    """An open log with its workers. After a simulated crash, drop it instead of closing it."""
     cdef readonly Disk disk
     cdef const Io *io
     cdef Log log
@@ -99,12 +100,12 @@ cdef class LogBench:
         self.log.truncate(to)
 
     def write(self, uint64_t commit=0):
-        """Inline, or as jobs; then the next segment is planned."""
+        """Write the appended entries, inline or as jobs, and plan the next segment."""
         self.log.write(self.flusher, commit, self.io.now_us(self.io.ctx))
         self.log.segments.plan()
 
     def run(self, int n=1 << 30) -> int:
-        """Up to n jobs of the flusher; how many there were."""
+        """Run up to n flusher jobs, and return how many ran."""
         cdef int i
         for i in range(n):
             if not self.flusher.run_one():
@@ -112,11 +113,11 @@ cdef class LogBench:
         return n
 
     def run_preparer(self) -> int:
-        """One job of the maker, or else of the preparer."""
+        """Run one allocator job or, if there is none, one background job."""
         return self.log.prealloc.allocator.run_one() or self.background.run_one()
 
     def write_zeros(self, bint inside):
-        """The preparer enters a write of zeros, or leaves it."""
+        """Pretend that the background worker is entering or leaving a write of zeros."""
         self.log.prealloc.zeroing.claim += CLAIM_WRITING if inside else -<int>CLAIM_WRITING
 
     def has_file_for(self, size_t payload) -> bool:
@@ -135,7 +136,7 @@ cdef class LogBench:
         return self.log.is_stuck(self.flusher, self.io.now_us(self.io.ctx))
 
     def reap(self) -> int:
-        """Takes back what the workers finished."""
+        """Process the jobs that the workers have finished, and return their number."""
         cdef Job *job = self.flusher.take()
         cdef uint64_t now = self.io.now_us(self.io.ctx)
         cdef int n = 0
@@ -157,7 +158,7 @@ cdef class LogBench:
         return n
 
     def settle(self, uint64_t commit=0):
-        """Everything appended is written and synced, as at a clean stop, and so are the marks."""
+        """Write and sync all entries and update the watermarks, as a clean shutdown does."""
         while self.log.synced < self.log.last:
             self.write(commit)
             self.flusher.hurry()
@@ -165,8 +166,10 @@ cdef class LogBench:
         self.refresh()
 
     def finish_jobs(self, uint64_t but=0):
-        """Waits for the flusher's thread, or does its work here; then takes the jobs back. `but` so
-        many of the newest are not waited for."""
+        """Wait for the flusher's jobs, except the newest `but`, and reap them.
+
+        If the flusher has no thread, run all its jobs here.
+        """
         cdef uint64_t number = self.flusher.ring.head - but
         if self.flusher.started:
             with nogil:
@@ -176,7 +179,7 @@ cdef class LogBench:
         self.reap()
 
     def refresh(self) -> int:
-        """The mark of the last sync, as after a while of idleness."""
+        """Write the watermark of the last sync, as an idle flusher does."""
         return refresh_mark(&self.log.sync_state, self.io)
 
     def start(self, int event_fd=-1):
@@ -237,12 +240,12 @@ cdef class LogBench:
 
     @property
     def jobs(self) -> int:
-        """Jobs of the flusher that were not run."""
+        """The number of pending flusher jobs."""
         return self.flusher.ring.head - load_acquire(&self.flusher.ring.done)
 
     @property
     def next_job(self) -> tuple | None:
-        """(kind, late, index, epoch) of the oldest job that was not run."""
+        """(kind, late, index, epoch) of the oldest pending job."""
         if not self.jobs:
             return None
         cdef Job *job = &self.flusher.ring.jobs[self.flusher.ring.done % 64]
@@ -261,7 +264,7 @@ cdef class LogBench:
 
     @property
     def tails(self) -> int:
-        """How many tails are kept in memory."""
+        """The number of tail buffers in memory."""
         cdef int n = 0
         t = self.log.oldest
         while t != NULL:
@@ -283,14 +286,14 @@ cdef class LogBench:
         return self.log.crc_at(index)
 
     def span(self, uint64_t first, uint64_t last, size_t max_bytes) -> tuple[bytes, int] | None:
-        """(bytes, how many records) of a piece in memory."""
+        """Return (bytes, record count) for a range in memory, or None."""
         cdef const char *at
         cdef uint64_t count
         cdef size_t n = self.log.span(first, last, max_bytes, &at, &count)
         return (at[:n], count) if n else None
 
     def place(self, uint64_t first, uint64_t last, size_t max_bytes):
-        """(epoch, offset, bytes, how many records) of a piece in its file."""
+        """Return (epoch, offset, size, record count) for a range in its file, or None."""
         cdef int fd, i
         cdef int64_t offset
         cdef uint64_t count
@@ -302,7 +305,7 @@ cdef class LogBench:
 
 
 cdef class MetaBench:
-    """The file `meta` and its saves, one job at a time, as turn.save submits them."""
+    """The file `meta`, saved one job at a time with the same jobs that a node submits."""
     cdef readonly Disk disk
     cdef Meta meta
     cdef SyncState marks
@@ -332,7 +335,7 @@ cdef class MetaBench:
                 free(self.flusher.ring.jobs[i % 64].owner)
 
     def save(self, uint64_t term, uint64_t vote) -> int:
-        """Submits both writes; the version that `saved` reaches once messages may rely on it."""
+        """Submit both writes. Return the version that `saved` reaches once the save is durable."""
         cdef char *page = self.meta.page(term, vote)
         cdef Job *job
         cdef int slot
@@ -351,7 +354,7 @@ cdef class MetaBench:
         return self.version
 
     def run(self) -> int:
-        """One job; its errno."""
+        """Run one job and return its errno."""
         cdef Job *job
         cdef int error = 0
         self.flusher.run_one()
@@ -379,7 +382,7 @@ cdef class MetaBench:
         self.meta.end(known)
 
     def lie(self):
-        """A sync of the log failed: the flusher saves what the next start must know."""
+        """Record a failed sync of the log for the next start, as the flusher does."""
         persist_failure(self.marks.hard, &self.disk.io)
 
     def close(self):

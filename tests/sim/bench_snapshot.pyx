@@ -1,4 +1,4 @@
-"""Writer and reader of snapshots as Python sees them, on a fake disk or on the real one."""
+"""Python wrappers for the snapshot writer and reader, on a simulated or real disk."""
 from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memset
 
@@ -21,7 +21,7 @@ cdef const Io *io_of(Disk disk) noexcept:
 
 
 cdef class WriterBench:
-    """A SnapshotWriter over the store as it is now; `disk` None: files."""
+    """A SnapshotWriter for the current contents of `kv`. It uses real files if `disk` is None."""
     cdef Disk disk
     cdef SnapshotWriter writer
 
@@ -29,7 +29,7 @@ cdef class WriterBench:
                  uint64_t index=5, uint64_t term=2, uint64_t crc=3, uint64_t cluster=7,
                  uint64_t incarnation=9, uint32_t format=1, Table leases=None):
         cdef SnapshotHeader h
-        memset(&h, 0xFF, sizeof(h))             # what is not the caller's is filled in
+        memset(&h, 0xFF, sizeof(h))             # the writer must set the remaining fields
         h.format = format
         h.cluster = cluster
         h.incarnation = incarnation
@@ -46,7 +46,7 @@ cdef class WriterBench:
         return self.writer.step()
 
     def run(self) -> int:
-        """Until it is complete; the number of steps."""
+        """Write the whole snapshot, and return the number of steps."""
         cdef int steps = 1
         while self.writer.step():
             steps += 1
@@ -70,7 +70,7 @@ cdef class ReaderBench:
         return self.reader.step()
 
     def run(self) -> bytes:
-        """To the end of the file, and closes it; what the engine gave, where it was loaded."""
+        """Read the whole file and close it. Return its engine section if it was loaded."""
         try:
             while self.reader.step():
                 pass

@@ -1,11 +1,10 @@
-"""What clients do with the in-memory cluster, what tests see of it; whether answers are stale."""
+"""Clients of the simulated cluster, the check for stale responses, and accessors for tests."""
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport int64_t, uint64_t
 
 from dengine._core.base.interfaces cimport (CONFLICT, EVENTUAL, MISSING, NOT_PROPOSED, NO_MEMORY,
-                                         NOT_UPGRADED, NO_SPACE, OK, OVERLOADED, RENEWAL, STATUSES,
-                                         UNKNOWN,
-                                         Item, Outcome)
+                                            NOT_UPGRADED, NO_SPACE, OK, OVERLOADED, RENEWAL,
+                                            STATUSES, UNKNOWN, Item, Outcome)
 from dengine._core.disk.record cimport ENTRY_TICK
 from dengine._core.disk.segments cimport offset_of
 from dengine._core.disk.preallocation cimport Segment
@@ -18,17 +17,17 @@ from dengine._core.raft.raft cimport Raft
 from dengine._core.raft.wire cimport FRAME_OK, Frame, frame_check
 from dengine._core.snapshot.metadata cimport RESERVED, engine_encode
 from dengine._core.store.command cimport (BATCH, COMMAND_HEADER, DELETE, DELETE_IF, EXISTS, GET,
-                                          GRANT, IS_REVISION, MACHINE_COMMAND, PUT, PUT_IF, REVOKE, UPGRADE,
-                                          TXN, encode_delete, encode_delete_if, encode_grant,
-                                          encode_machine_command, encode_put, encode_put_if, encode_revoke,
-                                          encode_upgrade)
+                                          GRANT, IS_REVISION, MACHINE_COMMAND, PUT, PUT_IF, REVOKE,
+                                          TXN, UPGRADE, encode_delete, encode_delete_if,
+                                          encode_grant, encode_machine_command, encode_put,
+                                          encode_put_if, encode_revoke, encode_upgrade)
 from dengine._core.store.idempotency cimport CHUNK, PinnedResults, Idempotency, CachedResult
 from dengine._core.store.kv cimport KV
 from dengine._core.store.leases cimport Leases
 from dengine._core.store.txn_codec cimport TIME_BYTES
-from tests.sim.platter cimport clock_us
+from tests.sim.memfs cimport clock_us
 from tests.sim.events cimport EV_CLIENT
-from tests.sim.holdings cimport crc_of, entry_of, level_of_command
+from tests.sim.disk_tracker cimport crc_of, entry_of, level_of_command
 from tests.sim.leases cimport Table
 from tests.sim.network cimport MemLink
 from tests.sim.nodes cimport SimNode
@@ -43,8 +42,8 @@ from tests.sim.views import encode_batch
 
 WORDS = [name.lower().replace("_", " ") for name in Status.__members__][:STATUSES]
 cdef enum:
-    LARGE = 600 << 10           # bytes of the largest values: some are not written in the turn
-    LATE = 3                    # entries that a follower has not heard to be committed
+    LARGE = 600 << 10           # maximum value size; large values are not written inline
+    LATE = 3                    # entries by which a settled follower may lag
 
 
 cdef class Client(Waiter):
@@ -55,25 +54,25 @@ cdef class Client(Waiter):
         cdef uint64_t revision = outcome.revision
         cdef const Item *item = NULL
         if status == NOT_UPGRADED and self.sequence:
-            raise Violation(f"{self!r} was given a number, so a leader may have it")
+            raise Violation(f"{self!r} has a sequence number, so a leader may have it")
         self.number = outcome.number
         if (self.kind == GRANT or self.kind == REVOKE or self.rule == RENEWAL
-                or self.kind == TXN and self.asked is None):
+                or self.kind == TXN and self.arguments is None):
             self.status = status
             self.ended_us = cluster.now_us
             (<SimNode>cluster.nodes[self.node]).open.pop(id(self), None)
             if self.rule == RENEWAL and status == OK:
-                self.there = there(self.key, (
+                self.there = existing_leases(self.key, (
                     <SimNode>cluster.nodes[self.node]).driver.core.machine.leases)
             return 0
-        if self.op == GET and status == OK:     # it may read now
+        if self.op == GET and status == OK:     # the read may be served now
             item = kv.get(PyBytes_AS_STRING(self.key), <unsigned>PyBytes_GET_SIZE(self.key))
             status = MISSING if item == NULL else OK
             revision = kv.revision
         self.status = status
         self.revision = revision
         self.ended_us = cluster.now_us
-        cluster.told[status] += 1
+        cluster.responses[status] += 1
         (<SimNode>cluster.nodes[self.node]).open.pop(id(self), None)
         if status <= CONFLICT:
             if self.kind == GET:
@@ -84,7 +83,7 @@ cdef class Client(Waiter):
                 for key, value in self.changes:
                     cluster.revisions[key] = 0 if value is None else revision
             elif self.kind == TXN:
-                self.given = writes.txn(*self.asked).result(writes.TxnResult(
+                self.result = writes.txn(*self.arguments).result(writes.TxnResult(
                     status == OK, revision, outcome.number, self.results))
             elif status == OK:
                 cluster.revisions[self.key_text] = (
@@ -95,19 +94,19 @@ cdef class Client(Waiter):
                     f"{self!r} is stale: {self.floor} had been seen before it began")
             if status != CONFLICT and revision > cluster.seen:
                 cluster.seen = revision
-        if cluster.story is not None:
-            cluster.tell(f"{self.words()}: {self.outcome()}")
-        return 0 if self.session is None else self.session.told(self)
+        if cluster.event_log is not None:
+            cluster.log_event(f"{self.describe()}: {self.outcome()}")
+        return 0 if self.session is None else self.session.on_response(self)
 
-    def words(self):
-        """What is asked, and where."""
+    def describe(self):
+        """Describe the request and its node."""
         value = b"=" + self.value[:20] if self.kind == PUT or self.kind == PUT_IF else b""
         return f"{self.name()} {(self.key_text + value).decode()} at node {self.node + 1}"
 
     def outcome(self):
-        """What it was told."""
+        """Describe the response."""
         if self.status < 0:
-            return "no answer yet"
+            return "no response yet"
         if self.status == OK and self.kind == GET:
             return f"{self.value[:20].decode()}, revision {self.revision}"
         if self.status <= CONFLICT:
@@ -115,11 +114,11 @@ cdef class Client(Waiter):
         return WORDS[self.status]
 
     def name(self):
-        """The kind of request."""
+        """Return the kind of request."""
         return {GET: ("linearizable read", "lease read", "eventual read", "renewal")[self.rule],
                 PUT: "put", DELETE: "delete", PUT_IF: "put if", DELETE_IF: "delete if",
                 BATCH: "batch", TXN: "transaction", GRANT: "grant", REVOKE: "revoke",
-                MACHINE_COMMAND: "order", UPGRADE: "rise"}[self.kind]
+                MACHINE_COMMAND: "machine command", UPGRADE: "upgrade"}[self.kind]
 
     def __repr__(self):
         return (f"<{self.name()} {self.key_text} {(self.value or b'')[:20]} "
@@ -127,26 +126,26 @@ cdef class Client(Waiter):
                 f"{self.began_us}..{self.ended_us}: status {self.status} revision {self.revision}>")
 
 
-cdef list there(bytes ids, Leases leases):
-    """Those of these leases that there are."""
+cdef list existing_leases(bytes ids, Leases leases):
+    """Return those of the encoded lease IDs that exist."""
     found = [int.from_bytes(ids[i:i + 8], "little") for i in range(0, len(ids), 8)]
     return [id for id in found if leases.find(id) != NULL]
 
 
-cdef Client asks(Client x, list compare, list then, list otherwise):
-    """It asks for this transaction."""
-    x.asked = compare, then, otherwise
-    x.changes = [(step["put"]["key"], step["put"]["value"]) for steps in x.asked[1:]
+cdef Client set_transaction(Client x, list compare, list then, list otherwise):
+    """Make `x` a request for this transaction."""
+    x.arguments = compare, then, otherwise
+    x.changes = [(step["put"]["key"], step["put"]["value"]) for steps in x.arguments[1:]
                  for step in steps if "put" in step]
     x.key_text = b" ".join([k + b"=" + v for k, v in x.changes])
-    x.command = build_txn(*x.asked)
+    x.command = build_txn(*x.arguments)
     x.body = x.command[COMMAND_HEADER:-TIME_BYTES]
     return x
 
 
 cdef class Session:
-    cdef int ask(self) except -1:
-        """The next request: what it is follows from the seed."""
+    cdef int send_next(self) except -1:
+        """Submit the next request, chosen from the seed."""
         cdef Cluster c = self.cluster
         cdef SimNode node
         cdef Client x
@@ -201,17 +200,17 @@ cdef class Session:
         self.current = x
         x.session = self
         c.submit(x)
-        if x.keyed and c.draw(20) == 0:         # sent twice at once, by a proxy, say
+        if x.keyed and c.draw(20) == 0:         # a concurrent duplicate, as from a proxy
             x.repeated = True
             c.submit(self.copy(x, self.node))
-        if c.draw(50) == 0 and self.current is x:               # nobody waits for it any more
+        if c.draw(50) == 0 and self.current is x:               # the client abandons the request
             c.count("client gave up")
             self.current = None
             return c.push(c.now_us + c.about(c.think_us), EV_CLIENT, -1, 0, self)
         return 0
 
     cdef Client batch(self, uint64_t timeout_us):
-        """Changes of some keys, now and then of one twice."""
+        """Return a random batch, which may change a key twice."""
         cdef Cluster c = self.cluster
         cdef Client x = c.new_client(self.node, b"", BATCH, 0, timeout_us)
         cdef uint64_t _
@@ -225,7 +224,7 @@ cdef class Session:
         return x
 
     cdef Client transaction(self, uint64_t timeout_us):
-        """Of what was seen last most still holds."""
+        """Return a random transaction that compares with the last revisions seen."""
         cdef Cluster c = self.cluster
         cdef Client x = c.new_client(self.node, b"", TXN, 0, timeout_us)
         cdef bytes key
@@ -237,10 +236,10 @@ cdef class Session:
             compare.append({"key": key, "revision": c.revisions.get(key, 0)})
         if c.draw(3) == 0:
             compare.append({"prefix": b"k", "newest": {"<": c.seen + c.draw(3)}})
-        return asks(x, compare, self.steps(4, False), self.steps(2, False))
+        return set_transaction(x, compare, self.steps(4, False), self.steps(2, False))
 
     cdef list steps(self, int most, bint nested):
-        """Unique values, counters, and reads whose answers have to be of one state."""
+        """Return random operations: puts of unique values, counters, deletes and reads."""
         cdef Cluster c = self.cluster
         cdef list found = []
         cdef uint64_t _, kind
@@ -264,7 +263,7 @@ cdef class Session:
                                       "then": [{"count": {"prefix": b"k"}}, *self.steps(1, True)]}})
         return found
 
-    cdef int told(self, Client x) except -1:
+    cdef int on_response(self, Client x) except -1:
         cdef Cluster c = self.cluster
         if self.current is not x:
             return 0
@@ -275,13 +274,13 @@ cdef class Session:
             return c.push(c.now_us + c.about(c.think_us), EV_CLIENT, -1, 0, self)
         return c.push(c.now_us + 1 + c.draw(20_000), EV_CLIENT, -1, 0, x)
 
-    cdef int ask_again(self, Client x) except -1:
-        """What was not proposed is safe to repeat, elsewhere; under a key, everything is."""
+    cdef int retry(self, Client x) except -1:
+        """Retry on a random node. `x` either was not proposed or has an idempotency key."""
         cdef Cluster c = self.cluster
         cdef Client y
         self.node = <int>c.draw(len(c.nodes))
         if not (<SimNode>c.nodes[self.node]).alive or c.now_us >= c.until_us:
-            return self.ask()
+            return self.send_next()
         c.count("client repeated")
         y = self.copy(x, self.node)
         x.repeated = True
@@ -292,16 +291,16 @@ cdef class Session:
     cdef Client copy(self, Client x, int node):
         cdef Client y = self.cluster.new_client(node, x.key_text, x.kind, 0, 200_000)
         y.value, y.changes, y.compare, y.against = x.value, x.changes, x.compare, x.against
-        y.asked, y.body = x.asked, x.body
-        y.command = bytes(bytearray(x.command))     # one under way has numbers of its own in it
+        y.arguments, y.body = x.arguments, x.body
+        y.command = bytes(bytearray(x.command))     # submitting stamps the bytes in place
         y.keyed = y.repeated = x.keyed
         y.session = self
         return y
 
 
-cdef class Cluster(Operated):
+cdef class Cluster(AdminCluster):
     def __init__(self, seed, nodes=3, strategy=0, **options):
-        """`options` override fields of storage.Setup."""
+        """`options` override fields of datadir.Setup."""
         super().__init__(seed, nodes, strategy, **options)
         self.clients = []
         self.sessions = []
@@ -311,7 +310,7 @@ cdef class Cluster(Operated):
         self.think_us = 5_000
 
     def load(self, int sessions):
-        """So many clients ask until `until_us`."""
+        """Start this many sessions, which send requests until `until_us`."""
         cdef Session s
         cdef int i
         for i in range(sessions):
@@ -322,13 +321,12 @@ cdef class Cluster(Operated):
 
     cdef int client_next(self, object what) except -1:
         if isinstance(what, Session):
-            return (<Session>what).ask()
-        return (<Client>what).session.ask_again(<Client>what)
+            return (<Session>what).send_next()
+        return (<Client>what).session.retry(<Client>what)
 
     def put(self, int node, bytes key not None, bytes value not None,
             uint64_t timeout_us=5_000_000, bytes idempotency=None, bint repeated=False):
-        """A write that a client of this node submits now, under an Idempotency-Key or not; it is
-        `repeated` where a copy of it may be applied though this one is not."""
+        """Submit a put to the node. Set `repeated` if another attempt of it may be applied."""
         cdef Client c = self.new_client(node, key, PUT, 0, timeout_us)
         c.value = value
         c.command = encode_put(key, value)
@@ -339,74 +337,74 @@ cdef class Cluster(Operated):
         return self.submit(c)
 
     def delete(self, int node, bytes key not None, uint64_t timeout_us=5_000_000):
-        """Likewise, a delete."""
+        """Submit a delete."""
         cdef Client c = self.new_client(node, key, DELETE, 0, timeout_us)
         c.command = encode_delete(key)
         return self.submit(c)
 
     def grant(self, int node, uint64_t ttl_ms, uint64_t lease=0, uint64_t timeout_us=5_000_000):
-        """Likewise, a new lease; its id is the `number` of the client."""
+        """Submit a lease grant. The client's `number` receives the lease ID."""
         cdef Client c = self.new_client(node, b"", GRANT, 0, timeout_us)
         c.command = encode_grant(lease, ttl_ms)
         return self.submit(c)
 
     def revoke(self, int node, uint64_t lease, uint64_t timeout_us=5_000_000):
-        """Likewise, the end of one."""
+        """Submit a lease revocation."""
         cdef Client c = self.new_client(node, b"", REVOKE, 0, timeout_us)
         c.command = encode_revoke(lease)
         return self.submit(c)
 
     def txn(self, int node, list compare not None, list then not None, list otherwise not None,
             uint64_t timeout_us=5_000_000):
-        """Likewise, a transaction; `given` has what its caller gets."""
-        return self.submit(asks(self.new_client(node, b"", TXN, 0, timeout_us), compare, then,
-                                otherwise))
+        """Submit a transaction. The client's `result` receives the result."""
+        return self.submit(set_transaction(self.new_client(node, b"", TXN, 0, timeout_us),
+                                           compare, then, otherwise))
 
     def write(self, int node, bytes command not None, uint64_t timeout_us=5_000_000):
-        """Likewise, the bytes of a transaction."""
+        """Submit an encoded transaction."""
         cdef Client c = self.new_client(node, b"", TXN, 0, timeout_us)
         c.command = command
         return self.submit(c)
 
-    def order(self, int node, bytes order not None, uint64_t timeout_us=5_000_000):
-        """Likewise, an order to a state machine."""
+    def machine_command(self, int node, bytes order not None, uint64_t timeout_us=5_000_000):
+        """Submit a state machine command."""
         cdef Client c = self.new_client(node, b"", MACHINE_COMMAND, 0, timeout_us)
         c.command = encode_machine_command(order)
         return self.submit(c)
 
     def renew(self, int node, leases, uint64_t timeout_us=5_000_000):
-        """Likewise, renewals; `value` has those that there are."""
+        """Submit lease renewals. The client's `there` receives the leases that still exist."""
         cdef Client c = self.new_client(node, b"", GET, RENEWAL, timeout_us)
         c.key = b"".join([int(lease).to_bytes(8, "little") for lease in leases])
         c.policy = RENEWAL
         return self.submit(c)
 
     def leases(self, int node):
-        """What the table of this node has: (TTL, deadline, keys) by id. Checks its invariants."""
+        """Check the node's lease table, and return (TTL, deadline, key count) by ID."""
         cdef Table t = Table()
         t.leases = (<SimNode>self.nodes[node]).driver.core.machine.leases
         return t.check()
 
     def time(self, int node):
-        """Replicated time there, in ms."""
+        """Return the node's replicated time in ms."""
         return (<SimNode>self.nodes[node]).driver.core.machine.clock.now_ms
 
     def rise(self, int node, uint64_t timeout_us=5_000_000):
-        """Likewise, an operation that raises the cluster to the highest level, and no more."""
+        """Submit a request that only upgrades the cluster to the newest version."""
         cdef Client c = self.new_client(node, b"", UPGRADE, 0, timeout_us)
         c.command = encode_upgrade()
         return self.submit(c)
 
     def level(self, int node):
-        """Of the cluster, as this node has applied it."""
+        """Return the cluster version that the node has applied."""
         return (<SimNode>self.nodes[node]).driver.core.machine.level
 
     def lacking(self, int node):
-        """What it tells those whose operation it refused last."""
+        """Return the reason that the node gave when it last refused a new operation."""
         return (<SimNode>self.nodes[node]).driver.core.lacking
 
     def get(self, int node, bytes key not None, int policy, uint64_t timeout_us=5_000_000):
-        """Likewise, a read."""
+        """Submit a read."""
         cdef Client c = self.new_client(node, key, GET, policy, timeout_us)
         c.key = key
         c.policy = policy
@@ -432,11 +430,11 @@ cdef class Cluster(Operated):
         cdef Outcome refused
         self.clients.append(c)
         node.open[id(c)] = c
-        if self.story is not None:
-            self.tell(f"{c.words()}: asked")
+        if self.event_log is not None:
+            self.log_event(f"{c.describe()}: asked")
         if node.old and c.command is not None and (
                 c.op == UPGRADE or level_of_command(c.command, len(c.command)) > node.old_level):
-            refused.status = NOT_UPGRADED       # the released version knows no such request
+            refused.status = NOT_UPGRADED       # the released version has no such request
             refused.revision = refused.number = 0
             c.done(&refused)
         else:
@@ -444,7 +442,7 @@ cdef class Cluster(Operated):
         return c
 
     def receive(self, int node, int peer, bytes data not None):
-        """Node `node` is given one frame as from `peer`: None, or why it refuses it."""
+        """Deliver one frame from `peer` to `node`. Return the reason if it is refused."""
         cdef Frame f
         cdef size_t used
         cdef SimNode n = <SimNode>self.nodes[node]
@@ -453,20 +451,20 @@ cdef class Cluster(Operated):
         return frames.receive(n.driver, peer, &f)
 
     def seats(self, int i):
-        """Does the leader know node i with its directory of now as a member?"""
+        """Return whether the leader lists node i, with its current directory, as a member."""
         cdef int leader = self.leader()
         return leader >= 0 and self.is_member((<SimNode>self.nodes[leader]).driver, i)
 
-    # -------------------------------------------------------------------------- what tests look at
+    # ------------------------------------------------------------------------- accessors for tests
     def cover(self):
-        """Likewise, with the answers by status."""
+        """Return the coverage counters, including responses by status."""
         table = super().cover()
         for i in range(<int>STATUSES):
-            table["answer: " + WORDS[i]] = self.told[i]
+            table["answer: " + WORDS[i]] = self.responses[i]
         return table
 
     def leader(self):
-        """The node that leads the highest term among the living; -1: none."""
+        """Return the running leader with the highest term, or -1."""
         cdef SimNode node
         cdef int best = -1
         cdef uint64_t term = 0
@@ -479,8 +477,10 @@ cdef class Cluster(Operated):
         return best
 
     def settled(self):
-        """All live, are connected and have applied the leader's log; no client waits. Who has room
-        on its disk knows it."""
+        """Return whether all members are running, connected and up to date with the leader.
+
+        No request may be pending, and every node with free disk space must have noticed it.
+        """
         cdef SimNode node, other
         cdef MemLink link
         cdef Driver top
@@ -506,7 +506,7 @@ cdef class Cluster(Operated):
         for node in members:
             full |= node.driver.core.prealloc.full
             if node.driver.core.prealloc.full and node.disk.state.space == <uint64_t>-1:
-                return False                    # it has room again and has not noticed
+                return False                    # it has not noticed the free space yet
         if full != (top.core.raft.full_slots != 0):
             return False
         for node in members:
@@ -515,13 +515,13 @@ cdef class Cluster(Operated):
         return top.core.raft.has_valid_lease(self.clock(leader))
 
     cdef bint is_member(self, Driver top, int i) except -1:
-        """Does `top` know the node of that index, with its directory of now, as a member?"""
+        """Return whether `top` lists node i, with its current directory, as a member."""
         cdef int slot = slot_in(&top.core.members, i + 1)
         return slot >= 0 and top.core.members.flags[slot] and (
             top.core.members.incarnation[slot] == (<SimNode>self.nodes[i]).setup.incarnation)
 
     cdef bint up_to_date(self, Driver driver, Driver top) except -1:
-        """What it has not applied yet is nothing but the time: that goes on."""
+        """Return whether the node has applied all but a few time ticks, which never stop."""
         cdef uint64_t index
         if top.core.log.last > driver.core.machine.applied + LATE:
             return False
@@ -532,11 +532,11 @@ cdef class Cluster(Operated):
         return True
 
     def clock(self, int i):
-        """What node i takes for the time."""
+        """Return the time on node i's clock."""
         return clock_us(&(<SimNode>self.nodes[i]).disk.state.clock)
 
     def set_clock(self, int i, uint64_t offset_us, int64_t drift_ppm):
-        """Before the node's start."""
+        """Set the offset and drift of node i's clock, before it starts."""
         (<SimNode>self.nodes[i]).disk.state.clock.offset_us = offset_us
         (<SimNode>self.nodes[i]).disk.state.clock.drift_ppm = drift_ppm
 
@@ -553,8 +553,8 @@ cdef class Cluster(Operated):
         """The oldest entry in the log of node i."""
         return (<SimNode>self.nodes[i]).driver.core.log.first()
 
-    def well(self):
-        """Do all members live and remember?"""
+    def is_healthy(self):
+        """Return whether all members are running and no node is recovering."""
         cdef SimNode node
         for node in self.nodes:
             if (self.checks.is_member(node.setup.incarnation) if not node.alive
@@ -567,20 +567,23 @@ cdef class Cluster(Operated):
         return (<SimNode>self.nodes[i]).driver.core.log.synced
 
     def with_sessions(self, int i):
-        """The nodes that have a session, as node i knows them."""
+        """Return the nodes that have a session in the state of node i."""
         cdef Driver driver = (<SimNode>self.nodes[i]).driver
         return sorted(driver.core.machine.sessions.table[j].node - 1
                       for j in range(driver.core.machine.sessions.count))
 
     def visit(self, int i, int visitor):
-        """The slot at node i of one that is no member, as if it had just been one."""
+        """Admit a non-member at node i as if it had recently been a member. Return its slot."""
         cdef Driver driver = (<SimNode>self.nodes[i]).driver
-        return driver.membership.admit(visitor + 1, (<SimNode>self.nodes[visitor]).setup.incarnation,
-                                     driver.core.raft.config_index + 1)
+        return driver.membership.admit(visitor + 1,
+                                       (<SimNode>self.nodes[visitor]).setup.incarnation,
+                                       driver.core.raft.config_index + 1)
 
     def same_results(self, int i, int j):
-        """Do two nodes hold the same results, by session and by key? One may have forgotten keys
-        that the other has not."""
+        """Return whether two nodes cache the same results, by session and by idempotency key.
+
+        One node may already have evicted keys that the other still has.
+        """
         cdef Driver a = (<SimNode>self.nodes[i]).driver, b = (<SimNode>self.nodes[j]).driver
         cdef Idempotency x = a.core.machine.idempotency, y = b.core.machine.idempotency
         cdef uint64_t n = min(x.count(), y.count())
@@ -596,7 +599,7 @@ cdef class Cluster(Operated):
         return (<SimNode>self.nodes[i]).driver.core.failed
 
     def commands(self):
-        """(index, payload) of every committed command, as `history.Commands` says."""
+        """(index, payload) of every committed command; see `history.Commands`."""
         return self.checks.commands
 
     def configs(self):
@@ -608,13 +611,13 @@ cdef class Cluster(Operated):
         return dict((<SimNode>self.nodes[i]).driver.core.kv.pin().scan())
 
     def states(self):
-        """What each living node says of itself."""
+        """Return each node's status report, or None for a dead node."""
         return [report(n.driver) if n.alive else None for n in self.nodes]
 
 
 cdef bytes sessions_of(Driver driver):
-    """As a snapshot would hold them, but for the time, and for what each node has of its own: up to
-    which order the state of its machines was saved."""
+    """Return the sessions in snapshot encoding, without the time and the node-local index up to
+    which state machines were saved."""
     cdef bytes engine = engine_encode((0, b""), driver.core.machine)
     return engine[:len(engine) - 16 - (8 * (1 + RESERVED) if driver.core.machine.level > 1 else 0)]
 

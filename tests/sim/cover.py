@@ -1,4 +1,4 @@
-"""What a campaign must have met at least once: otherwise it did not test what it says."""
+"""The situations that a full campaign must reach at least once, as names of coverage counters."""
 
 EXPECTED = (
     *(f"frame: {kind}" for kind in (

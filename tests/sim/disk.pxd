@@ -1,10 +1,10 @@
-# A disk behind the border Io: platter.pxd's files, as a process calls them and as tests see them.
+# A simulated disk: implements the interface Io on memfs.pxd, and lets tests inject faults.
 from dengine._core.base.interfaces cimport Io
-from tests.sim.platter cimport State
+from tests.sim.memfs cimport State
 
 
 cdef class Disk:
     cdef State *state
-    cdef Io io                  # what log, meta and flush are given; lives as long as the disk
+    cdef Io io                  # passed to the core; valid as long as the disk lives
 
     cdef int file_of(self, str path) except -1

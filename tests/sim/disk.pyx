@@ -1,17 +1,17 @@
-"""A disk in memory that forgets, fails and lies as a seed says: see disk.pxd."""
+"""An in-memory disk with seeded data loss and injected failures. See disk.pxd."""
 from libc.errno cimport EBADF, EBUSY, EEXIST, EFAULT, EFBIG, EIO, EMFILE, ENOENT, ENOSPC, ENOTTY
 from libc.stdint cimport int64_t, uint64_t
 from libc.stdlib cimport calloc, free
 from libc.string cimport memcmp, memcpy, memset
 
 from dengine._core.base.interfaces cimport PAGE, Mapping, iovec
-from tests.sim.platter cimport (CALL_CLOSE, CALL_DROP, CALL_OPEN, CALL_READ, CALL_RENAME,
-                                CALL_SIZE, CALL_SYNC, CALL_SYNC_DIR, CALL_UNLINK,
-                                CALL_WRITE, CLEAN, DIRTY, FILES, HANDLES, LIE, SECTOR, Fault,
-                                File, Name, State, arm, change, clock_us, cut_power, dirty, draw,
-                                file_at, file_new, forget_life, in_memory, land, lies_in,
-                                mount_again, name_made, name_of, next_fault, release, strikes,
-                                struck, take_off, used_space)
+from tests.sim.memfs cimport (CALL_CLOSE, CALL_DROP, CALL_OPEN, CALL_READ, CALL_RENAME, CALL_SIZE,
+                              CALL_SYNC, CALL_SYNC_DIR, CALL_UNLINK, CALL_WRITE, CLEAN, DIRTY,
+                              FALSELY_CLEAN, FILES, HANDLES, SECTOR, Fault, File, Name, State, arm,
+                              begin_sync, call_error, change, clock_us, count_call, cut_power,
+                              dirty, draw, ensure_name, file_at, finish_sync, in_memory,
+                              is_in_directory, kill_process, mount_again, name_of, new_file,
+                              next_fault, release, used_space)
 
 cdef extern from "<fcntl.h>" nogil:
     int O_CREAT, O_EXCL, O_TRUNC
@@ -24,26 +24,26 @@ cdef extern from *:
     const int M_MMAP_THRESHOLD
     int mallopt(int parameter, int value) nogil
 
-# Each file a mapping of its own, zeros at no cost and given back: in the heap, where the C library
-# puts them once the first is freed, they are cleared by hand and keep gigabytes.
+# Give each file its own mapping, which is zeroed for free and returned to the OS. By default the C
+# library switches to the heap after the first free, where it must clear them and retains gigabytes.
 mallopt(M_MMAP_THRESHOLD, 1 << 20)
 
 CALL_NAMES = ("open", "close", "write", "read", "sync", "rename", "unlink", "sync_dir", "size",
               "drop")
 
 
-# ------------------------------------------------------------------------------------- border Io
+# ---------------------------------------------------------------------------------- interface Io
 cdef int do_open(void *ctx, const char *path, int flags, int mode) noexcept nogil:
     cdef State *d = <State *>ctx
     cdef Name *name = name_of(d, path)
-    cdef int error = struck(d, CALL_OPEN), file, at
+    cdef int error = call_error(d, CALL_OPEN), file, at
     cdef File *f
     if error and not (d.dead and not d.ended and in_memory(path)):
         return error
     if name == NULL or name.file < 0:
         if not flags & O_CREAT:
             return -ENOENT
-        file = file_new(d)
+        file = new_file(d)
         if file < 0:
             return file
         error = change(d, path, file)
@@ -71,7 +71,7 @@ cdef int do_open(void *ctx, const char *path, int flags, int mode) noexcept nogi
 cdef int do_close(void *ctx, int fd) noexcept nogil:
     cdef State *d = <State *>ctx
     cdef File *f = file_at(d, fd)
-    cdef int error = struck(d, CALL_CLOSE), i
+    cdef int error = call_error(d, CALL_CLOSE), i
     if f == NULL:
         return -EBADF
     d.handles[fd % HANDLES].file = -1
@@ -92,7 +92,7 @@ cdef int64_t do_pwritev(void *ctx, int fd, const iovec *parts, int n,
                         int64_t offset) noexcept nogil:
     cdef State *d = <State *>ctx
     cdef File *f = file_at(d, fd)
-    cdef const Fault *fault = strikes(d, CALL_WRITE)
+    cdef const Fault *fault = count_call(d, CALL_WRITE)
     cdef uint64_t at = offset, left = <uint64_t>-1, size = 0
     cdef int i
     if f == NULL:
@@ -107,7 +107,7 @@ cdef int64_t do_pwritev(void *ctx, int fd, const iovec *parts, int n,
         return -ENOSPC
     if d.copies and d.space <= used_space(d) + PAGE:
         return -ENOSPC
-    if d.hold and d.flying >= 0:                # it comes after the sync that is under way
+    if d.hold and d.syncing_file >= 0:          # defer it until the sync in progress completes
         if d.late >= 0 or n != 1 or size > PAGE or at + size > f.size:
             return -EBUSY
         d.late = d.handles[fd % HANDLES].file
@@ -121,7 +121,7 @@ cdef int64_t do_pwritev(void *ctx, int fd, const iovec *parts, int n,
             return -EFBIG
         if at < f.extent or not zeros(<const char *>parts[i].iov_base, size):
             memcpy(f.cache + at, parts[i].iov_base, size)
-            dirty(f, at, at + size)             # else both tiers hold zeros there already
+            dirty(f, at, at + size)             # otherwise both tiers already hold zeros
         at += size
         left -= size
     if at > f.size:
@@ -132,7 +132,7 @@ cdef int64_t do_pwritev(void *ctx, int fd, const iovec *parts, int n,
 cdef int64_t do_pread(void *ctx, int fd, void *to, size_t n, int64_t offset) noexcept nogil:
     cdef State *d = <State *>ctx
     cdef File *f = file_at(d, fd)
-    cdef int error = struck(d, CALL_READ)
+    cdef int error = call_error(d, CALL_READ)
     if f == NULL or error:
         return -EBADF if f == NULL else error
     if <uint64_t>offset >= f.size:
@@ -144,10 +144,10 @@ cdef int64_t do_pread(void *ctx, int fd, void *to, size_t n, int64_t offset) noe
 
 
 cdef int do_allocate(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogil:
-    """What is behind the end of a file is zeros in both tiers already."""
+    """Extend the file. Both tiers already hold zeros beyond its end."""
     cdef State *d = <State *>ctx
     cdef File *f = file_at(d, fd)
-    cdef int error = struck(d, CALL_WRITE)
+    cdef int error = call_error(d, CALL_WRITE)
     cdef uint64_t end = <uint64_t>(offset + n)
     if f == NULL or error:
         return -EBADF if f == NULL else error
@@ -160,11 +160,11 @@ cdef int do_allocate(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogi
 
 
 cdef int do_fdatasync(void *ctx, int fd) noexcept nogil:
-    """All of the file; where it fails, what did not reach the platter is called clean as well."""
+    """Sync the whole file. A failed sync also marks the sectors that it did not write as clean."""
     cdef State *d = <State *>ctx
     cdef File *f = file_at(d, fd)
-    cdef bint ended = d.ended                   # then no process is left to make this call
-    cdef int error = struck(d, CALL_SYNC), file
+    cdef bint ended = d.ended                   # the process is already dead
+    cdef int error = call_error(d, CALL_SYNC), file
     cdef uint64_t i
     if d.clock.base_us == NULL:
         d.clock.offset_us += d.sync_us
@@ -174,20 +174,20 @@ cdef int do_fdatasync(void *ctx, int fd) noexcept nogil:
         return error
     file = d.handles[fd % HANDLES].file
     if error == 0:
-        take_off(d, file)
+        begin_sync(d, file)
         if not d.hold:
-            land(d)
+            finish_sync(d)
         return 0
-    land(d)
+    finish_sync(d)
     for i in range(f.low, f.high):
         if f.sectors[i] != DIRTY:
             continue
-        if d.forgets or draw(d) & 1:
-            f.sectors[i] = LIE
+        if d.loses_unsynced or draw(d) & 1:
+            f.sectors[i] = FALSELY_CLEAN
         else:
-            memcpy(f.platter + i * SECTOR, f.cache + i * SECTOR, SECTOR)
+            memcpy(f.stable + i * SECTOR, f.cache + i * SECTOR, SECTOR)
             f.sectors[i] = CLEAN
-    if not d.forgets and draw(d) & 1:
+    if not d.loses_unsynced and draw(d) & 1:
         f.synced_size = f.size
     return error
 
@@ -195,7 +195,7 @@ cdef int do_fdatasync(void *ctx, int fd) noexcept nogil:
 cdef int do_rename(void *ctx, const char *old, const char *new) noexcept nogil:
     cdef State *d = <State *>ctx
     cdef Name *name = name_of(d, old)
-    cdef int error = struck(d, CALL_RENAME), file
+    cdef int error = call_error(d, CALL_RENAME), file
     if error == 0 and (name == NULL or name.file < 0):
         error = -ENOENT
     if error:
@@ -208,7 +208,7 @@ cdef int do_rename(void *ctx, const char *old, const char *new) noexcept nogil:
 cdef int do_unlink(void *ctx, const char *path) noexcept nogil:
     cdef State *d = <State *>ctx
     cdef Name *name = name_of(d, path)
-    cdef int error = struck(d, CALL_UNLINK)
+    cdef int error = call_error(d, CALL_UNLINK)
     if error == 0 and (name == NULL or name.file < 0):
         error = -ENOENT
     return error if error else change(d, path, -1)
@@ -223,14 +223,14 @@ cdef int do_discard(void *ctx, const char *path, int fd) noexcept nogil:
 
 cdef int do_sync_dir(void *ctx, const char *path) noexcept nogil:
     cdef State *d = <State *>ctx
-    cdef int error = struck(d, CALL_SYNC_DIR), i, kept = 0
+    cdef int error = call_error(d, CALL_SYNC_DIR), i, kept = 0
     if d.clock.base_us == NULL:
         d.clock.offset_us += d.sync_us
     if error:
         return error
     for i in range(d.change_count):
-        if lies_in(d.changes[i].path, path):
-            name_made(d, d.changes[i].path).synced_file = d.changes[i].file
+        if is_in_directory(d.changes[i].path, path):
+            ensure_name(d, d.changes[i].path).synced_file = d.changes[i].file
         else:
             d.changes[kept] = d.changes[i]
             kept += 1
@@ -242,23 +242,23 @@ cdef int do_sync_dir(void *ctx, const char *path) noexcept nogil:
 cdef int64_t do_size(void *ctx, int fd) noexcept nogil:
     cdef State *d = <State *>ctx
     cdef File *f = file_at(d, fd)
-    cdef int error = struck(d, CALL_SIZE)
+    cdef int error = call_error(d, CALL_SIZE)
     if error:
         return error
     return -EBADF if f == NULL else <int64_t>f.size
 
 
 cdef int do_drop(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogil:
-    """What the kernel calls clean is read from the platter again."""
+    """Drop cached pages, so that sectors wrongly marked clean are read from the disk again."""
     cdef State *d = <State *>ctx
     cdef File *f = file_at(d, fd)
-    cdef int error = struck(d, CALL_DROP)
+    cdef int error = call_error(d, CALL_DROP)
     cdef uint64_t i
     if f == NULL or error:
         return -EBADF if f == NULL else error
     for i in range(<uint64_t>offset // SECTOR, <uint64_t>(offset + n + SECTOR - 1) // SECTOR):
-        if i < d.capacity // SECTOR and f.sectors[i] == LIE:
-            memcpy(f.cache + i * SECTOR, f.platter + i * SECTOR, SECTOR)
+        if i < d.capacity // SECTOR and f.sectors[i] == FALSELY_CLEAN:
+            memcpy(f.cache + i * SECTOR, f.stable + i * SECTOR, SECTOR)
             f.sectors[i] = CLEAN
     return 0
 
@@ -289,7 +289,7 @@ cdef int do_unmap(void *ctx, Mapping *m) noexcept nogil:
 
 
 cdef bint is_dirty(const File *f, uint64_t at, size_t n) noexcept nogil:
-    """Returns whether each page of the range has a dirty sector: a store into it never faults."""
+    """Return whether each page of the range has a dirty sector, so that a store cannot fault."""
     cdef uint64_t page, i
     for page in range(at // PAGE, (at + n - 1) // PAGE + 1):
         for i in range(page * (PAGE // SECTOR), (page + 1) * (PAGE // SECTOR)):
@@ -307,8 +307,11 @@ cdef void copy_in(File *f, uint64_t at, const char *bytes, size_t n) noexcept no
 
 cdef int do_store(void *ctx, Mapping *m, uint64_t offset, const void *bytes, size_t n,
                   uint64_t now_us) noexcept nogil:
-    """Counts as a write. A copy that is interrupted leaves any part of its bytes, not the first.
-    A write that is to fail faults here, and the pwrite behind it gets the error."""
+    """Copy into a mapping; this counts as a write.
+
+    An interrupted copy leaves an arbitrary part of its bytes, not necessarily a prefix. A write
+    that is due to fail faults here, and the pwrite that follows gets the error.
+    """
     cdef State *d = <State *>ctx
     cdef File *f = <File *>m.at
     cdef const Fault *fault = next_fault(d, CALL_WRITE)
@@ -341,29 +344,29 @@ cdef int do_load(void *ctx, Mapping *m, uint64_t offset, void *to, size_t n) noe
     return 0
 
 
-cdef int64_t do_room(void *ctx, const char *path) noexcept nogil:
+cdef int64_t do_free_space(void *ctx, const char *path) noexcept nogil:
     cdef State *d = <State *>ctx
     cdef uint64_t used = used_space(d)
     return <int64_t>(min(d.space, <uint64_t>1 << 62) - used) if d.space > used else 0
 
 
-cdef int do_own(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogil:
+cdef int do_unshare(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogil:
     return 0
 
 
-cdef int do_remember(void *ctx, int fd, int memo) noexcept nogil:
+cdef int do_set_cache_state(void *ctx, int fd, int cache_state) noexcept nogil:
     cdef State *d = <State *>ctx
     cdef File *f = file_at(d, fd)
-    if f == NULL or d.forgetful or d.ended:
+    if f == NULL or d.no_cache_state or d.ended:
         return -EBADF if f == NULL else -ENOTTY
-    f.memo = memo
+    f.cache_state = cache_state
     return 0
 
 
-cdef int do_recall(void *ctx, int fd) noexcept nogil:
+cdef int do_get_cache_state(void *ctx, int fd) noexcept nogil:
     cdef State *d = <State *>ctx
     cdef File *f = file_at(d, fd)
-    return -EBADF if f == NULL else -ENOTTY if d.forgetful else f.memo
+    return -EBADF if f == NULL else -ENOTTY if d.no_cache_state else f.cache_state
 
 
 cdef uint64_t do_mount(void *ctx, int fd) noexcept nogil:
@@ -387,7 +390,7 @@ cdef class Disk:
         self.state.capacity = (capacity + SECTOR - 1) // SECTOR * SECTOR
         self.state.space = <uint64_t>-1
         self.state.mount = 1
-        self.state.flying = -1
+        self.state.syncing_file = -1
         self.state.late = -1
         self.state.clock.offset_us = 1000000
         for i in range(HANDLES):
@@ -398,8 +401,8 @@ cdef class Disk:
             discard=do_discard, sync_dir=do_sync_dir, size=do_size, drop=do_drop,
             is_removed=do_is_removed,
             no_readahead=do_no_readahead, map=do_map, unmap=do_unmap, store=do_store, load=do_load,
-            free_space=do_room, unshare=do_own, set_cache_state=do_remember, get_cache_state=do_recall, mount=do_mount,
-            now_us=do_now_us,
+            free_space=do_free_space, unshare=do_unshare, set_cache_state=do_set_cache_state,
+            get_cache_state=do_get_cache_state, mount=do_mount, now_us=do_now_us,
             sleeps=NULL, cpu_us=NULL, coarse_us=NULL)
 
     def __dealloc__(self):
@@ -413,11 +416,11 @@ cdef class Disk:
 
     # ------------------------------------------------------------------------------- faults
     def kill(self):
-        """The process dies: its descriptors go, the page cache stays."""
-        forget_life(self.state)
+        """Kill the process: its descriptors are closed, and the page cache survives."""
+        kill_process(self.state)
 
     def power_cut(self):
-        """Each unsynced sector and each unsynced change of a name is kept or lost."""
+        """Cut the power: each unsynced sector and directory change is randomly kept or lost."""
         cut_power(self.state)
 
     def die(self):
@@ -425,18 +428,18 @@ cdef class Disk:
         self.state.dead = True
 
     def mount_again(self):
-        """What was not synced is lost as with power, under a kernel that lives on."""
+        """Remount the disk: unsynced data is lost as in a power cut, but without a reboot."""
         mount_again(self.state)
 
     def evict(self):
-        """The kernel needed its memory: what it held was written back first."""
+        """Simulate memory pressure: the kernel writes back its cache and drops the cache state."""
         cdef int i
         for i in range(FILES):
-            self.state.files[i].memo = 0
+            self.state.files[i].cache_state = 0
 
     def keep_no_memo(self):
-        """The kernel has no place for one."""
-        self.state.forgetful = True
+        """Simulate a kernel that cannot store the cache state."""
+        self.state.no_cache_state = True
 
     def fail(self, str call, int nth, int error, uint64_t keep=0):
         """The nth call of this kind from now on (1: the next) fails with `error`."""
@@ -449,32 +452,32 @@ cdef class Disk:
         self.state.faults[self.state.fault_count - 1].last = True
 
     def shorten(self, int nth, uint64_t keep):
-        """The nth write from now on stops after `keep` bytes."""
+        """Make the nth write from now on stop after `keep` bytes."""
         self.fail("write", nth, 0, keep)
 
     def fill(self, uint64_t left):
-        """Room for so many bytes more."""
+        """Leave only `left` bytes of free space."""
         self.state.space = used_space(self.state) + left
 
     def copy(self):
-        """A copy shares its blocks now: to write over them takes room, until the disk is free."""
+        """Simulate a reflink copy: overwriting needs free space until `free` is called."""
         self.state.copies = True
 
     def free(self):
-        """As much room as anybody wants."""
+        """Make the free space unlimited."""
         self.state.space = <uint64_t>-1
         self.state.copies = False
 
     def mend(self):
-        """No call fails any more."""
+        """Cancel all pending faults."""
         self.state.fault_count = 0
 
     def calls(self, str call) -> int:
-        """How many calls of this kind there were."""
+        """Return the number of calls of this kind so far."""
         return self.state.calls[CALL_NAMES.index(call)]
 
     def advance(self, uint64_t us):
-        """The clock goes on."""
+        """Advance the clock."""
         self.state.clock.offset_us += us
 
     @property
@@ -483,17 +486,17 @@ cdef class Disk:
 
     @property
     def dead(self) -> bool:
-        """Does every call fail?"""
+        """Whether every call fails."""
         return self.state.dead or self.state.ended
 
     @property
     def freed(self) -> int:
-        """How many files that had no name any more were freed by others than workers."""
+        """The number of unlinked files that were freed outside a worker."""
         return self.state.freed
 
     @property
     def stores(self) -> int:
-        """How many copies into mappings succeeded."""
+        """The number of successful copies into mappings."""
         return self.state.stores
 
     @property
@@ -517,7 +520,7 @@ cdef class Disk:
         return sorted(self.state.names[i].path.decode()[len(directory) + 1:]
                       for i in range(self.state.name_count)
                       if self.state.names[i].file >= 0
-                      and lies_in(self.state.names[i].path, prefix))
+                      and is_in_directory(self.state.names[i].path, prefix))
 
     def read(self, str path) -> bytes:
         """A file as the process sees it."""
@@ -525,24 +528,24 @@ cdef class Disk:
         return f.cache[:f.size]
 
     def durable(self, str path) -> bytes:
-        """What of a file is on the platter."""
+        """Return the file's contents in stable storage."""
         cdef File *f = &self.state.files[self.file_of(path)]
-        return f.platter[:f.synced_size]
+        return f.stable[:f.synced_size]
 
     def put(self, str path, bytes data not None):
-        """A file with these bytes, synced, as if it had always been there."""
+        """Create or replace a file, fully synced."""
         cdef State *d = self.state
-        cdef Name *name = name_made(d, path.encode())
+        cdef Name *name = ensure_name(d, path.encode())
         if name == NULL or <uint64_t>len(data) > d.capacity:
-            raise ValueError("no room on this disk")
+            raise ValueError("no space on this disk")
         if name.file < 0:
-            name.file = file_new(d)
+            name.file = new_file(d)
         name.synced_file = name.file
         cdef File *f = &d.files[name.file]
         memset(f.cache, 0, f.extent)
-        memset(f.platter, 0, f.extent)
+        memset(f.stable, 0, f.extent)
         memcpy(f.cache, <const char *>data, len(data))
-        memcpy(f.platter, <const char *>data, len(data))
+        memcpy(f.stable, <const char *>data, len(data))
         memset(f.sectors, CLEAN, d.capacity // SECTOR)
         f.low, f.high = d.capacity // SECTOR, 0
         f.flight_low = f.flight_high = 0
@@ -550,32 +553,32 @@ cdef class Disk:
         f.extent = max(f.extent, f.size)
 
     def leave(self, str path, bytes data not None):
-        """A file that a process wrote, and did not sync before it died; its name is durable."""
+        """Create a file with a durable name but unsynced contents, as a killed process would."""
         cdef File *f
         self.put(path, data)
         f = &self.state.files[self.file_of(path)]
-        memset(f.platter, 0, f.extent)
+        memset(f.stable, 0, f.extent)
         f.synced_size = 0
         dirty(f, 0, len(data))
 
     def write(self, str path, uint64_t offset, bytes data not None):
-        """Bytes change in cache and platter behind everybody's back."""
+        """Overwrite bytes in both tiers, bypassing the interface."""
         cdef File *f = &self.state.files[self.file_of(path)]
         if offset + len(data) > f.size:
             raise ValueError("beyond the end of the file")
         memcpy(f.cache + offset, <const char *>data, len(data))
-        memcpy(f.platter + offset, <const char *>data, len(data))
+        memcpy(f.stable + offset, <const char *>data, len(data))
 
     def flip(self, str path, uint64_t bit):
-        """One bit changes in cache and platter."""
+        """Flip one bit in both tiers."""
         self.write(path, bit // 8, bytes([self.read(path)[bit // 8] ^ 1 << bit % 8]))
 
     def truncate(self, str path, uint64_t size):
-        """The file ends at `size`, in cache and platter."""
+        """Truncate the file in both tiers."""
         self.put(path, self.read(path)[:size])
 
     def remove(self, str path):
-        """The name goes, in cache and platter, where it is there; so does the file."""
+        """Remove the file from both tiers, if it exists."""
         cdef Name *name = name_of(self.state, path.encode())
         if name != NULL:
             name.file = name.synced_file = -1
@@ -590,7 +593,7 @@ cdef class Disk:
         return {path: self.read(path) for path in self.paths()}
 
     def holds(self, dict files not None) -> bool:
-        """Are these all files, byte for byte? As `files() == files`, without a copy of them."""
+        """Return `files() == files`, without copying the contents."""
         cdef File *f
         cdef bytes data
         if set(self.paths()) != files.keys():

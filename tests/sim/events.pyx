@@ -1,4 +1,4 @@
-"""Simulated time: a heap of events and one seed. It knows no nodes."""
+"""Simulated time: an event queue and a seeded random generator, independent of nodes."""
 from cpython.ref cimport Py_DECREF, Py_INCREF
 from libc.math cimport log as ln
 from libc.stdlib cimport free
@@ -6,8 +6,8 @@ from libc.string cimport memset
 
 from dengine._core.base.memory cimport grown
 
-NAMES = ("", "tick", "turn", "data", "down", "dial", "sync", "prepare", "late", "resume", "silent",
-         "client", "call", "work", "make")
+NAMES = ("", "tick", "step", "data", "down", "dial", "sync", "background", "delayed sync", "resume",
+         "cut timeout", "client", "call", "work", "allocate")
 
 cdef uint64_t GOLDEN = 0x9E3779B97F4A7C15       # splitmix64
 cdef uint64_t MIX_1 = 0xBF58476D1CE4E5B9
@@ -31,13 +31,13 @@ cdef class Events:
         free(self.heap)
 
     cdef void clear(self) noexcept:
-        """Nothing is pending any more. What events refer to, the collector does not see."""
+        """Drop all pending events. The garbage collector cannot see their references."""
         while self.pending:
             self.pending -= 1
             if self.heap[self.pending].what != NULL:
                 Py_DECREF(<object>self.heap[self.pending].what)
 
-    # ----------------------------------------------------------------------------------- chance
+    # ------------------------------------------------------------------------------- randomness
     cdef uint64_t draw(self, uint64_t below) noexcept:
         self.random += GOLDEN
         cdef uint64_t x = self.random
@@ -47,11 +47,11 @@ cdef class Events:
         return x % below
 
     cdef uint64_t vary(self, uint64_t below) noexcept:
-        """A draw for what may be steady."""
+        """Return a random number below `below`, or the midpoint in steady mode."""
         return below // 2 if self.steady else self.draw(below)
 
     cdef uint64_t about(self, uint64_t mean) noexcept:
-        """Exponential around `mean`."""
+        """Return an exponentially distributed number, or its mean in steady mode."""
         if self.steady:
             return mean
         return <uint64_t>(-ln((1 + self.draw(1000000)) / 1000001.0) * mean) + 1
@@ -104,7 +104,7 @@ cdef class Events:
         self.heap[i] = last
 
     def at(self, uint64_t after_us, call):
-        """Calls `call()` after so many microseconds."""
+        """Schedule `call()` to run `after_us` microseconds from now."""
         self.push(self.now_us + after_us, EV_CALL, 0, 0, call)
 
     cdef int one(self) except -1:
@@ -119,14 +119,14 @@ cdef class Events:
             what()
         else:
             self.handle(&e, what)
-        return self.checked()
+        return self.check_after_event()
 
     def step(self):
-        """The next event, and all checks after it."""
+        """Run the next event and the checks that follow it."""
         self.one()
 
     def run_until(self, predicate, uint64_t limit_us):
-        """Steps until predicate() holds: True; or for limit_us: False."""
+        """Run until predicate() holds and return True, or return False after `limit_us`."""
         cdef uint64_t until = self.now_us + limit_us
         while not predicate():
             if self.pending == 0 or self.heap[0].at_us > until:
@@ -136,7 +136,7 @@ cdef class Events:
         return True
 
     def run_for(self, uint64_t us):
-        """Steps through so many microseconds."""
+        """Run for `us` microseconds of simulated time."""
         cdef uint64_t until = self.now_us + us
         while self.pending and self.heap[0].at_us <= until:
             self.one()
@@ -145,12 +145,12 @@ cdef class Events:
     cdef int handle(self, Event *e, object what) except -1:
         raise NotImplementedError
 
-    cdef int checked(self) except -1:
+    cdef int check_after_event(self) except -1:
         raise NotImplementedError
 
     # ------------------------------------------------------------------------------------ trace
     cdef void note(self, const Event *e) noexcept:
-        """Into the trace and the digest of events."""
+        """Add the event to the trace and the digest."""
         cdef Past *p = &self.past[self.passed % TRACE]
         self.passed += 1
         p.at_us, p.kind, p.node, p.more = self.now_us, e.kind, e.node, e.more
@@ -164,7 +164,7 @@ cdef class Events:
                  self.past[i % TRACE].node, self.past[i % TRACE].more)
                 for i in range(first, self.passed)]
 
-    def tell(self, text):
-        """What happens now, in words, for whoever asked for a story."""
-        if self.story is not None:
-            self.story.append(f"{self.now_us / 1e6:10.6f} s  {text}")
+    def log_event(self, text):
+        """Add a line to the event log, if that is enabled."""
+        if self.event_log is not None:
+            self.event_log.append(f"{self.now_us / 1e6:10.6f} s  {text}")

@@ -1,4 +1,4 @@
-"""A Machine that is given puts on leases, and time, without a log: for tests of what ends when."""
+"""Applies lease commands and time ticks to a Machine without a log, for tests of expiry."""
 from libc.stdint cimport uint64_t
 from libc.string cimport memset
 
@@ -14,7 +14,7 @@ from dengine._core.store.writes cimport Writes
 from tests.sim.leases cimport Table
 
 cdef enum:
-    SWITCH = 5                  # the entry after which a log may hold leases
+    SWITCH = 5                  # kind of the version switch entry that enables leases
 
 
 cdef class Expiry:
@@ -39,7 +39,7 @@ cdef class Expiry:
         self.apply(ENTRY_COMMAND, encode_revoke(id))
 
     def tick(self, uint64_t now, renewed=()) -> int:
-        """How much it did."""
+        """Apply a time tick, and return the amount of work done."""
         cdef bytes ids = b"".join([int(id).to_bytes(8, "little") for id in renewed])
         return self.apply(ENTRY_RENEWAL if ids else ENTRY_TICK, encode_tick(now, 0) + ids)
 
@@ -72,7 +72,7 @@ cdef class Expiry:
         return self.machine.clock.now_ms
 
     def keys(self) -> dict[bytes, int]:
-        """The lease of each key."""
+        """Return the lease of each key."""
         cdef Cursor at
         cdef const Item *item = tree_seek(self.machine.kv.root, &at, b"", 0)
         out = {}
@@ -82,7 +82,7 @@ cdef class Expiry:
         return out
 
     def table(self) -> Table:
-        """Its leases, which go on with it."""
+        """Return a live view of the lease table."""
         cdef Table table = Table()
         table.leases = self.machine.leases
         return table

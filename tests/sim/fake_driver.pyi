@@ -2,7 +2,7 @@ from collections.abc import Iterable
 
 from dengine._core.node.driver import Driver
 
-class FakeTurn(Driver):
+class FakeDriver(Driver):
     hold: bool
     lease: bool
     refuse_after: int

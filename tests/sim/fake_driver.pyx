@@ -1,7 +1,7 @@
-"""A Turn without Raft or log: applies to a real KV, answers when it is told to.
+"""A Driver without Raft or a log. It applies requests to a real KV, when the test chooses.
 
-It decides nothing: `hold` keeps requests until `release` or `fail`, else all that were submitted
-in one iteration of the loop are answered together in the next.
+With `hold` set, requests wait for `release` or `fail`. Otherwise all requests submitted in one
+iteration of the event loop are completed together in the next.
 """
 import asyncio
 
@@ -32,12 +32,12 @@ cdef class FakeCore(Core):
         return policy == EVENTUAL or policy != 0 and self.lease
 
 
-cdef class FakeTurn(Driver):
+cdef class FakeDriver(Driver):
     cdef public bint hold
     cdef public object error        # raised by submit
     cdef FakeCore fake
     cdef KV kv
-    cdef Machine machine            # makes the changes of transactions
+    cdef Machine machine            # applies the changes of transactions
     cdef list waiting
 
     def __init__(self):
@@ -51,7 +51,7 @@ cdef class FakeTurn(Driver):
 
     @property
     def lease(self) -> bool:
-        """May a lease read be answered at once?"""
+        """Whether a lease read may be served immediately."""
         return self.fake.lease
 
     @lease.setter
@@ -60,7 +60,7 @@ cdef class FakeTurn(Driver):
 
     @property
     def refuse_after(self) -> int:
-        """Calls of may_read until one says no; -1: never."""
+        """The number of calls of may_read before it returns False; -1: never."""
         return self.fake.refuse_after
 
     @refuse_after.setter
@@ -88,7 +88,7 @@ cdef class FakeTurn(Driver):
         self.kv.put(key, <unsigned>len(key), value, <unsigned>len(value), 0)
 
     def release(self, object which=None):
-        """Answers all that were submitted, or those at the given places, in that order."""
+        """Complete all pending requests, or those at the given positions in the given order."""
         cdef Waiter waiter
         cdef list waiters = self.waiting
         self.scheduled = False
@@ -97,28 +97,28 @@ cdef class FakeTurn(Driver):
             self.waiting = [w for i, w in enumerate(waiters) if i not in which]
             waiters = [waiters[i] for i in which]
         for waiter in waiters:
-            self.answer(waiter)
-        self.told()
+            self.complete(waiter)
+        self.notify()
 
     def fail(self, int status, uint64_t revision=0):
-        """Tells all that were submitted this Status; nothing is applied."""
+        """Complete all pending requests with this Status, without applying them."""
         cdef Waiter waiter
         cdef list waiters = self.waiting
         self.waiting = []
         for waiter in waiters:
-            tell(waiter, status, revision)
-        self.told()
+            finish(waiter, status, revision)
+        self.notify()
 
-    cdef int told(self) except -1:
+    cdef int notify(self) except -1:
         if self.on_results is not None:
             self.on_results()
         return 0
 
-    cdef int answer(self, Waiter waiter) except -1:
+    cdef int complete(self, Waiter waiter) except -1:
         cdef Command c
         cdef const Item *item
         if waiter.op == GET:
-            return tell(waiter, OK, 0)
+            return finish(waiter, OK, 0)
         memset(&c, 0, sizeof(c))
         if command_decode(waiter.command, len(waiter.command), &c):
             raise ValueError("not a command")
@@ -128,12 +128,12 @@ cdef class FakeTurn(Driver):
         if c.op == PUT_IF or c.op == DELETE_IF:
             if (item == NULL if c.compare == EXISTS
                     else c.revision != (0 if item == NULL else item.mod_revision)):
-                return tell(waiter, CONFLICT, 0 if item == NULL else item.mod_revision)
+                return finish(waiter, CONFLICT, 0 if item == NULL else item.mod_revision)
         if c.op == DELETE or c.op == DELETE_IF:
             deleted = self.kv.delete(c.key, c.key_size)
-            return tell(waiter, OK if deleted else MISSING, self.kv.revision)
+            return finish(waiter, OK if deleted else MISSING, self.kv.revision)
         self.kv.put(c.key, c.key_size, c.value, c.value_size, 0)
-        return tell(waiter, OK, self.kv.revision)
+        return finish(waiter, OK, self.kv.revision)
 
     cdef int transact(self, Waiter waiter, const Command *c) except -1:
         cdef Txn txn = Txn()
@@ -148,7 +148,7 @@ cdef bint no_lease(object state, uint64_t id, uint64_t keys) noexcept:
     return False
 
 
-cdef int tell(Waiter waiter, int status, uint64_t revision) except -1:
+cdef int finish(Waiter waiter, int status, uint64_t revision) except -1:
     cdef Outcome outcome
     outcome.status = status
     outcome.revision = revision

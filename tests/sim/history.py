@@ -1,6 +1,6 @@
-"""What clients were told against a plain replay of the committed log.
+"""Check the responses that clients received against a plain replay of the committed log.
 
-Knows commands and answers; it uses none of the code that applied them but the decoder.
+The replay shares only the command decoder with the code under test.
 """
 from __future__ import annotations
 
@@ -21,43 +21,42 @@ GET, PUT, DELETE, PUT_IF, DELETE_IF = range(5)
 OK, MISSING, CONFLICT, UNKNOWN = Status.OK, Status.MISSING, Status.CONFLICT, Status.UNKNOWN
 UNCHANGED = {Status[row.status] for row in OUTCOMES.values()
              if row.status and row.data is Data.UNCHANGED}
-TICK_FORGETS, ADD_FORGETS = 1000, 2
+EVICTED_PER_TICK, EVICTED_PER_ADD = 1000, 2
 IS_REVISION, BATCH, TXN, GRANT, REVOKE = 0, 5, 6, 7, 8
-COMPACT, ORDER, RISE, REGISTER = 9, 10, 15, 16
-KEYED, HEADER, HASHES, TIME = 64, 25, 24, 8     # a bit of an op; bytes of a command
+COMPACT, MACHINE_COMMAND, UPGRADE, REGISTER = 9, 10, 15, 16
+KEYED, HEADER, HASHES, TIME = 64, 25, 24, 8     # a flag in the op byte; field sizes in a command
 
-# A command; by how much the revision jumps; replicated time, what may be forgotten, and the leases
-# that are renewed; or None for the switch to level 2.
+# Each payload is a command (bytes), a revision jump (int), a tick (replicated time, idempotency
+# horizon, renewed leases), or the switch to cluster version 2 (None).
 Commands = list[tuple[int, bytes | int | tuple[int, ...] | None]]
-Changes = list[tuple[bytes, bytes | None]]      # None: the key goes
+Changes = list[tuple[bytes, bytes | None]]      # None deletes the key
 Configs = list[tuple[int, dict[int, int]]]      # the members: incarnation -> id
-Asked = dict[bytes, Any]                        # of transactions: what their bytes ask for
+Transactions = dict[bytes, Any]                 # encoded transaction -> its arguments
 
 
 def body_of(command: bytes) -> bytes:
-    """Of a transaction: without what a node writes into it."""
+    """Return a transaction's bytes without the fields that a node fills in."""
     return command[HEADER + (HASHES if command[0] & KEYED else 0):-TIME]
 
 
 def written_by(steps: Any) -> list[bytes]:
-    """The values that steps put, those of nested transactions too."""
+    """Return the values that the operations put, including those of nested transactions."""
     return [value for step in steps for name, fields in step.items() for value in (
         [fields["value"]] if name == "put" else
         written_by([*fields["then"], *fields.get("otherwise", ())]) if name == "txn" else [])]
 
 
 class Leases:
-    """By id: how long each lasts, and when it ends. Its keys end with its id, as those of locks
-    do."""
+    """The TTL and deadline of each lease. Like lock keys, its keys have its ID as a suffix."""
 
     def __init__(self) -> None:
         self.all: dict[int, tuple[int, int]] = {}
-        self.made = 0
+        self.auto_ids = 0
 
     def grant(self, id: int, ttl: int, now: int) -> None:
         if id == 0:
-            id = FIRST_OWN + self.made
-            self.made += 1
+            id = FIRST_OWN + self.auto_ids
+            self.auto_ids += 1
         self.all.setdefault(id, (ttl, now + ttl))
 
     def renew(self, id: int, now: int) -> None:
@@ -66,7 +65,7 @@ class Leases:
             self.all[id] = ttl, now + ttl
 
     def due(self, now: int) -> list[int]:
-        """The earliest first."""
+        """Return the expired leases, earliest first."""
         return [id for end, id in sorted((end, id) for id, (_, end) in self.all.items())
                 if end <= now]
 
@@ -74,21 +73,21 @@ class Leases:
 class Replay:
     """The states that a committed log of puts and deletes goes through, by revision."""
 
-    def __init__(self, commands: Commands, configs: Configs, asked: Asked) -> None:
+    def __init__(self, commands: Commands, configs: Configs, arguments: Transactions) -> None:
         self.revision = self.copies = 0
         self.model = Model()
         self.outcomes: dict[bytes, list[Outcome]] = defaultdict(list)   # of transactions
-        self.gaps: list[tuple[int, int]] = []  # the revision jumped over what is in between
+        self.gaps: list[tuple[int, int]] = []   # (before, after) of each revision jump
         self.state: dict[bytes, bytes] = {}
         self.of_value: dict[bytes, list[int]] = {}  # revisions of the puts of this value
-        self._sessions: dict[int, tuple[int, int, int]] = {}    # of a node: incarnation, nonce, id
-        self._floors: dict[int, int] = {}       # by id of a session that lives
-        self._done: dict[int, set[int]] = {}    # likewise: the sequences applied
+        self._sessions: dict[int, tuple[int, int, int]] = {}    # node -> incarnation, nonce, ID
+        self._floors: dict[int, int] = {}       # by ID of a live session
+        self._done: dict[int, set[int]] = {}    # by session ID: the applied sequence numbers
         self._revisions: dict[bytes, list[int]] = defaultdict(lambda: [0])
         self._values: dict[bytes, list[bytes | None]] = defaultdict(lambda: [None])
-        self.again = self.forgotten = 0         # copies under an Idempotency-Key; keys that went
+        self.again = self.forgotten = 0         # retries with an Idempotency-Key; evicted keys
         self._keys: dict[bytes, tuple[int, int]] = {}   # oldest first: time, hash of the request
-        self._gone: set[bytes] = set()          # keys whose requests may be applied anew
+        self._evicted: set[bytes] = set()       # evicted keys, whose requests may be applied again
         self._clock = self._horizon = 0
         self.leases = Leases()
         self._members: dict[int, int] = {}
@@ -97,7 +96,7 @@ class Replay:
             while later and later[0][0] < index:
                 self._reconfigure(later.popleft()[1])
             if payload is None:
-                self.leases.next_id = self.revision if self.gaps else 0
+                self.leases.auto_ids = self.revision if self.gaps else 0
                 continue
             if isinstance(payload, int):
                 self._jump(payload)
@@ -109,11 +108,11 @@ class Replay:
             if op == REGISTER:
                 self._register(index, *fields[:3])
                 continue
-            if session and not self._first(session, sequence, floor):
+            if session and not self._is_first_attempt(session, sequence, floor):
                 continue
-            if not self._first_under_key(payload):
+            if not self._is_first_with_key(payload):
                 continue
-            if op in (RISE, COMPACT, ORDER):
+            if op in (UPGRADE, COMPACT, MACHINE_COMMAND):
                 continue
             if op in (GRANT, REVOKE):
                 self._lease(op, *fields[0])
@@ -122,7 +121,7 @@ class Replay:
                 self._change(fields[0], payload)
                 continue
             if op == TXN:
-                self._transact(asked[body_of(payload)], payload)
+                self._transact(arguments[body_of(payload)], payload)
                 continue
             compare, revision, key, value = fields
             if op in (PUT_IF, DELETE_IF):
@@ -135,11 +134,11 @@ class Replay:
         self.gaps.append((self.revision, self.revision + by))
         self.revision += by
         self.model.revision += by
-        self.leases.next_id += by
+        self.leases.auto_ids += by
 
     def _tick(self, clock: int, horizon: int, *renewed: int) -> None:
         self._clock, self._horizon = max(clock, self._clock), max(horizon, self._horizon)
-        self._forget(TICK_FORGETS)
+        self._evict(EVICTED_PER_TICK)
         for id in renewed:
             self.leases.renew(id, self._clock)
         for id in self.leases.due(self._clock):
@@ -153,12 +152,12 @@ class Replay:
         self.leases.grant(id, ttl, self._clock)
 
     def _end(self, id: int) -> None:
-        """All of its keys go at one revision."""
+        """Delete the lease, and all its keys at one revision."""
         if self.leases.all.pop(id, None):
             self._change([(key, None) for key in self.state if key.endswith(b"@%016x" % id)], b"")
 
     def _reconfigure(self, members: dict[int, int]) -> None:
-        """Sessions of directories that are no members any more end."""
+        """End the sessions of incarnations that are no longer members."""
         self._members = members
         for node, (incarnation, _, session) in list(self._sessions.items()):
             if members.get(incarnation) != node:
@@ -166,16 +165,15 @@ class Replay:
 
     def _register(self, index: int, node: int, incarnation: int, nonce: int) -> None:
         if self._members.get(incarnation) != node:
-            return                              # it was removed since it asked
+            return                              # removed since it sent the request
         if self._sessions.get(node, ())[:2] != (incarnation, nonce):
             if node in self._sessions:
                 del self._done[self._sessions[node][2]]
             self._sessions[node] = incarnation, nonce, index
             self._done[index], self._floors[index] = set(), 1
 
-    def _first(self, session: int, sequence: int, floor: int) -> bool:
-        """Is a write to be applied? Not twice, not once nobody waits for it, not of a process that
-        the next one of its node has followed."""
+    def _is_first_attempt(self, session: int, sequence: int, floor: int) -> bool:
+        """Return whether to apply a write: not a duplicate, abandoned or from an ended session."""
         if session not in self._done:
             return False
         self._floors[session] = max(floor, self._floors[session])
@@ -185,51 +183,51 @@ class Replay:
         self._done[session].add(sequence)
         return True
 
-    def _first_under_key(self, command: bytes) -> bool:
-        """Is it the first of its Idempotency-Key, as far as that is remembered? Or it has none."""
+    def _is_first_with_key(self, command: bytes) -> bool:
+        """Return whether the command has no idempotency key, or one that is not cached."""
         if (known := idempotency_of(command)) is None:
             return True
         if known[0] in self._keys:
             self.again += 1
             return False
-        self._forget(ADD_FORGETS)
+        self._evict(EVICTED_PER_ADD)
         self._keys[known[0]] = self._clock, known[1]
         return True
 
-    def _may_come_again(self, command: bytes) -> bool:
+    def _may_be_applied_again(self, command: bytes) -> bool:
         known = idempotency_of(command)
-        return known is not None and known[0] in self._gone
+        return known is not None and known[0] in self._evicted
 
-    def _forget(self, limit: int) -> None:
-        """So many that are older than the horizon are remembered no more."""
+    def _evict(self, limit: int) -> None:
+        """Evict up to `limit` idempotency keys that are older than the horizon."""
         for key in list(islice(self._keys, limit)):
             if self._keys[key][0] >= self._horizon:
                 return
             del self._keys[key]
-            self._gone.add(key)
+            self._evicted.add(key)
             self.forgotten += 1
 
-    def _transact(self, asked: Any, command: bytes) -> None:
+    def _transact(self, arguments: Any, command: bytes) -> None:
         before = dict(self.model.store)
         if any(step["put"]["lease"] not in self.leases.all
-               for step in asked[1] if "lease" in step.get("put", ())):
-            return                              # it has ended, and its key with it
+               for step in arguments[1] if "lease" in step.get("put", ())):
+            return                              # the lease has expired
         try:
-            self.outcomes[body_of(command)].append(self.model.txn(*asked))
-        except RequestError:                    # a sum that is none: nothing was changed
+            self.outcomes[body_of(command)].append(self.model.txn(*arguments))
+        except RequestError:                    # an invalid add; nothing changed
             return
         after = self.model.store
-        self._note([(key, after[key].value if key in after else None)
-                    for key in {**before, **after} if before.get(key) != after.get(key)], command,
-                   counts=True)
-        self.revision = self.model.revision     # taken also for a key that came and went
+        self._record([(key, after[key].value if key in after else None)
+                      for key in {**before, **after} if before.get(key) != after.get(key)], command,
+                     counts=True)
+        self.revision = self.model.revision     # advances even if a key was put and deleted
 
     def _change(self, changes: Changes, command: bytes) -> None:
         self.model.write(changes, None)
-        self._note(changes, command)
+        self._record(changes, command)
 
-    def _note(self, changes: Changes, command: bytes, counts: bool = False) -> None:
-        """All at one revision, which is taken if there is anything to change."""
+    def _record(self, changes: Changes, command: bytes, counts: bool = False) -> None:
+        """Record the changes at one revision, which advances only if something changes."""
         revision = self.revision + 1
         for key, value in changes:
             if value is None and key not in self.state:
@@ -241,14 +239,14 @@ class Replay:
                 del self.state[key]
                 continue
             self.state[key] = value
-            if counts and value.isdigit():      # of a counter: the model says what it has to be
+            if counts and value.isdigit():      # a counter, which the model checks
                 continue
-            assert value not in self.of_value or self._may_come_again(command), (
+            assert value not in self.of_value or self._may_be_applied_again(command), (
                 f"{value!r} was applied twice")
             self.of_value.setdefault(value, []).append(revision)
 
     def lost(self, revision: int) -> bool:
-        """May this be the revision of a write that was on no disk when a majority forgot?"""
+        """Return whether this revision is in a gap, so that its write may have been lost."""
         return any(low < revision < high for low, high in self.gaps)
 
     def at(self, key: bytes, revision: int) -> bytes | None:
@@ -256,20 +254,21 @@ class Replay:
         return self._values[key][bisect_right(self._revisions[key], revision) - 1]
 
     def changes(self) -> Iterator[tuple[bytes, int, bytes | None, bytes | None]]:
-        """Each change of a key: its revision, the value before and the new one."""
+        """Yield (key, revision, old value, new value) for every change."""
         for key, revisions in self._revisions.items():
             values = self._values[key]
             for i in range(1, len(revisions)):
                 yield key, revisions[i], values[i - 1], values[i]
 
 
-def left_no_trace(c: Any, replay: Replay) -> bool:
-    """A transaction that took no revision may be lost right before a jump."""
-    return any(low == c.revision for low, _ in replay.gaps) and not has_put(c.asked[1:], c.given)
+def is_noop_before_jump(c: Any, replay: Replay) -> bool:
+    """Return whether `c` is a transaction without puts that ran just before a revision jump."""
+    return any(low == c.revision for low, _ in replay.gaps) and not has_put(
+        c.arguments[1:], c.result)
 
 
 def has_put(branches: Any, given: Outcome) -> bool:
-    """Did it put anything? Steps of a branch that was not made do not count."""
+    """Return whether the branch that was executed put anything."""
     steps = branches[0 if given.succeeded else 1]
     for i, step in enumerate(steps):
         for name, fields in step.items():
@@ -282,35 +281,35 @@ def has_put(branches: Any, given: Outcome) -> bool:
 
 
 def check(commands: Commands, clients: list[Any], configs: Configs) -> Replay:
-    """Every answer must follow from the log. Values of puts are unique in the run."""
+    """Check every response against the log. The values of puts must be unique in the run."""
     replay = Replay(commands, configs, {
-        c.body: c.asked for c in clients if c.asked})
+        c.body: c.arguments for c in clients if c.arguments})
     given = Counter(c.number for c in clients
                     if c.kind == GRANT and c.status == OK and c.number >= FIRST_OWN)
-    assert len(given) == given.total(), f"one id was given to two leases: {given.most_common(1)}"
+    assert len(given) == given.total(), f"two leases have the same ID: {given.most_common(1)}"
     for c in clients:
         assert c.status >= 0, f"{c!r} was never answered"
         values = ([v for _, v in c.changes if v is not None] if c.kind == BATCH else
-                  written_by([*c.asked[1], *c.asked[2]]) if c.asked else [c.value])
-        there = [v for v in values if v in replay.of_value]
+                  written_by([*c.arguments[1], *c.arguments[2]]) if c.arguments else [c.value])
+        applied = [v for v in values if v in replay.of_value]
         if c.status <= MISSING and replay.lost(c.revision):
-            assert not there or c.kind == GET or c.repeated, f"{c!r}: it is there again"
-        elif c.asked:
-            if c.given is not None:
-                assert replay.lost(c.revision) or left_no_trace(c, replay) or any(
-                    c.given[:2] == known[:2] and c.given.results in (None, known.results)
-                    for known in replay.outcomes[c.body]), f"{c!r}: not so"
+            assert not applied or c.kind == GET or c.repeated, f"{c!r}: a lost write reappeared"
+        elif c.arguments:
+            if c.result is not None:
+                assert replay.lost(c.revision) or is_noop_before_jump(c, replay) or any(
+                    c.result[:2] == known[:2] and c.result.results in (None, known.results)
+                    for known in replay.outcomes[c.body]), f"{c!r}: the result differs from the log"
             elif not c.repeated and c.status in UNCHANGED:
-                assert not there, f"{c!r}: it was applied"
+                assert not applied, f"{c!r}: it was applied"
         elif c.kind in (PUT, PUT_IF, BATCH):
             if c.status == OK:
                 assert all(c.revision in replay.of_value.get(v, ()) for v in values), (
                     f"{c!r}: acknowledged and lost")
             elif not c.repeated and c.status in UNCHANGED:
-                assert not there, f"{c!r}: it was applied"
+                assert not applied, f"{c!r}: it was applied"
             if c.kind == BATCH and c.status <= MISSING:
                 assert all(replay.at(k, c.revision) == v for k, v in dict(c.changes).items()), (
-                    f"{c!r}: that is not what it made")
+                    f"{c!r}: the batch differs from the log")
         elif c.kind in (DELETE, DELETE_IF):
             if c.status == OK:
                 assert replay.at(c.key_text, c.revision) is None, f"{c!r}: it is not deleted"

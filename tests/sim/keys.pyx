@@ -1,13 +1,14 @@
-"""The table of results by Idempotency-Key, for tests that go key by key."""
+"""A Python wrapper for the table of results cached by Idempotency-Key."""
 from libc.stdint cimport uint64_t
 from libc.string cimport memset
 
 from dengine._core.store.command cimport Command
-from dengine._core.store.idempotency cimport CHUNK, IDEMPOTENCY_MAX, PinnedResults, Idempotency, CachedResult
+from dengine._core.store.idempotency cimport (CHUNK, IDEMPOTENCY_MAX, CachedResult, Idempotency,
+                                              PinnedResults)
 
 
 cdef class Keys:
-    """Keys are numbers. `close`: they have eight places in one table, side by side."""
+    """Keys are integers. With `close`, they collide in eight adjacent slots of one table."""
     cdef Idempotency table
 
     def __init__(self, bint close=False):
@@ -38,7 +39,7 @@ cdef class Keys:
         self.table.add(&k)
 
     def fill(self, uint64_t clock):
-        """As many as there may be."""
+        """Fill the table to its limit."""
         cdef uint64_t i
         for i in range(<uint64_t>IDEMPOTENCY_MAX):
             self.add(i, i, clock)
@@ -55,7 +56,7 @@ cdef class Keys:
         return self.table.pin()
 
     def revisions(self, PinnedResults pin not None):
-        """Of all that a pin holds."""
+        """Return the revisions of all pinned results."""
         cdef const CachedResult *k
         cdef uint64_t n = pin.take(CHUNK, &k), i
         out = []

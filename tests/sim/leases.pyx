@@ -1,4 +1,4 @@
-"""A table of leases, for tests: what is in it, and every invariant of leases.pxd."""
+"""A Python wrapper for the lease table, with a check of every invariant in leases.pxd."""
 import time
 
 from libc.stdint cimport uint32_t, uint64_t
@@ -12,7 +12,7 @@ FIRST_OWN = AUTO_LEASE_IDS
 
 
 cdef class Table:
-    """Leases whose keys are put on and taken off without a store."""
+    """A lease table whose keys are attached and detached without a store."""
 
     def __init__(self):
         self.leases = Leases()
@@ -24,7 +24,7 @@ cdef class Table:
         return self.leases.renew(id, now)
 
     def end(self, uint64_t id):
-        """Takes off all of its keys first."""
+        """Detach all keys of the lease, and delete it."""
         cdef char key[MAX_KEY]
         cdef uint32_t size = self.leases.first_key(id, key)
         while size:
@@ -42,7 +42,7 @@ cdef class Table:
         self.leases.detach(id, key, <uint32_t>len(key))
 
     def due(self, uint64_t now) -> int:
-        """The id of the lease that ends next; 0: none is due."""
+        """Return the ID of the next expired lease, or 0."""
         cdef const Item *lease = self.leases.due(now)
         return 0 if lease == NULL else id_of(lease)
 
@@ -58,8 +58,7 @@ cdef class Table:
         return self.leases.digest()
 
     def check(self) -> dict[int, tuple[int, int, int]]:
-        """(TTL, deadline, number of keys) by id. Raises AssertionError unless all invariants hold.
-        """
+        """Assert all invariants, and return (TTL, deadline, key count) by ID."""
         cdef Cursor at
         cdef const Item *lease = tree_seek(self.leases.root, &at, b"", 0)
         cdef uint64_t place, single = 0, keys = 0
@@ -82,11 +81,11 @@ cdef class Table:
             assert id_of(lease) in out
             single += 1
             lease = tree_next(&at)
-        assert single == keys, "a key is counted that no lease has"
+        assert single == keys, "the key counts differ from the attached keys"
         return out
 
     def bytes_used(self) -> int:
-        """Memory of all of them."""
+        """Return the memory used by all leases."""
         return (node_bytes(self.leases.root) + node_bytes(self.leases.keys)
                 + self.leases.capacity * sizeof(self.leases.queue[0]))
 
@@ -95,7 +94,7 @@ cdef class Pinned:
     cdef PinnedLeases pin
 
     def contents(self) -> dict[int, tuple[int, int, bytes]]:
-        """(TTL, deadline, key of its own) by id, as they were; to be asked once."""
+        """Return (TTL, deadline, inline key) by ID. This consumes the pin."""
         cdef const Item *lease = self.pin.next
         out = {}
         while lease != NULL:
@@ -120,7 +119,7 @@ cdef size_t node_bytes(const Node *node) noexcept:
 
 
 def measure(uint64_t n) -> dict[str, float]:
-    """ns for each of n leases of one key, with mixed TTLs; bytes for each."""
+    """Return the ns per operation and bytes per lease, for n one-key leases with mixed TTLs."""
     cdef Table t = Table()
     cdef Leases leases = t.leases
     cdef char key[32]

@@ -1,4 +1,4 @@
-"""The blocks of memory that are alive in a debug build, by the function that allocated them."""
+"""Counts of live allocations in a debug build, by allocating function."""
 from libc.stdint cimport int64_t
 
 cdef extern from "native.h" nogil:
@@ -21,7 +21,7 @@ COUNTED = bool(IS_COUNTED)
 
 
 def blocks() -> dict[str, int]:
-    """function -> blocks; those without any are left out."""
+    """Return the number of live blocks for each function that has any."""
     cdef live_site *s = live_sites()
     cdef dict found = {}
     while s != NULL:

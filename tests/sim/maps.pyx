@@ -1,4 +1,4 @@
-"""Arrays that grow and hash maps of words, in C. See maps.pxd."""
+"""Growable arrays and hash maps of 64-bit words. See maps.pxd."""
 from libc.stdlib cimport calloc, free
 
 from dengine._core.base.memory cimport grown

@@ -1,8 +1,8 @@
-# Links in memory between nodes.
+# In-memory links between nodes.
 #
-# A connection is ordered and reliable until it breaks; then what is in flight is lost, both sides
-# hear of it at their own time, and it is made anew with a handshake. Beyond that, `mangle` loses,
-# repeats and reorders single frames, as no TCP would.
+# A connection is ordered and reliable until it breaks. Then the data in flight is lost, each side
+# notices at a different time, and they reconnect with a handshake. Unlike TCP, `mangle` also drops,
+# duplicates, reorders and corrupts single frames.
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 
 from dengine._core.base.interfaces cimport MAX_MEMBERS, Io, Item, Link, Waiter, iovec
@@ -14,31 +14,31 @@ cdef enum:
 
 
 cdef class MemLink(Link):
-    # One side of a connection: what its owner sends, on the way to `other`.
+    # One side of a connection, with the data that its owner has sent to `other`.
     cdef Network network
     cdef int owner
     cdef int peer
     cdef int slot                           # of the peer at the owner; -1: not known yet
     cdef bint dialled                       # by the owner
-    cdef bint late_dial                     # it was refused: it is not tried again soon
-    cdef bint open                          # the owner has not heard that it is down
+    cdef bint refused                       # refused, so the next attempt is delayed
+    cdef bint open                          # the owner has not noticed a disconnect
     cdef bint up                            # the handshake succeeded on this side
-    cdef uint64_t level                     # that the peer said
+    cdef uint64_t level                     # from the peer's handshake
     cdef bint broken                        # nothing that is sent from now on arrives
     cdef MemLink other
     cdef object queue                       # of bytes in flight
-    cdef uint64_t arrives_us                # of the newest
+    cdef uint64_t arrives_us                # arrival time of the newest data
     cdef int stuck                          # arrivals that a cut holds back
-    cdef bytes rest                         # of a frame, received by the owner
-    cdef bytes late                         # a frame that those behind it overtake
+    cdef bytes rest                         # an incomplete frame that the owner has received
+    cdef bytes late                         # a frame delayed for reordering
 
 
 cdef class Network(Nodes):
-    cdef readonly list faults               # (time, node, peer, why): what was refused
-    cdef public uint64_t delay_us           # mean of a link
+    cdef readonly list faults               # (time, node, peer, reason) of refused frames
+    cdef public uint64_t delay_us           # mean link delay
     cdef public object spy                  # called with (sender, receiver, bytes); or None
     cdef public bint strict                 # a refused frame is a violation
-    cdef public double lose, repeat, reorder, corrupt       # chance of each frame
+    cdef public double lose, repeat, reorder, corrupt       # probabilities per frame
     cdef readonly uint64_t frames           # sends
     cdef uint64_t heard[FRAMES]             # frames that arrived, by kind
     cdef bint cuts[MAX_MEMBERS][MAX_MEMBERS]
@@ -48,13 +48,13 @@ cdef class Network(Nodes):
     cdef int arrive(self, MemLink link) except -1
     cdef int feed(self, MemLink link, bytes data) except -1
     cdef object frame(self, MemLink link, const Frame *f)
-    cdef int see_switch(self, SimNode node) except -1
-    cdef bint is_beyond(self, MemLink link, const Frame *f) except -1
-    cdef object hears_bye(self, MemLink link, const Frame *f)
+    cdef int check_switch(self, SimNode node) except -1
+    cdef bint has_unknown_entry(self, MemLink link, const Frame *f) except -1
+    cdef object on_bye(self, MemLink link, const Frame *f)
     cdef int dial(self, int a, int b) except -1
-    cdef int give_up(self, MemLink link) except -1
+    cdef int break_link(self, MemLink link) except -1
     cdef int down(self, MemLink link) except -1
-    cdef int give(self, MemLink link, bytes data) except -1
+    cdef int transmit(self, MemLink link, bytes data) except -1
     cdef bytes mangle(self, MemLink link, bytes data)
     cdef int schedule_arrival(self, MemLink link) except -1
     cdef int client_next(self, object what) except -1

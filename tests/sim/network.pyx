@@ -1,4 +1,4 @@
-"""Links between nodes: see network.pxd. It moves bytes; it judges nothing."""
+"""The simulated network between nodes. See network.pxd."""
 from collections import deque
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
@@ -14,16 +14,17 @@ from dengine._core.raft.messages cimport Message
 from dengine._core.raft.wire cimport (FRAME_APPEND, FRAME_BYE, FRAME_HELLO, FRAME_NAMED, FRAME_OK,
                                       FRAME_PART, Hello, Outbox, REMOVED, append_decode,
                                       frame_check, hello_decode)
-from tests.sim.events cimport Event, EV_CLIENT, EV_DATA, EV_DIAL, EV_DOWN, EV_RESUME, EV_SILENT
-from tests.sim.holdings cimport level_of_command, level_of_switch
-from tests.sim.story cimport describe
+from tests.sim.events cimport (EV_CLIENT, EV_CUT_TIMEOUT, EV_DATA, EV_DIAL, EV_DOWN, EV_RESUME,
+                               Event)
+from tests.sim.disk_tracker cimport level_of_command, level_of_switch
+from tests.sim.frame_text cimport describe
 
 from tests.sim.checks import Violation
 from tests.sim.nodes import ROLES
 
 CONNECT_US = 50_000             # mean time until a lost connection is tried again
-STRANGER_US = 500_000           # likewise, one that was refused
-STRAGGLER = 400                 # one message in so many takes fifty times as long
+REFUSED_RETRY_US = 500_000      # the same, after it was refused
+STRAGGLER = 400                 # one message in this many takes fifty times as long
 KINDS = ("", "hello", "vote", "voted", "append", "heard", "durable", "forward", "refused", "read",
          "granted", "ping", "bye", "offer", "fetch", "piece", "timeout now",
          "named", "renew", "rise", "held")
@@ -41,11 +42,11 @@ cdef class MemLink(Link):
             memcpy(at, parts[i].iov_base, parts[i].iov_len)
             at += parts[i].iov_len
         cdef SimNode node = <SimNode>self.network.nodes[self.owner]
-        self.network.checks.sends(self.owner, node.driver, self.peer, data, total)
-        return self.network.give(self, data)
+        self.network.checks.on_send(self.owner, node.driver, self.peer, data, total)
+        return self.network.transmit(self, data)
 
     cdef int close(self) except -1:
-        return self.network.give_up(self)
+        return self.network.break_link(self)
 
 
 cdef MemLink new_link(Network network, int owner, int peer):
@@ -63,7 +64,7 @@ cdef MemLink new_link(Network network, int owner, int peer):
 
 cdef class Network(Nodes):
     def __init__(self, seed, nodes=3, strategy=0, **options):
-        """`options` override fields of storage.Setup."""
+        """`options` override fields of datadir.Setup."""
         super().__init__(seed, nodes, strategy, **options)
         nodes = len(self.nodes)
         self.faults = []
@@ -81,10 +82,10 @@ cdef class Network(Nodes):
         cdef SimNode node
         cdef MemLink link = None
         cdef int kind = e.kind
-        if kind == EV_DIAL or kind == EV_SILENT:
+        if kind == EV_DIAL or kind == EV_CUT_TIMEOUT:
             self.note(e)
             return (self.dial(e.node, <int>e.more) if kind == EV_DIAL
-                    else self.silent(e.node // 16, e.node % 16, e.more))
+                    else self.time_out_cut(e.node // 16, e.node % 16, e.more))
         if kind == EV_CLIENT:
             self.note(e)
             return self.client_next(what)
@@ -95,11 +96,11 @@ cdef class Network(Nodes):
                 link.stuck += 1                 # sent again when the cut is healed
                 return 0
         elif node.life != e.more:
-            return 0                            # of an earlier process
+            return 0                            # addressed to an earlier process
         if not node.alive:
             return 0
         if kind == EV_RESUME:
-            return self.go_on(node)
+            return self.resume(node)
         if node.paused:
             node.deferred.append((kind, e.more, what))
             return 0
@@ -107,29 +108,29 @@ cdef class Network(Nodes):
         if kind == EV_DATA:
             syncs = node.syncs()
             self.arrive(link)
-            node.made_no_sync(syncs)
+            node.check_no_sync_since(syncs)
         elif kind == EV_DOWN:
             self.down(link)
         else:
             self.node_event(node, kind, what)
-        self.see_switch(node)
-        return self.look(node)
+        self.check_switch(node)
+        return self.after_step(node)
 
-    cdef int see_switch(self, SimNode node) except -1:
-        """If a leader has just proposed it, every member must have said on its connection that it
-        knows it."""
+    cdef int check_switch(self, SimNode node) except -1:
+        """Check that a new version switch is supported by every member's handshake."""
         cdef Members *m
         cdef MemLink link
         cdef int i
         if not node.alive or node.driver.requests.cluster_version.proposed_term == 0:
             return 0
-        switch = node.driver.requests.cluster_version.proposed_term, node.driver.requests.cluster_version.proposed
+        switch = (node.driver.requests.cluster_version.proposed_term,
+                  node.driver.requests.cluster_version.proposed)
         if switch == node.switched:
             return 0
         m = &node.driver.core.members
         node.switched = switch
         self.count("switch proposed")
-        self.tell(f"node {node.index + 1} proposes the switch")
+        self.log_event(f"node {node.index + 1} proposes the switch")
         for i in range(m.count):
             if m.flags[i] == 0 or m.id[i] == <uint64_t>node.index + 1:
                 continue
@@ -147,7 +148,7 @@ cdef class Network(Nodes):
         return 0
 
     cdef int hang_up(self, SimNode node, bint sent) except -1:
-        """Its connections break; what it sent may still arrive."""
+        """Break the node's connections. If `sent`, its data in flight still arrives."""
         cdef MemLink link
         cdef int i = node.index
         for link in node.links:
@@ -156,7 +157,7 @@ cdef class Network(Nodes):
             link.open = False
             if not sent:
                 link.queue.clear()
-            link.other.broken = True            # nobody reads any more
+            link.other.broken = True            # no reader is left
             link.other.queue.clear()
             if link.other.open and not self.cuts[i][link.peer]:
                 self.push(max(self.now_us, link.arrives_us) + 1 + self.about(1000), EV_DOWN,
@@ -168,8 +169,8 @@ cdef class Network(Nodes):
         return 0
 
     # ------------------------------------------------------------------------------------ network
-    cdef int give(self, MemLink link, bytes data) except -1:
-        """On its way, unless the connection broke."""
+    cdef int transmit(self, MemLink link, bytes data) except -1:
+        """Queue the data for delivery, unless the connection is broken."""
         self.frames += 1
         if self.spy is not None:
             self.spy(link.owner, link.peer, data)
@@ -183,7 +184,7 @@ cdef class Network(Nodes):
         return self.schedule_arrival(link)
 
     cdef bytes mangle(self, MemLink link, bytes data):
-        """Its frames, less those lost, and those repeated, damaged or out of order."""
+        """Return the data with frames randomly dropped, duplicated, corrupted or reordered."""
         cdef const char *at = data
         cdef size_t n = len(data), used = 0, i
         cdef Frame f
@@ -203,7 +204,7 @@ cdef class Network(Nodes):
                 continue
             if self.chance(self.corrupt):
                 self.count("frame damaged")
-                i = 4 + self.draw(used - 4)     # a longer length only waits for bytes
+                i = 4 + self.draw(used - 4)     # spare the length, or it would only wait for more
                 one = one[:i] + bytes([one[i] ^ 1 << self.draw(8)]) + one[i + 1:]
             out.append(one)
             if self.chance(self.repeat):
@@ -222,7 +223,7 @@ cdef class Network(Nodes):
         return self.push(link.arrives_us, EV_DATA, link.peer, 0, link)
 
     cdef int arrive(self, MemLink link) except -1:
-        """The oldest bytes in flight reach the other side, sometimes in two parts."""
+        """Deliver the oldest data in flight, sometimes in two parts."""
         cdef bytes data
         if not link.queue:
             return 0
@@ -235,7 +236,7 @@ cdef class Network(Nodes):
         return self.feed(link.other, data) if link.other.open else 0
 
     cdef int feed(self, MemLink link, bytes data) except -1:
-        """As the peer layer does it: every whole frame, the rest is kept."""
+        """Process all complete frames and buffer the rest, as the peer layer does."""
         cdef Frame f
         cdef size_t at = 0, used, n
         cdef int fault
@@ -249,16 +250,16 @@ cdef class Network(Nodes):
             if fault == FRAME_PART:
                 break
             why = f"frame fault {fault}" if fault != FRAME_OK else self.frame(link, &f)
-            self.see_switch(self.nodes[link.owner])     # the next frame may end the connection
+            self.check_switch(self.nodes[link.owner])  # the next frame may end the connection
             at += used
         link.rest = data[at:]
         if why is not None and link.open:
             self.faults.append((self.now_us, link.owner, link.peer, why))
             self.count("frame refused")
-            self.tell(f"node {link.owner + 1} refuses node {link.peer + 1}: {why}")
+            self.log_event(f"node {link.owner + 1} refuses node {link.peer + 1}: {why}")
             if self.strict and (<SimNode>self.nodes[link.owner]).driver.core.failed is None:
                 raise Violation(f"node {link.owner + 1} refuses node {link.peer + 1}: {why}")
-            self.give_up(link)
+            self.break_link(link)
             self.down(link)
         return 0
 
@@ -266,14 +267,14 @@ cdef class Network(Nodes):
         cdef SimNode node = <SimNode>self.nodes[link.owner]
         cdef Hello h
         self.heard[f.kind % FRAMES] += 1
-        if self.story is not None:
-            self.tell(f"{link.peer + 1} -> {link.owner + 1}: {describe(f)}")
-        if link.late_dial:
-            return None                         # it was refused: nothing that it says is heard
+        if self.event_log is not None:
+            self.log_event(f"{link.peer + 1} -> {link.owner + 1}: {describe(f)}")
+        if link.refused:
+            return None                         # refused, so its frames are ignored
         if f.kind == FRAME_BYE:
-            return self.hears_bye(link, f)
-        if link.up and node.old and self.is_beyond(link, f):
-            self.give_up(link)
+            return self.on_bye(link, f)
+        if link.up and node.old and self.has_unknown_entry(link, f):
+            self.break_link(link)
             self.down(link)
             return None
         if link.up:
@@ -282,28 +283,31 @@ cdef class Network(Nodes):
             return "no handshake"
         slot = frames.slot_for(node.driver, &h)
         if frames.is_removed(node.driver, slot, &h) or slot < 0:
-            return self.say_bye(link, slot >= 0 or frames.is_removed(node.driver, slot, &h))
+            return self.send_bye(link, slot >= 0 or frames.is_removed(node.driver, slot, &h))
         if frames.is_too_old(node.driver, &h):
             self.count("older version refused")
-            return self.say_bye(link, False)
+            return self.send_bye(link, False)
         if h.level < node.driver.core.machine.level:
-            raise Violation(f"node {link.owner + 1} has the switch, and takes node "
-                            f"{link.peer + 1}, which does not know it")
+            raise Violation(f"node {link.owner + 1} has applied the version switch, but accepts "
+                            f"node {link.peer + 1}, which does not support it")
         link.slot = slot
         link.level = h.level
         if not link.dialled:
-            self.say_hello(link)
+            self.send_hello(link)
         if frames.is_outdated(node.driver, link.slot, &h):
-            raise Violation(f"node {link.owner + 1} takes the directory of node {link.peer + 1} "
-                            "for an older copy")
+            raise Violation(f"node {link.owner + 1} mistakes the directory of node {link.peer + 1} "
+                            "for an outdated copy")
         link.up = True
         frames.link_up(node.driver, link.slot, link, &h)
         frames.bulk_up(node.driver, link.slot, link)
         return None
 
-    cdef bint is_beyond(self, MemLink link, const Frame *f) except -1:
-        """The released version closes the connection over an entry that it does not know. It must
-        have been sent none but the switch itself, if it was started after that was proposed."""
+    cdef bint has_unknown_entry(self, MemLink link, const Frame *f) except -1:
+        """Return whether a released version would disconnect because of an unknown entry.
+
+        The only such entry that it may be sent is the version switch itself, if the node started
+        after that was proposed.
+        """
         cdef Message m
         cdef uint32_t crc
         cdef uint64_t _
@@ -324,8 +328,8 @@ cdef class Network(Nodes):
             at += padded((<const Record *>at).length)
         return False
 
-    def say_bye(self, MemLink link not None, bint removed):
-        """It is no member: it hears so and hangs up."""
+    def send_bye(self, MemLink link not None, bint removed):
+        """Refuse the peer with a bye frame, which makes it disconnect."""
         cdef SimNode node = <SimNode>self.nodes[link.owner]
         cdef Outbox box = Outbox()
         self.count("removed node refused" if removed else "stranger refused")
@@ -333,38 +337,38 @@ cdef class Network(Nodes):
         if removed:
             box.put_u64(node.driver.core.raft.config_index)
         box.end()
-        self.give(link, PyBytes_FromStringAndSize(box.data, box.size))
-        link.late_dial = True
+        self.transmit(link, PyBytes_FromStringAndSize(box.data, box.size))
+        link.refused = True
 
-    cdef object hears_bye(self, MemLink link, const Frame *f):
+    cdef object on_bye(self, MemLink link, const Frame *f):
         cdef SimNode node = <SimNode>self.nodes[link.owner]
         frames.on_bye(node.driver, link.slot, f)
-        link.late_dial = True
-        self.give_up(link)
+        link.refused = True
+        self.break_link(link)
         self.down(link)
         return None
 
-    def say_hello(self, MemLink link not None):
-        """The first frame of each side."""
+    def send_hello(self, MemLink link not None):
+        """Send the handshake, the first frame of each side."""
         cdef Hello h
         cdef Outbox box = Outbox()
         frames.hello((<SimNode>self.nodes[link.owner]).driver, link.peer + 1, &h)
         if (<SimNode>self.nodes[link.owner]).old:
             h.level = 2 if (<SimNode>self.nodes[link.owner]).old_level == 2 else 0
         box.hello(&h)
-        self.give(link, PyBytes_FromStringAndSize(box.data, box.size))
+        self.transmit(link, PyBytes_FromStringAndSize(box.data, box.size))
 
     cdef int dial(self, int a, int b) except -1:
-        """Node a connects to b; a newer connection replaces one that is broken on one side only."""
+        """Connect node a to node b, replacing a half-open connection."""
         cdef SimNode x = <SimNode>self.nodes[a]
         cdef SimNode y = <SimNode>self.nodes[b]
         cdef MemLink there, back
         if not x.alive or not y.alive:
-            return 0                            # its start tries again
-        if x.driver.core.slot_by_id(b + 1) < 0:        # it does not know of it; the other may
+            return 0                            # it connects when it starts
+        if x.driver.core.slot_by_id(b + 1) < 0:  # a does not know b, but b may know a
             a, b, x, y = b, a, y, x
         if x.driver.core.slot_by_id(b + 1) < 0:
-            return self.push(self.now_us + self.about(STRANGER_US), EV_DIAL, a, b, None)
+            return self.push(self.now_us + self.about(REFUSED_RETRY_US), EV_DIAL, a, b, None)
         if x.paused or y.paused or self.cuts[a][b] or self.cuts[b][a]:
             return self.push(self.now_us + self.about(CONNECT_US), EV_DIAL, a, b, None)
         there = x.links[b]
@@ -373,7 +377,7 @@ cdef class Network(Nodes):
             return 0
         for link in (there, back):
             if link is not None:
-                self.give_up(link)
+                self.break_link(link)
                 self.down(link)
         there = new_link(self, a, b)
         back = new_link(self, b, a)
@@ -383,12 +387,12 @@ cdef class Network(Nodes):
         back.other = there
         x.links[b] = there
         y.links[a] = back
-        self.say_hello(there)
-        self.look(x)
-        return self.look(y)
+        self.send_hello(there)
+        self.after_step(x)
+        return self.after_step(y)
 
-    cdef int give_up(self, MemLink link) except -1:
-        """The connection breaks; what is in flight is lost, both sides hear of it."""
+    cdef int break_link(self, MemLink link) except -1:
+        """Break the connection. Data in flight is lost, and both sides are notified."""
         cdef MemLink side
         if link.broken and link.other.broken:
             return 0
@@ -409,31 +413,31 @@ cdef class Network(Nodes):
         if link.up:
             frames.bulk_down(node.driver, link.slot, link)
             frames.link_down(node.driver, link.slot, link)
-        if link.late_dial and not link.dialled:
+        if link.refused and not link.dialled:
             return 0                            # the other side tries again
         a, b = min(link.owner, link.peer), max(link.owner, link.peer)
-        return self.push(self.now_us + self.about(STRANGER_US if link.late_dial else CONNECT_US),
+        return self.push(self.now_us + self.about(REFUSED_RETRY_US if link.refused else CONNECT_US),
                          EV_DIAL, a, b, None)
 
-    def silent(self, int i, int j, uint64_t number):
-        """What a cut stopped for long is given up."""
+    def time_out_cut(self, int i, int j, uint64_t number):
+        """Time out the connection if the cut with this number is still in place."""
         cdef MemLink link = (<SimNode>self.nodes[i]).links[j] if self.nodes[i].alive else None
         if link is not None and self.cuts[i][j] and number == self.numbers[i, j]:
-            self.give_up(link)
+            self.break_link(link)
         return 0
 
     # ------------------------------------------------------------------------------ what tests call
     def cut(self, int a, int b, both=True):
-        """Nothing from a reaches b any more; after a while the connection breaks."""
+        """Block traffic from a to b, and back if `both`. The connection eventually times out."""
         for i, j in [(a, b), (b, a)][:2 if both else 1]:
             self.cuts[i][j] = True
             self.cut_number += 1
             self.numbers[i, j] = self.cut_number
-            self.push(self.now_us + 200_000 + self.vary(2_000_000), EV_SILENT, i * 16 + j,
+            self.push(self.now_us + 200_000 + self.vary(2_000_000), EV_CUT_TIMEOUT, i * 16 + j,
                       self.cut_number, None)
 
     def heal(self, a=None, b=None):
-        """All is connected again (or a and b are): what a cut held back arrives now."""
+        """Restore all links, or those between a and b, and deliver the data held back."""
         cdef MemLink link
         for i in range(len(self.nodes)):
             for j in range(len(self.nodes)):
@@ -447,13 +451,13 @@ cdef class Network(Nodes):
                     link.stuck = 0
 
     def disconnect(self, int a, int b):
-        """The connection between two nodes breaks."""
+        """Break the connection between two nodes."""
         cdef MemLink link = (<SimNode>self.nodes[a]).links[b]
         if link is not None:
-            self.give_up(link)
+            self.break_link(link)
 
     def cover(self):
-        """How often what happened: frames by kind, changes of role, and all that was counted."""
+        """Return the coverage counters, including frames by kind and role changes."""
         cdef int i, j
         table = dict(self.counts)
         for i in range(1, FRAMES):
@@ -470,7 +474,7 @@ cdef class Network(Nodes):
         return table
 
     def close(self):
-        """Ends what lives."""
+        """Kill all running nodes and drop the pending events."""
         for i in range(len(self.nodes)):
             if self.nodes[i].alive:
                 self.kill(i)

@@ -1,4 +1,4 @@
-"""Nodes, their disks and workers: see nodes.pxd. It runs jobs and ends processes; no judge."""
+"""Simulated nodes: their life cycle, disks and workers. See nodes.pxd."""
 from libc.errno cimport EIO
 from libc.stdint cimport int64_t, uint64_t
 
@@ -8,25 +8,25 @@ from dengine._core.disk.worker cimport JOBS, Ring
 from dengine._core.node.open cimport open_with
 from dengine._core.raft.messages cimport LEADER
 from tests.sim.disk cimport Disk
-from tests.sim.events cimport (EV_LATE, EV_MAKE, EV_PREPARE, EV_RESUME, EV_SYNC, EV_TICK, EV_TURN,
-                               EV_WORK)
-from tests.sim.holdings cimport entry_of, level_of_switch
-from tests.sim.platter cimport (CALL_SYNC, CALL_SYNC_DIR, CALL_WRITE, arm, clock_us, cut_power,
-                                forget_life, land, mount_again)
+from tests.sim.events cimport (EV_ALLOCATE, EV_BACKGROUND, EV_DELAYED_SYNC, EV_RESUME, EV_STEP,
+                               EV_SYNC, EV_TICK, EV_WORK)
+from tests.sim.disk_tracker cimport entry_of, level_of_switch
+from tests.sim.memfs cimport (CALL_SYNC, CALL_SYNC_DIR, CALL_WRITE, arm, clock_us, cut_power,
+                              finish_sync, kill_process, mount_again)
 
 from dengine._core.node import control
 from dengine.errors import CorruptionError, Error, RemovedError, StorageError
 from dengine._node.datadir import Setup
 from tests.sim.checks import Violation
 
-CAPACITY = 4 << 20              # bytes of a file
-STALL_US = 50_000               # a stall that is lifted is noticed within
-PATH = "/node"                  # of a data directory, on a disk of its own
+CAPACITY = 4 << 20              # maximum file size
+STALL_US = 50_000               # polling interval of a stalled disk
+PATH = "/node"                  # the data directory on each node's own disk
 ROLES = ("follower", "precandidate", "candidate", "leader")
 
 
 cdef bint holds_switch(Driver driver, int known) except -1:
-    """Does the released version find something that it does not know?"""
+    """Return whether the node's data has a cluster version above `known`."""
     cdef uint64_t index
     for index in range(driver.core.log.first(), driver.core.log.last + 1):
         if level_of_switch(entry_of(driver.core.log, index)) > known:
@@ -35,7 +35,7 @@ cdef bint holds_switch(Driver driver, int known) except -1:
 
 
 cdef class Loop:
-    """What a Turn takes for its event loop."""
+    """Stands in for the event loop of a Driver."""
     cdef Nodes nodes
     cdef SimNode node
     cdef uint64_t life
@@ -47,7 +47,7 @@ cdef class Loop:
 
     def call_soon(self, callback):
         if self.life == self.node.life:
-            self.nodes.push(self.nodes.now_us + 5 + self.nodes.vary(60), EV_TURN,
+            self.nodes.push(self.nodes.now_us + 5 + self.nodes.vary(60), EV_STEP,
                             self.node.index, self.life, None)
 
     call_soon_threadsafe = call_soon
@@ -60,21 +60,21 @@ cdef class SimNode:
     cdef uint64_t syncs(self) noexcept:
         return self.disk.state.calls[<int>CALL_SYNC] + self.disk.state.calls[<int>CALL_SYNC_DIR]
 
-    cdef int made_no_sync(self, uint64_t before) except -1:
+    cdef int check_no_sync_since(self, uint64_t before) except -1:
         if self.syncs() != before:
-            raise Violation(f"a turn of node {self.index + 1} waits for its disk")
+            raise Violation(f"a step of node {self.index + 1} waits for its disk")
         return 0
 
 
 cdef class Nodes(Events):
     def __init__(self, seed, nodes=3, strategy=0, spare=0, **options):
-        """`options` override fields of storage.Setup. `spare` nodes are not started."""
+        """`options` override fields of datadir.Setup. `spare` nodes are not started."""
         super().__init__(seed)
         self.first = nodes
         nodes += spare
         self.counts = {}
         self.broken = set()
-        self.lying = set()
+        self.failing_syncs = set()
         self.sync_us = 100 + self.draw(6000)
         self.tick_us = 20_000
         self.checks = Checks(nodes, strategy)
@@ -102,7 +102,7 @@ cdef class Nodes(Events):
             fields = fields | {"joins": True, "members": [
                 *fields["members"], (index + 1, b"node:%d" % (index + 1))]}
         node.setup = Setup(node=index + 1, incarnation=self.draw(1 << 60) + 1, **fields)
-        self.checks.owns(index, node.setup.incarnation)
+        self.checks.register(index, node.setup.incarnation)
         self.format(node)
         node.disk.state.clock.offset_us = 1_000_000 + self.draw(1 << 40)
         node.disk.state.clock.drift_ppm = <int64_t>self.draw(20_001) - 10_000
@@ -111,22 +111,22 @@ cdef class Nodes(Events):
         return node
 
     def format(self, SimNode node not None):
-        """An empty disk, with the same clock."""
+        """Give the node an empty disk, keeping its clock."""
         cdef Disk old = node.disk
         node.disk = Disk(self.draw(1 << 60), CAPACITY)
         if old is not None:
             node.disk.state.clock = old.state.clock
         node.disk.state.clock.base_us = &self.now_us
-        node.disk.state.forgets = self.steady
+        node.disk.state.loses_unsynced = self.steady
         node.ahead = False
         self.checks.disks[node.index] = node.disk.state
 
-    def be_steady(self):
-        """No chance from now on; no clock runs wrong; what is not synced is lost with power."""
+    def make_steady(self):
+        """Disable random timings and clock drift. A power cut then loses all unsynced data."""
         cdef SimNode node
         self.steady = True
         for node in self.nodes:
-            node.disk.state.forgets = True
+            node.disk.state.loses_unsynced = True
             node.disk.state.clock.offset_us = 1_000_000
             node.disk.state.clock.drift_ppm = 0
 
@@ -136,31 +136,31 @@ cdef class Nodes(Events):
 
     # ------------------------------------------------------------------------------------- events
     cdef int node_event(self, SimNode node, int kind, object what) except -1:
-        """What comes from the node itself: its timer, its loop, its workers."""
+        """Handle an event from the node's own timer, loop or workers."""
         if kind == EV_TICK:
             self.push(self.now_us + self.tick_us - 1000 + self.vary(2000), EV_TICK, node.index,
                       node.life, None)
             self.run_node(node)
-        elif kind == EV_TURN:
+        elif kind == EV_STEP:
             syncs = node.syncs()
             node.driver.wake()
-            node.made_no_sync(syncs)
+            node.check_no_sync_since(syncs)
         elif kind == EV_SYNC:
             self.sync_done(node)
-        elif kind == EV_PREPARE:
+        elif kind == EV_BACKGROUND:
             node.preparing = False
             freed = node.disk.state.freed
             node.driver.core.background.run_one()
             node.disk.state.freed = freed
             self.run_node(node)
-        elif kind == EV_MAKE:
-            node.making = node.driver.core.prealloc.allocator.ring.busy = False
+        elif kind == EV_ALLOCATE:
+            node.allocating = node.driver.core.prealloc.allocator.ring.busy = False
             if self.now_us >= node.stalled_us:
                 freed = node.disk.state.freed
                 node.driver.core.prealloc.allocator.run_one()
                 node.disk.state.freed = freed
                 self.run_node(node)
-        elif kind == EV_LATE:
+        elif kind == EV_DELAYED_SYNC:
             node.late_us = 0
         elif kind == EV_WORK:
             self.work(node, <Work>what)
@@ -174,14 +174,14 @@ cdef class Nodes(Events):
 
     # -------------------------------------------------------------------------------------- nodes
     def start(self, nodes=None):
-        """Starts every node, or those named, and lets them connect."""
+        """Start the given nodes (default: the initial members), and let them connect."""
         for i in range(self.first) if nodes is None else nodes:
             self.boot(i)
 
     def boot(self, int i):
-        """Starts a dead node from its disk."""
+        """Start a dead node from its disk."""
         cdef SimNode node = <SimNode>self.nodes[i]
-        if node.disk.state.dead:                # what it had not synced is gone
+        if node.disk.state.dead:                # unsynced data is lost
             node.forgot = True
             mount_again(node.disk.state)
         names = [n for n in node.disk.names(PATH + "/log")]
@@ -190,12 +190,12 @@ cdef class Nodes(Events):
         node.setup.nonce = self.draw(1 << 60) + 1
         node.life += 1
         self.broken.discard(i)
-        self.lying.discard(i)
+        self.failing_syncs.discard(i)
         node.works = []
         node.installed = 0
         try:
             node.driver = open_with(&node.disk.io, PATH.encode(), has_meta, names,
-                                  node.disk.names(PATH + "/snapshot"), node.setup)
+                                    node.disk.names(PATH + "/snapshot"), node.setup)
         except StorageError:
             node.forgot = True
             raise
@@ -203,19 +203,19 @@ cdef class Nodes(Events):
         if self.on_open is not None:
             self.on_open(i, node.driver)
         if node.driver.core.meta.recovery_reason is not None and not node.forgot:
-            raise Violation(f"node {i + 1} is in doubt, and forgot nothing: "
+            raise Violation(f"node {i + 1} is recovering, but lost nothing: "
                             f"{node.driver.core.meta.recovery_reason}")
         node.forgot = False
         if node.old and holds_switch(node.driver, node.old_level):
-            self.count("newer directory refused")       # untouched: this version starts on it
+            self.count("newer directory refused")       # so start the current version instead
             node.old = False
         if node.old:
             node.driver.requests.cluster_version.first = 1
         node.switched = 0, 0
         node.alive = True
-        node.paused = node.syncing = node.preparing = node.making = False
-        node.late_us = node.role = node.turns = 0
-        node.full = node.packed = False
+        node.paused = node.syncing = node.preparing = node.allocating = False
+        node.late_us = node.role = node.seen_steps = 0
+        node.full = node.dropping = False
         node.recycled = 0
         node.first = node.driver.core.log.first()
         node.deferred = []
@@ -226,45 +226,45 @@ cdef class Nodes(Events):
                                 "in doubt" if node.driver.core.raft.recovering else
                                 "nothing to repair" if not node.driver.core.notes else
                                 "a torn tail cut"))
-        if self.story is not None:
-            told = (f"node {i + 1} starts in term {node.driver.core.meta.state.term}, its log ends "
+        if self.event_log is not None:
+            text = (f"node {i + 1} starts in term {node.driver.core.meta.state.term}, its log ends "
                     f"at {node.driver.core.log.last}")
-            self.tell("; ".join([told, *node.driver.core.notes]))
-        self.checks.booted(i, node.driver)
+            self.log_event("; ".join([text, *node.driver.core.notes]))
+        self.checks.on_boot(i, node.driver)
         self.push(self.now_us + 1 + self.vary(self.tick_us), EV_TICK, i, node.life, None)
         self.connect(i)
-        self.look(node)
+        self.after_step(node)
 
     def kill(self, int i, power=False):
-        """Memory is lost, the page cache is kept, or lost too; what it sent may still arrive."""
+        """Kill the node; `power` also drops its page cache. Data in flight may still arrive."""
         cdef SimNode node = <SimNode>self.nodes[i]
         if not node.alive:
             raise ValueError(f"node {i} is dead already")
         self.count("power cut" if power else "kill")
-        if not power and self.vary(4) == 0:     # its container is started anew
+        if not power and self.vary(4) == 0:     # as when its container is restarted
             self.new_boot_id(node)
         if power and node.syncing:
             self.count("power cut in a sync")
-        if node.preparing and self.draw(2):     # it dies at some call of the preparer
+        if node.preparing and self.draw(2):     # it dies during a background job
             arm(node.disk.state, self.draw(2) * CALL_WRITE or CALL_SYNC, 1 + self.draw(2), EIO, 0)
             node.driver.core.background.run_one()
-        elif node.making and self.draw(2):      # or of the maker
+        elif node.allocating and self.draw(2):      # or during an allocator job
             node.disk.end(("write", "sync", "rename", "sync_dir")[self.draw(4)], 1)
             node.driver.core.prealloc.allocator.run_one()
-        self.checks.dies(i, node.driver, power or i in self.lying)
+        self.checks.on_exit(i, node.driver, power or i in self.failing_syncs)
         if power:
             self.lose_cache(node)
         else:
-            forget_life(node.disk.state)
-        self.bury(node)
+            kill_process(node.disk.state)
+        self.clean_up(node)
 
     def cut_power(self, int i):
-        """The machine of a dead node loses power: what its page cache still held is lost."""
-        self.checks.loses_cache(i)
+        """Cut the power of a dead node's machine, which loses its page cache."""
+        self.checks.on_cache_lost(i)
         self.lose_cache(<SimNode>self.nodes[i])
 
     def lose_cache(self, SimNode node not None):
-        """And the kernel with it: the next one has another boot id."""
+        """Reboot the node's machine: drop the page cache and change the boot ID."""
         self.new_boot_id(node)
         node.forgot = True
         cut_power(node.disk.state)
@@ -274,14 +274,14 @@ cdef class Nodes(Events):
         node.setup.boot_id = number.to_bytes(16, "little")
 
     def stop(self, int i):
-        """The node is closed: what it wrote is synced first."""
+        """Shut the node down cleanly, syncing what it wrote."""
         cdef SimNode node = <SimNode>self.nodes[i]
         self.count("clean stop")
         if node.syncing:
             self.finish(node)
-        node.driver.core.flusher.run_inline()          # as its thread does before it ends
-        self.checks.meta_synced(i)
-        self.checks.at_rest(i, i in self.broken)
+        node.driver.core.flusher.run_inline()   # as its thread does before exiting
+        self.checks.on_meta_synced(i)
+        self.checks.check_meta_copies(i, i in self.broken)
         for work in node.works:
             work.close()
         try:
@@ -289,20 +289,20 @@ cdef class Nodes(Events):
         except StorageError:
             if i not in self.broken:
                 raise
-        self.checks.dies(i, node.driver, i in self.lying)
-        forget_life(node.disk.state)
-        self.bury(node)
+        self.checks.on_exit(i, node.driver, i in self.failing_syncs)
+        kill_process(node.disk.state)
+        self.clean_up(node)
 
-    def bury(self, SimNode node not None):
-        """The process is gone: its connections break, its clients are told."""
+    def clean_up(self, SimNode node not None):
+        """Clean up after the process: break its connections and fail its pending requests."""
         cdef int i = node.index
         node.forgot |= i in self.broken
         cdef bint sent = self.vary(2) != 0
         cdef Outcome unknown
         unknown.status = UNKNOWN
         unknown.revision = 0
-        if self.story is not None:
-            self.tell(f"node {i + 1} is gone")
+        if self.event_log is not None:
+            self.log_event(f"node {i + 1} is down")
         node.alive = False
         node.life += 1
         for client in list(node.open.values()):
@@ -317,16 +317,16 @@ cdef class Nodes(Events):
         node.driver = None
 
     def pause(self, int i, uint64_t us):
-        """The process stands still, its clock goes on."""
+        """Pause the process. Its clock keeps running."""
         cdef SimNode node = <SimNode>self.nodes[i]
         if node.alive and not node.paused:
             node.paused = True
             self.push(self.now_us + us, EV_RESUME, i, node.life, None)
-            if self.story is not None:
-                self.tell(f"node {i + 1} stands still for {us} us")
+            if self.event_log is not None:
+                self.log_event(f"node {i + 1} is paused for {us} us")
 
-    def go_on(self, SimNode node not None):
-        """The worst order: its timer first, then what had arrived."""
+    def resume(self, SimNode node not None):
+        """Resume a paused node in the worst order: its timer first, then the deferred events."""
         if not node.paused:
             return 0
         node.paused = False
@@ -337,64 +337,63 @@ cdef class Nodes(Events):
         return 0
 
     def stall(self, int i, uint64_t us):
-        """The disk of a node finishes no sync for so long."""
+        """Keep the node's disk from completing any sync for `us` microseconds."""
         (<SimNode>self.nodes[i]).stalled_us = self.now_us + us
 
     def fail(self, int i, str call, uint64_t nth=1, int error=EIO, uint64_t keep=0):
-        """The nth call of this kind on the disk of a node fails; the node then stops."""
+        """Make the nth call of this kind on the node's disk fail, which stops the node."""
         self.broken.add(i)
         if call == "sync":
-            self.lying.add(i)                   # what it had not synced is lost, cached or not
+            self.failing_syncs.add(i)           # unsynced data is lost, even if it is cached
         (<SimNode>self.nodes[i]).disk.fail(call, nth, error, keep)
 
     def lose_disk(self, int i):
-        """The disk of a node is gone: each call fails. It comes back with the node's next start,
-        under the same kernel, and has what was synced."""
+        """Make all disk calls fail. The next start remounts the disk with only its synced data."""
         self.broken.add(i)
-        self.lying.add(i)
+        self.failing_syncs.add(i)
         (<SimNode>self.nodes[i]).disk.die()
 
     def tear(self, int i, uint64_t keep):
-        """Of the next write of a node only so many bytes arrive, then it dies."""
+        """Tear the node's next write after `keep` bytes, and kill it at the following one."""
         cdef SimNode node = <SimNode>self.nodes[i]
         self.broken.add(i)
         node.disk.shorten(1, keep)
         node.disk.end("write", 2)
 
     def fill(self, int i, uint64_t left):
-        """The disk of a node has room for so many bytes more. That stops no node."""
+        """Leave only `left` bytes free on the node's disk. A full disk must not stop the node."""
         (<SimNode>self.nodes[i]).disk.fill(left)
 
     def copy(self, int i):
-        """Somebody copied the directory of a node by reference."""
+        """Simulate a reflink copy of the node's directory."""
         (<SimNode>self.nodes[i]).disk.copy()
 
     def free(self, int i):
-        """The disk of a node has as much room as anybody wants."""
+        """Make the free space on the node's disk unlimited."""
         (<SimNode>self.nodes[i]).disk.free()
 
-    def takes_no_save(self, int i):
-        """Is its disk full, and would writing over the hard state need new space?"""
+    def cannot_save(self, int i):
+        """Return whether the disk is full and overwriting the hard state needs new space."""
         cdef SimNode node = <SimNode>self.nodes[i]
         return node.disk.state.copies and node.disk.state.space != <uint64_t>-1
 
     def lose_reserve(self, int i):
-        """Somebody removes the reserve of a dead node, and its disk is full again at once."""
+        """Delete a dead node's reserve file and fill the space that this frees."""
         cdef Disk disk = (<SimNode>self.nodes[i]).disk
         disk.remove(f"{PATH}/log/reserve")
         disk.fill(0)
 
     def mend(self, int i):
-        """The disk of a node is well again; of what failed before it may hear still."""
+        """Cancel pending disk faults. The node may still notice earlier failures."""
         (<SimNode>self.nodes[i]).disk.mend()
 
     cdef int run_node(self, SimNode node) except -1:
         cdef uint64_t syncs = node.syncs()
         node.driver.run()
-        return node.made_no_sync(syncs)
+        return node.check_no_sync_since(syncs)
 
-    cdef int look(self, SimNode node) except -1:
-        """After each step: the workers' next jobs, and every check."""
+    cdef int after_step(self, SimNode node) except -1:
+        """After each step, schedule the workers' next jobs and run all checks."""
         cdef Driver driver = node.driver
         self.pump(node)
         if node.disk.state.freed_mapped:
@@ -402,8 +401,8 @@ cdef class Nodes(Events):
         if node.disk.state.torn_stores:
             node.disk.state.torn_stores = 0
             self.count("torn store into a mapping")
-        self.steps += driver.steps != node.turns
-        node.turns = driver.steps
+        self.steps += driver.steps != node.seen_steps
+        node.seen_steps = driver.steps
         self.compacted += driver.core.log.first() > node.first
         self.recycled += driver.core.prealloc.recycled - node.recycled
         node.recycled = driver.core.prealloc.recycled
@@ -414,36 +413,37 @@ cdef class Nodes(Events):
         if driver.core.prealloc.full != node.full:
             node.full = driver.core.prealloc.full
             self.count("full disk noticed" if node.full else "full disk has room again")
-        if driver.core.raft.dropping != node.packed:
-            node.packed = driver.core.raft.dropping
-            if node.packed:
+        if driver.core.raft.dropping != node.dropping:
+            node.dropping = driver.core.raft.dropping
+            if node.dropping:
                 self.count("full disk: entries left out")
         if driver.core.failed is not None:
             self.stopped(node)
             return 0
         if driver.core.raft.role != node.role:
             self.roles[node.role][driver.core.raft.role] += 1
-            if self.story is not None:
-                self.tell(f"node {node.index + 1} becomes {ROLES[driver.core.raft.role]} in term "
-                          f"{driver.core.raft.term}")
+            if self.event_log is not None:
+                self.log_event(f"node {node.index + 1} becomes {ROLES[driver.core.raft.role]} "
+                               f"in term {driver.core.raft.term}")
             node.role = driver.core.raft.role
-        self.digest ^= driver.core.raft.term << 40 ^ driver.core.raft.commit << 20 ^ driver.core.raft.last
-        return self.checks.after(node.index, driver)
+        self.digest ^= (driver.core.raft.term << 40 ^ driver.core.raft.commit << 20
+                        ^ driver.core.raft.last)
+        return self.checks.after_step(node.index, driver)
 
     def stopped(self, SimNode node not None):
-        """A node that meets an error of its disk ends; any other end is a violation."""
+        """Handle a node that stopped itself. Raise Violation unless an injected fault caused it."""
         why = node.driver.core.failed
-        self.tell(f"node {node.index + 1} stops: {why}")
+        self.log_event(f"node {node.index + 1} stops: {why}")
         if isinstance(why, RemovedError) and not self.checks.is_member(node.setup.incarnation):
             self.count("removed node stopped")
-            self.checks.dies(node.index, node.driver, node.index in self.lying)
-            forget_life(node.disk.state)
-            self.bury(node)
+            self.checks.on_exit(node.index, node.driver, node.index in self.failing_syncs)
+            kill_process(node.disk.state)
+            self.clean_up(node)
             if self.on_stop is not None:
                 self.on_stop(node.index)
             return 0
         full = node.driver.core.alone and node.disk.state.space != <uint64_t>-1 and (
-            node.driver.core.raft.noop == 0)      # nothing in reserve, and no room to begin a term
+            node.driver.core.raft.noop == 0)    # no reserve, and no space to begin a term
         if isinstance(why, CorruptionError) and self.checks.by_all and not self.votes(node):
             self.count("learner ahead of all voters")
             node.ahead = True
@@ -452,18 +452,18 @@ cdef class Nodes(Events):
                 raise why.__cause__
             raise Violation(f"node {node.index + 1} stopped: {why!r}")
         self.count("no room to begin a term" if full else "stopped by its disk")
-        self.checks.dies(node.index, node.driver, node.index in self.lying)
-        forget_life(node.disk.state)
-        self.bury(node)
+        self.checks.on_exit(node.index, node.driver, node.index in self.failing_syncs)
+        kill_process(node.disk.state)
+        self.clean_up(node)
         if self.on_stop is not None:
             self.on_stop(node.index)
 
     def votes(self, SimNode node not None):
-        """Is it a voter, as it surely knows?"""
+        """Return whether the node is a voter in its committed configuration."""
         return node.driver.core.raft.is_committed_voter()
 
-    cdef int checked(self) except -1:
-        """At most one node says that it is primary."""
+    cdef int check_after_event(self) except -1:
+        """Check that at most one node reports itself as primary."""
         cdef SimNode node
         cdef int n = 0
         for node in self.nodes:
@@ -477,21 +477,25 @@ cdef class Nodes(Events):
 
     # ------------------------------------------------------------------------------------ workers
     cdef int pump(self, SimNode node) except -1:
-        """A job's calls are made when it begins or when it ends; its syncs are complete, and the
-        turn hears of it, when it ends."""
+        """Schedule the workers' next jobs.
+
+        A flusher job makes its calls either when it starts or when it ends. In both cases its syncs
+        complete, and the driver is notified, only when it ends.
+        """
         cdef Ring *r = node.driver.core.flusher.ring
         cdef Ring *p = node.driver.core.background.ring
         cdef Job *job
         cdef uint64_t now = clock_us(&node.disk.state.clock)
         if not node.preparing and p.head > p.done:
             node.preparing = True
-            self.push(self.now_us + self.about(5000), EV_PREPARE, node.index, node.life, None)
-        if not node.making and not node.driver.core.prealloc.allocator.idle():
-            node.making = True
-            node.driver.core.prealloc.allocator.ring.busy = self.vary(2)    # no turn takes its job over
+            self.push(self.now_us + self.about(5000), EV_BACKGROUND, node.index, node.life, None)
+        if not node.allocating and not node.driver.core.prealloc.allocator.idle():
+            node.allocating = True
+            # While the allocator is busy, the driver cannot take over its job.
+            node.driver.core.prealloc.allocator.ring.busy = self.vary(2)
             takes_us = self.about(5000 if self.steady else 1000)
             self.push(self.now_us + (STALL_US if self.now_us < node.stalled_us else takes_us),
-                      EV_MAKE, node.index, node.life, None)
+                      EV_ALLOCATE, node.index, node.life, None)
         if node.syncing or r.head == r.done:
             return 0
         job = &r.jobs[r.done % JOBS]
@@ -499,7 +503,7 @@ cdef class Nodes(Events):
             if now < job.not_before_us and not r.hurry and r.head == r.done + 1:
                 if node.late_us == 0:
                     node.late_us = self.now_us + job.not_before_us - now
-                    self.push(node.late_us, EV_LATE, node.index, node.life, None)
+                    self.push(node.late_us, EV_DELAYED_SYNC, node.index, node.life, None)
                 return 0
             r.hurry = 0
         node.syncing = True
@@ -508,25 +512,25 @@ cdef class Nodes(Events):
             node.disk.state.hold = True
             node.driver.core.flusher.run_one()
             node.disk.state.hold = False
-            r.done -= 1                         # not told before EV_SYNC
+            r.done -= 1                         # hide its completion until EV_SYNC
         node.waits += self.now_us < node.stalled_us
         return self.push(self.now_us + self.about(self.sync_us), EV_SYNC, node.index, node.life,
                          None)
 
     def finish(self, SimNode node not None):
-        """The job under way ends."""
+        """Complete the flusher job in progress."""
         cdef Ring *r = node.driver.core.flusher.ring
         node.syncing = False
         if node.begun:
             r.done += 1
-            land(node.disk.state)
+            finish_sync(node.disk.state)
         else:
             node.driver.core.flusher.run_one()
         if r.jobs[(r.done - 1) % JOBS].kind & JOB_META:
-            self.checks.meta_synced(node.index)
+            self.checks.on_meta_synced(node.index)
 
     def begin_work(self, SimNode node not None, Work work not None):
-        """A thread of its own does it, step by step."""
+        """Run snapshot work step by step, as its own thread would."""
         node.works.append(work)
         self.push(self.now_us + self.about(3000), EV_WORK, node.index, node.life, work)
 
@@ -535,7 +539,7 @@ cdef class Nodes(Events):
         try:
             more = work.step()
         except Error as error:
-            self.tell(f"node {node.index + 1}: {error}")
+            self.log_event(f"node {node.index + 1}: {error}")
             if not isinstance(error, StorageError):
                 raise
             more = False
@@ -543,8 +547,8 @@ cdef class Nodes(Events):
             return self.push(self.now_us + self.about(self.sync_us), EV_WORK, node.index,
                              node.life, work)
         self.count("snapshot taken" if work.complete else "snapshot failed")
-        if self.story is not None and work.complete:
-            self.tell(f"node {node.index + 1} has a snapshot of entry {work.index}")
+        if self.event_log is not None and work.complete:
+            self.log_event(f"node {node.index + 1} has a snapshot of entry {work.index}")
         work.close()
         node.works.remove(work)
         node.driver.snapshot_ended(work)

@@ -1,6 +1,6 @@
-"""What a seed stands for: a cluster, its load, and the faults that strike it, each at its time.
+"""Derive a plan from a seed: a cluster, its load and a schedule of faults.
 
-It decides what happens when; run.py does it. A plan can be printed, shortened and run again.
+run.py executes plans. A plan can be printed, shrunk and run again.
 """
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Any
 MS = 1000
 DISK_FIRST, MEM_FIRST = 0, 1
 
-# How often each kind of fault is drawn, where it is switched on.
+# The weight of each kind of fault, in plans that enable it.
 KINDS = {
     "kill": 4, "kill all": 1, "stop": 1, "power": 4, "power all": 1, "pause": 3, "suspend": 1,
     "stall": 2, "cut": 3, "cut one way": 2, "isolate leader": 2, "partition": 2, "ring": 1,
@@ -21,10 +21,10 @@ KINDS = {
     "transfer": 3, "add": 3, "promote": 1, "remove": 2, "replace": 2, "lose disk": 3,
 }
 CHANGES = {"add", "promote", "remove", "replace"}
-ALONE = {"kill", "stop", "power", "pause", "stall", "bad sync", "torn write", "full", "flip meta",
-         "flip snapshot", "lose disk"}
+SINGLE_NODE = {"kill", "stop", "power", "pause", "stall", "bad sync", "torn write", "full",
+               "flip meta", "flip snapshot", "lose disk"}
 STANDING = ("none", "one down", "leader cut from one", "one way to leader", "slow disk")
-# heartbeat, promise, longest election timeout, lease: ms
+# In ms: heartbeat interval, minimum and maximum election timeout, leader lease.
 TIMES = ((100, 600, 1200, 500), (100, 600, 1200, 540), (30, 200, 400, 170), (50, 300, 900, 200))
 
 
@@ -32,8 +32,8 @@ TIMES = ((100, 600, 1200, 500), (100, 600, 1200, 540), (30, 200, 400, 170), (50,
 class Fault:
     at_ms: int
     kind: str
-    target: int         # -1: whoever leads then; else a node
-    other: int          # a second node, or a number for the kind to use
+    target: int         # a node, or -1 for the leader at that time
+    other: int          # a second node, or a random parameter for the fault
     for_ms: int
 
 
@@ -49,21 +49,21 @@ class Plan:
     write_percent: int
     large: bool
     drift_ppm: int
-    delay_us: int       # mean of a link; 0: some 300 us
+    delay_us: int       # mean link delay; 0: about 300 us
     mangle: list[float]
     standing: str
     options: dict[str, Any]
     keyed_percent: int = 0  # of the writes
-    batch_percent: int = 0  # likewise
-    txn_percent: int = 0    # of those that are no batch
+    batch_percent: int = 0  # of the writes
+    txn_percent: int = 0    # of the writes that are not batches
     spare: int = 0          # nodes that may join
-    old: int = 0            # nodes that begin as the released version, a bit each; 0: none runs it
+    old: int = 0            # bit mask of the nodes that start as a released version
     old_newcomers: bool = False     # nodes that join or are replaced run the released version
-    old_level: int = 1      # the highest level that the released version knows
-    rise_percent: int = 0   # of the writes: requests for the highest level
+    old_level: int = 1      # the highest cluster version of that release
+    rise_percent: int = 0   # of the writes: cluster version upgrades
     watchers: int = 0
     locks: int = 0
-    orders: int = 0         # programs that give orders to state machines
+    orders: int = 0         # clients that send state machine commands
     faults: list[Fault] = field(default_factory=list)
 
     def dumps(self) -> str:
@@ -78,7 +78,7 @@ class Plan:
     def __str__(self) -> str:
         lines = [f"seed {self.seed}: {self.nodes} nodes, "
                  f"{'MemFirst' if self.strategy else 'DiskFirst'}, {self.sessions} clients for "
-                 f"{self.load_ms} ms, {self.options}, then standing: {self.standing}"]
+                 f"{self.load_ms} ms, {self.options}, then lasting fault: {self.standing}"]
         lines += [f"{f.at_ms:6} ms  {f.kind}, "
                   f"{'leader' if f.target < 0 else f'node {f.target + 1}'}, {f.other}, "
                   f"for {f.for_ms} ms" for f in self.faults]
@@ -86,11 +86,11 @@ class Plan:
 
 
 def plan(seed: int, **fixed: Any) -> Plan:
-    """The plan of a seed; `fixed` overrides fields before anything that follows from them."""
+    """Return the plan for a seed. `fixed` overrides fields before others are derived from them."""
     r = random.Random(seed)
     nodes = fixed.get("nodes") or r.choice((1, 3, 3, 3, 3, 5, 5, 7))
     strategy = fixed.get("strategy", r.randrange(2))
-    heartbeat, promise, timeout, lease = r.choice(TIMES)
+    heartbeat, min_timeout, timeout, lease = r.choice(TIMES)
     chaos = r.random() < 0.25
     p = Plan(
         seed=seed, nodes=nodes, strategy=strategy,
@@ -99,20 +99,21 @@ def plan(seed: int, **fixed: Any) -> Plan:
         keys=r.randrange(2, 20), write_percent=r.choice((50, 50, 50, 10, 1)),
         large=r.random() < 0.1,
         drift_ppm=r.choice((0, 1000, 10_000, 40_000)),
-        delay_us=r.choice((0, 0, 0, 3 * MS, 15 * MS)) if promise >= 600 else 0,
+        delay_us=r.choice((0, 0, 0, 3 * MS, 15 * MS)) if min_timeout >= 600 else 0,
         mangle=[r.choice((0.0, 0.005, 0.03)) if chaos else 0.0 for _ in range(3)]
         + [r.choice((0.0, 0.001)) if chaos else 0.0],
         standing=r.choice(STANDING) if nodes > 1 else "none",
         options={
             "threshold": r.choice((1, 10, 100)), "interval_us": r.choice((1, 20)) * MS,
             "segment_bytes": r.choice((16, 32, 64, 1024)) << 10, "heartbeat_ms": heartbeat,
-            "min_timeout_ms": promise, "timeout_ms": timeout, "lease_ms": lease,
+            "min_timeout_ms": min_timeout, "timeout_ms": timeout, "lease_ms": lease,
             "waiting_writes": r.choice((4, 10_000, 10_000)),
         })
-    if p.sessions > 3 and p.think_us <= 3 * MS:   # else files by the hundred
+    if p.sessions > 3 and p.think_us <= 3 * MS:  # avoid hundreds of segments
         p.options["segment_bytes"] = max(p.options["segment_bytes"], 64 << 10)
     p.spare = fixed.get("spare", r.choice((0, 0, 1, 2)))
-    allowed = [k for k in KINDS if nodes > 1 or k in ALONE or (k in CHANGES and k != "replace")]
+    allowed = [k for k in KINDS
+               if nodes > 1 or k in SINGLE_NODE or (k in CHANGES and k != "replace")]
     if p.spare == 0:
         allowed = [k for k in allowed if k not in CHANGES]
     chosen = [k for k in allowed if r.random() < 0.6] or ["kill"]
@@ -138,7 +139,7 @@ def plan(seed: int, **fixed: Any) -> Plan:
     p.locks = r.choice((0, 1, 5, 12))
     p.orders = r.choice((0, 0, 1, 4))
     p.old_newcomers = r.random() < 0.15
-    for added in [f for f in p.faults if f.kind == "add"]:    # chance alone seldom finds a learner
+    for added in [f for f in p.faults if f.kind == "add"]:  # random promotions rarely hit
         if (at := added.at_ms + r.randrange(1500)) < p.load_ms and r.random() < 0.5:
             p.faults.append(Fault(at, "promote", -1, r.randrange(1 << 20), 0))
     p.faults.sort(key=lambda f: f.at_ms)

@@ -1,9 +1,11 @@
-"""Runs a plan: load and faults, then a fault that stays while service is owed, then peace and a
-reckoning. It decides what is done and what is owed when; what must hold after each step is in
-checks.pyx, what the answers must be in history.py.
+"""Execute a plan and check that the cluster makes progress.
 
-    run(plan)           raises what is wrong, with the plan as a note
-    replay(plan)        the same, and tells the newest events
+A run has three phases: load with faults, a lasting fault under which the cluster must still serve,
+and convergence with the final checks. checks.pyx has the invariants of each step, and history.py
+checks the responses.
+
+    run(plan)           raises on failure, with the Run in the exception's `run` attribute
+    replay(plan)        prints the plan and the last events, and returns the failure
 """
 from __future__ import annotations
 
@@ -19,18 +21,18 @@ from tests.sim import history
 from tests.sim.checks import Violation
 from tests.sim.cluster import Cluster
 from tests.sim.locking import Lock
-from tests.sim.ordering import Machines
+from tests.sim.machines import Machines
 from tests.sim.plan import MS, Fault, Plan, plan
 from tests.sim.watching import Changes, Program
 
 SECOND = 1_000_000
-PAGE, SLOT = 4096, 96       # bytes: of meta's two blocks, and used in each
+PAGE, SLOT = 4096, 96       # size of each of meta's two blocks, and bytes used in it
 HEADER = 32                 # bytes before the payload of a record
 MILD = {"kill", "stop", "pause", "stall", "cut", "cut one way", "isolate leader", "partition",
         "ring", "disconnect", "transfer", "add", "promote"}
-RETRY_MS = 50               # until the others answer one that lost its vote
-SERVICE_US = 10 * SECOND    # within which a cluster with a connected majority serves
-PEACE_US = 15 * SECOND      # within which a healed one serves and agrees
+RETRY_MS = 50               # between attempts at an operator action
+SERVICE_US = 10 * SECOND    # a cluster with a connected majority must serve within this time
+CONVERGE_US = 15 * SECOND   # a healed cluster must serve and converge within this time
 
 
 class Run:
@@ -52,16 +54,16 @@ class Run:
             if p.drift_ppm:
                 c.set_clock(node, c.pick(1 << 40), c.pick(2 * p.drift_ppm + 1) - p.drift_ppm)
         self.healed = False
-        self.voters: list[int] = []             # while a fault stands
-        self.apart = (-1, -1)                   # two nodes of which one does not hear the other
-        self.down = -1                          # the node that stays dead, whoever would start it
-        self.slow = -1                          # the node whose disk finishes nothing
-        self.voteless = -1                      # the node that lost its hard state
-        self.wiped = -1                         # the node whose empty directory has no place yet
-        self.joined = set(range(p.nodes))       # nodes that were members, or are to be
+        self.voters: list[int] = []             # during the lasting fault
+        self.cut_pair = (-1, -1)                # two nodes whose link is cut
+        self.down = -1                          # the node that must not be restarted
+        self.slow = -1                          # the node whose disk is stalled
+        self.without_meta = -1                      # the node that lost its hard state
+        self.wiped = -1                         # the wiped node that is waiting to be replaced
+        self.joined = set(range(p.nodes))       # past, present and joining members
         self.watchers = [Program(c, f"{p.seed}, watcher {i}", p.load_ms * MS)
                          for i in range(p.watchers)]
-        self.locks = [Lock(c, b"a%d" % i) for i in range(p.locks)]      # below keys of clients
+        self.locks = [Lock(c, b"a%d" % i) for i in range(p.locks)]      # sort before client keys
         self.machines = Machines(c, p.orders, p.load_ms * MS) if p.orders else None
 
     def __call__(self) -> Run:
@@ -73,59 +75,58 @@ class Run:
         c.lose, c.repeat, c.reorder, c.corrupt = p.mangle
         c.strict = not any(p.mangle)
         for fault in p.faults:
-            c.at(fault.at_ms * MS, lambda fault=fault: self._strike(fault))
+            c.at(fault.at_ms * MS, lambda fault=fault: self._inject(fault))
         c.run_for(p.load_ms * MS)
         self._heal()
         if p.standing != "none":
-            self._stand(p.standing)
-        self._peace()
+            self._lasting_fault(p.standing)
+        self._converge()
         return self
 
     # ----------------------------------------------------------------------------------- faults
-    def _strike(self, fault: Fault) -> None:
+    def _inject(self, fault: Fault) -> None:
         if self.wiped >= 0 and fault.kind not in MILD:
-            return                              # one directory less is what the others can bear
+            return                              # one lost directory is all that is tolerated
         if not self.healed:
-            self.cluster.tell(f"fault: {fault.kind}")
+            self.cluster.log_event(f"fault: {fault.kind}")
             node = fault.target if fault.target >= 0 else self.cluster.leader()
             getattr(self, "_" + fault.kind.replace(" ", "_"))(max(node, 0), fault)
 
     def _alive(self, node: int) -> bool:
         return bool(self.cluster.nodes[node].alive)
 
-    def _is_well(self, node: int) -> bool:
-        """Does it live, and do all members, and has nobody forgotten anything?"""
-        return self._alive(node) and self.cluster.well() and node not in self.cluster.broken
+    def _is_healthy(self, node: int) -> bool:
+        """Return whether the node and all members are running, and none is recovering."""
+        return self._alive(node) and self.cluster.is_healthy() and node not in self.cluster.broken
 
     def _stopped(self, node: int) -> None:
-        """By its disk; or a learner that holds what all voters forgot: it begins anew."""
+        """Restart a node that stopped itself. Wipe it first if it is a learner that is ahead."""
         c = self.cluster
         if c.nodes[node].ahead:
             c.wipe(node)
-            self._begin_anew(node)
-        elif c.is_forgotten(node):
-            c.at(RETRY_MS * MS, lambda: self._come_again(node))
+            self._readmit(node)
+        elif c.is_removed(node):
+            c.at(RETRY_MS * MS, lambda: self._replace_removed(node))
             return
         self._boot_in(node, 5 + self.plan.seed % 500)
 
-    def _come_again(self, node: int) -> None:
-        """It was told that its directory counts nowhere; the cluster waits for it all the same."""
+    def _replace_removed(self, node: int) -> None:
+        """Wipe and replace a node whose directory was removed, but whose ID is still a member."""
         if not self._alive(node) and node in self._members() and node != self.wiped:
             self.cluster.wipe(node)
             self._boot(node)
-            self._begin_anew(node)
+            self._readmit(node)
 
-    def _begin_anew(self, node: int) -> None:
-        """Its directory is empty: again and again, until it is taken in. What a leader has begun
-        may be lost with its power."""
+    def _readmit(self, node: int) -> None:
+        """Retry replacing a wiped node until it is a member; a power cut may undo an attempt."""
         c = self.cluster
         if not c.seats(node):
             if c.leader() >= 0:
                 c.change(c.leader(), "replace", node)
-            c.at(RETRY_MS * MS, lambda: self._begin_anew(node))
+            c.at(RETRY_MS * MS, lambda: self._readmit(node))
 
     def _all_are_formed(self) -> bool:
-        """Else nobody can say which terms there were."""
+        """Return whether all running nodes know the configuration, which a rejoin requires."""
         return all(s["formed"] for s in self.cluster.states() if s is not None)
 
     def _boot_in(self, node: int, ms: int) -> None:
@@ -136,32 +137,32 @@ class Run:
         if self._alive(node) or node == self.down:
             return
         c.mend(node)
-        if node == self.voteless:
-            c.free(node)                        # whoever puts this right makes room too
+        if node == self.without_meta:
+            c.free(node)                        # the operator also frees space
             if not c.rejoin(node):
                 self._boot_in(node, RETRY_MS)
                 return
-            self.voteless = -1
-        if self.plan.old and not self.healed:   # up, or back again
+            self.without_meta = -1
+        if self.plan.old and not self.healed:   # upgrade or downgrade at random
             c.nodes[node].old = c.pick(3) == 0
         try:
             c.boot(node)
-        except StorageError:                    # it cannot save that it starts
-            if not c.takes_no_save(node):
+        except StorageError:                    # it cannot record its start
+            if not c.cannot_save(node):
                 raise
             c.count("start refused by a full disk")
             self._boot_in(node, RETRY_MS)
 
     def _kill(self, node: int, fault: Fault, power: bool = False) -> None:
-        if self._alive(node):               # who lost all cannot say which terms there were
-            power = power and (self.voteless < 0 or self.cluster.synced(node) > 0)
+        if self._alive(node):               # a rejoin needs peers that kept some of their log
+            power = power and (self.without_meta < 0 or self.cluster.synced(node) > 0)
             self.cluster.kill(node, power)
             self._boot_in(node, fault.for_ms)
 
     def _power(self, node: int, fault: Fault) -> None:
         if self._alive(node):
             self._kill(node, fault, power=True)
-        else:                                   # killed before: what it left unsynced is lost
+        else:                                   # already killed: its unsynced data is lost
             self.cluster.count("power cut after a kill")
             self.cluster.cut_power(node)
 
@@ -241,8 +242,8 @@ class Run:
             self.cluster.fail(node, "write", 1 + fault.other % 3, errno.EIO)
 
     def _lose_disk(self, node: int, fault: Fault) -> None:
-        """It may be killed before it notices, or stop by itself; another start finds the disk."""
-        if self._alive(node) and (self.voteless < 0 or self.cluster.synced(node) > 0):
+        """Detach the disk. The node is killed or stops by itself; its restart remounts the disk."""
+        if self._alive(node) and (self.without_meta < 0 or self.cluster.synced(node) > 0):
             self.cluster.count("disk lost, and mounted again")
             self.cluster.lose_disk(node)
             if fault.other & 1:
@@ -258,17 +259,17 @@ class Run:
         if self._alive(node):
             self.cluster.count("full disk")
             self.cluster.fill(node, fault.other % 20_000)
-            if fault.other & 7 == 6:            # a start needs room for its hard state
+            if fault.other & 7 == 6:            # a start then needs space for the hard state
                 self.cluster.count("full disk with a copy")
                 self.cluster.copy(node)
             self.cluster.at(10 * fault.for_ms * MS, lambda: self.cluster.free(node))
-            if fault.other & 1 and self.plan.nodes > 1:     # started again, with nothing in reserve
+            if fault.other & 1 and self.plan.nodes > 1:     # restart it without its reserve
                 self.cluster.stop(node)
                 self.cluster.lose_reserve(node)
                 self._boot_in(node, fault.for_ms)
 
     def _flip_meta(self, node: int, fault: Fault) -> None:
-        """One copy of the hard state goes bad while the node is dead: the other covers it."""
+        """Corrupt one copy of a stopped node's hard state. The other copy must suffice."""
         if self._alive(node):
             self.cluster.stop(node)
             self._boot_in(node, fault.for_ms)
@@ -281,67 +282,69 @@ class Run:
                 disk.flip("/node/meta", 8 * PAGE * (fault.other & 1) + bit)
 
     def _flip_log(self, node: int, fault: Fault) -> None:
-        """A proven record goes bad while the node is dead: the others have it."""
+        """Corrupt a synced record of a stopped node. The other nodes still have it."""
         c = self.cluster
-        last = c.synced(node) if self._is_well(node) else 0
+        last = c.synced(node) if self._is_healthy(node) else 0
         first = c.first(node) if last else 1
         if first <= last:
             index = first + fault.other % (last + 1 - first)
             epoch, offset = c.place(node, index)
-            c.stop(node)                        # its mark proves all that is synced
+            c.stop(node)                        # its watermark then covers all synced records
             self._boot_in(node, fault.for_ms)
             c.damage(node, index, epoch, 8 * offset + fault.other % (8 * HEADER))
 
     def _flip_snapshot(self, node: int, fault: Fault) -> None:
-        """The newest goes bad: the one before it and the log make the same state, or the others
-        have it."""
+        """Corrupt the newest snapshot. The older one and the log, or a peer, must restore it."""
         c = self.cluster
-        names = c.snapshots(node) if self._is_well(node) else []
+        names = c.snapshots(node) if self._is_healthy(node) else []
         if not names or int(names[-1][:16], 16) > c.synced(node):
-            return                              # the log may end before what only the newest holds
+            return                              # only this snapshot may hold the newest entries
         first = c.first(node)
         c.stop(node)
         self._boot_in(node, fault.for_ms)
-        names = c.snapshots(node)               # one from before an installed one may still go
+        names = c.snapshots(node)               # the stop may have removed an obsolete one
         only = first > 1 and not any(int(n[:16], 16) + 1 >= first for n in names[:-1])
         if not only or self.plan.nodes > 1:
             size = len(c.nodes[node].disk.read(f"/node/snapshot/{names[-1]}"))
             c.damage_snapshot(node, names[-1], fault.other % (8 * size), only)
 
     def _lose_meta(self, node: int, fault: Fault) -> None:
-        """Its log stays; the others say in which term it may go on."""
+        """Destroy the hard state but keep the log. The node must rejoin with its peers' terms."""
         c = self.cluster
-        if self.voteless < 0 and self._is_well(node) and c.synced(node) and self._all_are_formed():
+        if (self.without_meta < 0 and self._is_healthy(node) and c.synced(node)
+                and self._all_are_formed()):
             c.kill(node) if fault.other & 1 else c.stop(node)
             c.lose_meta(node, fault.other // 4 % (8 * SLOT), bool(fault.other & 2))
-            self.voteless = node
+            self.without_meta = node
             self._boot_in(node, fault.for_ms)
 
     def _transfer(self, node: int, fault: Fault) -> None:
-        """The lead is handed over: to the one ahead, or to whomever, up to date or not. Half of
-        the latter hear of it too late, so that the leader takes the lead back."""
-        heir = self._other(node, fault) if fault.other & 1 << 19 else -1
-        self.cluster.hand_over(node, heir + 1)
-        if heir >= 0 and fault.other & 1 << 18:
-            self._separate([(node, heir)], self.plan.options["min_timeout_ms"] + fault.for_ms,
+        """Transfer leadership to the most advanced voter, or to any node.
+
+        Half of the latter transfers arrive too late, so that the leader takes leadership back.
+        """
+        target = self._other(node, fault) if fault.other & 1 << 19 else -1
+        self.cluster.hand_over(node, target + 1)
+        if target >= 0 and fault.other & 1 << 18:
+            self._separate([(node, target)], self.plan.options["min_timeout_ms"] + fault.for_ms,
                            both=False)
 
-    # ------------------------------------------------------------------ changes of the membership
+    # ------------------------------------------------------------------------- membership changes
     def _members(self) -> dict[int, str]:
-        """By node: its role, as the leader knows it; {}: nobody leads."""
+        """Return each member's role according to the leader, or {} if there is no leader."""
         leader = self.cluster.leader()
         return {} if leader < 0 else self.cluster.members(leader)
 
     def _add(self, _: int, fault: Fault) -> None:
-        """A node that is no member, with an empty directory, is started and taken in."""
+        """Start a non-member with an empty directory, and add it."""
         c, members = self.cluster, self._members()
         new = [n for n in self.all if n not in members and (not self._alive(n) or n not in
                                                              self.joined)]
         if not members or not new:
             return
         node = new[fault.other % len(new)]
-        if node in self.joined and not c.is_forgotten(node):
-            return                              # it may still count somewhere
+        if node in self.joined and not c.is_removed(node):
+            return                              # its removal may not be committed
         if node in self.joined:
             c.wipe(node)
         self.joined.add(node)
@@ -356,7 +359,7 @@ class Run:
                                 learners[fault.other % len(learners)])
 
     def _remove(self, _: int, fault: Fault) -> None:
-        """Two voters stay; whoever leads hands over, and stays for now."""
+        """Remove a member, keeping two voters. A leader transfers leadership instead."""
         c, members = self.cluster, self._members()
         voters = [n for n, role in members.items() if role == "voter"]
         gone = sorted(members)[fault.other % len(members)] if members else -1
@@ -370,27 +373,27 @@ class Run:
         c, members = self.cluster, self._members()
         voters = [n for n, role in members.items() if role == "voter"]
         if node == c.leader() or node not in voters or len(voters) < 3 or (
-                not c.well() or c.broken or c.anything_lost()
-                or not status.is_settled(c.nodes[c.leader()].driver)):   # a half may have only two
+                not c.is_healthy() or c.broken or c.anything_lost()
+                or not status.is_settled(c.nodes[c.leader()].driver)):  # no change in progress
             return
         c.kill(node)
         c.wipe(node)
         c.nodes[node].old |= self.plan.old_newcomers
         self.wiped = node
         self._boot_in(node, fault.for_ms)
-        c.at((fault.for_ms + 1) * MS, self._take_in)
+        c.at((fault.for_ms + 1) * MS, self._retry_replace)
 
-    def _take_in(self) -> None:
-        """Again and again, until the leader begins it."""
+    def _retry_replace(self) -> None:
+        """Retry the replacement until the wiped node is a voter again."""
         c, members = self.cluster, self._members()
         if members.get(self.wiped) == "voter" and c.seats(self.wiped):
             self.wiped = -1                     # now another may lose its directory
-        elif self.wiped >= 0:                   # a change that was begun may be cut
+        elif self.wiped >= 0:                   # a change in progress may be truncated
             if members.get(self.wiped) == "voter":
                 c.change(c.leader(), "replace", self.wiped)
-            c.at(RETRY_MS * MS, self._take_in)
+            c.at(RETRY_MS * MS, self._retry_replace)
 
-    # ------------------------------------------------------------------------------ what is owed
+    # ------------------------------------------------------------------ liveness and final checks
     def _heal(self) -> None:
         c = self.cluster
         self.healed = True
@@ -399,48 +402,50 @@ class Run:
         c.heal()
         for node in self.all:
             c.stall(node, 0)
-            c.go_on(c.nodes[node])
+            c.resume(c.nodes[node])
             c.mend(node)
             c.free(node)
-            if c.nodes[node].old:               # the last ones are upgraded
+            if c.nodes[node].old:               # upgrade the remaining nodes
                 if self._alive(node):
                     c.stop(node)
                 c.nodes[node].old = False
-        for node in sorted(self.joined, key=lambda n: n == self.voteless):
+        for node in sorted(self.joined, key=lambda n: n == self.without_meta):
             self._boot(node)
 
     def _serve(self, nodes: list[int], what: str) -> None:
-        """Each of these nodes takes a write, again and again until it is acknowledged. Time without
-        a way to whoever leads is not counted."""
+        """Retry a write on each node until it is acknowledged.
+
+        Time during which the node is cut off from the leader does not count against the deadline.
+        """
         c = self.cluster
         for node in nodes:
-            n, late_us, apart_us = 0, 0, 0
+            n, late_us, cut_us = 0, 0, 0
             while True:
                 n += 1
-                if not self._alive(node):       # a fault of before struck it only now
+                if not self._alive(node):       # an earlier fault took effect only now
                     self._boot(node)
                 begun, led = c.now_us, c.leader()
                 client = c.put(node, b"owed", b"%s %d.%d" % (what.encode(), node, n), 2 * SECOND)
                 c.run_until(lambda client=client: client.status >= 0, 3 * SECOND)
                 if client.status == history.OK:
                     break
-                if set(self.apart) in ({node, led}, {node, c.leader()}):
-                    apart_us += c.now_us - begun
+                if set(self.cut_pair) in ({node, led}, {node, c.leader()}):
+                    cut_us += c.now_us - begun
                 else:
                     late_us += c.now_us - begun
-                if apart_us > SERVICE_US:
+                if cut_us > SERVICE_US:
                     break
                 if late_us > SERVICE_US:
                     if 2 * sum(s is not None and not s["recovering"] and i != self.slow
                                for i, s in enumerate(c.states()) if i in self.voters) <= len(
                                    self.voters):
-                        break                   # no majority that forgot nothing and can vote
+                        break                   # no quorum of voters that are not recovering
                     raise Violation(f"no service at node {node + 1} with {what}: {c.states()}")
                 if client.status != history.UNKNOWN:
                     c.run_for(50 * MS)
 
-    def _stand(self, what: str) -> None:
-        """A fault that stays: a majority is connected, so writes go on at every node of it."""
+    def _lasting_fault(self, what: str) -> None:
+        """Inject a lasting fault, and check that each node of the connected majority serves."""
         c = self.cluster
         self._settle()
         self.voters = [n for n, role in self._members().items() if role == "voter"]
@@ -457,15 +462,15 @@ class Run:
             serving.remove(node)
         elif what == "leader cut from one":
             c.cut(leader, other)
-            self.apart = leader, other
-            serving.remove(other)               # it may have no way to whoever leads
+            self.cut_pair = leader, other
+            serving.remove(other)               # it may be unable to reach the leader
         elif what == "one way to leader":
             c.cut(other, leader, both=False)
-            self.apart = leader, other
+            self.cut_pair = leader, other
             serving.remove(other)
         elif what == "slow disk":
             c.stall(other, 2 * SERVICE_US)
-            self.slow = other                   # it saves no vote either
+            self.slow = other                   # it cannot save a vote either
             serving.remove(other)
         self._serve(serving, what)
         self._heal()
@@ -475,8 +480,10 @@ class Run:
         return c.run_until(lambda: c.settled() and all(map(c.seats, self._members())), within_us)
 
     def _mount_again(self) -> None:
-        """A node that needs a snapshot writes no log, so a disk that is gone does not stop it. It
-        lags and says so, until somebody starts it again."""
+        """Restart nodes that lost their disk while they needed a snapshot.
+
+        Such a node writes no log, so it does not stop by itself. It only reports that it lags.
+        """
         c = self.cluster
         states = c.states()
         first = states[c.leader()]["first"] if c.leader() >= 0 else 0
@@ -488,42 +495,42 @@ class Run:
 
     def _settle(self) -> None:
         c = self.cluster
-        if self._settles(PEACE_US // 2):
+        if self._settles(CONVERGE_US // 2):
             return
         self._mount_again()
-        if not self._settles(PEACE_US // 2):
+        if not self._settles(CONVERGE_US // 2):
             raise Violation(f"a healed cluster does not settle: leader {c.leader()}, "
                             f"{[(x.index + 1, x.alive) for x in c.nodes]}, {c.states()}")
 
     def _end_leases(self) -> None:
-        """What nobody renews any more ends while there is a leader."""
+        """Check that all leases expire once they are no longer renewed."""
         c = self.cluster
-        until = c.now_us + PEACE_US
+        until = c.now_us + CONVERGE_US
         while self.locks and (c.leader() < 0 or c.leases(c.leader())):
             if c.now_us > until:
-                raise Violation(f"leases do not end: {c.leases(max(c.leader(), 0))}")
+                raise Violation(f"leases do not expire: {c.leases(max(c.leader(), 0))}")
             c.run_for(100 * MS)
 
-    def _peace(self) -> None:
+    def _converge(self) -> None:
         c = self.cluster
         self._end_leases()
-        for again in range(2):                  # what failed before may be noticed only now
+        for again in range(2):                  # an earlier fault may be noticed only now
             self._settle()
             nodes = sorted(self._members())
             last = [c.put(i, b"last%d" % i, b"last%d.%d" % (i, again)) for i in nodes]
             last += [c.rise(i) for i in nodes if self.plan.rise_percent]
-            if c.run_until(c.settled, PEACE_US) and all(x.status == history.OK for x in last):
+            if c.run_until(c.settled, CONVERGE_US) and all(x.status == history.OK for x in last):
                 break
         else:
-            raise Violation(f"no service after peace: {last}, {c.states()}")
+            raise Violation(f"no service after all faults were healed: {last}, {c.states()}")
         replay = history.check(c.commands(), c.clients, c.configs())
-        nodes = sorted(self._members())         # one that was to go may be gone by now
+        nodes = sorted(self._members())         # a pending removal may have completed
         for i in nodes:
             if c.items(i) != replay.state:
-                raise Violation(f"node {i + 1} has another state than the log")
+                raise Violation(f"the state of node {i + 1} differs from the log")
             if not c.same_results(i, nodes[0]):
-                raise Violation(f"node {i + 1} has other results than node {nodes[0] + 1}")
-        self._see_watchers(replay, nodes)
+                raise Violation(f"nodes {i + 1} and {nodes[0] + 1} cache different results")
+        self._check_watchers(replay, nodes)
         for lock in self.locks:
             lock.check(replay)
         if self.machines is not None:
@@ -533,16 +540,19 @@ class Run:
         c.counts["Idempotency-Key forgotten"] = replay.forgotten
 
     def close(self) -> None:
-        """Programs let go of their nodes first: whom a node owes an answer it holds by references
-        that the collector does not see, and they hold the cluster."""
+        """Detach the clients, then close the cluster.
+
+        A node holds waiting clients by references that the garbage collector cannot see, and the
+        clients hold the cluster.
+        """
         for watcher in self.watchers:
-            watcher.seer = None
+            watcher.probe = None
         for lock in self.locks:
             for contender in lock.contenders:
                 contender.life.close()
         self.cluster.close()
 
-    def _see_watchers(self, replay: history.Replay, nodes: list[int]) -> None:
+    def _check_watchers(self, replay: history.Replay, nodes: list[int]) -> None:
         if self.watchers:
             changes = Changes(replay)
             for watcher in self.watchers:
@@ -552,7 +562,7 @@ class Run:
 
 
 def run(p: Plan | int, **fixed: Any) -> Run:
-    """Runs a plan or a seed. Raises what is wrong."""
+    """Run a plan or a seed, and raise on any failure."""
     current = Run(p if isinstance(p, Plan) else plan(p, **fixed))
     try:
         return current()
@@ -563,25 +573,25 @@ def run(p: Plan | int, **fixed: Any) -> Run:
         current.close()
 
 
-def replay(p: Plan, tell: Callable[[str], None] = print) -> BaseException | None:
-    """Runs a plan once more, then tells it and the newest events. What was wrong, or None."""
+def replay(p: Plan, output: Callable[[str], None] = print) -> BaseException | None:
+    """Run a plan again, and print it with its last events. Return the failure, or None."""
     current = Run(p)
-    current.cluster.story = deque(maxlen=200)
+    current.cluster.event_log = deque(maxlen=200)
     wrong = None
     try:
         current()
     except Exception as error:
         wrong = error
-    tell(str(p))
-    for line in current.cluster.story:
-        tell(line)
-    tell(f"digest {current.cluster.digest:016x} after {current.cluster.steps} steps")
+    output(str(p))
+    for line in current.cluster.event_log:
+        output(line)
+    output(f"digest {current.cluster.digest:016x} after {current.cluster.steps} steps")
     if wrong is not None:
-        tell(f"{type(wrong).__name__}: {wrong}")
+        output(f"{type(wrong).__name__}: {wrong}")
     current.close()
     return wrong
 
 
 def totals(current: Run) -> Counter[str]:
-    """What happened how often."""
+    """Return the coverage counters that are not zero."""
     return Counter({k: v for k, v in current.cluster.cover().items() if v})

@@ -1,4 +1,4 @@
-"""Makes a failing plan short: fewer faults, clients and less time, while it still fails alike."""
+"""Shrink a failing plan to fewer faults, fewer clients and less time, with the same failure."""
 from __future__ import annotations
 
 import re
@@ -11,7 +11,7 @@ from tests.sim.run import run
 
 
 def kind(error: BaseException) -> str:
-    """What went wrong, without the numbers."""
+    """Return the error's text without its numbers and byte strings."""
     return re.sub(r"\d+|b'[^']*'", "#", f"{type(error).__name__} {error}")[:60]
 
 
@@ -24,8 +24,8 @@ def fails(p: Plan) -> BaseException | None:
 
 
 def shrink(p: Plan, error: BaseException, seconds: float = 60,
-           tell: Callable[[str], None] = lambda line: None) -> tuple[Plan, BaseException]:
-    """The shortest plan found within `seconds` that fails in the same way, and its error."""
+           output: Callable[[str], None] = lambda line: None) -> tuple[Plan, BaseException]:
+    """Return the smallest plan found within `seconds` that fails the same way, and its error."""
     wanted, until = kind(error), time.monotonic() + seconds
     best, worst = p, error
 
@@ -37,7 +37,7 @@ def shrink(p: Plan, error: BaseException, seconds: float = 60,
         if found is None or kind(found) != wanted:
             return False
         best, worst = q, found
-        tell(f"{len(q.faults)} faults, {q.sessions} clients, {q.load_ms} ms")
+        output(f"{len(q.faults)} faults, {q.sessions} clients, {q.load_ms} ms")
         return True
 
     ended = getattr(error, "run", None)

@@ -1,4 +1,4 @@
-"""The state machine as Python sees it: commands in, in slices as a turn applies them."""
+"""A Python wrapper that applies commands to the state machine in batches, as the driver does."""
 from libc.stdint cimport uint64_t
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
@@ -28,7 +28,7 @@ cdef class Slices:
         self.results = Results()
 
     def apply(self, commands, bint at_once=True):
-        """Payloads of commands, as entries in one piece; or each alone."""
+        """Apply encoded commands as one contiguous batch of entries, or one by one."""
         cdef bytearray records = bytearray(
             sum(padded(RECORD_HEADER + len(command)) for command in commands))
         cdef bytes command

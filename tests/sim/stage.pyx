@@ -1,7 +1,4 @@
-"""A cluster without chance that a script leads: it holds frames back, lets time-outs end, looks.
-
-It decides nothing about what is played: see tests/scenarios.
-"""
+"""A cluster without random timing for tests/scenarios, whose scripts control frames and timers."""
 from collections import deque
 
 from cpython.bytes cimport PyBytes_FromStringAndSize
@@ -12,37 +9,37 @@ from dengine._core.disk.record cimport Record
 from dengine._core.raft.raft cimport Raft
 from dengine._core.raft.wire cimport Frame, frame_check
 from tests.sim.cluster cimport Cluster
-from tests.sim.holdings cimport entry_of
+from tests.sim.disk_tracker cimport entry_of
 from tests.sim.network cimport MemLink
 from tests.sim.nodes cimport SimNode
-from tests.sim.story cimport describe
+from tests.sim.frame_text cimport describe
 
 from dengine._core.node import status
 
 
 cdef class Stage(Cluster):
-    """Frames take 1 ms, syncs 2 ms, a timer goes off each 10 ms."""
+    """A frame takes 1 ms and a sync 2 ms, and timers tick every 10 ms."""
 
     def __init__(self, nodes=3, strategy=0, **options):
-        """`options` override fields of storage.Setup."""
+        """`options` override fields of datadir.Setup."""
         super().__init__(1, nodes, strategy, **options)
-        self.be_steady()
+        self.make_steady()
         self.delay_us, self.sync_us, self.tick_us = 1_000, 2_000, 10_000
         self.strict = False
-        self.story = []
+        self.event_log = []
 
-    def tell(self, text):
-        self.story.append(text)
+    def log_event(self, text):
+        self.event_log.append(text)
 
     # ------------------------------------------------------------------------------------ frames
     def hold(self, int a, int b):
-        """What a sends to b is kept back, and the connection kept, until `heal`."""
+        """Hold back frames from a to b until `heal`, without breaking the connection."""
         if not 0 <= a < len(self.nodes) or not 0 <= b < len(self.nodes):
             raise IndexError(f"no link from {a} to {b}")
         self.cuts[a][b] = True
 
     def held(self, int a, int b):
-        """(words, bytes) of each frame under way from a to b, oldest first."""
+        """Return (description, bytes) for each frame in flight from a to b, oldest first."""
         cdef MemLink link = self.nodes[a].alive and (<SimNode>self.nodes[a]).links[b] or None
         cdef bytes data = b"" if link is None else b"".join(link.queue)
         cdef Frame f
@@ -56,37 +53,37 @@ cdef class Stage(Cluster):
         return out
 
     def keep(self, int a, int b, list frames not None):
-        """Of what is under way from a to b, only these: bytes of one frame each."""
+        """Replace the data in flight from a to b with these encoded frames."""
         cdef MemLink link = (<SimNode>self.nodes[a]).links[b]
         link.queue = deque(frames)
         link.stuck = len(frames)
 
     def hand(self, int a, int b, bytes frame not None):
-        """This frame reaches b, as from a, now: None, or why it is refused."""
+        """Deliver a frame from a to b now. Return the reason if it is refused."""
         why = self.receive(b, a, frame)
-        self.look(<SimNode>self.nodes[b])
+        self.after_step(<SimNode>self.nodes[b])
         return why
 
-    def stands_in(self, int i, uint64_t term):
-        """Node i is taken for the leader of this term, though nobody elected it; -1: nobody is."""
+    def assume_leader(self, int i, uint64_t term):
+        """Make the checks accept node i as the leader of `term` without an election; -1: undo."""
         self.checks.leaders.put(term, i + 1)
 
     # -------------------------------------------------------------------------------------- time
     def primary(self, int i):
-        """Does a living node lead under a valid lease?"""
+        """Return whether the running node i is the leader and has a valid lease."""
         return status.is_primary((<SimNode>self.nodes[i]).driver)
 
     def time_out(self, int i):
-        """The election time-out of a node ends now, or, if it made a promise, with that."""
+        """Expire the node's election timeout as early as the minimum election timeout allows."""
         cdef Raft raft = (<SimNode>self.nodes[i]).driver.core.raft
         raft.election_due_us = max(self.clock(i), raft.no_vote_until_us)
 
     def jump(self, int i, int64_t us):
-        """The clock of a node jumps, as that of a machine that slept."""
+        """Shift the node's clock, as after a suspend."""
         (<SimNode>self.nodes[i]).disk.state.clock.offset_us += us
 
     # -------------------------------------------------------------------------------------- logs
     def record(self, int i, uint64_t index):
-        """One entry of node i, as it lies in its file."""
+        """Return an entry of node i in its on-disk encoding."""
         cdef const Record *r = entry_of((<SimNode>self.nodes[i]).driver.core.log, index)
         return PyBytes_FromStringAndSize(<const char *>r, padded(r.length))

@@ -1,4 +1,4 @@
-"""Functions and structs of the core as Python sees them, for tests that go byte by byte."""
+"""Python wrappers for the core's codecs and data structures, for byte-level tests."""
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memset
@@ -6,7 +6,8 @@ from libc.string cimport memset
 cimport dengine._core.store.command as commands
 from dengine._core.base.interfaces cimport MAX_MEMBERS, RECORD_HEADER
 from dengine._core.base.fields cimport padded
-from dengine._core.base.histogram cimport Histogram, count, count_instant, count_shared, histogram_to_dict
+from dengine._core.base.histogram cimport (Histogram, count, count_instant, count_shared,
+                                           histogram_to_dict)
 from dengine._core.base.kernel cimport kernel
 from dengine._core.disk.record cimport record_check, record_encode
 from dengine._core.disk.worker cimport Worker
@@ -26,7 +27,7 @@ from dengine._core.store.command cimport (BATCH, DELETE, GRANT, REGISTER, REVOKE
 
 # ------------------------------------------------------------------------------------------ times
 def measured(times not None, int at_once=0) -> dict:
-    """These microseconds, each counted twice, and so many that nobody measured."""
+    """Return a histogram of `times` (us), each counted twice, and of `at_once` instant events."""
     cdef Histogram h
     cdef uint64_t us
     cdef int _
@@ -58,7 +59,7 @@ def encode_delete_if(bytes key not None, int compare, uint64_t revision) -> byte
 
 
 def encode_batch(list changes not None) -> bytes:
-    """Of (key, value) pairs, None for a key that goes."""
+    """Encode (key, value) pairs. A value of None deletes the key."""
     cdef Changes batch = Changes.__new__(Changes)
     batch.stage = CREATED
     batch.begin()
@@ -71,9 +72,11 @@ def encode_batch(list changes not None) -> bytes:
 
 
 def decode_command(bytes data not None):
-    """(op, session, sequence, floor, compare, revision, key, value) of a command; of a batch the
-    pairs that it was made of instead of the last four; of a lease its (id, TTL, time in ms) instead
-    of `compare`. ValueError."""
+    """Return (op, session, sequence, floor, compare, revision, key, value), or raise ValueError.
+
+    For a batch, its pairs replace the last four fields. For a lease, (ID, TTL, time in ms) replaces
+    `compare`.
+    """
     cdef Command c
     cdef int bad
     memset(&c, 0, sizeof(c))
@@ -99,7 +102,7 @@ cdef list changes_of(Command *batch):
 
 
 def idempotency_of(bytes data not None):
-    """(hash of its Idempotency-Key, of the request) of a command; None: it has none."""
+    """Return the hashes of a command's Idempotency-Key and request, or None if it has no key."""
     cdef Command c
     memset(&c, 0, sizeof(c))
     if command_decode(data, len(data), &c) or not c.keyed:
@@ -108,7 +111,7 @@ def idempotency_of(bytes data not None):
 
 
 def keyed(bytes command not None, bytes key not None):
-    """The command under this Idempotency-Key, as HTTP makes it."""
+    """Add an Idempotency-Key to the command, as the HTTP server does."""
     return with_idempotency_key(key, command)
 
 
@@ -126,7 +129,7 @@ def check_record(bytes data not None, uint64_t index, uint64_t term, uint32_t cr
 
 
 def roundtrip_members(bytes data not None):
-    """Decodes and encodes a configuration; ValueError."""
+    """Decode and re-encode a configuration. Raise ValueError if it is invalid."""
     cdef Members m
     if members_decode(data, len(data), &m):
         raise ValueError("not a configuration")
@@ -158,7 +161,7 @@ def check_frame(bytes data not None):
 
 
 def decode_fields(bytes data not None):
-    """Whatever the first frame holds, decoded; None where its fields are not what its kind says."""
+    """Return the decoded fields of the first frame, or None if they do not fit its kind."""
     cdef Frame f
     cdef Hello h
     cdef Message m
@@ -190,15 +193,15 @@ def build_frame(uint8_t kind, uint8_t flags, uint64_t term, bytes body not None)
     return PyBytes_FromStringAndSize(box.data, box.size)
 
 
-def served(list turns not None):
-    """Turns of a leader of which a follower asks the next piece of a snapshot each time, as (now in
-    us, last entry): in which of them is one read?"""
+def served(list steps not None):
+    """Return whether a leader reads a snapshot piece in each of these (time in us, last index)
+    steps, if a follower requests one in every step."""
     cdef Transfer t = Transfer()
     cdef PieceFields asked
     cdef list out = []
     memset(&asked, 0, sizeof(asked))
     t.open(kernel(), b"/nowhere", [], 1, Worker())
-    for now_us, last in turns:
+    for now_us, last in steps:
         t.on_request(1, 1, &asked, now_us)
         t.serve(now_us, last)
         out.append(t.requesting == 0)
@@ -206,8 +209,8 @@ def served(list turns not None):
 
 
 def asked(bytes directory not None, list moments not None):
-    """A follower that is offered a snapshot at each of these times (us), and gets no piece: does it
-    ask for one then?"""
+    """Return whether a follower requests a piece at each of these times (us), if it is offered a
+    snapshot each time and never receives a piece."""
     cdef Transfer t = Transfer()
     cdef Offer offer
     memset(&offer, 0, sizeof(offer))
@@ -221,7 +224,7 @@ def asked(bytes directory not None, list moments not None):
 
 # --------------------------------------------------------------------------------- quorums, terms
 def quorum_of(uint32_t voters, uint32_t outgoing, list values):
-    """(highest value a quorum reaches, slots that have it form a quorum)."""
+    """Return the highest value that a quorum reaches, and whether its slots form a quorum."""
     cdef Config c
     cdef uint64_t value[MAX_MEMBERS]
     cdef uint32_t slots = 0

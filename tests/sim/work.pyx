@@ -1,7 +1,7 @@
-"""One operation of the core, again and again: what tests/guard.py counts the instructions of.
+"""Loops over single core operations, whose instructions tests/guard.py counts.
 
-Each class or function does exactly n of one thing, from fixed bytes and seeds, on files that are no
-files: a write is taken at once, so that no kernel is measured. It decides nothing about figures.
+Each workload repeats one operation exactly n times, with fixed data and seeds. File I/O is stubbed
+out, so that the kernel is not measured.
 """
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memset
@@ -32,7 +32,7 @@ from tests.sim.views import build_frame
 
 cdef extern from *:
     """
-    /* The counter stops and starts where this is called: it must be a call. */
+    /* Callgrind starts and stops counting at this function, so it must not be inlined. */
     __attribute__((noinline)) void dengine_mark(void) { __asm__ volatile(""); }
     """
     void dengine_mark() noexcept nogil
@@ -40,11 +40,11 @@ cdef extern from *:
 cdef enum:
     KEYS = 1000
     KEY = 16
-    BATCH = 30                  # entries: what one write has under load
+    BATCH = 30                  # entries per write under load
     PUT = 160                   # bytes of the record of a put
     ROUND = 100                 # entries
     NODES = 3
-    MESSAGES = 32               # of one node in one step; far more than 3 nodes send
+    MESSAGES = 32               # per node and step; far more than 3 nodes send
 
 
 def mark():
@@ -79,7 +79,7 @@ def check_records(bytes payload not None, uint64_t n):
     for _i in range(n):
         faults |= record_check(record, size, 1, 1, 7)
     if faults:
-        raise AssertionError("what was encoded is refused")
+        raise AssertionError("an encoded record was rejected")
 
 
 def check_frames(bytes body not None, uint64_t n):
@@ -92,12 +92,12 @@ def check_frames(bytes body not None, uint64_t n):
     for _i in range(n):
         faults |= frame_check(at, size, &f, &used)
     if faults:
-        raise AssertionError("what was encoded is refused")
+        raise AssertionError("an encoded frame was rejected")
 
 
 def encode_puts(bytes key not None, bytes value not None, uint64_t n):
     cdef uint64_t _i
-    # some room in the allocator's pools: to fill one and to free it each time would be counted
+    # Leave holes in the allocator's pools, so that creating and freeing a pool is not counted.
     cdef list held = [encode_put(key, value) for _ in range(200)]
     del held[::2]
     for _i in range(n):
@@ -105,8 +105,8 @@ def encode_puts(bytes key not None, bytes value not None, uint64_t n):
 
 
 # ------------------------------------------------------------------------------------- the store
-cdef class Shop:
-    """A store of KEYS keys under a fixed seed of its hash."""
+cdef class StoreWork:
+    """A store of KEYS keys, with a fixed hash seed."""
     cdef KV kv
     cdef Pin pin
     cdef char value[64]
@@ -137,7 +137,7 @@ cdef class Shop:
             self.kv.put(key, KEY, self.value, sizeof(self.value), 0)
 
     def put_and_delete(self, uint64_t n):
-        """A new key each time, gone before the next."""
+        """Put and then delete a new key, n times."""
         cdef char key[KEY]
         cdef uint64_t i
         for i in range(n):
@@ -154,14 +154,14 @@ cdef class Shop:
 
 
 cdef void key_of(uint64_t i, char *to) noexcept:
-    """Keys in no order, with equal first bytes as users' keys have."""
+    """Generate unordered keys with a common prefix, like those of real users."""
     cdef uint64_t mixed = i * 0x9E3779B97F4A7C15ULL
     memcpy(to, b"account:", 8)
     memcpy(to + 8, &mixed, 8)
 
 
-cdef class Applying:
-    """The state machine of a node alone, and one batch that it applies over and over."""
+cdef class ApplyWork:
+    """A single node's state machine, which applies the same batch repeatedly."""
     cdef Machine machine
     cdef Results results
     cdef char records[BATCH][PUT]
@@ -215,7 +215,7 @@ cdef int no_path(void *ctx, const char *path) noexcept nogil:
     return 0
 
 
-cdef int64_t much_room(void *ctx, const char *path) noexcept nogil:
+cdef int64_t ample_space(void *ctx, const char *path) noexcept nogil:
     return <int64_t>1 << 40
 
 
@@ -223,7 +223,7 @@ cdef int64_t any_size(void *ctx, int fd) noexcept nogil:
     return <int64_t>1 << 40
 
 
-cdef int own_blocks(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogil:
+cdef int no_unshare(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogil:
     return 0
 
 
@@ -231,8 +231,8 @@ cdef uint64_t no_time(void *ctx) noexcept nogil:
     return 1
 
 
-cdef class Logging:
-    """The log of a MemFirst node whose flusher never gets to its one late sync."""
+cdef class LogWork:
+    """The log of a MemFirst node whose flusher never runs its one delayed sync."""
     cdef Io io
     cdef Log log
     cdef Worker flusher
@@ -251,9 +251,9 @@ cdef class Logging:
         self.io.rename = no_rename
         self.io.unlink = no_path
         self.io.sync_dir = no_path
-        self.io.free_space = much_room
+        self.io.free_space = ample_space
         self.io.size = any_size
-        self.io.unshare = own_blocks
+        self.io.unshare = no_unshare
         self.io.now_us = no_time
         self.log = Log()
         self.flusher = Worker()
@@ -268,7 +268,7 @@ cdef class Logging:
         self.background.open(&self.io, NULL, 0)
 
     def append(self, bytes payload not None, uint64_t n):
-        """n entries, in batches."""
+        """Append n entries, writing them in batches."""
         cdef uint64_t i
         for i in range(n):
             self.log.append(1, ENTRY_COMMAND, PyBytes_AS_STRING(payload), PyBytes_GET_SIZE(payload))
@@ -277,8 +277,8 @@ cdef class Logging:
 
 
 # --------------------------------------------------------------------------------------- consensus
-cdef class Rounds:
-    """Three nodes without log and network: what one says, the others hear at once."""
+cdef class RaftWork:
+    """Three Raft instances without a log or network. Messages are delivered instantly."""
     cdef list rafts
     cdef uint64_t now
 
@@ -306,30 +306,30 @@ cdef class Rounds:
                 if j != i:
                     raft.link_up(j + 1, self.now)
         raft = self.rafts[0]
-        self.now += 700_000                     # the promise of the start is over
+        self.now += 700_000                     # past the no-vote period after a start
         while raft.role != 3:
             self.now += 100_000
             raft.tick(self.now)
             self.deliver()
 
     cdef int deliver(self) except -1:
-        """Until nobody has anything to say."""
-        cdef bint said = True
+        """Deliver messages until none are left."""
+        cdef bint sent = True
         cdef int i
-        while said:
-            said = False
+        while sent:
+            sent = False
             for i in range(NODES):
-                said |= self.say(i)
+                sent |= self.process_ready(i)
         return 0
 
-    cdef bint say(self, int i) except -1:
-        """Ready of one node, as the turn takes it: saves, messages, appends."""
+    cdef bint process_ready(self, int i) except -1:
+        """Process one node's Ready as the driver does. Return whether it sent anything."""
         cdef Raft raft = <Raft>self.rafts[i]
         cdef Message out[MESSAGES]
         cdef Message m
         cdef Run entries
         cdef int n, slot
-        cdef bint said = False
+        cdef bint sent = False
         if raft.begin:
             raft.term_begun(1)
             raft.persisted(0, raft.term, raft.last, self.now)
@@ -343,30 +343,30 @@ cdef class Rounds:
         memcpy(out, raft.out, n * sizeof(Message))
         raft.clear_ready()
         for slot in range(n):
-            said = True
-            self.hear(i, &out[slot])
+            sent = True
+            self.receive(i, &out[slot])
         for slot in range(NODES):
             while raft.next_append(slot, &m):
                 entries.term, entries.count = raft.term, m.count
                 m.runs = &entries
                 m.run_count = m.count > 0
                 raft.sent(slot, m.count, m.count * 100)
-                said = True
-                self.hear(i, &m)
+                sent = True
+                self.receive(i, &m)
                 if m.count == 0:
                     break
-        return said
+        return sent
 
-    cdef int hear(self, int speaker, Message *m) except -1:
+    cdef int receive(self, int sender, Message *m) except -1:
         cdef Raft raft = <Raft>self.rafts[m.peer - 1]
-        m.peer = speaker + 1
+        m.peer = sender + 1
         raft.step(m, self.now)
         if raft.append_from:
             raft.persisted(0, raft.terms.at(raft.last), raft.last, self.now)
         return 0
 
     def rounds(self, uint64_t n):
-        """n times: the leader proposes, all acknowledge, all learn that it is committed."""
+        """Run n rounds in which the leader proposes and commits a batch of entries."""
         cdef uint64_t _i
         cdef Raft leader = <Raft>self.rafts[0]
         for _i in range(n):

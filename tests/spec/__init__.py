@@ -1,1 +1,1 @@
-"""The specification in TLA+, and the checks of it: what the protocol must hold whatever happens."""
+"""The TLA+ specification of the protocol, and the programs that check it."""

@@ -1,9 +1,9 @@
-"""Checks the specification with TLC, as it is and with each rule left out.
+"""Model-check the specification with TLC, both complete and with single rules removed.
 
     python -m tests.spec [--only NAME,NAME] [--evidence FILE]
 
-As it is, nothing may be violated; with a rule left out ("Variant" in the modules) something must.
-Exit status 1: it is not so; 2: no Java.
+The complete specification must hold, and each variant without a rule ("Variant" in the modules)
+must produce a violation. The exit status is 1 otherwise, and 2 if Java is missing.
 """
 from __future__ import annotations
 
@@ -23,17 +23,16 @@ from tests.support import evidence
 
 @dataclass(frozen=True)
 class Check:
-    """A module within bounds; `bounds` override the constants of its file."""
+    """One TLC run. `bounds` override the constants in the module's .cfg file."""
 
     module: str
     variant: str = "ok"
     bounds: dict[str, object] = field(default_factory=dict)
-    walks: int = 0              # at random, where all states would be too many
+    walks: int = 0              # random walks, if there are too many states to explore
 
 
-# Bounds: terms and length of the log count the first election. A rule that is left out is noticed
-# long before all states were visited, so with wider bounds. Where all would be too many, walks at
-# random look.
+# The bounds on terms and log length include the first election. Variants can use wider bounds,
+# since TLC finds a violation long before it has visited all states.
 CLOCK: dict[str, object] = {"MaxNow": 2, "MaxTerm": 2, "MaxRestart": 1}
 TWO_AND_ONE: dict[str, object] = {"Nodes": "{n1, n2, n3}", "First": "{n1, n2}"}
 POWER: dict[str, object] = {"Nodes": "{n1, n2, n3}", "Changes": 0, "MaxPower": 1}
@@ -69,17 +68,18 @@ def configuration(check: Check) -> str:
 
 
 def run(check: Check, workers: int) -> dict[str, Any]:
-    """What TLC says: states, depth, and what is violated."""
+    """Run TLC, and return the number of states and the violated invariant."""
     begun = time.monotonic()
-    with tempfile.TemporaryDirectory(prefix="dengine-spec-") as folder:
-        config = Path(folder) / "check.cfg"
+    with tempfile.TemporaryDirectory(prefix="dengine-spec-") as directory:
+        config = Path(directory) / "check.cfg"
         config.write_text(configuration(check))
-        said = tlc(config, f"{check.module}.tla", Path(folder), workers=workers, walks=check.walks)
-    counts = re.findall(r"([\d,]+) (?:distinct states found|states checked)", said)
-    violated = re.findall(r"Invariant (\w+) is violated", said)
-    whole = "No error has been found" in said or (check.walks and "Finished in" in said)
+        output = tlc(config, f"{check.module}.tla", Path(directory), workers=workers,
+                     walks=check.walks)
+    counts = re.findall(r"([\d,]+) (?:distinct states found|states checked)", output)
+    violated = re.findall(r"Invariant (\w+) is violated", output)
+    whole = "No error has been found" in output or (check.walks and "Finished in" in output)
     if not (violated or whole):
-        raise SystemExit(f"TLC says neither yes nor no:\n{said}")
+        raise SystemExit(f"TLC gave no verdict:\n{output}")
     return {"module": check.module, "variant": check.variant, "bounds": check.bounds,
             **({"walks": check.walks} if check.walks else {}),
             "states": int(counts[-1].replace(",", "")) if counts else 0,
@@ -88,9 +88,9 @@ def run(check: Check, workers: int) -> dict[str, Any]:
 
 def main() -> int:
     parser = argparse.ArgumentParser("python -m tests.spec", description=__doc__.split("\n")[0])
-    parser.add_argument("--only", help="names, by commas")
+    parser.add_argument("--only", help="comma-separated names of checks")
     parser.add_argument("--workers", type=int, default=2)
-    parser.add_argument("--evidence", type=Path, help="a file that the results are written to")
+    parser.add_argument("--evidence", type=Path, help="write the results to this file")
     a = parser.parse_args()
     if shutil.which("java") is None:
         print("java is not installed (apt install default-jre-headless)")

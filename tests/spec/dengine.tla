@@ -1,23 +1,27 @@
 -------------------------------- MODULE dengine --------------------------------
-(* Elections, replication, commitment, doubt and changes of membership, as docs/internals/decisions.md says.
-   Left out, because nothing here depends on them: pre-votes (they change no state), time (leases are in lease.tla),
-   compaction and snapshots (an installed snapshot is a prefix of what the leader sent).
+(* Elections, replication, commitment, recovering nodes and membership changes, as described in
+   docs/internals/decisions.md. The model omits what these do not depend on: pre-votes (they change
+   no state), time (see lease.tla), and compaction and snapshots (an installed snapshot is a prefix
+   of what the leader sent).
 
-   The network is adversarial without a set of messages. log and votes of a leader's term are all that it ever sent:
-   llog[T] may be received, up to any entry, at any later time, also when that leader died; acks[T] and votes[T] hold
-   every acknowledgement and vote ever sent, and count at any later time. A node that is down does nothing, so a crash
-   and the next start are one action. Hard state is always durable; a power loss cuts a log anywhere behind its no-op
-   that was synced, and may bring back what was cut before.
+   The network is adversarial, but there is no set of messages. Instead, any prefix of llog[T], the
+   log of term T's leader, may be received at any later time, even after that leader died. acks[T]
+   and votes[T] hold every acknowledgement and vote ever sent, and count at any later time.
 
-   An entry is [t |-> term, c |-> configuration or None]. A configuration is [old, new]: joint while old is not empty. *)
+   A node that is down does nothing, so a crash and the restart are one action. The hard state is
+   always durable. A power loss truncates a log anywhere after its synced no-op, and may restore
+   entries that were truncated earlier. marked[n] means that node n is recovering.
+
+   An entry is [t |-> term, c |-> configuration or None]. A configuration is [old, new], and is
+   joint while old is not empty. *)
 EXTENDS Integers, Sequences, FiniteSets, TLC
 
 CONSTANTS Nodes, None, First,           \* First: the voters that form the cluster
-          MaxTerm, MaxLen,              \* both counted with the first election, which is done
-          MaxPower, MaxKill, MaxDoubt,  \* power losses, other restarts, voters in doubt at one moment
-          Changes,                      \* how often the voters change
-          Hears,                        \* do nodes hear of terms? For traces: see Hear
-          Variant                       \* "ok", or a rule that is left out
+          MaxTerm, MaxLen,              \* both include the first election, which Init completes
+          MaxPower, MaxKill, MaxDoubt,  \* power losses, other restarts, voters recovering at once
+          Changes,                      \* number of membership changes
+          Hears,                        \* enables Hear, for trace validation
+          Variant                       \* "ok", or the rule to remove
 
 VARIABLES term, log, old, synced, role, marked, target, start, votes, leader, llog, acks, com, power, kill, changes
 vars == <<term, log, old, synced, role, marked, target, start, votes, leader, llog, acks, com, power, kill, changes>>
@@ -27,13 +31,13 @@ Max(a, b) == IF a > b THEN a ELSE b
 Min(a, b) == IF a < b THEN a ELSE b
 Cut(s, k) == SubSeq(s, 1, k)
 Prefix(s, t) == Len(s) <= Len(t) /\ Cut(t, Len(s)) = s
-Same(s, t) ==                           \* entries that both begin with
+Same(s, t) ==                           \* length of the common prefix
   LET n == Min(Len(s), Len(t)) IN CHOOSE k \in 0..n : Cut(s, k) = Cut(t, k) /\ (k = n \/ s[k + 1] # t[k + 1])
 LastTerm(s) == IF s = <<>> THEN 0 ELSE s[Len(s)].t
 AtLeast(s, t) == LastTerm(s) > LastTerm(t) \/ (LastTerm(s) = LastTerm(t) /\ Len(s) >= Len(t))
 Entry(T) == [t |-> T, c |-> None]
 
-\* A configuration acts from its append: the newest in the log.
+\* A configuration takes effect when it is appended, so the newest one in the log applies.
 Configs(s) == {i \in 1..Len(s) : s[i].c # None}
 NewestIndex(s) == CHOOSE i \in Configs(s) : \A j \in Configs(s) : j <= i
 Config(s) == s[NewestIndex(s)].c
@@ -60,7 +64,7 @@ Init ==
     /\ power = 0 /\ kill = 0 /\ changes = 0
 
 \* --------------------------------------------------------------------------------------------------- elections
-\* Also a leader, that steps down for it.
+\* A leader may campaign too, and steps down to do so.
 Campaign(n) ==
   /\ term[n] < MaxTerm /\ log[n] # <<>> /\ n \in Voters(log[n])
   /\ term' = [term EXCEPT ![n] = @ + 1]
@@ -69,7 +73,7 @@ Campaign(n) ==
   /\ votes' = [votes EXCEPT ![term[n] + 1][n] = <<n, marked[n]>>]
   /\ UNCHANGED <<log, old, synced, marked, start, leader, llog, acks, com, power, kill, changes>>
 
-\* Whoever is asked answers, also one that does not know yet that it is a voter.
+\* Any node may vote, even one that does not know yet that it is a voter.
 Vote(n, c) ==
   LET T == term[c] IN
   /\ n # c /\ role[c] = "c" /\ term[n] <= T
@@ -81,8 +85,8 @@ Vote(n, c) ==
   /\ votes' = [votes EXCEPT ![T][n] = <<c, marked[n]>>]
   /\ UNCHANGED <<log, old, synced, marked, start, leader, llog, acks, com, power, kill, changes>>
 
-\* Of a later term, which nobody need have saved; or, in this term, from no quorum any more. It takes away what n might
-\* do, and gives nothing, for a leader may campaign: nothing is found with it that is not found without.
+\* n learns of a later term, which no node need have saved, or loses its quorum in this term. This
+\* only disables actions of n, since a leader may campaign anyway, so it adds no violations.
 Hear(n, T) ==
   /\ Hears
   /\ T > term[n] \/ (T = term[n] /\ role[n] # "f")
@@ -91,7 +95,7 @@ Hear(n, T) ==
   /\ target' = [target EXCEPT ![n] = IF term[n] < T THEN 0 ELSE @]
   /\ UNCHANGED <<log, old, synced, marked, start, votes, leader, llog, acks, com, power, kill, changes>>
 
-\* Won by a quorum that forgot nothing, or by all voters.
+\* A candidate needs a quorum of voters that are not recovering, or all voters.
 Win(c) ==
   LET T == term[c]
       any == {n \in Nodes : votes[T][n] # <<>> /\ votes[T][n][1] = c}
@@ -107,7 +111,7 @@ Win(c) ==
   /\ target' = [target EXCEPT ![c] = 0]
   /\ UNCHANGED <<term, old, synced, marked, start, votes, acks, com, power, kill, changes>>
 
-\* The no-op is on the leader's disk, what is behind it maybe not: it acknowledges, and has all that it forgot.
+\* The leader syncs its no-op, but perhaps not later entries. It acknowledges and stops recovering.
 Flush(l) ==
   LET T == term[l] IN
   /\ role[l] = "l" /\ synced[l] < Noop(T)
@@ -130,7 +134,7 @@ Propose(l) ==
   /\ role[l] = "l" /\ Len(log[l]) < MaxLen
   /\ Extend(l, Entry(term[l])) /\ UNCHANGED changes
 
-\* n takes what the leader of T sent up to entry e, and acknowledges it; the no-op of T only after a sync.
+\* n accepts and acknowledges the log of T's leader up to entry e, syncing the no-op of T first.
 Accept(n, T, e) ==
   LET s == Cut(llog[T], e)
       new == IF Prefix(s, log[n]) THEN log[n] ELSE s
@@ -151,8 +155,8 @@ Accept(n, T, e) ==
   /\ start' = [start EXCEPT ![n] = IF m THEN @ ELSE 0]
   /\ UNCHANGED <<votes, leader, llog, com, power, kill, changes>>
 
-\* A quorum of the newest configuration acknowledged an entry of this term. A leader that the change removes does
-\* not count itself: it is in neither half.
+\* A quorum of the newest configuration acknowledged an entry of this term. A leader that the change
+\* removes is in neither half, so it does not count itself.
 Commit(l, e) ==
   LET T == term[l] IN
   /\ role[l] = "l" /\ com[T] < e /\ e <= Len(log[l])
@@ -162,9 +166,9 @@ Commit(l, e) ==
   /\ role' = [role EXCEPT ![l] = IF Config(Cut(log[l], e)).old = {} /\ l \notin Voters(Cut(log[l], e)) THEN "f" ELSE @]
   /\ UNCHANGED <<term, log, old, synced, marked, target, start, votes, leader, llog, acks, power, kill, changes>>
 
-\* --------------------------------------------------------------------------------------------------- doubt
-\* n, in doubt, learns from a leader, in a session opened after n's start, how long its log was then: no shorter than
-\* what n acknowledged before, and with the no-op, which goes before all that a leader says.
+\* --------------------------------------------------------------------------------------------------- recovering
+\* A recovering node n learns the length of a leader's log, on a connection opened after n started.
+\* That length covers all that n acknowledged before, and the no-op, which precedes every message.
 Contact(n, T, e) ==
   /\ marked[n] /\ leader[T] \notin {None, n} /\ term[n] <= T
   /\ Max(Noop(T), acks[T][n]) <= e /\ e <= Len(llog[T])
@@ -224,7 +228,7 @@ Next ==
 Spec == Init /\ [][Next]_vars
 Symmetry == Permutations(First)
 
-\* No committed entry is ever lost: every later leader has it. One leader a term follows from `leader`.
+\* Every later leader has every committed entry. `leader` allows only one leader per term.
 Complete ==
   \A T, U \in Terms : T < U /\ leader[T] # None /\ leader[U] # None => Prefix(Cut(llog[T], com[T]), llog[U])
 ================================================================================

@@ -1,10 +1,13 @@
 --------------------------------- MODULE lease ---------------------------------
-(* The rules Promise, Start, Transfer and LeaseRead of docs/internals/decisions.md, and a transfer that is taken back. That a
-   leader's log has every acknowledged entry is dengine.tla's and taken for granted: any node may win, and its no-op
-   brings it up to date.
-   Time is real time in ticks. Drift is taken at its worst: every promise is the shortest that the drift allows (PMin),
-   every lease the longest (LMax). Messages live for ever: sent[T] are the rounds of T's leader, heard[T] the echoes,
-   tnow the TimeoutNow messages; each may arrive at any later time. *)
+(* The leader lease, as described in docs/internals/decisions.md: the minimum election timeout, the
+   no-vote period after a start, lease reads, and leadership transfer, including a failed transfer.
+   dengine.tla shows that a leader has every acknowledged entry, so that is assumed here: any node
+   may win, and its no-op brings it up to date.
+
+   Time is real time in ticks, with worst-case drift. A node that heard a leader refuses to vote
+   until promise[n], for the shortest possible time (PMin), and each lease lasts the longest (LMax).
+   Messages may arrive at any later time: sent[T] holds the heartbeat rounds of T's leader, heard[T]
+   the responses, and tnow the TimeoutNow messages. *)
 EXTENDS Integers, Sequences, FiniteSets, TLC
 CONSTANTS Nodes, None, MaxNow, MaxTerm, MaxRounds, MaxRestart, MaxTransfer, PMin, LMax, Variant
 VARIABLES now, term, role, votes, leader, forced, sent, heard, conf, lease, given, noop, val, acked, promise, starts,
@@ -26,7 +29,7 @@ Init ==
     /\ sent = [T \in Terms |-> <<>>]
     /\ heard = [T \in Terms |-> [n \in Nodes |-> 0]]
     /\ conf = [n \in Nodes |-> 0]               \* newest round confirmed at leader n
-    /\ lease = [n \in Nodes |-> 0]              \* its end
+    /\ lease = [n \in Nodes |-> 0]              \* when the lease expires
     /\ given = [n \in Nodes |-> FALSE]          \* given up by a transfer
     /\ noop = [n \in Nodes |-> FALSE]           \* the no-op of its term is committed
     /\ val = [n \in Nodes |-> 0]                \* writes in the state it reads from
@@ -43,7 +46,7 @@ Stand(c, f) ==
   /\ forced' = [forced EXCEPT ![term[c] + 1] = IF f THEN @ \cup {c} ELSE @]
   /\ UNCHANGED <<now, leader, sent, heard, conf, lease, given, noop, val, acked, promise, starts, tnow, restarts>>
 Free(n) == now >= promise[n] /\ now >= starts[n]
-\* The transfer failed: the leader that gave up its lease stands itself, forced.
+\* The transfer failed, so the leader that gave up its lease starts a forced election.
 TakeBack(c) ==
   /\ role[c] = "l" /\ given[c] /\ term[c] < MaxTerm
   /\ term' = [term EXCEPT ![c] = @ + 1]
@@ -73,7 +76,7 @@ Win(c) ==
   /\ given' = [given EXCEPT ![c] = FALSE] /\ noop' = [noop EXCEPT ![c] = FALSE]
   /\ UNCHANGED <<now, term, votes, forced, sent, heard, val, acked, promise, starts, tnow, restarts>>
 
-\* The first commit of a term is its no-op, each further one a client's write.
+\* The first commit of a term is its no-op, and each later one is a client's write.
 Commit(l) ==
   /\ role[l] = "l" /\ Cardinality({n \in Nodes : term[n] = term[l]}) >= Maj
   /\ IF noop[l] THEN acked < MaxTerm /\ acked' = acked + 1 ELSE UNCHANGED acked
@@ -131,6 +134,6 @@ Next == Tick \/ \E n \in Nodes :
 Spec == Init /\ [][Next]_vars
 Symmetry == Permutations(Nodes)
 
-\* Whoever may answer a lease read has every acknowledged write.
+\* A node that may serve a lease read has every acknowledged write.
 Fresh == \A n \in Nodes : Reads(n) => val[n] = acked
 ================================================================================

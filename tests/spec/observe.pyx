@@ -1,4 +1,4 @@
-"""One node of a simulated cluster as the specification sees it. It judges nothing."""
+"""Reads the state of a simulated node in the terms of the specification."""
 from dengine._core.node.driver cimport Driver
 from dengine._core.raft.members cimport VOTER, VOTER_OLD, Members, members_decode
 from dengine._core.raft.raft cimport Raft
@@ -6,7 +6,7 @@ from tests.sim.nodes cimport SimNode
 
 
 def observe(SimNode node not None):
-    """What of a living node the specification has variables for, and what of it is on disk."""
+    """Return a running node's Raft state and how much of it is durable; see trace.Seen."""
     cdef Raft raft = node.driver.core.raft
     return (raft.term, raft.vote, raft.role, raft.version, raft.saved,
             0 if raft.begin else raft.noop, raft.last, min(raft.durable, raft.verified),
@@ -14,7 +14,7 @@ def observe(SimNode node not None):
 
 
 def terms(SimNode node not None):
-    """The term of each entry of its log, from the first on; nothing of it may be compacted."""
+    """Return the term of each entry in the log, which must not be compacted."""
     cdef Driver driver = node.driver
     if driver.core.raft.terms.base:
         raise ValueError("entries are compacted")
@@ -22,16 +22,16 @@ def terms(SimNode node not None):
 
 
 def configurations(SimNode node not None):
-    """(index, voters of the outgoing half, voters) of those in its log that may be cut, and of the
-    one before."""
+    """Return (index, outgoing voters, voters) for each configuration that may still be truncated,
+    and for the one before them."""
     cdef Members m
     cdef Driver driver = node.driver
     out = []
     for index, payload in driver.membership.configs:
         if index == 0:
-            continue                            # would form the cluster
+            continue                            # the initial one, not in the log yet
         if members_decode(payload, len(payload), &m):
-            raise ValueError(f"entry {index} is no configuration")
+            raise ValueError(f"entry {index} is not a configuration")
         out.append((index, rows(&m, VOTER_OLD), rows(&m, VOTER)))
     return out
 

@@ -1,5 +1,4 @@
-"""Traces for the specification: what is recorded, and that each kind can be falsified. TLC itself
-is run by `make spec`."""
+"""Recording and falsifying traces for the specification. `make spec` runs TLC itself."""
 import random
 
 import pytest
@@ -19,20 +18,20 @@ def traces() -> list[Trace]:
     return out
 
 
-def test_a_trace_names_all_that_the_specification_has(traces: list[Trace]) -> None:
+def test_traces_cover_every_action_of_the_specification(traces: list[Trace]) -> None:
     actions = {event.action for trace in traces for event in trace.events}
     assert actions == {"Campaign", "Vote", "Hear", "Win", "Flush", "Propose", "Accept", "Commit",
                        "Contact", "Kill", "Power", "Change", "Leave"}
     for trace in traces:
         longest = max(trace.logs, key=len)
-        assert all(log == longest[:len(log)] for log in trace.logs), "who was removed has less"
+        assert all(log == longest[:len(log)] for log in trace.logs), "logs must be prefixes"
 
 
-def test_each_seed_is_one_trace(traces: list[Trace]) -> None:
+def test_recording_is_deterministic(traces: list[Trace]) -> None:
     assert record(traces[0].seed) == traces[0]
 
 
-def test_all_kinds_of_lies_are_told(traces: list[Trace]) -> None:
+def test_every_kind_of_falsified_trace_is_generated(traces: list[Trace]) -> None:
     lies = falsified(traces, random.Random(1))
     assert [name for name, *_ in lies] == [falsify.__name__ for falsify in FALSIFIED]
     assert all(lie.events not in [t.events for t in traces] for _, lie, _ in lies)

@@ -1,10 +1,10 @@
-"""Traces of simulated clusters as behaviours of the specification.
+"""Record traces of simulated clusters as behaviours of the specification, for TLC to validate.
 
-A trace is a list of events, each an action of dengine.tla with its arguments and, where the node
-was seen after it, what was seen. A change counts when it binds the node: its hard state when that
-is saved, entries of a follower when it may acknowledge them, those of a leader when the turn that
-appended them has ended. What a node had not saved when it died did not happen, unless it is there
-after the restart. It decides nothing: TLC says whether the specification allows the trace.
+A trace is a list of events. Each is an action of dengine.tla with its arguments and, if available,
+the node's observed state after it. A change is recorded when it becomes binding: the hard state
+when it is saved, a follower's entries when it may acknowledge them, and a leader's entries at the
+end of the step that appended them. Changes that were unsaved when a node died are recorded only if
+they are present after the restart.
 """
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ MEMFIRST = 1
 
 
 class Seen(NamedTuple):
-    """What observe.observe says."""
+    """The result of observe.observe."""
 
     term: int
     vote: int
@@ -37,16 +37,18 @@ class Seen(NamedTuple):
     acknowledged: int
     durable: int
     leader: int
-    doubt: bool
+    recovering: bool
     target: int
     commit: int
-    turns: int
+    steps: int
 
 
 @dataclass(frozen=True)
 class Event:
-    """An action of the specification: by node n; m is another node or a term, e an index, V voters.
-    `seen`: term, length of the log, its last term, in doubt, leading, commit; () if it was not."""
+    """An action of node n. m is another node or a term, e an index, and V a set of voters.
+
+    `seen` is (term, log length, last term, recovering, leading, commit), or () if not observed.
+    """
 
     action: str
     n: int
@@ -66,7 +68,7 @@ class Trace:
 
 @dataclass
 class Node:
-    """One node as the events so far leave it."""
+    """A node's state after the events recorded so far."""
 
     term: int = 0
     vote: int = 0
@@ -74,10 +76,10 @@ class Node:
     log: list[int] = field(default_factory=list)            # terms
     marked: bool = False
     unsaved: list[tuple[int, int, int]] = field(default_factory=list)   # version, term, vote
-    solid: int = 0                              # leading: entries whose turn has ended
+    settled_index: int = 0                              # leader: entries whose step has ended
     heard: tuple[int, int, int] = (0, 0, 0)     # newest acknowledgement: term, leader, index
     target: tuple[int, int] = (0, 0)            # term, index
-    flushed: bool = True                        # leading: its no-op is synced
+    flushed: bool = True                        # leader: its no-op is synced
     seen: Seen | None = None
 
 
@@ -90,20 +92,20 @@ class Recorder:
         self.acting = (frozenset[int](), frozenset(range(1, VOTERS + 1)))   # a leader's newest
         self.commit: dict[int, int] = {1: 1}    # by term
         for i in range(VOTERS):
-            self.nodes[i] = Node(term=1, log=[1], solid=1)
+            self.nodes[i] = Node(term=1, log=[1], settled_index=1)
         leader = cluster.leader()
         self.nodes[leader].role, self.nodes[leader].flushed = "l", False
         self.note_configs(leader)
-        self.nodes[leader].solid = cluster.states()[leader]["last"]
-        self.proposes(leader, self.nodes[leader].solid)
+        self.nodes[leader].settled_index = cluster.states()[leader]["last"]
+        self.proposes(leader, self.nodes[leader].settled_index)
         for i in sorted(range(VOTERS), key=lambda i: i == leader):
             self.see(i, Seen(*observe.observe(cluster.nodes[i])))
-        # all at once: what was seen is no state between two of these events
+        # The nodes were observed only after all these events, not between them.
         self.trace.events = [replace(event, seen=()) for event in self.trace.events]
 
-    # ------------------------------------------------------------------------- what happened
+    # ------------------------------------------------------------------------- observation
     def look(self) -> bool:
-        """After each event of the cluster; False: go on."""
+        """Observe all nodes after a simulator event. Return False, so that run_until continues."""
         for i, node in enumerate(self.c.nodes):
             if node.alive:
                 self.see(i, Seen(*observe.observe(node)))
@@ -119,13 +121,13 @@ class Recorder:
             return
         if node.seen is None or now.version != node.seen.version:
             node.unsaved.append((now.version, now.term, now.vote))
-        if node.seen is not None and now.turns != node.seen.turns:
-            node.solid = now.last
+        if node.seen is not None and now.steps != node.seen.steps:
+            node.settled_index = now.last
         node.seen = now
         self.note_configs(i)
         while node.unsaved and node.unsaved[0][0] <= now.saved:
             _, term, vote = node.unsaved.pop(0)
-            self.binds(i, term, vote)
+            self.record_hard_state(i, term, vote)
         if node.role == "l" and (now.role != LEADER or now.term > node.term):
             self.hears(i, node.term)
         if node.role == "c" and now.role not in (CANDIDATE, LEADER):
@@ -140,7 +142,7 @@ class Recorder:
 
     def attach(self, i: int, now: Seen) -> None:
         node, last = self.nodes[i], self.trace.events[-1]
-        seen = (node.term, len(node.log), node.log[-1] if node.log else 0, now.doubt,
+        seen = (node.term, len(node.log), node.log[-1] if node.log else 0, now.recovering,
                 now.role == LEADER and now.term == node.term and node.role == "l", now.commit)
         self.trace.events[-1] = replace(last, seen=seen)
 
@@ -150,7 +152,7 @@ class Recorder:
             self.configs[terms[index - 1], index] = old, new
 
     # ------------------------------------------------------------------------- hard state
-    def binds(self, i: int, term: int, vote: int) -> None:
+    def record_hard_state(self, i: int, term: int, vote: int) -> None:
         node = self.nodes[i]
         if vote == i + 1 and term > node.term:
             self.catch_up(i)
@@ -161,11 +163,11 @@ class Recorder:
             self.emit("Campaign", i)
             node.term, node.vote, node.role = term, i + 1, "c"
         elif vote not in (0, i + 1) and (term, vote) != (node.term, node.vote):
-            asker = self.nodes[vote - 1]
-            if (asker.role, asker.term) == ("c", term):
+            candidate = self.nodes[vote - 1]
+            if (candidate.role, candidate.term) == ("c", term):
                 self.emit("Vote", i, vote)
                 node.term, node.vote, node.role = term, vote, "f"
-            elif term > node.term:              # whoever asked has moved on
+            elif term > node.term:              # the candidate has moved on
                 self.hears(i, term)
         elif term > node.term:
             self.hears(i, term)
@@ -178,7 +180,7 @@ class Recorder:
         node.term, node.role = term, "f"
 
     def catch_up(self, i: int) -> None:
-        """A candidate counts what it has not synced too."""
+        """Record a candidate's unsynced entries, which count in the election."""
         node, now = self.nodes[i], self.nodes[i].seen
         assert now is not None
         terms = observe.terms(self.c.nodes[i])
@@ -196,7 +198,7 @@ class Recorder:
             if heard[:2] != node.heard[:2] or heard[2] > node.heard[2]:
                 self.accepts(i, now.term, observe.terms(self.c.nodes[i])[:now.acknowledged])
             node.heard = heard
-        node.marked = now.doubt
+        node.marked = now.recovering
 
     def accepts(self, i: int, term: int, entries: list[int]) -> None:
         node = self.nodes[i]
@@ -212,12 +214,13 @@ class Recorder:
         if node.role != "l":
             self.emit("Win", i)
             node.log = terms[:now.noop]
-            node.role, node.flushed, node.solid = "l", False, max(now.noop, node.solid)
+            node.role, node.flushed = "l", False
+            node.settled_index = max(now.noop, node.settled_index)
             self.acting = self.newest(node.log)
-        self.commits(i, now)                    # what it lets the leader propose comes after it
-        self.proposes(i, node.solid)
+        self.commits(i, now)                    # before the proposals that the commit allows
+        self.proposes(i, node.settled_index)
         self.commits(i, now)
-        node.marked = now.doubt
+        node.marked = now.recovering
 
     def commits(self, i: int, now: Seen) -> None:
         node = self.nodes[i]
@@ -238,7 +241,7 @@ class Recorder:
         node = self.nodes[i]
         for index in range(len(node.log) + 1, to + 1):
             config = self.configs.get((node.term, index), self.acting)
-            if config == self.acting:           # who votes is as before
+            if config == self.acting:           # the voters are unchanged
                 self.emit("Propose", i)
             elif config[0]:
                 self.emit("Change", i, V=config[1])
@@ -247,7 +250,7 @@ class Recorder:
             self.acting = config
             node.log.append(node.term)
 
-    # ------------------------------------------------------------------------- the end of a process
+    # ------------------------------------------------------------------------- crashes
     def kill(self, i: int, power: bool) -> None:
         self.c.kill(i, power)
         self.c.boot(i)
@@ -255,25 +258,26 @@ class Recorder:
         terms = observe.terms(self.c.nodes[i])
         saved = [n for n, (_, *hard) in enumerate(node.unsaved) if hard == [now.term, now.vote]]
         for _, term, vote in node.unsaved[:saved[-1] + 1] if saved else ():
-            self.binds(i, term, vote)
-        if terms[:len(node.log)] != terms and node.seen is not None:     # more than it had told
+            self.record_hard_state(i, term, vote)
+        if terms[:len(node.log)] != terms and node.seen is not None:  # unacknowledged entries
             if node.role == "l":
                 self.proposes(i, len(terms))
             else:
-                if now.term > node.term:        # its log says so
+                if now.term > node.term:        # known from its log
                     self.hears(i, now.term)
                 self.accepts(i, node.seen.term, terms)
         self.emit("Power" if power else "Kill", i, 0, len(terms))
-        fresh = Node(term=node.term, vote=node.vote, log=terms, marked=now.doubt, solid=len(terms))
+        fresh = Node(term=node.term, vote=node.vote, log=terms, marked=now.recovering,
+                     settled_index=len(terms))
         fresh.seen = now
         self.nodes[i] = fresh
         self.attach(i, now)
 
 
-# ------------------------------------------------------------------------- who is recorded
+# ------------------------------------------------------------------------- the workload
 def record(seed: int) -> Trace:
-    """A cluster in MemFirst under kills, power cuts, partitions, transfers and changes of members;
-    one node in doubt at a time."""
+    """Record a MemFirst cluster under kills, power cuts, partitions, transfers and membership
+    changes. At most one node is recovering at a time."""
     r = random.Random(seed)
     with closing(Cluster(seed, nodes=VOTERS, spare=SPARE, strategy=MEMFIRST, interval_us=r.choice(
             (5_000, 50_000)), max_unflushed_us=400_000)) as c:
@@ -300,17 +304,17 @@ def follow(c: Cluster, seed: int, r: random.Random) -> Trace:
 
 
 def actions(r: random.Random, c: Cluster, recorder: Recorder, booted: set[int]) -> Iterator[Any]:
-    """What is done to the cluster next."""
+    """Yield the next random writes and faults."""
     leader = c.leader()
-    alive = [i for i in booted if c.nodes[i].alive]         # who was removed has stopped
+    alive = [i for i in booted if c.nodes[i].alive]         # removed nodes have stopped
     for _ in range(r.randrange(4)):
         yield lambda: c.put(r.choice(alive), b"k%d" % r.randrange(9), b"v", SECOND)
     kind = r.choice(("kill", "kill", "power", "power", "cut", "cut", "heal", "heal", "transfer",
                      "change", "nothing"))
     target = leader if leader >= 0 and r.random() < 0.5 else r.choice(alive)
     if kind in ("kill", "power"):
-        doubtful = {i for i in booted if recorder.nodes[i].marked}
-        power = kind == "power" and doubtful <= {target}
+        recovering = {i for i in booted if recorder.nodes[i].marked}
+        power = kind == "power" and recovering <= {target}
         yield lambda: recorder.kill(target, power)
     elif kind == "cut":
         other = r.choice([i for i in booted if i != target])

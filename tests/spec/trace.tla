@@ -1,6 +1,7 @@
 --------------------------------- MODULE trace ---------------------------------
-(* Is what a simulated cluster did a behaviour of dengine.tla? Each event of a trace names an action and its arguments;
-   where the node was seen after it, the action has to lead to what was seen. See trace.py. *)
+(* Checks that a simulated cluster's trace is a behaviour of dengine.tla. Each event names an action
+   and its arguments. If the node was observed after it, the action must lead to the observed state.
+   See trace.py. *)
 EXTENDS dengine
 
 CONSTANT Trace          \* [leader, events, logs]
@@ -23,7 +24,7 @@ Act(e) ==
   \/ e.a = "Change" /\ Change(e.n, e.V)
   \/ e.a = "Leave" /\ Leave(e.n)
 
-\* <<term, length of the log, its last term, in doubt, leading, commit>>
+\* <<term, log length, last term, recovering, leading, commit>>
 Matches(n, seen) ==
   /\ term'[n] = seen[1] /\ Len(log'[n]) = seen[2] /\ LastTerm(log'[n]) = seen[3]
   /\ (marked'[n] => seen[4]) = TRUE

@@ -1,10 +1,10 @@
-"""Validates traces of the simulator against the specification.
+"""Validate the simulator's traces against the specification.
 
     python -m tests.spec.traces [--traces N] [--from SEED] [--evidence FILE]
 
-TLC follows each trace through trace.tla. Then each way of falsifying one (an acknowledgement that
-never was, a vote for somebody else, ...) is tried: each must be
-rejected, and at the event that is the lie. Exit status 1: it is not so.
+TLC must accept each recorded trace, using trace.tla. It must also reject each kind of falsified
+trace, such as a commit without acknowledgements, at exactly the falsified event. The exit status is
+1 otherwise.
 """
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def literal(value: Any) -> str:
 
 
 def module(trace: Trace) -> tuple[str, str]:
-    """The module that holds it, and its configuration."""
+    """Return the TLA+ module for a trace, and its TLC configuration."""
     nodes = len(trace.logs)
     terms = 1 + max(event.seen[0] for event in trace.events if event.seen)
     many = 1 + len(trace.events)
@@ -72,22 +72,22 @@ CONSTANTS
 
 
 def passed(trace: Trace) -> int:
-    """How many of its events the specification allows."""
+    """Return how many of the trace's events the specification allows."""
     with tempfile.TemporaryDirectory(prefix="dengine-trace-") as name:
-        folder = Path(name)
+        directory = Path(name)
         text, config = module(trace)
-        (folder / "run.tla").write_text(text)
-        (folder / "run.cfg").write_text(config)
+        (directory / "run.tla").write_text(text)
+        (directory / "run.cfg").write_text(config)
         for file in ("dengine.tla", "trace.tla"):
-            (folder / file).write_text((HERE / file).read_text())
-        said = tlc(folder / "run.cfg", "run.tla", folder, workers=1)
-    if "No error has been found" not in said:
-        raise SystemExit(f"TLC could not follow the trace of seed {trace.seed}:\n{said}")
-    return max(map(int, re.findall(r'<<"passed", (\d+)>>', said)), default=0)
+            (directory / file).write_text((HERE / file).read_text())
+        output = tlc(directory / "run.cfg", "run.tla", directory, workers=1)
+    if "No error has been found" not in output:
+        raise SystemExit(f"TLC could not follow the trace of seed {trace.seed}:\n{output}")
+    return max(map(int, re.findall(r'<<"passed", (\d+)>>', output)), default=0)
 
 
-# ------------------------------------------------------------------------------ falsified ones
-Lie = tuple[list[Event], int]           # the events, and the first that must not be allowed
+# ------------------------------------------------------------------------------ falsified traces
+Lie = tuple[list[Event], int]           # the events, and the index at which TLC must stop
 
 
 def among(trace: Trace, choose: Callable[[Event], bool], r: random.Random) -> int:
@@ -102,7 +102,7 @@ def inserted(trace: Trace, at: int, event: Event) -> Lie:
 
 
 def seen_as(trace: Trace, at: int, place: int, value: object) -> Lie:
-    """In event `at` something else was seen."""
+    """Change one field of the observed state in event `at`."""
     seen = list(trace.events[at].seen)
     seen[place] = value
     changed = replace(trace.events[at], seen=tuple(seen))
@@ -110,7 +110,7 @@ def seen_as(trace: Trace, at: int, place: int, value: object) -> Lie:
 
 
 def without_acknowledgements(trace: Trace, r: random.Random) -> Lie:
-    """A commit of which no follower has heard."""
+    """A leader commits an entry that no follower received."""
     at = among(trace, lambda e: e.action == "Commit" and bool(e.seen), r)
     commit = trace.events[at]
     before = [e for e in trace.events[:at]
@@ -126,19 +126,19 @@ def a_second_leader(trace: Trace, r: random.Random) -> Lie:
 
 
 def a_longer_log(trace: Trace, r: random.Random) -> Lie:
-    """A node is seen with an entry more than it was sent."""
+    """A node has one more entry than it was sent."""
     at = among(trace, lambda e: e.action == "Accept" and bool(e.seen), r)
     return seen_as(trace, at, 1, trace.events[at].seen[1] + 1)
 
 
 def a_lost_entry(trace: Trace, r: random.Random) -> Lie:
-    """A killed process comes back with an entry less."""
+    """A killed process restarts with one entry missing."""
     at = among(trace, lambda e: e.action == "Kill" and e.seen[1] > 1, r)
     return seen_as(trace, at, 1, trace.events[at].seen[1] - 1)
 
 
 def sure_too_early(trace: Trace, r: random.Random) -> Lie:
-    """A node in doubt says right after its start that it forgot nothing."""
+    """A node is not recovering right after a power loss."""
     return seen_as(trace, among(trace, lambda e: e.action == "Power", r), 3, False)
 
 
@@ -153,7 +153,7 @@ FALSIFIED = (without_acknowledgements, a_second_leader, a_longer_log, a_lost_ent
 
 
 def falsified(traces: list[Trace], r: random.Random) -> list[tuple[str, Trace, int]]:
-    """One of each kind, of traces that have what it takes: its name, it, where it is told."""
+    """Return (name, falsified trace, index of the false event) for each kind that applies."""
     out = []
     for falsify in FALSIFIED:
         for trace in r.sample(traces, len(traces)):
@@ -191,7 +191,7 @@ def main() -> int:
                   f"{trace.events[n]}")
     for (name, _, at), n in zip(false, reached_false, strict=True):
         wrong += n != at
-        print(f"{name}: rejected at event {n}{'' if n == at else f', NOT WHERE IT IS TOLD: {at}'}")
+        print(f"{name}: rejected at event {n}{'' if n == at else f', EXPECTED AT {at}'}")
     events = sum(len(t.events) for t in traces)
     result = {"traces": len(traces), "seeds": f"{a.first}-{seed - 1}", "events": events,
               "not allowed": wrong, "falsified ones rejected": [name for name, *_ in false],

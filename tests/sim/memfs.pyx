@@ -1,14 +1,14 @@
-"""What a disk holds in its tiers, and how each is lost: see platter.pxd."""
+"""The two tiers of the in-memory file system, and how crashes affect them. See memfs.pxd."""
 from libc.errno cimport EIO, ENAMETOOLONG, ENOSPC
 from libc.stdlib cimport calloc, free
 from libc.string cimport memcpy, memset, strcmp, strcpy, strlen, strncmp, strrchr
 
-cdef Fault DEAD                 # what strikes each call of a dead disk
+cdef Fault DEAD                 # the fault of every call on a dead disk
 DEAD.error = EIO
 
 
 cdef uint64_t draw(State *d) noexcept nogil:
-    """The next of a splitmix64 sequence."""
+    """Return the next number of a splitmix64 sequence."""
     d.random += <uint64_t>0x9E3779B97F4A7C15
     cdef uint64_t x = d.random
     x = (x ^ (x >> 30)) * <uint64_t>0xBF58476D1CE4E5B9
@@ -16,8 +16,8 @@ cdef uint64_t draw(State *d) noexcept nogil:
     return x ^ (x >> 31)
 
 
-cdef const Fault *strikes(State *d, int call) noexcept nogil:
-    """Counts the call; the fault that was armed for it, if any."""
+cdef const Fault *count_call(State *d, int call) noexcept nogil:
+    """Count the call, and return the fault armed for it or NULL."""
     cdef const Fault *fault = next_fault(d, call)
     d.calls[call] += 1
     if fault != NULL and fault != &DEAD:
@@ -35,8 +35,8 @@ cdef const Fault *next_fault(State *d, int call) noexcept nogil:
     return NULL
 
 
-cdef int struck(State *d, int call) noexcept nogil:
-    cdef const Fault *fault = strikes(d, call)
+cdef int call_error(State *d, int call) noexcept nogil:
+    cdef const Fault *fault = count_call(d, call)
     return 0 if fault == NULL else -fault.error
 
 
@@ -49,8 +49,8 @@ cdef Name *name_of(State *d, const char *path) noexcept nogil:
     return NULL
 
 
-cdef Name *name_made(State *d, const char *path) noexcept nogil:
-    """The entry of a path, made where there is none; NULL: no room or too long."""
+cdef Name *ensure_name(State *d, const char *path) noexcept nogil:
+    """Return the path's entry, creating it if needed; NULL if the table is full or it too long."""
     cdef Name *name = name_of(d, path)
     if name != NULL or d.name_count == FILES or strlen(path) >= PATH:
         return name
@@ -63,8 +63,8 @@ cdef Name *name_made(State *d, const char *path) noexcept nogil:
 
 
 cdef int change(State *d, const char *path, int file) noexcept nogil:
-    """A name comes or goes in the cache; the platter hears of it with the next sync_dir."""
-    cdef Name *name = name_made(d, path)
+    """Link or remove a name in the cache. The next sync_dir makes the change durable."""
+    cdef Name *name = ensure_name(d, path)
     if name == NULL:
         return -ENAMETOOLONG
     if d.change_count == CHANGES:
@@ -76,13 +76,13 @@ cdef int change(State *d, const char *path, int file) noexcept nogil:
     return 0
 
 
-cdef bint lies_in(const char *path, const char *directory) noexcept nogil:
+cdef bint is_in_directory(const char *path, const char *directory) noexcept nogil:
     cdef size_t n = strlen(directory)
     return strncmp(path, directory, n) == 0 and strrchr(path, c'/') == path + n
 
 
 cdef void release(State *d) noexcept nogil:
-    """Forgets names without a file, then frees every file that neither tier nor a handle holds."""
+    """Drop names without a file, then free the files that no tier or handle refers to."""
     cdef bint held[FILES]
     cdef int i, kept = 0
     memset(held, 0, sizeof(held))
@@ -105,13 +105,13 @@ cdef void release(State *d) noexcept nogil:
 
 
 cdef void free_file(State *d, int i) noexcept nogil:
-    """Its buffers are kept for the next file, as zeros."""
+    """Free a file, keeping its zeroed buffers for reuse."""
     cdef File *f = &d.files[i]
-    if d.flying == i:
-        d.flying = -1
+    if d.syncing_file == i:
+        d.syncing_file = -1
     if d.spare_count < SPARE:
         memset(f.cache, 0, f.extent)
-        memset(f.platter, 0, f.extent)
+        memset(f.stable, 0, f.extent)
         memset(f.sectors, 0, d.capacity // SECTOR)
         d.spare[d.spare_count] = f.cache
         d.spare_count += 1
@@ -120,8 +120,8 @@ cdef void free_file(State *d, int i) noexcept nogil:
     memset(f, 0, sizeof(File))
 
 
-cdef int file_new(State *d) noexcept nogil:
-    """An empty inode, or -errno. One block: cache, platter, flight, sectors."""
+cdef int new_file(State *d) noexcept nogil:
+    """Return a new inode or -errno. One allocation holds cache, stable, flight and sectors."""
     cdef File *f
     cdef int i
     for i in range(FILES):
@@ -134,8 +134,8 @@ cdef int file_new(State *d) noexcept nogil:
                 f.cache = <char *>calloc(1, 3 * d.capacity + d.capacity // SECTOR)
             if f.cache == NULL:
                 return -ENOSPC
-            f.platter = f.cache + d.capacity
-            f.flight = f.platter + d.capacity
+            f.stable = f.cache + d.capacity
+            f.flight = f.stable + d.capacity
             f.sectors = <uint8_t *>(f.flight + d.capacity)
             f.low = d.capacity // SECTOR
             f.used = True
@@ -144,7 +144,7 @@ cdef int file_new(State *d) noexcept nogil:
 
 
 cdef uint64_t used_space(const State *d) noexcept nogil:
-    """A file without a name that nobody has open takes none, though a power cut may revive it."""
+    """Return the bytes in use. Closed, unlinked files are free, although a crash may revive one."""
     cdef uint64_t total = 0
     cdef int i
     for i in range(FILES):
@@ -174,45 +174,45 @@ cdef void dirty(File *f, uint64_t from_, uint64_t to) noexcept nogil:
     if to <= from_:
         return
     for i in range(low, high):
-        f.sectors[i] = (f.sectors[i] & FLYING) | DIRTY
+        f.sectors[i] = (f.sectors[i] & SYNCING) | DIRTY
     f.low = low if low < f.low else f.low
     f.high = high if high > f.high else f.high
     f.extent = to if to > f.extent else f.extent
 
 
-cdef void land(State *d) noexcept nogil:
-    """The sync under way is complete: its bytes are on the platter."""
+cdef void finish_sync(State *d) noexcept nogil:
+    """Complete the sync in progress, moving its bytes to stable storage."""
     cdef File *f
     cdef uint64_t i
-    if d.flying < 0:
+    if d.syncing_file < 0:
         return
-    f = &d.files[d.flying]
-    d.flying = -1
+    f = &d.files[d.syncing_file]
+    d.syncing_file = -1
     for i in range(f.flight_low, f.flight_high):
-        if f.sectors[i] & FLYING:
-            memcpy(f.platter + i * SECTOR, f.flight + i * SECTOR, SECTOR)
-            f.sectors[i] &= ~FLYING
+        if f.sectors[i] & SYNCING:
+            memcpy(f.stable + i * SECTOR, f.flight + i * SECTOR, SECTOR)
+            f.sectors[i] &= ~SYNCING
     if f.flight_size > f.synced_size or f.size == f.flight_size:
         f.synced_size = f.flight_size
-    if d.late >= 0:                             # who waited for the sync goes on
+    if d.late >= 0:                             # perform the deferred write
         f = &d.files[d.late]
         d.late = -1
         memcpy(f.cache + d.late_at, d.late_bytes, d.late_size)
         dirty(f, d.late_at, d.late_at + d.late_size)
 
 
-cdef void take_off(State *d, int file) noexcept nogil:
-    """A sync begins: what is dirty now is on its way."""
+cdef void begin_sync(State *d, int file) noexcept nogil:
+    """Start a sync of the sectors that are dirty now."""
     cdef File *f = &d.files[file]
     cdef uint64_t i
-    land(d)
+    finish_sync(d)
     for i in range(f.low, f.high):
         if f.sectors[i] == DIRTY:
             memcpy(f.flight + i * SECTOR, f.cache + i * SECTOR, SECTOR)
-            f.sectors[i] = FLYING
+            f.sectors[i] = SYNCING
     f.flight_low, f.flight_high, f.flight_size = f.low, f.high, f.size
     f.low, f.high = d.capacity // SECTOR, 0
-    d.flying = file
+    d.syncing_file = file
 
 
 cdef uint64_t clock_us(const Clock *c) noexcept nogil:
@@ -225,7 +225,7 @@ cdef uint64_t clock_us(const Clock *c) noexcept nogil:
 
 
 cdef int arm(State *d, int call, uint64_t nth, int error, uint64_t keep) noexcept nogil:
-    """The nth call of this kind from now on fails, or stops after `keep` bytes. -1: too many."""
+    """Make the nth next call of this kind fail or stop after `keep` bytes. Return -1 if full."""
     cdef Fault *fault
     if d.fault_count == FAULTS:
         return -1
@@ -240,11 +240,11 @@ cdef int arm(State *d, int call, uint64_t nth, int error, uint64_t keep) noexcep
 
 
 # ------------------------------------------------------------------------------------- crashes
-cdef void forget_life(State *d) noexcept nogil:
+cdef void kill_process(State *d) noexcept nogil:
     cdef int i
     d.late = -1
     d.ended = False
-    land(d)
+    finish_sync(d)
     d.hold = False
     for i in range(FILES):
         d.files[i].handles = d.files[i].maps = 0
@@ -256,24 +256,24 @@ cdef void forget_life(State *d) noexcept nogil:
 
 
 cdef bint keeps(State *d) noexcept nogil:
-    return not d.forgets and draw(d) & 1
+    return not d.loses_unsynced and draw(d) & 1
 
 
 cdef void cut_file(State *d, File *f) noexcept nogil:
-    """Of each sector one of the versions that it had since it was last synced."""
+    """Keep a random one of the versions that each sector had since it was last synced."""
     cdef uint64_t i, low = f.low, high = f.high
     cdef char *from_
     if f.flight_high and low > f.flight_low:
         low = f.flight_low
     high = max(high, f.flight_high)
     for i in range(low, high):
-        from_ = f.platter
-        if f.sectors[i] & FLYING and keeps(d):
+        from_ = f.stable
+        if f.sectors[i] & SYNCING and keeps(d):
             from_ = f.flight
         if f.sectors[i] & DIRTY and keeps(d):
             from_ = f.cache
-        if from_ != f.platter:
-            memcpy(f.platter + i * SECTOR, from_ + i * SECTOR, SECTOR)
+        if from_ != f.stable:
+            memcpy(f.stable + i * SECTOR, from_ + i * SECTOR, SECTOR)
         f.sectors[i] = CLEAN
     if f.size != f.synced_size and keeps(d):
         f.synced_size = f.size
@@ -281,8 +281,8 @@ cdef void cut_file(State *d, File *f) noexcept nogil:
     f.low, f.high = d.capacity // SECTOR, 0
     f.flight_low = f.flight_high = 0
     if f.extent > f.size:
-        memset(f.platter + f.size, 0, f.extent - f.size)
-    memcpy(f.cache, f.platter, f.extent)
+        memset(f.stable + f.size, 0, f.extent - f.size)
+    memcpy(f.cache, f.stable, f.extent)
 
 
 cdef bint in_memory(const char *path) noexcept nogil:
@@ -309,15 +309,15 @@ cdef void lose_cache(State *d) noexcept nogil:
     cdef int i
     d.dead = False
     d.mount += 1
-    d.flying = -1
+    d.syncing_file = -1
     for i in range(d.change_count):
         if not in_memory(d.changes[i].path) and keeps(d):
-            name_made(d, d.changes[i].path).synced_file = d.changes[i].file
+            ensure_name(d, d.changes[i].path).synced_file = d.changes[i].file
     d.change_count = 0
     for i in range(d.name_count):
         d.names[i].file = d.names[i].synced_file
     for i in range(FILES):
         if d.files[i].used:
-            d.files[i].memo = 0
+            d.files[i].cache_state = 0
             cut_file(d, &d.files[i])
-    forget_life(d)
+    kill_process(d)

@@ -1,9 +1,9 @@
-"""A watcher of a node that nobody has to wait for: what it is given, and when it is woken."""
+"""A non-blocking watcher that is polled for events and counts its wake-ups."""
 from dengine._core.node.driver cimport Driver
 from dengine._core.store.watchers cimport Watcher
 
 
-cdef class Seer(Watcher):
+cdef class WatchProbe(Watcher):
     cdef readonly int woken
 
     def __init__(self, Driver driver not None, *, bytes key=None, bytes prefix=b"", bytes start=b"",
@@ -11,7 +11,7 @@ cdef class Seer(Watcher):
         self.begin(driver.core.watchers, key, prefix, start, end, previous, since)
 
     def look(self):
-        """The next event, or None. Raises CompactedError."""
+        """Return the next event, or None. Raise CompactedError if the history is gone."""
         event = self.take()
         while event is None and self.searching:
             event = self.take()
@@ -25,7 +25,7 @@ cdef class Seer(Watcher):
 
     @property
     def early(self) -> bool:
-        """Is its revision still to come here?"""
+        """Whether the node has yet to reach the watcher's revision."""
         return self.is_ahead()
 
     @property

@@ -1,4 +1,4 @@
-"""Which entries lie where, by the bytes on the disks: see holdings.pxd. It reads the nodes only."""
+"""Tracks which entries are on which disk, without changing the nodes. See disk_tracker.pxd."""
 from libc.stdint cimport uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcmp
@@ -11,14 +11,14 @@ from dengine._core.disk.preallocation cimport Segment
 from dengine._core.raft.quorum cimport quorum_has
 from dengine._core.store.command cimport Command, command_decode, level_of
 from tests.sim.maps cimport Map, push
-from tests.sim.platter cimport File, Name, State, file_at, file_named, name_of
+from tests.sim.memfs cimport File, Name, State, file_at, file_named, name_of
 
 cdef enum:
     META_CRC_FROM = 16
 
 
 class Violation(AssertionError):
-    """A rule that protects data does not hold."""
+    """A safety invariant was violated."""
 
 
 cdef const Record *entry_of(Log log, uint64_t index) except NULL:
@@ -41,62 +41,62 @@ cdef uint32_t crc_of(Log log, uint64_t index) except? 0xFFFFFFFF:
     return entry_of(log, index).crc
 
 
-cdef class Holdings:
+cdef class DiskTracker:
     def __cinit__(self, int nodes, int strategy):
-        self.nodes = self.homes = nodes
+        self.nodes = self.directory_count = nodes
         self.owners = {}
         self.members = {}
         for i in range(nodes):
-            self.home[i] = i
+            self.directory[i] = i
         self.mem_first = strategy == MEM_FIRST
-        self.turns = [None] * nodes
-        self.votes, self.sure = Map(), Map()
+        self.drivers = [None] * nodes
+        self.votes, self.full_votes = Map(), Map()
 
     def __dealloc__(self):
         cdef int i
-        for i in range(<int>HOMES):
+        for i in range(<int>DIRECTORIES):
             free(self.logs[i].at)
             free(self.lost[i].at)
-            free(self.rotten[i].at)
+            free(self.corrupted[i].at)
         free(self.committed.at)
 
-    cdef int loses_cache(self, int node) except -1:
-        cdef int h = self.home[node]
+    cdef int on_cache_lost(self, int node) except -1:
+        cdef int h = self.directory[node]
         if self.mem_first:
-            self.loses(node, self.synced[h])
+            self.record_loss(node, self.synced[h])
         self.cached[h] = self.synced[h]
         return 0
 
     cdef int damaged(self, int node, uint64_t index) except -1:
-        cdef int h = self.home[node]
+        cdef int h = self.directory[node]
         cdef uint64_t i
         for i in range(index - 1, self.synced[h]):
-            push(&self.rotten[h], i + 1)
-            push(&self.rotten[h], self.logs[h].at[i])
-        self.loses(node, index - 1)
+            push(&self.corrupted[h], i + 1)
+            push(&self.corrupted[h], self.logs[h].at[i])
+        self.record_loss(node, index - 1)
         self.synced[h] = min(self.synced[h], index - 1)
         self.cached[h] = self.synced[h]
         return 0
 
-    cdef int loses(self, int node, uint64_t after) except -1:
-        cdef int h = self.home[node]
+    cdef int record_loss(self, int node, uint64_t after) except -1:
+        cdef int h = self.directory[node]
         cdef uint64_t i
         for i in range(after, self.cached[h]):
             push(&self.lost[h], i + 1)
             push(&self.lost[h], self.logs[h].at[i])
         return 0
 
-    cdef bint had(self, const Words *w, uint64_t index, uint64_t entry) noexcept:
-        """Did a node lose this entry? It may have acknowledged it before."""
+    cdef bint contains(self, const Words *w, uint64_t index, uint64_t entry) noexcept:
+        """Return whether the (index, entry) pairs in `w` include this one."""
         cdef size_t i
         for i in range(0, w.count, 2):
             if w.at[i] == index and w.at[i + 1] == entry:
                 return True
         return False
 
-    cdef uint64_t forgets(self, int node) noexcept:
-        """The first committed entry that it lost and has not got back; 0: none."""
-        cdef int h = self.home[node]
+    cdef uint64_t first_lost_commit(self, int node) noexcept:
+        """Return the first committed entry that the node lost and has not regained, or 0."""
+        cdef int h = self.directory[node]
         cdef Words *lost = &self.lost[h]
         cdef size_t i
         cdef uint64_t at
@@ -107,60 +107,60 @@ cdef class Holdings:
                 return at
         return 0
 
-    cdef int owns(self, int node, uint64_t incarnation) except -1:
-        """Its directory has this number."""
-        self.owners[incarnation] = self.home[node]
+    cdef int register(self, int node, uint64_t incarnation) except -1:
+        """Register the incarnation of the node's current directory."""
+        self.owners[incarnation] = self.directory[node]
         return 0
 
     cdef bint anything_lost(self) except -1:
         cdef int i
         for i in range(self.nodes):
-            if self.turns[i] is not None and self.forgets(i):
+            if self.drivers[i] is not None and self.first_lost_commit(i):
                 return True
         return False
 
-    cdef int returns(self, int node, uint64_t incarnation) except -1:
-        self.home[node] = self.owners[incarnation]
+    cdef int restore_directory(self, int node, uint64_t incarnation) except -1:
+        self.directory[node] = self.owners[incarnation]
         return 0
 
-    cdef uint64_t home_of(self, const Members *m, int slot) except? 0:
-        """The directory of a member, as a node knows it; one beyond all for none."""
-        return self.owners.get(m.incarnation[slot], <int>HOMES - 1)
+    cdef uint64_t directory_of(self, const Members *m, int slot) except? 0:
+        """Return the directory number of the member in `slot`, or HOMES - 1 if it is unknown."""
+        return self.owners.get(m.incarnation[slot], <int>DIRECTORIES - 1)
 
     cdef bint is_member(self, uint64_t incarnation) except? False:
-        """Is it one by the newest committed configuration? All are, where there is none."""
+        """Return whether the newest committed configuration lists it; True if there is none."""
         return not self.members or incarnation in self.members
 
-    cdef int forget(self, int node) except -1:
-        """Its directory is gone; what it held it may have acknowledged. Another takes its place."""
-        if self.homes == <int>HOMES - 1:
+    cdef int replace_directory(self, int node) except -1:
+        """Replace the node's directory. It may have acknowledged the entries that it held."""
+        if self.directory_count == <int>DIRECTORIES - 1:
             raise ValueError("too many directories were lost")
-        self.loses(node, 0)
-        self.home[node] = self.homes
-        self.homes += 1
+        self.record_loss(node, 0)
+        self.directory[node] = self.directory_count
+        self.directory_count += 1
         return 0
 
-    cdef int renewed(self, int node, uint64_t term) except -1:
-        """It may have saved a later term than any other node, and told nobody."""
-        cdef int h = self.home[node]
+    cdef int on_rejoin(self, int node, uint64_t term) except -1:
+        """Reset the hard state after a rejoin. The lost term may be higher than the new one."""
+        cdef int h = self.directory[node]
         self.term[h] = term
         self.vote[h] = node + 1
         return 0
 
-    cdef int see_snapshot(self, int node, Driver driver) except -1:
-        """What left its log is in a snapshot, also where the log never held it."""
-        cdef int h = self.home[node]
+    cdef int check_snapshot(self, int node, Driver driver) except -1:
+        """Check that a durable snapshot covers everything before the start of the log."""
+        cdef int h = self.directory[node]
         cdef uint64_t base = driver.core.raft.terms.base
         if base > self.synced[h]:
             if not self.has_snapshot(node, base):
-                raise Violation(f"node {node + 1} drops its log up to {base}, and has no snapshot "
-                                "of it on its disk")
+                raise Violation(f"node {node + 1} drops its log up to {base} without a durable "
+                                "snapshot")
             self.synced[h] = base
             self.cached[h] = max(self.cached[h], base)
         return 0
 
     cdef bint has_snapshot(self, int node, uint64_t index) except -1:
-        """A file of this name is on the platter, with all its bytes."""
+        """Return whether the snapshot's name and all its bytes are in stable storage."""
         cdef bytes path = (<bytes>self.meta_paths[node]).replace(
             b"meta", b"snapshot/%016x.snap" % index)
         cdef Name *n = name_of(self.disks[node], path)
@@ -168,11 +168,11 @@ cdef class Holdings:
         if n == NULL or n.synced_file < 0 or n.file != n.synced_file:
             return False
         f = &self.disks[node].files[n.file]
-        return f.size == f.synced_size and memcmp(f.cache, f.platter, f.size) == 0
+        return f.size == f.synced_size and memcmp(f.cache, f.stable, f.size) == 0
 
-    cdef bint lies(self, int node, Driver driver, uint64_t index, bint platter) noexcept:
-        """Are the bytes of this entry in the page cache, and on the platter?"""
-        cdef int h = self.home[node]
+    cdef bint is_stored(self, int node, Driver driver, uint64_t index, bint stable) noexcept:
+        """Return whether the entry is in the page cache and, if `stable`, in stable storage."""
+        cdef int h = self.directory[node]
         cdef const Segment *s = driver.core.log.segments.containing(index)
         cdef File *f = NULL if s == NULL else file_at(self.disks[node], s.fd)
         cdef const Record *r
@@ -184,45 +184,50 @@ cdef class Holdings:
         if r.length < sizeof(Record) or at + r.length > f.size:     # a torn store
             return False
         if r.index != index or r.crc != <uint32_t>self.logs[h].at[index - 1] or (
-                r.crc != crc32c(f.cache + at + 8, r.length - 8, crc_of(driver.core.log, index - 1))):
+                r.crc != crc32c(f.cache + at + 8, r.length - 8,
+                                crc_of(driver.core.log, index - 1))):
             return False
-        return not platter or (at + r.length <= f.synced_size and is_named(self.disks[node], f)
-                               and memcmp(f.cache, f.platter, PAGE) == 0        # its header
-                               and memcmp(f.cache + at, f.platter + at, r.length) == 0)
+        return not stable or (at + r.length <= f.synced_size
+                              and has_durable_name(self.disks[node], f)
+                              and memcmp(f.cache, f.stable, PAGE) == 0  # its header
+                              and memcmp(f.cache + at, f.stable + at, r.length) == 0)
 
-    cdef int see_disk(self, int node, Driver driver) except -1:
-        """How far its entries are in the page cache and on the platter: the bytes are compared."""
-        cdef int h = self.home[node]
+    cdef int scan_disk(self, int node, Driver driver) except -1:
+        """Advance `cached` and `synced` by comparing the bytes on the disk."""
+        cdef int h = self.directory[node]
         cdef uint64_t last = self.logs[h].count
-        self.see_snapshot(node, driver)
-        while self.synced[h] < last and self.lies(node, driver, self.synced[h] + 1, True):
+        self.check_snapshot(node, driver)
+        while self.synced[h] < last and self.is_stored(node, driver, self.synced[h] + 1, True):
             self.synced[h] += 1
         if self.cached[h] < self.synced[h]:
             self.cached[h] = self.synced[h]
-        while self.cached[h] < last and self.lies(node, driver, self.cached[h] + 1, False):
+        while self.cached[h] < last and self.is_stored(node, driver, self.cached[h] + 1, False):
             self.cached[h] += 1
         return 0
 
     cdef bint quorum_holds(self, const Members *m, const Config *c, uint64_t index, uint64_t entry,
-                           bint platter) except -1:
-        """Has a quorum the entry behind `index`, on disk or, with MemFirst, in a cache? Or had it,
-        and may have said so before. `platter`: on disk whatever the strategy."""
+                           bint stable) except -1:
+        """Return whether a quorum has, or once had, the entry after `index`.
+
+        With MemFirst the page cache counts, unless `stable` is set. A lost entry counts because
+        the node may have acknowledged it.
+        """
         cdef uint32_t holders = 0, syncers = 0
         cdef uint64_t h
         cdef bint same
         cdef int i
         for i in range(m.count):
-            h = self.home_of(m, i)
+            h = self.directory_of(m, i)
             same = self.logs[h].count > index and self.logs[h].at[index] == entry
             holders |= (same and (self.cached[h] if self.mem_first else self.synced[h]) > index
-                        or self.had(&self.lost[h], index + 1, entry)) << i
+                        or self.contains(&self.lost[h], index + 1, entry)) << i
             syncers |= (same and self.synced[h] > index
-                        or self.had(&self.rotten[h], index + 1, entry)) << i
-        return quorum_has(c, holders) and (not platter or quorum_has(c, syncers))
+                        or self.contains(&self.corrupted[h], index + 1, entry)) << i
+        return quorum_has(c, holders) and (not stable or quorum_has(c, syncers))
 
-    cdef int meta_synced(self, int node) except -1:
-        """The newest good slot on the platter is what the node can never take back."""
-        cdef int h = self.home[node]
+    cdef int on_meta_synced(self, int node) except -1:
+        """Record the newest valid durable slot, and check that term and vote did not regress."""
+        cdef int h = self.directory[node]
         cdef File *f = file_named(self.disks[node], self.meta_paths[node])
         cdef const MetaSlot *slot
         cdef const MetaSlot *best = NULL
@@ -230,13 +235,13 @@ cdef class Holdings:
         if f == NULL:
             return 0
         for i in range(2):
-            slot = <const MetaSlot *>(f.platter + i * PAGE)
+            slot = <const MetaSlot *>(f.stable + i * PAGE)
             if slot.crc == crc32c(<const char *>slot + META_CRC_FROM,
                                   sizeof(MetaSlot) - META_CRC_FROM, 0) and slot.format and (
                     best == NULL or slot.sequence > best.sequence):
                 best = slot
         if best == NULL:
-            raise Violation(f"node {node + 1} has no good copy of its hard state on the platter")
+            raise Violation(f"node {node + 1} has no valid durable copy of its hard state")
         if best.term < self.term[h] or (best.term == self.term[h] and self.vote[h]
                                         and best.vote != self.vote[h]):
             raise Violation(f"node {node + 1} saves term {best.term} and vote {best.vote} over "
@@ -246,19 +251,19 @@ cdef class Holdings:
         if best.vote:
             self.votes.put(best.term << 16 | h, best.vote)
             if best.recovering == 0:
-                self.sure.put(best.term << 16 | h, best.vote)
+                self.full_votes.put(best.term << 16 | h, best.vote)
         return 0
 
-    cdef int at_rest(self, int node, bint broken) except -1:
-        """One bad copy of the hard state is always covered by the other."""
+    cdef int check_meta_copies(self, int node, bint broken) except -1:
+        """Check that both copies of the hard state are equal, so that either can be lost."""
         cdef File *f = file_named(self.disks[node], self.meta_paths[node])
-        if f != NULL and not broken and memcmp(f.platter, f.platter + PAGE, sizeof(MetaSlot)):
+        if f != NULL and not broken and memcmp(f.stable, f.stable + PAGE, sizeof(MetaSlot)):
             raise Violation(f"node {node + 1}: the two copies of its hard state differ at rest")
         return 0
 
 
-cdef bint is_named(const State *d, const File *f) noexcept:
-    """Is the newest name of this file on the platter?"""
+cdef bint has_durable_name(const State *d, const File *f) noexcept:
+    """Return whether the file's current name is durable."""
     cdef int i
     for i in range(d.change_count):
         if d.changes[i].file == f - d.files:

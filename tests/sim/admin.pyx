@@ -1,4 +1,4 @@
-"""What operators and bad disks do to the in-memory cluster. It judges nothing."""
+"""Operator actions and disk damage in the simulated cluster."""
 from libc.stdint cimport uint64_t
 
 from dengine._core.base.interfaces cimport PAGE
@@ -15,94 +15,94 @@ from tests.torture.start import names_of, reader_of
 META = PATH + "/meta"
 
 
-cdef class Operated(Network):
+cdef class AdminCluster(Network):
     def ask_hand_over(self, int i, uint64_t to=0):
-        """Node i is asked to hand over the lead: to node id `to`, 0: to the one ahead."""
+        """Make node i transfer leadership to the ID `to`, or to the most advanced voter if 0."""
         cdef SimNode node = <SimNode>self.nodes[i]
         to = control.transfer_leadership(node.driver, to)
-        self.tell(f"node {i + 1} is to hand over to node {to}")
+        self.log_event(f"node {i + 1} transfers leadership to node {to}")
         return self.run_node(node)
 
     def hand_over(self, int i, uint64_t to=0):
-        """Likewise, where it can; False: it refused."""
+        """Like ask_hand_over, but return False if the node is dead or refuses."""
         if not (<SimNode>self.nodes[i]).alive:
             return False
         try:
             self.ask_hand_over(i, to)
         except (RequestError, UnavailableError) as error:
-            self.tell(f"node {i + 1}: {error}")
+            self.log_event(f"node {i + 1}: {error}")
             self.count("transfer refused")
             return False
         self.count("transfer begun")
         return True
 
     def ask_change(self, int i, str what, int node, bint promote=True):
-        """Node i is asked to add, promote, remove or replace the node of that index."""
+        """Make node i add, promote, remove or replace the node with the index `node`."""
         cdef SimNode asked = <SimNode>self.nodes[i]
         change.change(asked.driver, what, node + 1, b"node:%d" % (node + 1), promote)
-        self.tell(f"node {i + 1} begins to {what} node {node + 1}")
+        self.log_event(f"node {i + 1} begins to {what} node {node + 1}")
         return self.run_node(asked)
 
     def change(self, int i, str what, int node, bint promote=True):
-        """Likewise, where it can; False: it refused."""
+        """Like ask_change, but return False if the node is dead or refuses."""
         if not (<SimNode>self.nodes[i]).alive:
             return False
         try:
             self.ask_change(i, what, node, promote)
         except (RequestError, UnavailableError) as error:
-            self.tell(f"node {i + 1}: {error}")
+            self.log_event(f"node {i + 1}: {error}")
             self.count(f"{what} refused")
             return False
         self.count(f"{what} begun")
         return True
 
     def members(self, int i):
-        """{index: role} of the members as living node i knows them."""
+        """Return {index: role} for the members known to the running node i."""
         return {row["id"] - 1: row["role"]
                 for row in status.members((<SimNode>self.nodes[i]).driver)}
 
     def wipe(self, int i):
-        """A dead node loses its directory: it would start empty, as another incarnation."""
+        """Delete a dead node's directory, so that it starts empty as a new incarnation."""
         cdef SimNode node = <SimNode>self.nodes[i]
         self.format(node)
         node.setup.incarnation = self.draw(1 << 60) + 1
-        if i == 0 and self.first == 1:          # its file names another: it forms no cluster
+        if i == 0 and self.first == 1:          # list another node, so it forms no new cluster
             node.setup.joins = True
             node.setup.members = [(2, b"node:2"), (1, b"node:1")]
-        self.checks.forget(i)
-        self.checks.owns(i, node.setup.incarnation)
+        self.checks.replace_directory(i)
+        self.checks.register(i, node.setup.incarnation)
 
-    def is_forgotten(self, int i):
-        """Is the directory of node i no member any more, for good?"""
+    def is_removed(self, int i):
+        """Return whether the committed configuration no longer lists node i's directory."""
         return not self.checks.is_member((<SimNode>self.nodes[i]).setup.incarnation)
 
     def anything_lost(self):
-        """Have members lost what they once held, and not got it back?"""
+        """Return whether a running node has lost a committed entry and not regained it."""
         return self.checks.anything_lost()
 
     def put_back(self, int i, disk, uint64_t incarnation):
-        """A dead node gets a directory that it had before."""
+        """Give a dead node back a directory that it had before."""
         cdef SimNode node = <SimNode>self.nodes[i]
         node.disk = disk
         node.setup.incarnation = incarnation
         self.checks.disks[i] = node.disk.state
-        self.checks.returns(i, incarnation)
+        self.checks.restore_directory(i, incarnation)
 
     def damage(self, int i, uint64_t index, uint64_t epoch, uint64_t bit):
-        """A bit goes bad on the disk of a dead node, in the record of entry `index`."""
+        """Flip a bit in the record of entry `index` on a dead node's disk."""
         self.count("bit flip in a record")
         (<SimNode>self.nodes[i]).disk.flip(f"{PATH}/log/{epoch:016x}.seg", bit)
         self.checks.damaged(i, index)
 
     def damage_snapshot(self, int i, str name not None, uint64_t bit, bint only):
-        """A bit goes bad in a snapshot of a dead node; `only`: nothing else makes that state."""
+        """Flip a bit in a dead node's snapshot. `only`: the node cannot rebuild that state."""
         self.count("bit flip in a snapshot")
         (<SimNode>self.nodes[i]).disk.flip(f"{PATH}/snapshot/{name}", bit)
         if only:
             self.checks.damaged(i, 1)
 
     def lose_meta(self, int i, uint64_t bit, bint gone):
-        """The hard state of a dead node goes bad in both copies, or its file is gone."""
+        """Corrupt both copies of a dead node's hard state, or delete the file if `gone`."""
         cdef Disk disk = (<SimNode>self.nodes[i]).disk
         self.count("hard state lost")
         if gone:
@@ -112,8 +112,10 @@ cdef class Operated(Network):
             disk.flip(META, 8 * PAGE + bit)
 
     def rejoin(self, int i):
-        """What `dengine rejoin` makes of it, where all others say which terms there were. Does the
-        node have a hard state?"""
+        """Imitate `dengine rejoin`, which needs the terms of all other members.
+
+        Return whether the node now has a hard state.
+        """
         cdef SimNode node = <SimNode>self.nodes[i]
         cdef SimNode other
         cdef uint64_t term, start = 0
@@ -131,5 +133,5 @@ cdef class Operated(Network):
                     start = max(start, other.driver.core.contacts[slot].start)
         self.count("rejoined")
         recreate_meta(&node.disk.io, PATH.encode(), node.setup, term, start)
-        self.checks.renewed(i, term)
+        self.checks.on_rejoin(i, term)
         return True

@@ -1,4 +1,4 @@
-"""Frames in words, for traces and scenario files."""
+"""Describes frames as text, for traces and scenario files."""
 from libc.stdint cimport uint32_t
 from libc.string cimport memset
 
@@ -24,7 +24,7 @@ cdef str describe(const Frame *f):
         return name if hello_decode(f, &h) else f"hello, its log ends at {h.last}"
     if f.kind == FRAME_APPEND:
         if append_decode(f, 1, &m, &crc, &records, &size):
-            return "an append that is none"
+            return "invalid append"
         what = f"{m.count} after {m.index} of term {m.index_term}" if m.count else (
             f"heartbeat after {m.index} of term {m.index_term}")
         return f"append in term {m.term}: {what}, commit {m.commit}, round {m.round}"

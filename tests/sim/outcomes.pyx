@@ -1,5 +1,4 @@
-"""What a call of Engine or Store gives whose request is told a Status of a test's choice; and a
-write that only a cluster of level 2 takes."""
+"""Completes calls of Engine and Store with a chosen Status, to test how each is reported."""
 from libc.stdint cimport uint64_t
 
 from dengine._core.base.interfaces cimport EVENTUAL, Outcome
@@ -10,7 +9,7 @@ from dengine._core.store.command cimport GET
 
 
 def engine(EngineBase gate not None, int op, int status):
-    """The future of the call. The engine has to run in the loop of now."""
+    """Return the future of a call completed with `status`. The engine must run in this loop."""
     cdef AsyncCall task = AsyncCall.__new__(AsyncCall)
     task.op = op
     task.key = b"k"
@@ -27,8 +26,8 @@ def engine(EngineBase gate not None, int op, int status):
 
 
 def torn(EngineBase gate not None):
-    """The future of a read that its turn lets pass before a batch of the same turn finds no memory,
-    and leaves the store in pieces."""
+    """Return the future of a read admitted just before a batch in the same step runs out of memory
+    and leaves the store inconsistent."""
     cdef AsyncCall task = AsyncCall.__new__(AsyncCall)
     task.op = GET
     task.policy = EVENTUAL
@@ -44,7 +43,7 @@ def torn(EngineBase gate not None):
 
 
 def store(LocalStore store not None, int status):
-    """Raises what the write raises."""
+    """Raise the exception of a write that ended with `status`."""
     cdef Call call = Call.__new__(Call)
     call.outcome.status = status
     store.raise_failure(call)

@@ -1,8 +1,7 @@
-"""A state machine on every simulated node, and programs that give it orders while the cluster meets
-its faults.
+"""A state machine on every simulated node, and clients that send it commands during faults.
 
-What must hold: all nodes end with the same state, whatever they were restored from; an order that
-was acknowledged was done once, and one of unknown outcome at most once.
+The checks are that all nodes end with the same state, however they were restored, and that a
+command is applied exactly once if acknowledged and at most once if its outcome is unknown.
 """
 from __future__ import annotations
 
@@ -21,14 +20,14 @@ from tests.sim.checks import Violation
 from tests.sim.history import OK, UNKNOWN, Replay
 
 MS = 1000
-SAVED_BYTES = 1500              # of orders: then the state is saved, and they go
+SAVED_BYTES = 1500              # of commands, before the state is saved and they are dropped
 ROUNDS = 10_000
-SELDOM = 50                     # one order of so many fails: each makes every node load its state
+FAIL_EVERY = 50                     # one command in this many fails, which makes every node reload
 NAME = "book"
 
 
 class Book(dengine.Machine):
-    """Notes each entry, with numbers of its own; some it refuses, and some break it."""
+    """Counts entries and sums random numbers. Some commands are refused, and some crash."""
 
     def __init__(self) -> None:
         self.entries: dict[str, int] = {}
@@ -40,7 +39,7 @@ class Book(dengine.Machine):
             raise dengine.Refused("no round numbers")
         self.sum += self.random.random()
         self.entries[entry] = self.entries.get(entry, 0) + 1
-        return 1 // (number % SELDOM - 1)       # fails after it has changed something
+        return 1 // (number % FAIL_EVERY - 1)       # fails after it has changed something
 
     def save(self) -> bytes:
         return msgspec.msgpack.encode((self.entries, self.sum))
@@ -50,19 +49,19 @@ class Book(dengine.Machine):
 
 
 class Machines:
-    """Those of all nodes, and who uses them."""
+    """The state machines of all nodes, and their clients."""
 
     def __init__(self, cluster: Any, programs: int, until_us: int) -> None:
         self.cluster, self.until_us = cluster, until_us
         self.random = random.Random(f"{cluster.seed}, orders")
         self.runners: dict[int, Runner] = {}
-        self.asked: list[tuple[str, int, Any]] = []     # entry, number, its client
+        self.submitted: list[tuple[str, int, Any]] = []     # entry, number, its client
         for _ in range(programs):
-            cluster.at(self.random.randrange(100 * MS), self.ask)
+            cluster.at(self.random.randrange(100 * MS), self.submit)
         cluster.on_open = self.open
 
     def open(self, node: int, driver: Any) -> None:
-        """A start of this node: its program begins anew."""
+        """Attach a new state machine to a node that has just started."""
         runner = self.runners[node] = Runner({NAME: Book()})
         runner.saved_bytes = SAVED_BYTES
         attach_runner(driver, lambda: self.run(node, driver))
@@ -80,33 +79,33 @@ class Machines:
         for _ in range(ROUNDS):
             if not self.runners[node].run(get_machine_log(driver), math.inf, {}, lambda *_: None):
                 return
-        raise Violation(f"the machine of node {node + 1} comes to no end")
+        raise Violation(f"the state machine of node {node + 1} does not finish")
 
-    def ask(self) -> None:
-        """One order, and the next one later."""
+    def submit(self) -> None:
+        """Submit one command and schedule the next."""
         cluster = self.cluster
         if cluster.now_us >= self.until_us:
             return
         node = self.random.randrange(len(cluster.nodes))
         if cluster.nodes[node].alive:
-            entry, number = f"e{len(self.asked)}", self.random.randrange(100)
+            entry, number = f"e{len(self.submitted)}", self.random.randrange(100)
             args = msgspec.msgpack.encode((entry, number))
-            self.asked.append((entry, number, cluster.order(node, build_command(
+            self.submitted.append((entry, number, cluster.machine_command(node, build_command(
                 key_of(NAME, "write", 1), args, False, 1 + cluster.now_us // 1000,
                 1 + self.random.getrandbits(63)))))
-        cluster.at(1 + self.random.randrange(20 * MS), self.ask)
+        cluster.at(1 + self.random.randrange(20 * MS), self.submit)
 
     def check(self, replay: Replay, nodes: list[int]) -> None:
         states = {node: self.runners[node].dump() for node in nodes}
         if len({*states.values()}) > 1:
             raise Violation(f"the machines of nodes {nodes} have different states")
         done = Counter(self.runners[nodes[0]].machines[NAME].entries)  # type: ignore[attr-defined]
-        for entry, number, client in self.asked:
-            takes = number % 10 != 0 and number % SELDOM != 1
+        for entry, number, client in self.submitted:
+            takes = number % 10 != 0 and number % FAIL_EVERY != 1
             if done[entry] > takes:
-                raise Violation(f"the order {entry} was done {done[entry]} times")
+                raise Violation(f"command {entry} was applied {done[entry]} times")
             if client.status == OK and done[entry] < takes and not replay.gaps:
-                raise Violation(f"the order {entry} was acknowledged and is lost")
+                raise Violation(f"command {entry} was acknowledged and lost")
             if client.status not in (OK, UNKNOWN, -1) and done[entry]:
-                raise Violation(f"the order {entry} was refused with {client.status}, and done")
+                raise Violation(f"command {entry} was refused with {client.status}, but applied")
         self.cluster.counts["machines: orders done"] = sum(done.values())

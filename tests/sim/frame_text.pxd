@@ -1,0 +1,3 @@
+from dengine._core.raft.wire cimport Frame
+
+cdef str describe(const Frame *f)

@@ -1,3 +1,0 @@
-from dengine._core.raft.wire cimport Frame
-
-cdef str describe(const Frame *f)               # one frame, in words
