@@ -65,7 +65,7 @@ def compiled() -> Iterator[tuple[str, int, Work]]:
     """(name, n, what does n of it), in C alone."""
     from tests.sim import work
 
-    shop, applying, logging, rounds = work.Shop(), work.Applying(), work.Logging(), work.Rounds()
+    shop, applying, logging, rounds = work.StoreWork(), work.ApplyWork(), work.LogWork(), work.RaftWork()
     page = bytes(range(256)) * 16
     yield "crc 288 B", 2000, lambda n: work.crc(page[:288], n)
     yield "crc 4 KiB", 400, lambda n: work.crc(page, n)
@@ -76,7 +76,7 @@ def compiled() -> Iterator[tuple[str, int, Work]]:
     yield "append, batches of 30", 1500, lambda n: logging.append(PAYLOAD, n)
     yield "raft round of 100, 3 nodes", 200, rounds.rounds
     yield "apply a put", 2000, applying.puts
-    yield "apply a put, with history", 2000, work.Applying(16 << 20).puts
+    yield "apply a put, with history", 2000, work.ApplyWork(16 << 20).puts
     yield "kv get", 2000, shop.get
     yield "kv put", 2000, shop.put
     yield "kv put and delete of a new key", 2000, shop.put_and_delete
@@ -110,7 +110,7 @@ async def measure(directory: Path) -> None:
     """All operations, in the order of their names' listing."""
     import dengine
     from dengine._core.http.server import HttpServer
-    from tests.sim.fake_driver import FakeTurn
+    from tests.sim.fake_driver import FakeDriver
 
     count = counter()
     for name, n, operate in compiled():
@@ -143,7 +143,7 @@ async def measure(directory: Path) -> None:
         count("Engine.get_eventual", 2000,
               lambda n: [engine.get_eventual(KEY) for _ in range(n)])
 
-    driver, transport = FakeTurn(), Transport()
+    driver, transport = FakeDriver(), Transport()
     driver.put(b"a", VALUE)
     connection = HttpServer(driver, default_policy=2)()
     connection.connection_made(transport)

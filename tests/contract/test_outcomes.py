@@ -17,7 +17,7 @@ from dengine._core.http.response import NUMBERS, Problem, problem, title
 from dengine._model.outcomes import OUTCOMES, Action, Data, OutcomeSpec, conflict, failure
 from dengine.client import Client
 from tests.http.harness import Server, request, serving
-from tests.sim import told
+from tests.sim import outcomes
 from tests.support.cluster import ROOT
 from tests.support.fake_node import Peer, drop
 from tests.support.fake_node import serving as serving_kv
@@ -103,7 +103,7 @@ def test_an_engine_raises_what_the_row_says(tmp_path: Path) -> None:
         async with Engine.open(tmp_path / "n", loop="current") as e:
             for status, name in TOLD.items():
                 row = OUTCOMES[name]
-                call = told.engine(e, GET if row.data is Data.READ else PUT, Status[status])
+                call = outcomes.engine(e, GET if row.data is Data.READ else PUT, Status[status])
                 if row.error is None:
                     assert await call == 1                  # what was asked for instead
                 else:
@@ -120,7 +120,7 @@ def test_a_store_that_fell_apart_is_not_read(tmp_path: Path) -> None:
             await e.put("k", "v")
             assert await e.get("k") == b"v"
             with pytest.raises(errors.ClosedError):
-                await told.torn(e)
+                await outcomes.torn(e)
 
     asyncio.run(main())
 
@@ -131,13 +131,13 @@ def test_a_store_raises_what_the_row_says(tmp_path: Path) -> None:
             row = OUTCOMES[name]
             if row.error and status not in ("CONFLICT", "STOPPED"):
                 with pytest.raises(row.error) as raised:
-                    told.store(s, Status[status])
+                    outcomes.store(s, Status[status])
                 assert same(raised.value, row)
         with pytest.raises(errors.ConflictError) as refused:
             s.put("k", "v", if_revision=3)
         assert same(refused.value, OUTCOMES["CONFLICTED"])
     with pytest.raises(errors.ClosedError):
-        told.store(s, Status["STOPPED"])
+        outcomes.store(s, Status["STOPPED"])
 
 
 def test_what_stopped_a_node_is_named() -> None:

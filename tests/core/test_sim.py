@@ -82,4 +82,4 @@ def test_a_campaign_counts_a_seed_that_fails(monkeypatch):
 def test_two_runs_of_a_seed_that_differ_are_a_failure(monkeypatch):
     real, seeds = runner.run, iter([1, 2])      # as if the second run were another seed's
     monkeypatch.setattr(runner, "run", lambda _: real(next(seeds)))
-    assert "two runs differ" in runner.one(runner.TWICE)["wrong"]
+    assert "two runs differ" in runner.one(runner.REPEAT_EVERY)["wrong"]

@@ -29,7 +29,7 @@ def test_tokens_that_do_not_grow_are_found(ended):
     lock.check(replay)
     other = copy(lock)
     other.taken = [*lock.taken[:5], (lock.taken[3][0], lock.taken[5][1]), *lock.taken[6:]]
-    with pytest.raises(Violation, match="has the token"):
+    with pytest.raises(Violation, match="has token"):
         other.check(replay)
 
 
@@ -48,5 +48,5 @@ def test_a_write_of_an_earlier_holder_is_found(ended):
     other = copy(lock)
     other.taken = [(token, since) for (token, _), (_, since) in zip(
         lock.taken[1:], lock.taken, strict=False)]
-    with pytest.raises(Violation, match="behind the lock"):
+    with pytest.raises(Violation, match="under lock"):
         other.check(replay)

@@ -60,7 +60,7 @@ def test_a_watch_that_is_not_told_of_a_loss_is_found(ended):
     jumped = deepcopy(replay)
     middle = max(program.stretches, key=lambda s: len(s.events)).events[5].revision
     jumped.gaps = [(middle - 1, middle)]
-    with pytest.raises(Violation, match="not told that changes are lost"):
+    with pytest.raises(Violation, match="not notified of lost changes"):
         program.check(jumped, changes)
 
 

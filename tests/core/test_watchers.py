@@ -7,7 +7,7 @@ import pytest
 
 from dengine.errors import CompactedError
 from tests.core.clusters import SECOND, agreed, write
-from tests.sim.seer import Seer
+from tests.sim.watch_probe import WatchProbe
 
 MS = 1000
 
@@ -38,7 +38,7 @@ class Follower:
             return
         if self.seer is None or self.at != (node, here.life):
             since = self.seer.revision if self.seer is not None else 0
-            self.seer, self.at = Seer(here.driver, since=since, **self.asked), (node, here.life)
+            self.seer, self.at = WatchProbe(here.driver, since=since, **self.asked), (node, here.life)
         if self.seer.early:                             # this node lags
             return
         try:
@@ -54,7 +54,7 @@ class Follower:
             self.gaps += error.revision <= pin.revision
             self.copy = {key: value for key, value in pin.scan() if self.fits(key)}
             self.last = pin.revision
-            self.seer = Seer(here.driver, since=pin.revision, **self.asked)
+            self.seer = WatchProbe(here.driver, since=pin.revision, **self.asked)
 
     def check(self):
         """At the end, when all nodes agree."""
@@ -99,7 +99,7 @@ def test_a_jump_of_the_revision_ends_all_watches(make):
     c = make(3, strategy=1)
     write(c, 5)
     assert c.run_until(c.settled, 5 * SECOND)
-    seers = [Seer(c.nodes[0].driver, prefix=prefix) for prefix in (b"k", b"other")]
+    seers = [WatchProbe(c.nodes[0].driver, prefix=prefix) for prefix in (b"k", b"other")]
     for seer in seers:
         assert seer.look() is None
     assert seers[0].stand_by()
@@ -125,14 +125,14 @@ def test_an_installed_snapshot_begins_the_history_anew(make):
     c.kill(node)
     write(c, 200, node=c.leader())
     c.boot(node)
-    seer = Seer(c.nodes[node].driver)
+    seer = WatchProbe(c.nodes[node].driver)
     assert seer.look() is None
     assert seer.stand_by()
     assert c.run_until(lambda: c.counts.get("snapshot installed") and c.settled(), 15 * SECOND)
     assert seer.woken == 1
     with pytest.raises(CompactedError) as told:
         seer.look()
-    later = Seer(c.nodes[node].driver, since=told.value.revision)
+    later = WatchProbe(c.nodes[node].driver, since=told.value.revision)
     write(c, 1, node=c.leader())
     assert c.run_until(c.settled, 5 * SECOND)
     while (event := later.look()) is not None:
@@ -147,7 +147,7 @@ def test_only_those_are_woken_whom_a_change_concerns(make):
     asked = [{"key": b"k0"}, {"key": b"k1"}, {"prefix": b"k"}, {"prefix": b"k0"}, {"prefix": b"x"},
              {"start": b"k1"}, {"end": b"k1"}, {"start": b"k0", "end": b"k00"}, {"prefix": long},
              {"prefix": long[:-2] + b"xx"}, {}]
-    seers = [Seer(driver, **each) for each in asked]
+    seers = [WatchProbe(driver, **each) for each in asked]
 
     def woken():
         for seer in seers:

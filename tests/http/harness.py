@@ -1,6 +1,6 @@
 """An HttpServer over socketpairs in the running loop, and a client that reads one answer at a time.
 
-It decides how a test speaks to the server; the store behind it is `FakeTurn`.
+It decides how a test speaks to the server; the store behind it is `FakeDriver`.
 """
 import asyncio
 import json
@@ -17,7 +17,7 @@ from dengine._core.http.server import HttpServer
 from dengine._server.http.application import routes
 from dengine._server.http.handler import Handler
 from dengine._server.http.routes import Routes
-from tests.sim.fake_driver import FakeTurn
+from tests.sim.fake_driver import FakeDriver
 
 PATIENCE_S = 10             # a test that waits longer has failed
 HOST = b"Host: x\r\n"
@@ -80,7 +80,7 @@ class Client:
 
 class Server:
     def __init__(self, **limits: Any) -> None:
-        self.driver = FakeTurn()
+        self.driver = FakeDriver()
         self.driver.put(b"a", b"one")
         self.gate = EngineBase()
         self.gate.attach(self.driver, asyncio.get_running_loop(), PATIENCE_S, "eventual")

@@ -19,7 +19,7 @@ from dengine._server.http.health import Health
 from dengine._server.http.metrics import COUNTERS, CURRENT, LATENCY
 from dengine.errors import RequestError, StorageError
 from tests.http.harness import Client, Server, get, request, serving
-from tests.sim.fake_driver import FakeTurn
+from tests.sim.fake_driver import FakeDriver
 from tests.support.cluster import free_ports
 
 
@@ -30,7 +30,7 @@ class FakeNode:
     def __init__(self, config: object = None, loop: object = None) -> None:
         self.role = "leader"
         self.on_role: list[object] = []
-        self.driver = FakeTurn()
+        self.driver = FakeDriver()
         self.failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.closed = False
 
