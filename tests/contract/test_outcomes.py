@@ -16,7 +16,7 @@ from dengine._core.http.response import NUMBERS, Problem, problem, title
 from dengine._model.outcomes import OUTCOMES, Action, Data, OutcomeSpec, conflict, failure
 from dengine.client import Client
 from tests.http.harness import Server, request, serving
-from tests.sim import told
+from tests.sim import outcomes
 from tests.support.cluster import ROOT
 from tests.support.fake_node import Peer, drop
 from tests.support.fake_node import serving as serving_kv
@@ -105,7 +105,7 @@ def test_engine_raises_the_error_of_the_row(tmp_path: Path) -> None:
         async with Engine.open(tmp_path / "n", loop="current") as e:
             for status, name in BY_STATUS.items():
                 row = OUTCOMES[name]
-                call = told.engine(e, GET if row.data is Data.READ else PUT, Status[status])
+                call = outcomes.engine(e, GET if row.data is Data.READ else PUT, Status[status])
                 if row.error is None:
                     assert await call == 1                  # the result of the follow-up request
                 else:
@@ -122,7 +122,7 @@ def test_engine_with_torn_state_refuses_reads(tmp_path: Path) -> None:
             await e.put("k", "v")
             assert await e.get("k") == b"v"
             with pytest.raises(errors.ClosedError):
-                await told.torn(e)
+                await outcomes.torn(e)
 
     asyncio.run(main())
 
@@ -133,13 +133,13 @@ def test_store_raises_the_error_of_the_row(tmp_path: Path) -> None:
             row = OUTCOMES[name]
             if row.error and status not in ("CONFLICT", "STOPPED"):
                 with pytest.raises(row.error) as raised:
-                    told.store(s, Status[status])
+                    outcomes.store(s, Status[status])
                 assert matches_row(raised.value, row)
         with pytest.raises(errors.ConflictError) as refused:
             s.put("k", "v", if_revision=3)
         assert matches_row(refused.value, OUTCOMES["CONFLICTED"])
     with pytest.raises(errors.ClosedError):
-        told.store(s, Status["STOPPED"])
+        outcomes.store(s, Status["STOPPED"])
 
 
 def test_errors_name_the_failure_that_stopped_the_node() -> None:
