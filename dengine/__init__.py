@@ -49,7 +49,7 @@ else:
         "_core.base.interfaces": ("Change", "Entry", "Event"),
         "_machines.base": ("Machine", "command", "query"),
         "_recipes.interfaces": ("AsyncBatch", "AsyncRangeIterator", "AsyncWatch", "Batch",
-                              "MachineProxy", "RangeIterator", "Watch"),
+                                "MachineProxy", "RangeIterator", "Watch"),
         "_model.outcomes": ("Outcome",),
         "_model.types": ("Consistency", "Item", "Page"),
         "_recipes.async_leases": ("AsyncLease",),

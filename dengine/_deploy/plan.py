@@ -7,7 +7,7 @@ import socket
 from dataclasses import dataclass
 from itertools import count
 
-from dengine._deploy.program import PLAIN, is_hidden
+from dengine._deploy.program import PLAIN_PATH, is_hidden
 from dengine._node import ports
 from dengine.config import explain_address, explain_text
 from dengine.config._schema import ADDRESS, FIELDS, Strategy, is_host, split_address
@@ -16,14 +16,14 @@ from dengine.version import VERSION
 
 LOCAL, SYSTEMD, COMPOSE, KUBERNETES = TARGETS = ("local", "systemd", "compose", "kubernetes")
 CONTAINERS = (COMPOSE, KUBERNETES)
-COUNTS = (1, 3, 5)
+NODE_COUNTS = (1, 3, 5)
 HTTP, HEALTH, RAFT = 8081, 10001, 9081  # default ports of the first node on a machine
 PROXY_PORTS = {"nginx": 8080, "haproxy": 8090}
 ETCD_PROXY_PORTS = {"nginx": 2379, "haproxy": 2389}
-PRIVILEGED = 1024  # binding a lower port needs a capability
+MIN_USER_PORT = 1024  # binding a lower port needs a capability
 LOOPBACK = re.compile(r"localhost|127\.[0-9.]+|\[::1\]")
-LABEL = re.compile("[a-z]([a-z0-9-]{0,38}[a-z0-9])?")
-STEP, TRIES = 100, 50  # offset and number of attempts when suggesting free ports
+DNS_LABEL = re.compile("[a-z]([a-z0-9-]{0,38}[a-z0-9])?")
+PORT_SHIFT, MAX_SHIFTS = 100, 50  # offset and number of attempts when suggesting free ports
 
 
 @dataclass(frozen=True)
@@ -32,27 +32,28 @@ class Node:
 
     id: int
     host: str  # IPv6 addresses are in brackets
-    raft: int = RAFT
-    http: int = HTTP
-    health: int = HEALTH
+    raft_port: int = RAFT
+    http_port: int = HTTP
+    health_port: int = HEALTH
     secure: bool = False
-    etcd: int = 0  # 0 if the gateway is disabled
+    etcd_port: int = 0  # 0 if the gateway is disabled
 
     @property
     def address(self) -> str:
-        return f"{self.host}:{self.raft}"
+        return f"{self.host}:{self.raft_port}"
 
     @property
     def url(self) -> str:
-        return self.url_of(self.http)
+        return self.url_of(self.http_port)
 
     def url_of(self, port: int) -> str:
         return f"http{'s' * self.secure}://{self.host}:{port}"
 
     def ports(self) -> dict[str, int]:
         """Return the node's ports, keyed by the option that sets each one."""
-        return {"--port": self.http, "--health-port": self.health, "--raft-port": self.raft,
-                **({"--etcd-port": self.etcd} if self.etcd else {})}
+        return {"--port": self.http_port, "--health-port": self.health_port,
+                "--raft-port": self.raft_port,
+                **({"--etcd-port": self.etcd_port} if self.etcd_port else {})}
 
 
 @dataclass(frozen=True)
@@ -67,13 +68,13 @@ class Plan:
     strategy: Strategy = "DiskFirst"
     data: str = ""  # empty for the target's default location
     directory: str = "."  # output directory
-    http: int = HTTP
-    health: int = HEALTH
-    raft: int = RAFT
+    http_port: int = HTTP
+    health_port: int = HEALTH
+    raft_port: int = RAFT
     image: str = f"dengine:{VERSION}"
     program: str = ""
     secure: bool = False  # enable TLS and require tokens
-    etcd: int = 0  # port of the etcd gateway; 0 if disabled
+    etcd_port: int = 0  # port of the etcd gateway; 0 if disabled
     names: tuple[str, ...] = ()  # additional host names of the nodes or their proxy
 
     @property
@@ -85,10 +86,11 @@ class Plan:
         found: list[Node] = []
         for i, host in enumerate(self.hosts or ["127.0.0.1"] * self.count):
             name, port = self._split(host)
-            before = sum(node.host == name for node in found)
-            raft = port or self.raft + (0 if self.hosts else before)
-            found.append(Node(i + 1, name, raft, self.http + before, self.health + before,
-                              self.secure, self.etcd and self.etcd + before))
+            earlier = sum(node.host == name for node in found)
+            raft = port or self.raft_port + (0 if self.hosts else earlier)
+            found.append(Node(i + 1, name, raft, self.http_port + earlier,
+                              self.health_port + earlier, self.secure,
+                              self.etcd_port and self.etcd_port + earlier))
         return found
 
     def proxy_ports(self, proxy: str) -> tuple[int, int]:
@@ -101,10 +103,10 @@ class Plan:
         found = {}
         for kind in PROXY_PORTS:
             ports = []
-            for usual in (PROXY_PORTS[kind], ETCD_PROXY_PORTS[kind]):
-                ports.append(next(port for port in count(usual) if port not in used))
+            for default in (PROXY_PORTS[kind], ETCD_PROXY_PORTS[kind]):
+                ports.append(next(port for port in count(default) if port not in used))
                 used.add(ports[-1])
-            found[kind] = ports[0], self.etcd and ports[1]
+            found[kind] = ports[0], self.etcd_port and ports[1]
         return found[proxy]
 
     @property
@@ -115,7 +117,7 @@ class Plan:
 
     @property
     def privileged(self) -> bool:
-        return any(port < PRIVILEGED for node in self.nodes() for port in node.ports().values())
+        return any(port < MIN_USER_PORT for node in self.nodes() for port in node.ports().values())
 
     def _split(self, host: str) -> tuple[str, int]:
         """Split host[:port]. The port is 0 if omitted."""
@@ -125,17 +127,17 @@ class Plan:
         return (f"[{host}]" if host.count(":") > 1 and "[" not in host else host), 0
 
     # ------------------------------------------------------------------------------- validation
-    def check(self, *, free: bool) -> None:
-        """Raise ConfigError if the plan is invalid or, with `free`, if a local port is in use."""
+    def check(self, *, available: bool) -> None:
+        """Raise ConfigError if the plan is invalid or, with `available`, a local port is taken."""
         self._check_targets()
-        self._check_texts()
+        self._check_names_and_paths()
         self._check_hosts()
-        if self.count not in COUNTS:
+        if self.count not in NODE_COUNTS:
             even = " (an even number tolerates no more failures than one node fewer)"
             raise invalid("--nodes", self.count, f"use 1, 3 or 5{'' if self.count % 2 else even}")
         self._check_ports()
-        if free and self.is_local and {*self.targets} - {KUBERNETES}:
-            self._check_free()
+        if available and self.is_local and {*self.targets} - {KUBERNETES}:
+            self._check_ports_available()
 
     def _check_targets(self) -> None:
         if LOCAL in self.targets and SYSTEMD in self.targets:
@@ -147,23 +149,23 @@ class Plan:
                     "--data", self.data)
                 raise invalid(flag, value, f"with --for {target}, the containers have their own "
                               f"names and volumes; omit {flag}")
-        if self.etcd and {*self.targets} & {*CONTAINERS}:
-            raise invalid("--etcd-port", self.etcd, "this port is not published for containers; "
-                          "omit it, and see docs/etcd.md")
+        if self.etcd_port and {*self.targets} & {*CONTAINERS}:
+            raise invalid("--etcd-port", self.etcd_port, "this port is not published for "
+                          "containers; omit it, and see docs/etcd.md")
         if self.proxies and self.targets == (KUBERNETES,):
             raise invalid("--proxy", ", ".join(self.proxies), "Kubernetes uses a Service instead "
                           "of a proxy; omit --proxy")
 
-    def _check_texts(self) -> None:
+    def _check_names_and_paths(self) -> None:
         name = FIELDS["cluster.name"]
         if not re.fullmatch(pattern := name.meta.pattern or "", self.name):
             raise invalid("--name", self.name, f"{explain_text(self.name, pattern)}; use "
                           f"{name.range}")
-        if {*self.targets} & {*CONTAINERS} and not LABEL.fullmatch(self.name):
+        if {*self.targets} & {*CONTAINERS} and not DNS_LABEL.fullmatch(self.name):
             raise invalid("--name", self.name, "containers are named after it; use up to 40 "
                           "lowercase letters, digits and -")
         for flag, path in (("--data", self.data), ("--program", self.program)):
-            if SYSTEMD in self.targets and path and not PLAIN.fullmatch(path):
+            if SYSTEMD in self.targets and path and not PLAIN_PATH.fullmatch(path):
                 raise invalid(flag, path, "a service needs an absolute path of letters, digits, "
                               ". _ + -, such as /srv/dengine")
         if SYSTEMD in self.targets and self.program and is_hidden(self.program):
@@ -182,7 +184,7 @@ class Plan:
     def _check_hosts(self) -> None:
         for host in self.hosts:
             name, port = self._split(host)
-            address = f"{name}:{port or self.raft}"
+            address = f"{name}:{port or self.raft_port}"
             if not re.fullmatch(ADDRESS, address):
                 raise invalid("--hosts", host, f"{explain_address(address)}; use a comma-separated "
                               "list of host names or IP addresses")
@@ -196,11 +198,11 @@ class Plan:
                 host = address.rpartition(":")[0]
                 raise invalid("--hosts", ",".join(self.hosts), f"{address} is listed twice; list "
                               "each host once, or give each of its nodes a separate port: "
-                              f"{host}:{self.raft},{host}:{self.raft + 1}")
-        if not self.is_local and (near := [
+                              f"{host}:{self.raft_port},{host}:{self.raft_port + 1}")
+        if not self.is_local and (loopback := [
                 host for host in self.hosts if LOOPBACK.fullmatch(self._split(host)[0])]):
-            raise invalid("--hosts", ",".join(self.hosts), f"{near[0]} is a loopback address; use "
-                          "an address that the other hosts can reach")
+            raise invalid("--hosts", ",".join(self.hosts), f"{loopback[0]} is a loopback address; "
+                          "use an address that the other hosts can reach")
 
     def _check_ports(self) -> None:
         owners: dict[tuple[str, int], str] = {}
@@ -213,27 +215,28 @@ class Plan:
                     raise invalid(flag, port, f"it is also {other}; choose ports that are "
                                   f"{self.count} apart or more")
 
-    def _check_free(self) -> None:
-        used = self._used(0)
+    def _check_ports_available(self) -> None:
+        used = self._first_unavailable_port(0)
         if not used:
             return
-        shift = next((n for n in range(STEP, STEP * TRIES, STEP) if not self._used(n)), STEP)
-        etcd = f" --etcd-port {self.etcd + shift}" if self.etcd else ""
+        shifts = range(PORT_SHIFT, PORT_SHIFT * MAX_SHIFTS, PORT_SHIFT)
+        shift = next((n for n in shifts if not self._first_unavailable_port(n)), PORT_SHIFT)
+        etcd = f" --etcd-port {self.etcd_port + shift}" if self.etcd_port else ""
         raise ConfigError(
             f"port {used} of this machine is in use, possibly by another dengine; nothing was "
             "written; stop that process (see `ss -ltnp`), use --force, or choose other ports: "
-            f"--port {self.http + shift} --health-port {self.health + shift} --raft-port "
-            f"{self.raft + shift}{etcd}")
+            f"--port {self.http_port + shift} --health-port {self.health_port + shift} --raft-port "
+            f"{self.raft_port + shift}{etcd}")
 
-    def _used(self, shift: int) -> int:
+    def _first_unavailable_port(self, shift: int) -> int:
         """Return the first port that cannot be bound after adding `shift` to all ports, or 0."""
         for node in self.nodes():
             for number in node.ports().values():
                 host = split_address(node.address)[0]
                 port = ports.Port(node.id, host, number + shift, "", "", "", "")
                 try:
-                    for held in ports.bind(port, [host if host != "localhost" else "127.0.0.1"]):
-                        held.close()
+                    for sock in ports.bind(port, [host if host != "localhost" else "127.0.0.1"]):
+                        sock.close()
                 except (ConfigError, OverflowError):
                     return number + shift
         return 0

@@ -13,7 +13,7 @@ from urllib.parse import unquote, urlsplit
 from dengine.version import VERSION
 
 SYSTEM_PREFIX = "/opt/dengine"  # install location for services, which cannot read home directories
-PLAIN = re.compile(r"(/[\w.+-]+)+")  # a path that needs no quoting in a unit file
+PLAIN_PATH = re.compile(r"(/[\w.+-]+)+")  # a path that needs no quoting in a unit file
 INSTALLED = f"{SYSTEM_PREFIX}/bin/dengine"
 HOMES = ("/home", "/root", "/run/user")  # hidden by ProtectHome=
 TEMPORARY = ("/tmp", "/var/tmp")  # hidden by PrivateTmp=
@@ -21,20 +21,20 @@ TEMPORARY = ("/tmp", "/var/tmp")  # hidden by PrivateTmp=
 
 def shell_command() -> str:
     """Return the shell command that runs this installation of dengine."""
-    called = sys.argv[0]
-    if os.path.basename(called) != "dengine":
+    invoked_as = sys.argv[0]
+    if os.path.basename(invoked_as) != "dengine":
         return f"{shlex.quote(sys.executable)} -m dengine"
     found = shutil.which("dengine")
-    if found and os.path.samefile(found, called):
+    if found and os.path.samefile(found, invoked_as):
         return "dengine"
-    return shlex.quote(os.path.abspath(called))
+    return shlex.quote(os.path.abspath(invoked_as))
 
 
 def for_service() -> str:
     """Return the executable for a unit: this one if other users can run it, otherwise INSTALLED."""
-    beside = os.path.join(os.path.dirname(sys.executable), "dengine")
-    everybody = all(is_world_accessible(path) for path in (beside, sys.executable, sys.base_prefix))
-    return beside if everybody and PLAIN.fullmatch(beside) else INSTALLED
+    executable = os.path.join(os.path.dirname(sys.executable), "dengine")
+    is_accessible = all(map(is_world_accessible, (executable, sys.executable, sys.base_prefix)))
+    return executable if is_accessible and PLAIN_PATH.fullmatch(executable) else INSTALLED
 
 
 def is_world_accessible(path: str) -> bool:
@@ -49,9 +49,9 @@ def is_world_accessible(path: str) -> bool:
     return True
 
 
-def is_hidden(path: str, places: tuple[str, ...] = HOMES + TEMPORARY) -> bool:
+def is_hidden(path: str, hidden: tuple[str, ...] = HOMES + TEMPORARY) -> bool:
     """Return whether the unit's sandbox hides the path from the service."""
-    return f"{os.path.normpath(path)}/".startswith(tuple(f"{place}/" for place in places))
+    return f"{os.path.normpath(path)}/".startswith(tuple(f"{directory}/" for directory in hidden))
 
 
 def to_install(program: str, *, is_local: bool) -> str:

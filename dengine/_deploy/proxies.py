@@ -16,9 +16,9 @@ from dengine._deploy.templates import render
 if TYPE_CHECKING:
     from dengine._deploy.plan import Node, Plan
 
-NAMES = {"nginx": "nginx.conf", "haproxy": "haproxy.cfg"}
-FIRST = re.compile(r"127\.0\.0\.1:8081\b|\bn1\b|\bany1\b|port 10001|ETCD_NODE")
-OTHERS = re.compile(r"127\.0\.0\.1:808[23]\b|\bn[23]\b")
+PROXY_FILES = {"nginx": "nginx.conf", "haproxy": "haproxy.cfg"}
+NODE_1 = re.compile(r"127\.0\.0\.1:8081\b|\bn1\b|\bany1\b|port 10001|ETCD_NODE")
+OTHER_NODES = re.compile(r"127\.0\.0\.1:808[23]\b|\bn[23]\b")
 # For TLS: the suffix of each listener, and the lines to insert before a given template line.
 LISTEN_TLS = {"nginx": " ssl", "haproxy": " ssl crt proxy.crt alpn http/1.1"}
 TLS = {"nginx": {"    upstream nodes ": """\
@@ -44,26 +44,26 @@ def proxy(kind: str, plan: Plan) -> str:
     """Return the configuration file of the proxy `kind`."""
     port, etcd = plan.proxy_ports(kind)
     listen = f"{'127.0.0.1' if plan.is_local else '0.0.0.0'}:{{}}{LISTEN_TLS[kind] * plan.secure}"
-    text = render(NAMES[kind]).replace("config/", "").replace(
+    text = render(PROXY_FILES[kind]).replace("config/", "").replace(
         f"127.0.0.1:{PROXY_PORTS[kind]}", "LISTEN")
-    if etcd:
-        text = text.removesuffix("}\n") + render(f"etcd-{NAMES[kind]}")  # in Nginx's http block
+    if etcd:  # for Nginx, this goes inside the http block
+        text = text.removesuffix("}\n") + render(f"etcd-{PROXY_FILES[kind]}")
     if plan.secure:
         text = text.replace("proxy_pass http:", "proxy_pass https:")
         for line, added in TLS[kind].items():
             text = text.replace(line, added + line, 1)
     lines: list[str] = []
     for line in text.splitlines():
-        if FIRST.search(line):
-            lines += [of_node(line, node) for node in plan.nodes()]
-        elif not OTHERS.search(line):
+        if NODE_1.search(line):
+            lines += [line_for_node(line, node) for node in plan.nodes()]
+        elif not OTHER_NODES.search(line):
             lines.append(line.replace("LISTEN", listen.format(port)).replace(
                 "ETCD_FRONT", listen.format(etcd)))
     return "\n".join(lines) + "\n"
 
 
-def of_node(line: str, node: Node) -> str:
-    values = {"127.0.0.1:8081": f"{node.host}:{node.http}", "n1": f"n{node.id}",
-              "any1": f"any{node.id}", "port 10001": f"port {node.health}",
-              "ETCD_NODE": f"{node.host}:{node.etcd}"}
-    return FIRST.sub(lambda found: values[found[0]], line)
+def line_for_node(line: str, node: Node) -> str:
+    values = {"127.0.0.1:8081": f"{node.host}:{node.http_port}", "n1": f"n{node.id}",
+              "any1": f"any{node.id}", "port 10001": f"port {node.health_port}",
+              "ETCD_NODE": f"{node.host}:{node.etcd_port}"}
+    return NODE_1.sub(lambda found: values[found[0]], line)

@@ -19,16 +19,16 @@ FLUSH = "flush_policy = { Batch = { threshold = 100, interval_ms = 20 } }\n"
 
 
 def settings(plan: Plan, nodes: Sequence[Node], data: str, me: Node | None = None, *,
-             outside: bool = True, certs: str = "") -> str:
+             external: bool = True, certs: str = "") -> str:
     """Return the configuration of node `me`, or a shared one for use with --node-id if it is None.
 
-    `outside` binds all interfaces instead of loopback. `certs` is the certificate directory of a
+    `external` binds all interfaces instead of loopback. `certs` is the certificate directory of a
     secure plan.
     """
     own = f"n{me.id}" if me else "node"
-    return "\n".join([title(nodes, me), cluster(plan, nodes, data, me, outside=outside),
-                      http(plan, me or nodes[0], outside=outside), persistence(plan),
-                      *([etcd(nodes, me)] if me and me.etcd else []),
+    return "\n".join([title(nodes, me), cluster(plan, nodes, data, me, external=external),
+                      http(plan, me or nodes[0], external=external), persistence(plan),
+                      *([etcd(nodes, me)] if me and me.etcd_port else []),
                       *([security(f"{certs}/{own}", certs)] if plan.secure else [])])
 
 
@@ -40,12 +40,12 @@ def title(nodes: Sequence[Node], me: Node | None) -> str:
 
 
 def cluster(plan: Plan, nodes: Sequence[Node], data: str, me: Node | None, *,
-            outside: bool) -> str:
+            external: bool) -> str:
     lines = ["[cluster]", f"name = {quoted(plan.name)}"]
     if me:
         lines.append(f"node_id = {me.id}")
-    if outside and len(nodes) > 1:
-        lines.append(f'listen_address = "[::]:{(me or nodes[0]).raft}"')
+    if external and len(nodes) > 1:
+        lines.append(f'listen_address = "[::]:{(me or nodes[0]).raft_port}"')
     if len(nodes) > 1:
         lines += ["# Must be the same on all nodes. The cluster forms once all of them are up;",
                   "# after that, a majority is enough."]
@@ -55,19 +55,19 @@ def cluster(plan: Plan, nodes: Sequence[Node], data: str, me: Node | None, *,
     return "\n".join(lines)
 
 
-def http(plan: Plan, me: Node, *, outside: bool) -> str:
+def http(plan: Plan, me: Node, *, external: bool) -> str:
     host = quoted("127.0.0.1" if me.host == "localhost" else me.host.strip("[]"))
-    if outside:
+    if external:
         private = "" if plan.secure else "; keep the ports on a private network"
         host = f'"::"  # all IPv4 and IPv6 addresses{private}'
     names = f"names = [{', '.join(map(quoted, plan.names))}]\n" if plan.names else ""
-    return f"[http]\nhost = {host}\nport = {me.http}\nhealth_port = {me.health}\n{names}"
+    return f"[http]\nhost = {host}\nport = {me.http_port}\nhealth_port = {me.health_port}\n{names}"
 
 
 def etcd(nodes: Sequence[Node], me: Node) -> str:
-    text = f"# The etcd v3 JSON gateway (no gRPC).\n[etcd]\nport = {me.etcd}\n"
-    if any(node.etcd != me.etcd for node in nodes):  # otherwise the default is correct
-        text += f"client_urls = [{', '.join(quoted(n.url_of(n.etcd)) for n in nodes)}]\n"
+    text = f"# The etcd v3 JSON gateway (no gRPC).\n[etcd]\nport = {me.etcd_port}\n"
+    if any(node.etcd_port != me.etcd_port for node in nodes):  # otherwise the default is correct
+        text += f"client_urls = [{', '.join(quoted(n.url_of(n.etcd_port)) for n in nodes)}]\n"
     return text
 
 

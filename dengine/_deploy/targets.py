@@ -7,15 +7,15 @@ import shlex
 from typing import TYPE_CHECKING, NamedTuple
 
 from dengine._deploy import program
-from dengine._deploy.plan import COMPOSE, COUNTS, KUBERNETES, LOCAL, SYSTEMD, Node, Plan
-from dengine._deploy.proxies import NAMES, proxy
+from dengine._deploy.plan import COMPOSE, KUBERNETES, LOCAL, NODE_COUNTS, SYSTEMD, Node, Plan
+from dengine._deploy.proxies import PROXY_FILES, proxy
 from dengine._deploy.settings import settings
 from dengine._deploy.templates import render
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-STATE = "/var/lib/dengine"  # data directory of services and containers
+DATA_DIR = "/var/lib/dengine"  # data directory of services and containers
 UNIT = "dengine@.service"
 TLS = "/etc/dengine-tls"  # certificate directory in containers
 SHARED = "node.toml"  # the configuration shared by all Compose containers
@@ -50,9 +50,10 @@ def local(plan: Plan) -> Target:
 
 
 def systemd(plan: Plan) -> Target:
-    data_dir = os.path.normpath(plan.data or STATE)
+    data_dir = os.path.normpath(plan.data or DATA_DIR)
     real = os.path.realpath(data_dir)
-    if plan.data and plan.is_local and program.is_hidden(real) and program.PLAIN.fullmatch(real):
+    if (plan.data and plan.is_local and program.is_hidden(real)
+            and program.PLAIN_PATH.fullmatch(real)):
         data_dir = real  # the sandboxed service could not follow the symlink
     texts = node_configs(plan, data_dir, "/etc/dengine")
     binary = plan.program or (program.for_service() if plan.is_local else program.INSTALLED)
@@ -105,26 +106,27 @@ def node_configs(plan: Plan, data: str, certs: str) -> dict[str, str]:
     """Return each node's configuration by file name. `certs` is the certificate directory."""
     nodes = plan.nodes()
     return {f"n{node.id}.toml": settings(plan, nodes, f"{data}/n{node.id}", node,
-                                         outside=not plan.is_local, certs=certs) for node in nodes}
+                                         external=not plan.is_local, certs=certs) for node in nodes}
 
 
 def compose(plan: Plan) -> Target:
-    outside = plan.nodes()
-    inside = [Node(node.id, f"n{node.id}", plan.raft, secure=plan.secure) for node in outside]
+    external = plan.nodes()
+    inside = [Node(node.id, f"n{node.id}", plan.raft_port, secure=plan.secure) for node in external]
     services, volumes = [certificate_service(plan)] * plan.secure, []
-    for n, own in zip(outside, inside, strict=True):
-        named = {f"n{n.id}": STATE} | ({f"n{n.id}-tls": f"{TLS}:ro"} if plan.secure else {})
+    for n, own in zip(external, inside, strict=True):
+        named = {f"n{n.id}": DATA_DIR} | ({f"n{n.id}-tls": f"{TLS}:ro"} if plan.secure else {})
         mounts = ", ".join(f'"{source}:{target}"' for source, target in (
             {f"./{SHARED}": f"/etc/dengine/{SHARED}:ro"} | named).items())
         services.append(
             f"  n{n.id}:\n    <<: *node\n    hostname: n{n.id}\n"
-            f'    ports: ["127.0.0.1:{n.http}:{own.http}", "127.0.0.1:{n.health}:{own.health}"]\n'
+            f'    ports: ["127.0.0.1:{n.http_port}:{own.http_port}", '
+            f'"127.0.0.1:{n.health_port}:{own.health_port}"]\n'
             f"    volumes: [{mounts}]")
         volumes += [f"  {name}:" for name in named]
     text = render("compose.yaml", **container_values(plan), services="\n".join(services),
-                  volumes="\n".join(volumes), urls=", ".join(n.url for n in outside),
+                  volumes="\n".join(volumes), urls=", ".join(n.url for n in external),
                   inner=", ".join(n.url for n in inside))
-    return Target({"compose.yaml": text, SHARED: settings(plan, inside, STATE, certs=TLS)}, {
+    return Target({"compose.yaml": text, SHARED: settings(plan, inside, DATA_DIR, certs=TLS)}, {
         f"Start (the image {plan.image} must be available locally)": ["docker compose up --wait"]},
         certificate_hosts(inside))
 
@@ -144,16 +146,16 @@ def certificate_service(plan: Plan) -> str:
 
 def kubernetes(plan: Plan) -> Target:
     """Generate the manifest. All pods share one certificate, valid for the largest cluster size."""
-    pods = [f"{plan.name}-{i}.{plan.name}-nodes" for i in range(1, max(COUNTS) + 1)]
-    nodes = [Node(i, pod, plan.raft, plan.http, plan.health)
+    pods = [f"{plan.name}-{i}.{plan.name}-nodes" for i in range(1, max(NODE_COUNTS) + 1)]
+    nodes = [Node(i, pod, plan.raft_port, plan.http_port, plan.health_port)
              for i, pod in enumerate(pods[:plan.count], 1)]
-    indented = re.sub("^(?=.)", "    ", settings(plan, nodes, STATE, certs=TLS), flags=re.MULTILINE)
+    indented = re.sub("(?m)^(?=.)", "    ", settings(plan, nodes, DATA_DIR, certs=TLS))
     secret = (f"kubectl create secret generic {plan.name}-tls --from-file=ca.crt "
               "--from-file=node.crt --from-file=node.key --dry-run=client -o yaml "
               "| kubectl apply --server-side -f -")
     text = render("kubernetes.yaml", **container_values(plan), count=plan.count,
                   settings=indented.rstrip(), secret=secret,
-                  http=plan.http, health=plan.health, raft=plan.raft,
+                  http=plan.http_port, health=plan.health_port, raft=plan.raft_port,
                   privileged=plan.privileged, SCHEME="HTTPS" if plan.secure else "HTTP")
     return Target({"kubernetes.yaml": text}, {
         f"Start (the cluster must be able to pull the image {plan.image})": [
@@ -172,7 +174,7 @@ def proxy_target(plan: Plan, kind: str) -> Target:
                "haproxy": "haproxy -f haproxy.cfg"}[kind]
     port, etcd = plan.proxy_ports(kind)
     also = f" and etcd port {etcd}" if etcd else ""
-    return Target({NAMES[kind]: proxy(kind, plan)},
+    return Target({PROXY_FILES[kind]: proxy(kind, plan)},
                   {f"Start {kind} on port {port}{also} (Ctrl-C to stop)": [command]}, {})
 
 

@@ -28,8 +28,7 @@ def render(file: str, /, **values: object) -> str:
 
 
 def write(directory: str, texts: Mapping[str, str], *, force: bool) -> None:
-    """Write the files, overwriting existing ones only with `force`. Raise ConfigError on failure.
-    """
+    """Write the files, overwriting existing ones only with `force`. May raise ConfigError."""
     existing = [name for name in texts if os.path.lexists(os.path.join(directory, name))]
     if directories := [name for name in existing if os.path.isdir(os.path.join(directory, name))]:
         raise ConfigError(f"{', '.join(directories)}: is a directory in {directory}; nothing was "

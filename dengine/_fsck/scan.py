@@ -13,6 +13,7 @@ from collections.abc import Callable
 from dengine._core.inspect.reader import Reader
 from dengine._fsck.findings import SEGMENT_NAME, SNAPSHOT_NAME, Severity
 from dengine._fsck.verify import Verification
+from dengine._system.dirlock import flock_holder
 
 MAX_ATTEMPTS = 10  # a running node may compact files away during a scan
 
@@ -79,27 +80,16 @@ def check_file_type(found: Verification, name: str, is_expected: Callable[[int],
 
 
 def lock_holder(path: str) -> int:
-    """Return the pid of the process that has locked the directory, or 0. Takes no lock itself.
-
-    On overlayfs and btrfs, /proc/locks reports a different device than stat, so the pid written in
-    the lock file is matched instead.
-    """
+    """Return the pid of the process that has locked the directory, or 0. Takes no lock itself."""
     try:
         fd = os.open(os.path.join(path, "lock"), os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
         try:
             lock, written = os.fstat(fd), os.pread(fd, 32, 0).decode(errors="replace").strip()
         finally:
             os.close(fd)
-        with open("/proc/locks") as file:
-            held = [words for line in file if (words := line.split())[1] == "FLOCK"]
+        return flock_holder((lock.st_dev, lock.st_ino), written)
     except OSError:
         return 0
-    device = f"{os.major(lock.st_dev):02x}:{os.minor(lock.st_dev):02x}"
-    for _, _, _, _, pid, position, *_ in held:
-        other, _, inode = position.rpartition(":")
-        if int(inode) == lock.st_ino and (other == device or pid == written):
-            return int(pid)
-    return 0
 
 
 def total_bytes(path: str) -> int:

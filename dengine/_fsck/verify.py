@@ -60,13 +60,13 @@ class Verification(Findings):
         self.cluster = self.incarnation = 0  # the owner of the log
         self.last = self.term = self.crc = 0  # the end of the chain
         self.broken = False  # the chain is broken, so the next anchor is accepted unchecked
-        self.sure = True  # no anchor was accepted unchecked
+        self.is_fully_verified = True  # no anchor was accepted unchecked
         self.gone = False  # a listed file disappeared before it was read
-        self.proved = False  # the chain reaches the newest watermark
+        self.reaches_watermark = False  # the chain reaches the newest watermark
         self.suspects: list[tuple[str, str, int | None, int | None]] = []  # damage to synced data
         self.ended: Segment | None = None  # the segment scanned last
         self.positions: dict[int, tuple[int, int, int]] = {}  # index: (term, crc, end offset)
-        self.wanted: list[int] = []  # indexes that an anchor, watermark or snapshot refers to
+        self.referenced: list[int] = []  # indexes that an anchor, watermark or snapshot refers to
 
     @property
     def live(self) -> list[Segment]:
@@ -136,7 +136,7 @@ class Verification(Findings):
         self.cluster, self.incarnation = fields["cluster"], fields["incarnation"]
         self.crc = first_crc(self.cluster)
         self.positions[0] = 0, self.crc, SEGMENT_DATA
-        self.wanted = sorted({self.mark["index"], self.base[0], *(
+        self.referenced = sorted({self.mark["index"], self.base[0], *(
             s.header["anchor_index"] if self.is_ours(s) else max(s.first_record_index, 1) - 1
             for s in self.segments)})
         return True
@@ -217,7 +217,7 @@ class Verification(Findings):
 
     def verify_segment(self, s: Segment, fd: int) -> bool:
         """Verify one segment. Return False if later segments cannot be verified."""
-        proven = s.epoch <= self.mark["epoch"]
+        is_synced = s.epoch <= self.mark["epoch"]
         if s.fault == NEWER:
             s.state = "newer"
             self.report(Severity.UNREADABLE, s.name, "has a newer format", UPGRADE, offset=0)
@@ -232,20 +232,20 @@ class Verification(Findings):
             s.stray_at = self.reader.first_not_zero(fd, 0, s.size)
             s.state = "blank"
             if (s is self.segments[-1] and s.stray_at < 0 and s.size >= SEGMENT_DATA
-                    and s.size % PAGE == 0 and not proven):
+                    and s.size % PAGE == 0 and not is_synced):
                 s.state = "prepared"
                 return True
-        if s.fault and proven:
+        if s.fault and is_synced:
             self.rebuild_header(s, fd)
         if s.fault == OK and not self.contains_anchor(s) and self.can_restart_at(s):
             for old in self.live:
                 old.state = "dead"
             self.restart(*(s.header[f"anchor_{k}"] for k in ("index", "term", "crc")))
         if s.fault or not (self.broken or self.contains_anchor(s)):
-            self.reject(s, proven)
+            self.reject(s, is_synced)
             return True
         s.state = "live"
-        self.sure &= not self.broken
+        self.is_fully_verified &= not self.broken
         self.broken = False
         self.truncate_to(s.header)
         self.scan(s, fd)
@@ -288,12 +288,12 @@ class Verification(Findings):
     def restart(self, index: int, term: int, crc: int) -> None:
         self.last, self.term, self.crc = index, term, crc
         self.positions = {index: (term, crc, SEGMENT_DATA)}
-        self.broken, self.sure = False, True
+        self.broken, self.is_fully_verified = False, True
 
-    def reject(self, s: Segment, proven: bool) -> None:
+    def reject(self, s: Segment, is_synced: bool) -> None:
         """Handle a segment that does not continue the chain. If it was synced, that is damage."""
         what = ("its header is damaged", "its header does not continue the log")[s.fault == OK]
-        if proven and (s.fault != BLANK or s.epoch == self.mark["epoch"]):
+        if is_synced and (s.fault != BLANK or s.epoch == self.mark["epoch"]):
             s.state = "damaged" if s.fault else "out of place"
             self.suspects.append(self.describe_gap(s))
             self.broken = True
@@ -336,7 +336,7 @@ class Verification(Findings):
         """Follow the chain through one segment, up to its end or the first bad record."""
         r = self.reader
         r.start(fd, s.length, self.last, self.term, self.crc, s.start)
-        stops = [i for i in self.wanted if i > self.last] + [MAX_INDEX]
+        stops = [i for i in self.referenced if i > self.last] + [MAX_INDEX]
         at = 0
         for stop in stops:
             while r.follow(stop, BUDGET) and r.index < stop:
@@ -367,7 +367,7 @@ class Verification(Findings):
             return False
         if s.epoch != self.mark["epoch"]:
             return True
-        self.proved = self.sure and s.end >= self.mark["offset"]
+        self.reaches_watermark = self.is_fully_verified and s.end >= self.mark["offset"]
         if s.end < self.mark["offset"]:
             self.suspects.append((
                 s.name, f"{s.missing}, but entries up to {self.mark['index']} were synced",
@@ -403,7 +403,7 @@ class Verification(Findings):
         """Report the findings that depend on having read every file."""
         live = self.live
         lost = (self.mark["index"] > self.base[0] and self.mark["term"] >= self.base[1]
-                and not self.proved)
+                and not self.reaches_watermark)
         for file, means, offset, index in self.suspects:
             self.report(*(Severity.CORRUPT, file, means, RESTORE) if lost else (
                 Severity.REPAIRABLE, file, f"{means}; a snapshot covers all of them"),

@@ -25,11 +25,11 @@ class EngineWatch(TaskWatcher, AsyncWatch):
     Without `since`, `async with engine.watch(...)` starts after every write acknowledged before it.
     """
 
-    def __init__(self, gate: EngineBase, key: Bytes | None, prefix: Bytes | None, start: Bytes | None,
-                 end: Bytes | None, since: int | None, previous: bool,
+    def __init__(self, engine: EngineBase, key: Bytes | None, prefix: Bytes | None,
+                 start: Bytes | None, end: Bytes | None, since: int | None, previous: bool,
                  timeout: float | None = None) -> None:
-        super().__init__(gate, key, prefix, start, end, since, previous)
-        self._gate, self._timeout = gate, timeout
+        super().__init__(engine, key, prefix, start, end, since, previous)
+        self._engine, self._timeout = engine, timeout
         self._started = since is None
         # Until the creating task yields, it cannot have made a write that the watch must deliver.
         self._fresh: list[bool] = []
@@ -40,9 +40,9 @@ class EngineWatch(TaskWatcher, AsyncWatch):
     async def begin(self) -> Self:
         """Wait for the start revision. Raise RequestError if it is in the future."""
         if self._fresh:
-            self.skip_to((await self._gate.pin(consistency="linearizable")).revision)
+            self.skip_to((await self._engine.pin(consistency="linearizable")).revision)
         if not self._started and self.is_pending():
-            await self._gate.pin(consistency="linearizable")
+            await self._engine.pin(consistency="linearizable")
             if self.is_pending():
                 raise self.ahead_error()
         self._started = True

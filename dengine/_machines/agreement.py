@@ -32,7 +32,7 @@ class Agreement:
     `send` appends an internal command to the log, and `wake` schedules a step of the runner.
     """
 
-    driver: Driver                                  # set once the node is open
+    driver: Driver                              # set once the node is open
     node: int                                   # this node's ID; set once it serves
 
     def __init__(self, runner: Runner, loop: asyncio.AbstractEventLoop,

@@ -56,7 +56,7 @@ class AsyncRunner:
         self.waiting: dict[asyncio.Future[None], int] = {}      # see `wait_settled`
         self.scheduled = False                  # a call to `step` is pending
         self.ended = False                      # the engine was closed, or its node has stopped
-        self._gate: Callable[[], EngineBase | None] = not_started
+        self._engine: Callable[[], EngineBase | None] = not_started
         # The cache of `choose_version`, the agreed versions it is based on, and its expiry time.
         self.chosen: dict[tuple[str, Method[Any, Any]], tuple[bytes, Method[Any, Any]]] = {}
         self.agreed: dict[str, int] = {}
@@ -71,11 +71,11 @@ class AsyncRunner:
         self.driver = self.agreement.driver = driver
         attach_runner(driver, self.schedule_step)
 
-    async def replay(self, gate: EngineBase) -> None:
+    async def replay(self, engine: EngineBase) -> None:
         """Run the commands that the node has applied. Raise if the program cannot replay them."""
-        if len(members(self.driver)) < 2:         # a single node commits its whole log right away
+        if len(members(self.driver)) < 2:       # a single node commits its whole log right away
             with contextlib.suppress(UnavailableError):
-                await gate.pin(consistency="linearizable")
+                await engine.pin(consistency="linearizable")
         count = get_machine_log(self.driver).count
         while self.runner.number < count and not (self.error or self.ended or self.runner.stuck
                                                   or self.runner.missing[0]):
@@ -88,9 +88,9 @@ class AsyncRunner:
             if self.runner.stuck:
                 raise self.runner.replay_error()
 
-    def start(self, gate: EngineBase, node: int) -> None:
+    def start(self, engine: EngineBase, node: int) -> None:
         """Announce this program's commands and start comparing states, once the node serves."""
-        self._gate = weakref.ref(gate)          # weak, so that a dropped engine stops its node
+        self._engine = weakref.ref(engine)      # weak, so that a dropped engine stops its node
         self.node = self.agreement.node = node
         self.runner.peers = lambda: [each for each in members(self.driver) if each != node]
         self.announcing = asyncio.ensure_future(self.announce())
@@ -102,7 +102,7 @@ class AsyncRunner:
         announcement = self.versions.announcement()
         while True:
             try:
-                await self.gate.pin(consistency="linearizable")
+                await self.engine.pin(consistency="linearizable")
                 self.agreement.caught_up = True
                 self.schedule_step()
                 await self.catch_up()
@@ -125,15 +125,17 @@ class AsyncRunner:
             return self.runner.number
 
         number, end = await self.in_loop(begin), time.monotonic() + STUCK_S
-        while get_machine_log(self.driver).state_number < number and not self.runner.save_error and (  # noqa: ASYNC110
-                self.runner.saving or time.monotonic() < end) and not self.ended:
+        while get_machine_log(self.driver).state_number < number:
+            if self.ended or self.runner.save_error or (
+                    not self.runner.saving and time.monotonic() >= end):
+                break
             await asyncio.sleep(POLL_S)
 
     async def leave(self) -> None:
         """Try briefly to confirm the last commands before the engine closes."""
         if not self.ended and not self.runner.verdicts.is_final(self.runner.settled):
             with contextlib.suppress(Error):
-                await propose_once(self.gate, self.encode(CONFIRM, b""), None, TICK_S)
+                await propose_once(self.engine, self.encode(CONFIRM, b""), None, TICK_S)
 
     def close(self) -> None:
         if self.announcing is not None:
@@ -152,9 +154,9 @@ class AsyncRunner:
         if self.timer is not None:
             self.timer.cancel()
         self.agreement.close()
-        gate = self._gate()
+        engine = self._engine()
         self.fail_waiters(outcome_unknown("had not run on this node when the engine was closed"),
-                          ClosedError(CLOSED) if gate is None else gate.closed_error())
+                          ClosedError(CLOSED) if engine is None else engine.closed_error())
 
     def fail_waiters(self, command_error: Error, query_error: Exception) -> None:
         for number in [*self.results]:
@@ -181,8 +183,8 @@ class AsyncRunner:
             return
         runner = self.runner
         try:
-            more = runner.run(get_machine_log(self.driver), time.monotonic() + SLICE_S, self.results, resolve,
-                              self.loop)
+            more = runner.run(get_machine_log(self.driver), time.monotonic() + SLICE_S,
+                              self.results, resolve, self.loop)
             if self.agreement.caught_up and (runner.undecided or runner.verdicts.ballots
                                              or runner.verdicts.requests):
                 self.agreement.participate()
@@ -220,21 +222,21 @@ class AsyncRunner:
 
     # ------------------------------------------------------------------------ commands and queries
     @property
-    def gate(self) -> EngineBase:
-        gate = self._gate()
-        if gate is None:
-            raise ClosedError(CLOSED if self._gate is not not_started else
+    def engine(self) -> EngineBase:
+        engine = self._engine()
+        if engine is None:
+            raise ClosedError(CLOSED if self._engine is not not_started else
                               "the engine is not started; use `async with`")
-        return gate
+        return engine
 
     def encode(self, key: bytes, args: bytes, cache_result: bool = False) -> bytes:
         """Build the log payload of a command."""
-        return build_command(key, args, cache_result, 0, 0,
-                    self.runner.settled if level(self.driver) >= 3 else None)
+        settled = self.runner.settled if level(self.driver) >= 3 else None
+        return build_command(key, args, cache_result, 0, 0, settled)
 
     def send(self, key: bytes, args: Any) -> asyncio.Future[int]:
         """Append an internal command to the log. The future resolves to its number."""
-        return propose_once(self.gate, self.encode(key, ENCODER.encode(args)))
+        return propose_once(self.engine, self.encode(key, ENCODER.encode(args)))
 
     def choose_version(self, machine: str,
                        method: Method[Any, Any]) -> tuple[bytes, Method[Any, Any]]:
@@ -271,8 +273,8 @@ class AsyncRunner:
         payload = self.encode(key, method.encode(method.from_json(args, named), {},
                                                  self.versions.unknown[key]), bool(idempotency))
         if not idempotency:
-            return await propose(self.gate, self.results, payload)
-        number = await propose_once(self.gate, payload, idempotency)
+            return await propose(self.engine, self.results, payload)
+        number = await propose_once(self.engine, payload, idempotency)
         try:
             await self.wait_settled(number)
         except Error:
@@ -308,7 +310,7 @@ class AsyncRunner:
         """Wait until the machines are as up to date as `consistency` requires."""
         if consistency == "eventual":
             return
-        await self.gate.pin(consistency=consistency, timeout=timeout)
+        await self.engine.pin(consistency=consistency, timeout=timeout)
         await self.wait_settled(get_machine_log(self.driver).count)
 
     async def wait_settled(self, number: int) -> None:
@@ -336,13 +338,13 @@ class AsyncCalls:
         return call
 
     def _command(self, method: Method[Any, Any]) -> Callable[..., Awaitable[Any]]:
-        runner, gate, results, machine = (
-            self._runner, self._runner.gate, self._runner.results, self._name)
+        runner, engine, results, machine = (
+            self._runner, self._runner.engine, self._runner.results, self._name)
 
         def call(*args: Any, timeout: float | None = None, **named: Any) -> Awaitable[Any]:
             key, chosen = runner.choose_version(machine, method)
             data = chosen.encode(args, named, runner.versions.unknown[key])
-            return propose(gate, results, runner.encode(key, data), timeout)
+            return propose(engine, results, runner.encode(key, data), timeout)
 
         return call
 

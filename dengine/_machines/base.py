@@ -59,7 +59,7 @@ class Attachment:
     """dengine's data about a machine, stored separately because the user owns all attributes."""
 
     initial: bytes                      # the state before the first command
-    moment: CommandContext | None = None
+    context: CommandContext | None = None
 
 
 attachments: dict[int, Attachment] = {}     # keyed by id(), as machines need not be hashable
@@ -73,9 +73,9 @@ def attachment(machine: Machine) -> Attachment:
     return attachments[id(machine)]
 
 
-def moment_of(machine: Machine) -> CommandContext | None:
+def context_of(machine: Machine) -> CommandContext | None:
     found = attachments.get(id(machine))
-    return None if found is None else found.moment
+    return None if found is None else found.context
 
 
 class Machine:
@@ -94,20 +94,20 @@ class Machine:
         It is taken from the clock of the node that received the command, is the same on all nodes,
         and never decreases. Outside a node, as in a unit test, it is the current time.
         """
-        moment = moment_of(self)
-        if moment is None:                      # not attached to a node
+        context = context_of(self)
+        if context is None:                     # not attached to a node
             return datetime.now(UTC)
-        return datetime.fromtimestamp(moment.at_ms / 1000, UTC)
+        return datetime.fromtimestamp(context.at_ms / 1000, UTC)
 
     @property
     def random(self) -> Random:
         """A random number generator that yields the same sequence on all nodes."""
-        moment = moment_of(self)
-        if moment is None:
+        context = context_of(self)
+        if context is None:
             return Random()
-        if moment.rng is None:                # first use in this command
-            moment.rng = Random(moment.seed)
-        return moment.rng
+        if context.rng is None:                 # first use in this command
+            context.rng = Random(context.seed)
+        return context.rng
 
     def save(self) -> bytes:
         """Serialize the whole state.
@@ -337,17 +337,15 @@ def command(function: Any = None, *, version: int = 1, formerly: str | Sequence[
     To reject a call, raise `dengine.Refused` before modifying anything. Any other exception rolls
     the command back.
 
-    Args:
-        version: Increase it when the command's arguments or behavior change, and keep the old code
-            under `@NAME.was(OLD_VERSION)`.
-        formerly: The previous name or names of a renamed command.
-        retired: Reject new calls, but keep replaying those that are in the log.
+    Increase `version` when the command's arguments or behavior change, and keep the old code under
+    `@NAME.was(OLD_VERSION)`. `formerly` gives the previous name or names of a renamed command. A
+    `retired` command rejects new calls, but those that are in the log are still replayed.
     """
     def mark(given: Any) -> Command[Any, Any]:
-        made: Command[Any, Any] = Command(given, version)
-        made.formerly = (formerly,) if isinstance(formerly, str) else tuple(formerly)
-        made.retired = retired
-        return made
+        method: Command[Any, Any] = Command(given, version)
+        method.formerly = (formerly,) if isinstance(formerly, str) else tuple(formerly)
+        method.retired = retired
+        return method
 
     return mark if function is None else mark(function)
 

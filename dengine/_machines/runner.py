@@ -41,7 +41,7 @@ QUICK_S = 0.005                 # a state that takes longer to save is saved in 
 COMPARE_MS = 60_000             # nodes compare their states this often, by command timestamps,
 COMPARE_BYTES = 16 << 20        # and after this many bytes of commands
 MAX_VOTE = 50_000               # commands in one vote
-BATCH = 64                      # commands taken from the queue at a time
+BATCH = 64                      # commands taken from the log at a time
 
 # Receives a waiter, the command's result or exception, and whether the command succeeded.
 Deliver = Callable[[Any, Any, bool], object]
@@ -64,9 +64,9 @@ class Runner(MachineSet):
 
     def __init__(self, machines: Mapping[str, Machine]) -> None:
         super().__init__(machines)
-        self.moment.every_bytes, self.compare_ms = COMPARE_BYTES, COMPARE_MS
-        self.queue: MachineLog | None = None
-        self.batch: list[bytes] = []            # commands taken from the queue
+        self.context.every_bytes, self.compare_ms = COMPARE_BYTES, COMPARE_MS
+        self.machine_log: MachineLog | None = None
+        self.batch: list[bytes] = []            # commands taken from the log
         self.position = 0                       # of the next command in `batch`
         self.failed: set[int] = set()           # commands since the saved state that replays skip
         self.verdicts = Verdicts(0)
@@ -88,31 +88,31 @@ class Runner(MachineSet):
         self.on_command: Callable[[bytes], None] | None = None      # called after each command
         self.on_checkpoint: Callable[[], None] | None = None        # see `checkpoint`
 
-    def restart(self, queue: MachineLog) -> None:
-        """Load the queue's saved state, and prepare to run all commands after it."""
-        self.batch, self.position = queue.replay(), 0
-        self.load(queue.state)
-        self.moment.number = self.settled = queue.state_number
+    def restart(self, machine_log: MachineLog) -> None:
+        """Load the log's saved state, and prepare to run all commands after it."""
+        self.batch, self.position = machine_log.replay(), 0
+        self.load(machine_log.state)
+        self.context.number = self.settled = machine_log.state_number
         self.failed, self.undecided, self.errors, self.held, self.saves = set(), {}, {}, {}, []
         self.missing = 0, b""
         self.resets += 1
         self.on_command = None
-        self.verdicts = Verdicts(queue.state_number)
-        look_ahead(queue, self.verdicts)
+        self.verdicts = Verdicts(machine_log.state_number)
+        look_ahead(machine_log, self.verdicts)
         self.verdicts.new = []
-        self.queue = queue
+        self.machine_log = machine_log
 
     def invalidate(self) -> int:
         """Make the next `run` restart from the saved state, after an interruption such as Ctrl-C.
 
         Return the last command whose result is known to have been delivered.
         """
-        self.queue = self.on_command = None
+        self.machine_log = self.on_command = None
         return min(self.undecided, default=self.number) - 1
 
     def close(self) -> None:
         """Stop running commands, and release the machines for use by another runner."""
-        self.moment.stopped = True
+        self.context.stopped = True
         if self.child is not None:
             self.child.end()
 
@@ -128,44 +128,44 @@ class Runner(MachineSet):
             return first
         return first if first <= self.verdicts.confirmed else 0
 
-    def run(self, queue: MachineLog, until: float, results: dict[int, Any], deliver: Deliver,
-            loop: object = None) -> bool:
+    def run(self, machine_log: MachineLog, until: float, results: dict[int, Any],
+            deliver: Deliver, loop: object = None) -> bool:
         """Run queued commands until the monotonic time `until`. Return whether work remains.
 
         `results` maps command numbers to waiters. Futures of `loop` are resolved directly, and all
         other waiters are passed to `deliver`.
         """
-        if queue is not self.queue:
-            self.restart(queue)
-        self.read_verdicts(queue, results, deliver)
+        if machine_log is not self.machine_log:
+            self.restart(machine_log)
+        self.read_verdicts(machine_log, results, deliver)
         while self.finished_saves:
             self.finish_save(self.finished_saves.pop(0))
         if self.stuck or self.missing[0]:       # keep reading: a peer's state arrives in the log
-            self.batch += queue.take(max(0, self.verdicts.read - queue.taken))
+            self.batch += machine_log.take(max(0, self.verdicts.read - machine_log.taken))
             return False
-        self.run_commands(queue, until, results, deliver, loop)
+        self.run_commands(machine_log, until, results, deliver, loop)
         self.settled = next(iter(self.undecided), self.number + 1) - 1
         self.compact()
-        if (queue.size > max(self.saved_bytes, 2 * len(queue.state)) and not self.saving
-                and not self.saves and time.monotonic() > self.next_save_at):
+        if (machine_log.size > max(self.saved_bytes, 2 * len(machine_log.state))
+                and not self.saving and not self.saves and time.monotonic() > self.next_save_at):
             self.save()
-        return self.position < len(self.batch) or self.verdicts.read < queue.released or (
-            queue.taken < queue.released or self.stuck != 0)
+        return self.position < len(self.batch) or self.verdicts.read < machine_log.released or (
+            machine_log.taken < machine_log.released or self.stuck != 0)
 
-    def run_commands(self, queue: MachineLog, until: float, results: dict[int, Any], deliver: Deliver,
-                     loop: object) -> None:
+    def run_commands(self, machine_log: MachineLog, until: float, results: dict[int, Any],
+                     deliver: Deliver, loop: object) -> None:
         def deliver_copy(waiter: Any, value: Any, ok: bool) -> None:
             deliver(waiter, *for_caller(value, ok))
 
         while not (self.stuck or self.missing[0]):
             if self.position == len(self.batch):
-                self.batch, self.position = queue.take(
-                    min(BATCH, max(0, self.verdicts.read - queue.taken))), 0
+                self.batch, self.position = machine_log.take(
+                    min(BATCH, max(0, self.verdicts.read - machine_log.taken))), 0
                 if not self.batch:
                     break
             # Without handlers, the compiled loop leaves every command to `finish_command`.
             handlers = {} if self.check_refusals or self.undecided else self.handlers
-            self.position, reason = self.moment.run(
+            self.position, reason = self.context.run(
                 self.batch, self.position, handlers, results, loop, deliver_copy, self.on_command,
                 self.verdicts.failed, int(min(until, 1e9) * 1e9))
             if reason == StopReason.SLOW:
@@ -175,8 +175,8 @@ class Runner(MachineSet):
             elif reason != StopReason.DONE:
                 started = time.monotonic()
                 self.position += reason == StopReason.SPECIAL
-                self.finish_command(self.batch[self.position - 1], reason == StopReason.FAILED, results,
-                                    deliver_copy)
+                self.finish_command(self.batch[self.position - 1], reason == StopReason.FAILED,
+                                    results, deliver_copy)
                 if reason == StopReason.SPECIAL and time.monotonic() - started > SLOW_S:
                     self.warn_slow()
             if time.monotonic() > until:
@@ -185,11 +185,11 @@ class Runner(MachineSet):
     def finish_command(self, command: bytes, raised: bool, results: dict[int, Any],
                        deliver: Deliver) -> None:
         """Handle a command that the compiled loop did not run, or that `raised` there."""
-        self.moment.number += not raised
+        self.context.number += not raised
         number, verdict = self.number, self.verdicts.failed.get(self.number)
-        key = self.moment.enter(command)[0]
-        value: Any = self.moment.error
-        self.moment.error = None
+        key = self.context.enter(command)[0]
+        value: Any = self.context.error
+        self.context.error = None
         skipped = verdict is not None and (not verdict.refused or key in self.changed
                                            or key not in self.handlers)
         if key not in self.handlers and not skipped:
@@ -233,26 +233,32 @@ class Runner(MachineSet):
 
     def count(self, command: bytes) -> bool:
         """Count the command's size, and return whether a checkpoint is due after it."""
-        moment = self.moment
-        moment.unchecked_bytes += len(command)
-        return moment.unchecked_bytes >= moment.every_bytes or moment.at_ms >= moment.next_ms
+        context = self.context
+        context.unchecked_bytes += len(command)
+        return context.unchecked_bytes >= context.every_bytes or context.at_ms >= context.next_ms
 
     def checkpoint(self) -> None:
         """Start a state comparison. All nodes do so after the same commands (see divergence.py)."""
-        self.moment.unchecked_bytes, self.moment.next_ms = 0, self.moment.at_ms + self.compare_ms
+        self.reset_checkpoint()
         if self.on_checkpoint is not None:
             self.on_checkpoint()
 
+    def reset_checkpoint(self) -> None:
+        """Start counting bytes and time toward the next checkpoint."""
+        self.context.unchecked_bytes = 0
+        self.context.next_ms = self.context.at_ms + self.compare_ms
+
     # ------------------------------------------------------------------------------------ verdicts
-    def read_verdicts(self, queue: MachineLog, results: dict[int, Any], deliver: Deliver) -> None:
+    def read_verdicts(self, machine_log: MachineLog, results: dict[int, Any],
+                      deliver: Deliver) -> None:
         """Apply the log's new verdicts on commands that have already run."""
-        look_ahead(queue, self.verdicts)
+        look_ahead(machine_log, self.verdicts)
         new, self.verdicts.new = self.verdicts.new, []
         if any(number <= self.number and number not in self.undecided for number in new):
-            self.restart(queue)                 # it succeeded here, but failed on the other nodes
+            self.restart(machine_log)           # it succeeded here, but failed on the other nodes
             return
         if self.missing[0] in new:              # the missing command failed, so it can be skipped
-            self.restart(queue)
+            self.restart(machine_log)
             return
         for number in new:
             self.undecided.pop(number, None)
@@ -269,9 +275,9 @@ class Runner(MachineSet):
             if any(key in known.get(node, ()) for node in self.peers()):
                 raise self.replay_error()       # peers still have it, so this program is outdated
             log.warning("%s; continuing from the state of another node", self.mismatch())
-            queue.take(max(0, number - queue.taken))
-            queue.checkpoint(number, state)
-            self.restart(queue)
+            machine_log.take(max(0, number - machine_log.taken))
+            machine_log.checkpoint(number, state)
+            self.restart(machine_log)
 
     def vote(self, node: int, needed: list[int], above: int = 0) -> tuple[Any, ...]:
         """Return the arguments of a VOTE on the undecided commands after `above`."""
@@ -282,11 +288,11 @@ class Runner(MachineSet):
 
     def mismatch(self) -> str:
         """Describe why the runner is stuck."""
-        assert self.queue is not None
+        assert self.machine_log is not None
         if self.stuck == self.missing[0]:
             return (f"the log contains the command {self.missing[1].decode()}, which this program "
                     "lacks")
-        command = self.queue.replay()[self.stuck - self.queue.state_number - 1]
+        command = self.machine_log.replay()[self.stuck - self.machine_log.state_number - 1]
         return (f"the command {label(command)} has succeeded according to the log, but this "
                 f"program raises {self.errors[self.stuck]}")
 
@@ -335,24 +341,25 @@ class Runner(MachineSet):
     def undo(self, command: bytes) -> None:
         """Restore the state from before the current command."""
         self.rewind(self.number - 1)
-        self.moment.number += 1
-        self.moment.enter(command)
+        self.context.number += 1
+        self.context.enter(command)
 
     def rewind(self, number: int) -> None:
         """Rebuild the state after command `number` from the newest saved state before it."""
-        queue, moment = self.queue, self.moment
-        assert queue is not None
-        first, state = max(each for each in [(queue.state_number, queue.state), *self.saves]
-                           if each[0] <= number)
+        machine_log, context = self.machine_log, self.context
+        assert machine_log is not None
+        saves = [(machine_log.state_number, machine_log.state), *self.saves]
+        first, state = max(each for each in saves if each[0] <= number)
         self.load(state)
-        for current, command in enumerate(queue.replay()[first - queue.state_number:number - queue.state_number],
-                                          first + 1):
-            moment.enter(command)
+        base = machine_log.state_number
+        commands = machine_log.replay()[first - base:number - base]
+        for current, command in enumerate(commands, first + 1):
+            context.enter(command)
             if current not in self.failed:
                 self.replay(current, command)
             if self.count(command):
-                moment.unchecked_bytes, moment.next_ms = 0, moment.at_ms + self.compare_ms
-        moment.number = number
+                self.reset_checkpoint()
+        context.number = number
 
     def settled_state(self) -> bytes:
         """Return the state after the last command whose outcome is final."""
@@ -371,7 +378,7 @@ class Runner(MachineSet):
 
         A large state is saved by a child process. `callback` receives the state on success.
         """
-        assert self.queue is not None
+        assert self.machine_log is not None
         number, resets = self.number, self.resets
 
         def on_exit(state: bytes | None, error: str) -> None:
@@ -405,9 +412,9 @@ class Runner(MachineSet):
 
     def add_save(self, number: int, state: bytes) -> None:
         """Record the serialized state after command `number`."""
-        assert self.queue is not None
+        assert self.machine_log is not None
         self.save_error = ""
-        if number >= (self.saves[-1][0] if self.saves else self.queue.state_number):
+        if number >= (self.saves[-1][0] if self.saves else self.machine_log.state_number):
             self.saves[1:] = [(number, state)]
         self.compact()
 
@@ -415,14 +422,14 @@ class Runner(MachineSet):
         """Replace queued commands by a saved state, once all outcomes in that state are final."""
         while self.saves and self.verdicts.is_final(number := self.saves[0][0]) and (
                 number < next(iter(self.undecided), number + 1)):
-            assert self.queue is not None
-            self.queue.checkpoint(*self.saves.pop(0))
+            assert self.machine_log is not None
+            self.machine_log.checkpoint(*self.saves.pop(0))
             self.failed = {each for each in self.failed if each > number}
             self.verdicts.forget(number)
 
     def check_backlog(self) -> None:
         """Raise RequestError if too many commands have piled up because saving fails."""
-        if self.queue is not None and self.queue.size > max(UNSAVED_BYTES,
-                                                            4 * len(self.queue.state)):
+        backlog = self.machine_log
+        if backlog is not None and backlog.size > max(UNSAVED_BYTES, 4 * len(backlog.state)):
             raise RequestError(f"the state machines cannot be saved ({self.save_error}), so new "
                                "commands are rejected; fix save() and restart the node")

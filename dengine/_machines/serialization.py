@@ -53,16 +53,16 @@ def record(kind: Any, values: dict[str, Any]) -> Any:
         raise TypeError(f"{kind} has no fields")
     if not dataclasses.is_dataclass(kind):
         return kind(**{name: values[name] for name in names if name in values})
-    made: Any = object.__new__(kind)  # type: ignore[arg-type]
+    instance: Any = object.__new__(kind)  # type: ignore[arg-type]
     for each in dataclasses.fields(kind):
         if each.name not in values and callable(each.default_factory):
             values[each.name] = each.default_factory()
         elif each.name not in values and each.default is not dataclasses.MISSING:
             values[each.name] = each.default
     for name, value in values.items():
-        if name in names or hasattr(made, "__dict__"):
-            object.__setattr__(made, name, value)
-    return made
+        if name in names or hasattr(instance, "__dict__"):
+            object.__setattr__(instance, name, value)
+    return instance
 
 
 class ByName(pickle.Pickler):

@@ -41,7 +41,7 @@ class MachineSet:
         """Raise ConfigError if a machine is invalid or already in use."""
         self.machines = dict(sorted(machines.items()))      # all nodes must save in the same order
         self.methods = {name: methods(machine, name) for name, machine in machines.items()}
-        self.moment = CommandContext()
+        self.context = CommandContext()
         self.initial = {name: reset(machine, name) for name, machine in self.machines.items()}
         if len({id(machine) for machine in machines.values()}) < len(machines):
             raise ConfigError("the same machine object is registered under two names; create one "
@@ -49,7 +49,7 @@ class MachineSet:
         # Command key -> (function, argument decoder).
         self.handlers: dict[bytes, tuple[Callable[..., Any], Callable[[bytes], Any]]] = {}
         for name, machine in machines.items():
-            attachment(machine).moment = self.moment
+            attachment(machine).context = self.context
             for method in self.methods[name].values():
                 for each in (method, *method.older.values()) if method.changes else ():
                     for alias in (method.name, *method.formerly):
@@ -69,7 +69,7 @@ class MachineSet:
     @property
     def number(self) -> int:
         """The number of the last command that was run."""
-        return self.moment.number
+        return self.context.number
 
     def method(self, machine: str, name: str) -> Method[Any, Any]:
         """Return a command or query. Raise RequestError if it is unknown or retired."""
@@ -91,7 +91,8 @@ class MachineSet:
     # ------------------------------------------------------------------------------- serialization
     def dump(self) -> bytes:
         """Serialize all machines and their metadata."""
-        return ENCODER.encode((1, self.moment.at_ms, self.moment.unchecked_bytes, self.moment.next_ms,
+        context = self.context
+        return ENCODER.encode((1, context.at_ms, context.unchecked_bytes, context.next_ms,
                                [*self.cache.entries.items()], self.versions.known,
                                {name: each.save() for name, each in self.machines.items()}))
 
@@ -125,13 +126,14 @@ class MachineSet:
         Machines that `state` lacks are reset to their initial state, so b"" resets all of them.
         """
         fields: Any = DECODER.decode(state) if state else (1, 0, 0, 0, [], {}, {})
-        version, at_ms, since, next_ms, results, known, states = fields
+        version, at_ms, unchecked_bytes, next_ms, results, known, states = fields
         if version != 1 or not states.keys() <= self.machines.keys():
             missing = sorted(states.keys() - self.machines.keys()) or "a newer version of dengine"
             raise FormatError(f"this node's data requires {missing}, which this program lacks; the "
                               "data is intact; run a program that has all of the cluster's state "
                               "machines")
-        self.moment.unchecked_bytes, self.moment.next_ms, self.moment.at_ms = since, next_ms, at_ms
+        context = self.context
+        context.at_ms, context.unchecked_bytes, context.next_ms = at_ms, unchecked_bytes, next_ms
         self.versions.known, self.versions.agreed = known, {}
         self.cache.load(results)
         for name, machine in self.machines.items():
@@ -146,7 +148,7 @@ class MachineSet:
     # ------------------------------------------------------------------------------------ commands
     def execute(self, command: bytes) -> Any:
         """Run a command without advancing `number`. Raise its exception, or FormatError."""
-        cache_result = self.moment.enter(command)[1]
+        cache_result = self.context.enter(command)[1]
         handler, args = self.decode(command)
         before = (self.try_dump() or b"") if self.check_refusals else b""
         try:
@@ -164,7 +166,7 @@ class MachineSet:
 
     def replay(self, number: int, command: bytes) -> None:
         """Run an earlier command again to rebuild the state."""
-        self.moment.number = number
+        self.context.number = number
         with suppress(Refused):
             self.execute(command)
 
@@ -180,7 +182,7 @@ class MachineSet:
 
     def remember(self, value: Any, ok: bool) -> None:
         """Cache the current command's result for retries."""
-        self.cache.add(self.number, self.moment.at_ms, value, ok)
+        self.cache.add(self.number, self.context.at_ms, value, ok)
 
 
 def label(command: bytes) -> str:
@@ -211,10 +213,10 @@ def reset(machine: Machine, name: str) -> bytes:
             raise
         raise ConfigError(f"{type(machine).__name__} has no save method, and {error}; define "
                           "save() -> bytes and load(data)") from None
-    if known.moment is not None and not known.moment.stopped:
+    if known.context is not None and not known.context.stopped:
         raise ConfigError(f"the machine {name} is in use by another engine or store; close that "
                           "first, or create a separate object")
-    if known.moment is not None:
+    if known.context is not None:
         machine.load(known.initial)
     return known.initial
 

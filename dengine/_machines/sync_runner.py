@@ -81,7 +81,8 @@ class ThreadRunner:
 
     def encode(self, key: bytes, args: bytes) -> bytes:
         """Build the log payload of a command."""
-        return build_command(key, args, False, 0, 0, self.runner.settled if level(self.driver) >= 3 else None)
+        settled = self.runner.settled if level(self.driver) >= 3 else None
+        return build_command(key, args, False, 0, 0, settled)
 
     def confirm(self, store: LocalStore) -> None:
         """Record in the log that the commands so far have succeeded. May fail like any write."""
@@ -141,8 +142,8 @@ class ThreadRunner:
         runner = self.runner
         self.running_thread = get_ident()
         try:
-            while (runner.run(get_machine_log(self.driver), math.inf, self.waiters or {}, store_result)
-                   or runner.verdicts.read < number):
+            while (runner.run(get_machine_log(self.driver), math.inf, self.waiters or {},
+                              store_result) or runner.verdicts.read < number):
                 pass
         except Exception as error:
             stop_node(self.driver, error)

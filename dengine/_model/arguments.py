@@ -50,7 +50,7 @@ def check_timeout(timeout: float) -> float:
 def check_ttl(ttl: float) -> float:
     """Return the TTL of a lease. Raise RequestError if it is not a number in the allowed range."""
     if (isinstance(ttl, bool) or not isinstance(ttl, (int, float))
-        or not MIN_TTL_S <= ttl <= MAX_TTL_S):
+            or not MIN_TTL_S <= ttl <= MAX_TTL_S):
         raise RequestError(f"the ttl must be a number of seconds from {MIN_TTL_S:g} to "
                            f"{MAX_TTL_S:.0f}, not {ttl!r}")
     return ttl
@@ -60,7 +60,7 @@ def check_revision(if_revision: int) -> int:
     """Return the revision of a condition as an int. Raise RevisionError if it is out of range."""
     revision = int(if_revision)
     if not 0 <= revision < 1 << 63:
-        raise RevisionError(f"revision {revision} is out of range; pass the key's mod_revision, or "
+        raise RevisionError(f"if_revision={revision} is out of range; pass the key's revision, or "
                             "0 if the key must not exist")
     return revision
 
@@ -70,8 +70,7 @@ def check_fence(fence: Any) -> tuple[bytes, int]:
     match getattr(fence, "fence", fence):
         case name, int(token) if token > 0 and not isinstance(token, bool):
             return as_bytes(name), token
-    raise RequestError(f"fence is {fence!r:.60}: nothing was changed; pass a held lock or a "
-                       "(name, token) pair")
+    raise RequestError(f"fence must be a held lock or a (name, token) pair, not {fence!r:.60}")
 
 
 def check_range(prefix: Bytes, start: Bytes, end: Bytes | None, limit: int | None, reverse: bool,
@@ -86,8 +85,7 @@ def check_range(prefix: Bytes, start: Bytes, end: Bytes | None, limit: int | Non
 def check_delete_limit(limit: int | None) -> None:
     """Raise RequestError unless the limit of a range deletion is None or a count."""
     if limit is not None and (not isinstance(limit, int) or limit < 0):
-        raise RequestError(f"limit is {shortened(limit)}: nothing was changed; pass a non-negative "
-                           "integer")
+        raise RequestError(f"limit must be a non-negative integer, not {shortened(limit)}")
 
 
 def is_empty_range(prefix: bytes, start: bytes, end: bytes) -> bool:

@@ -153,7 +153,7 @@ def kernel_boot_id() -> bytes:
 
 
 def raise_file_limit() -> None:
-    """Raise the soft limit on open files to FILES, or to the hard limit if that is lower.
+    """Raise the soft limit on open files to MAX_FILES, or to the hard limit if that is lower.
 
     Only for server processes. An embedded store does not need it; see _core/base/files.h.
     """

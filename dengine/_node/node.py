@@ -134,10 +134,10 @@ class Node:
             await asyncio.sleep(0)
 
     async def _listen(self) -> None:
-        held = self._raft_port or await ports.hold(ports.raft_port(self.config))
+        sockets = self._raft_port or await ports.hold(ports.raft_port(self.config))
         self._raft_port = []
-        ports.ready(*held)
-        for each in held:
+        ports.ready(*sockets)
+        for each in sockets:
             self._servers.append(await listen(each, self._accept, self.identity, peers=True))
 
     async def close(self) -> None:
@@ -414,19 +414,19 @@ class Node:
         self.on_role.append(changed.set)
         try:
             async with asyncio.timeout(2 * self._min_timeout_s):
-                while (leads := status.report(self.driver)["leader"]) != to:
-                    if leads == self.id and not status.transfer_target(self.driver):
+                while (leader := status.report(self.driver)["leader"]) != to:
+                    if leader == self.id and not status.transfer_target(self.driver):
                         break
                     changed.clear()
                     with contextlib.suppress(TimeoutError):  # an abort may not change the role
                         async with asyncio.timeout(TICK_S):
                             await changed.wait()
         except TimeoutError:
-            leads = 0
+            leader = 0
         finally:
             self.on_role.remove(changed.set)
-        if leads != to:
-            now = f"node {leads} leads" if leads else "no leader is known"
+        if leader != to:
+            now = f"node {leader} is the leader" if leader else "no leader is known"
             raise UnavailableError(f"leadership transfer to node {to} failed: {now}; see the log "
                                    f"of node {to}")
         return to

@@ -105,8 +105,8 @@ def check(config: Config) -> None:
     for port in [*http_ports(config), *([raft_port(config)] if config.cluster.peers else [])]:
         with suppress(socket.gaierror, UnicodeError):
             socket.getaddrinfo(port.host, None, flags=socket.AI_NUMERICHOST)
-            for held in bind(port, [port.host]):
-                held.close()
+            for sock in bind(port, [port.host]):
+                sock.close()
 
 
 async def hold(port: Port, *, one: bool = False) -> list[socket.socket]:
@@ -142,22 +142,22 @@ def bind(port: Port, addresses: list[str], *, one: bool = False) -> list[socket.
     An address that this machine lacks is skipped if another one works. For example, `localhost`
     often resolves to ::1 even without IPv6.
     """
-    held: list[socket.socket] = []
+    reserved: list[socket.socket] = []
     refused: tuple[str, OSError] | None = None
     for number in ANY.get(port.host, addresses):
         try:
-            held.append(_bind(number, port.number))
+            reserved.append(_bind(number, port.number))
         except OSError as error:
             refused = number, error
             if error.errno not in NOT_HERE:
                 break
-        if held and (one or port.host in ANY):
+        if reserved and (one or port.host in ANY):
             break
-    if refused and (not held or refused[1].errno not in NOT_HERE):
-        for each in held:
+    if refused and (not reserved or refused[1].errno not in NOT_HERE):
+        for each in reserved:
             each.close()
         raise _bind_error(port, *refused)
-    return held
+    return reserved
 
 
 def _bind(number: str, port: int) -> socket.socket:
@@ -165,17 +165,17 @@ def _bind(number: str, port: int) -> socket.socket:
         number, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)[0]
     if _is_bound(family, where):
         raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
-    held = _socket(family, kind, protocol)
+    sock = _socket(family, kind, protocol)
     try:
-        held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # old connections may linger
-        held.bind(where)
-        held.listen(1)  # raises if another process is listening
-        held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)  # or others could bind it too
-        held.shutdown(socket.SHUT_RD)  # stop listening, but keep the port
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # old connections may linger
+        sock.bind(where)
+        sock.listen(1)  # raises if another process is listening
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)  # or others could bind it too
+        sock.shutdown(socket.SHUT_RD)  # stop listening, but keep the port
     except OSError:
-        held.close()
+        sock.close()
         raise
-    return held
+    return sock
 
 
 def _socket(family: int, kind: int = socket.SOCK_STREAM, protocol: int = 0) -> socket.socket:

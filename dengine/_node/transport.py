@@ -64,8 +64,8 @@ class Listener:
 
     @property
     def sockets(self) -> tuple[socket.socket, ...]:
-        held = (self._port, *self._handshakes.values())
-        return tuple(each for each in held if each.fileno() >= 0)
+        sockets = (self._port, *self._handshakes.values())
+        return tuple(each for each in sockets if each.fileno() >= 0)
 
     def close(self) -> None:
         """Stop accepting and abort pending handshakes. Established connections stay open."""
@@ -150,8 +150,8 @@ class Listener:
             self._loop.remove_reader(connection)
         if connection.recv(1, socket.MSG_PEEK) not in (HELLO, b""):
             return None
-        now = self._identity.now
-        return now.peers if self._peers else now.clients
+        contexts = self._identity.contexts
+        return contexts.peers if self._peers else contexts.clients
 
     def _refuse(self, connection: socket.socket, host: str) -> None:
         with suppress(OSError):
@@ -196,7 +196,7 @@ async def dial(identity: Identity | None, host: str, port: int,
     """
     if identity is None:
         return await _begin_or_close(begin, await connect(host, port), {})
-    tls = {"ssl": identity.now.outgoing, "server_hostname": host}
+    tls = {"ssl": identity.contexts.outgoing, "server_hostname": host}
     try:
         return await _begin_or_close(begin, await connect(host, port), tls)
     except ssl.SSLError as error:

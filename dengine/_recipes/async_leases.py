@@ -26,7 +26,7 @@ from dengine._recipes.leases import (
 from dengine.errors import ClosedError, Error
 
 
-class AsyncHolder(Protocol):
+class AsyncBackend(Protocol):
     """What a lease needs from an Engine or AsyncClient. A `timeout` of None means the default."""
 
     _renewers: dict[asyncio.AbstractEventLoop, AsyncRenewer]
@@ -54,9 +54,9 @@ class AsyncLease(BaseLease):
     renewed in time, the block is cancelled and LeaseLostError is raised instead of CancelledError.
     """
 
-    def __init__(self, holder: AsyncHolder, ttl: float, timeout: float | None) -> None:
+    def __init__(self, backend: AsyncBackend, ttl: float, timeout: float | None) -> None:
         super().__init__(ttl)
-        self._holder, self._timeout = holder, timeout
+        self._backend, self._timeout = backend, timeout
         self._cancelled = False  # this lease has cancelled the block
         self._exited = False  # the block has ended, so there is nothing to cancel
 
@@ -68,15 +68,15 @@ class AsyncLease(BaseLease):
         self._task, self._loop = task, asyncio.get_running_loop()
         self._cancelling = task.cancelling()  # cancellations that were already pending
         sent = now()
-        self._begin(await self._holder._grant(self.ttl, self._timeout), sent)
+        self._begin(await self._backend._grant(self.ttl, self._timeout), sent)
         self._renewer = self._current_renewer()
         self._renewer.hold(self._id, self)
         self._timer = self._loop.call_soon(self._check_lost)  # it may already be lost
         return self
 
     def _current_renewer(self) -> AsyncRenewer:
-        return self._holder._renewers.get(self._loop) or AsyncRenewer(self._holder._renewers,
-                                                                      self._loop)
+        return self._backend._renewers.get(self._loop) or AsyncRenewer(self._backend._renewers,
+                                                                       self._loop)
 
     def _check_lost(self) -> None:
         """Cancel the block if the lease is lost; otherwise schedule the next check."""
@@ -105,20 +105,20 @@ class AsyncLease(BaseLease):
     async def _release(self, lost: bool) -> None:
         await self._renewer.drop(self._id)
         try:
-            await self._holder._revoke(self._id, REVOKE_TIMEOUT_S if lost else self._timeout)
+            await self._backend._revoke(self._id, REVOKE_TIMEOUT_S if lost else self._timeout)
         except Error as error:
             if not lost:
                 await self._current_renewer().release_later(self._id, self, error)
 
     async def keys(self) -> list[bytes]:
         """Return the keys that are attached to the lease."""
-        return await self._holder._keys_of(self.id, self._timeout)
+        return await self._backend._keys_of(self.id, self._timeout)
 
     async def revoke(self) -> None:
         """End the lease now and delete its keys."""
         id = self.id
         await self._renewer.drop(id)
-        await self._holder._revoke(id, self._timeout)
+        await self._backend._revoke(id, self._timeout)
         self._lose(ENDED)
 
 
@@ -133,7 +133,7 @@ async def _shielded(work: Coroutine[None, None, None]) -> None:
 
 
 class AsyncRenewer:
-    """Renews one holder's leases in one event loop, in a task that runs while any is held."""
+    """Renews one backend's leases in one event loop, in a task that runs while any is held."""
 
     def __init__(self, all: dict[asyncio.AbstractEventLoop, AsyncRenewer],
                  loop: asyncio.AbstractEventLoop) -> None:
@@ -183,7 +183,7 @@ class AsyncRenewer:
             return
         id, lease = found
         try:
-            await lease._holder._revoke(id, SIDE_TIMEOUT_S)
+            await lease._backend._revoke(id, SIDE_TIMEOUT_S)
         except Exception as error:
             self._renewals.released(id, error)
         else:
@@ -195,9 +195,9 @@ class AsyncRenewer:
             await self._release()
             return
         sent = now()
-        holder = next(iter(due.values()))._holder
+        backend = next(iter(due.values()))._backend
         try:
-            gone = await holder._renew(due.keys(), renewal_timeout(due.values()))
+            gone = await backend._renew(due.keys(), renewal_timeout(due.values()))
         except ClosedError as error:
             for lease in due.values():
                 lease._lose(str(error))
@@ -211,7 +211,7 @@ class AsyncRenewer:
                 for lease in to_verify(due.values()):
                     if self._renewals.wait() == 0:  # renewals come first
                         break
-                    lease._verify(await holder._lock_entry(lease._lock[0], SIDE_TIMEOUT_S))
+                    lease._verify(await backend._lock_entry(lease._lock[0], SIDE_TIMEOUT_S))
         for lease in due.values():
             if lease.lost:
                 lease._check_lost()

@@ -26,7 +26,7 @@ from dengine.errors import LeaseLostError
 T = TypeVar("T")
 
 
-class AsyncHolder(Protocol):
+class AsyncBackend(Protocol):
     """What a lock needs from an Engine or AsyncClient."""
 
     def lease(self, ttl: float = 10) -> AsyncLease: ...
@@ -53,9 +53,9 @@ class AsyncLock(BaseLock):
     _statement = "async with"
     _lease: AsyncLease
 
-    def __init__(self, holder: AsyncHolder, name: Bytes, ttl: float,
+    def __init__(self, backend: AsyncBackend, name: Bytes, ttl: float,
                  timeout: float | None) -> None:
-        super().__init__(holder, name, ttl, timeout)
+        super().__init__(backend, name, ttl, timeout)
         self._in_use = False
 
     async def __aenter__(self) -> Self:

@@ -56,7 +56,8 @@ class BaseLease:
     """
 
     def __init__(self, ttl: float) -> None:
-        self.ttl = check_ttl(ttl)
+        self.ttl: float = check_ttl(ttl)
+        """The time to live, in seconds."""
         self._sent = 0.0  # when the last confirmed renewal was sent
         self._id = 0
         self._why = ""  # why it was lost; empty while it is held
@@ -72,7 +73,7 @@ class BaseLease:
         self._sent = max(self._sent, sent)
 
     def _verify(self, entry: Any) -> None:
-        """Check the entry of the lock's key, which any write can remove below cluster level 3."""
+        """Check the lock's key, which any write can remove below cluster version 3."""
         self._verified = now()
         if self._lock is not None and not self._exiting and (
                 entry is None or entry.mod_revision != self._lock[1]):
@@ -204,7 +205,7 @@ def renewal_timeout(due: Iterable[BaseLease]) -> float:
 
 
 # -------------------------------------------------------------------------------------- threads
-class Holder(Protocol):
+class Backend(Protocol):
     """What a lease needs from a Store or Client. A `timeout` of None means the default."""
 
     _renewer: Renewer
@@ -230,19 +231,19 @@ class Lease(BaseLease):
 
     A background thread renews it. Leaving the `with` block revokes it and deletes its keys. If it
     cannot be renewed in time, `lost` becomes true and every later use raises LeaseLostError,
-    including leaving the block. `ttl` is its time to live in seconds.
+    including leaving the block.
     """
 
-    def __init__(self, holder: Holder, ttl: float, timeout: float | None) -> None:
+    def __init__(self, backend: Backend, ttl: float, timeout: float | None) -> None:
         super().__init__(ttl)
-        self._holder, self._timeout = holder, timeout
+        self._backend, self._timeout = backend, timeout
 
     def __enter__(self) -> Self:
         if self._id:
             raise RuntimeError(ALREADY_USED)
         sent = now()
-        self._begin(self._holder._grant(self.ttl, self._timeout), sent)
-        self._holder._renewer.hold(self._id, self)
+        self._begin(self._backend._grant(self.ttl, self._timeout), sent)
+        self._backend._renewer.hold(self._id, self)
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None,
@@ -250,11 +251,11 @@ class Lease(BaseLease):
         self._exiting = True
         if self._process != os.getpid() or self._why == ENDED:
             return
-        renewer = self._holder._renewer
+        renewer = self._backend._renewer
         renewer.drop(self._id)
         lost = self.lost
         try:
-            self._holder._revoke(self._id, REVOKE_TIMEOUT_S if lost else self._timeout)
+            self._backend._revoke(self._id, REVOKE_TIMEOUT_S if lost else self._timeout)
         except Error as failure:
             if not lost and renewer.renewals.release_later(self._id, self, failure):
                 renewer.wake()
@@ -264,20 +265,20 @@ class Lease(BaseLease):
 
     def keys(self) -> list[bytes]:
         """Return the keys that are attached to the lease."""
-        return self._holder._keys_of(self.id, self._timeout)
+        return self._backend._keys_of(self.id, self._timeout)
 
     def revoke(self) -> None:
         """End the lease now and delete its keys."""
         id = self.id
-        self._holder._renewer.drop(id)
-        self._holder._revoke(id, self._timeout)
+        self._backend._renewer.drop(id)
+        self._backend._revoke(id, self._timeout)
         self._lose(ENDED)
 
 
 class Renewer:
     """Renews the leases of a Store or Client, in a thread that runs while any lease is held.
 
-    It refers to the holder only through the leases, and takes no locks, which a KeyboardInterrupt
+    It refers to that backend only through the leases, and takes no locks, which a KeyboardInterrupt
     could leave held.
     """
 
@@ -329,9 +330,9 @@ class Renewer:
             self._release()
             return
         sent = now()
-        holder = next(iter(due.values()))._holder
+        backend = next(iter(due.values()))._backend
         try:
-            self.renewals.confirm(due, holder._renew(due.keys(), renewal_timeout(due.values())),
+            self.renewals.confirm(due, backend._renew(due.keys(), renewal_timeout(due.values())),
                                   sent)
         except ClosedError as error:
             for lease in due.values():
@@ -345,7 +346,7 @@ class Renewer:
                 for lease in to_verify(due.values()):
                     if self.renewals.wait() == 0:  # renewals come first
                         break
-                    lease._verify(holder._lock_entry(lease._lock[0], SIDE_TIMEOUT_S))
+                    lease._verify(backend._lock_entry(lease._lock[0], SIDE_TIMEOUT_S))
 
     def _release(self) -> None:
         if (found := self.renewals.next_release()) is None:
@@ -353,7 +354,7 @@ class Renewer:
             return
         id, lease = found
         try:
-            lease._holder._revoke(id, SIDE_TIMEOUT_S)
+            lease._backend._revoke(id, SIDE_TIMEOUT_S)
         except Exception as error:
             self.renewals.released(id, error)
         else:

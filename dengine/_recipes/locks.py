@@ -59,7 +59,7 @@ class QueuePosition(NamedTuple):
     orphan: bool = False  # `ahead` has no lease, so it has no holder and would never expire
 
 
-class Holder(Protocol):
+class Backend(Protocol):
     """What a lock needs from a Store or Client."""
 
     def lease(self, ttl: float = 10) -> Lease: ...
@@ -144,11 +144,12 @@ def queued(name: object, token: int, event: Any) -> Iterator[None]:
 class BaseLock(ABC):
     """The locking protocol. Its coroutines suspend only in AsyncLock; see blocking.py."""
 
-    def __init__(self, holder: Any, name: Bytes, ttl: float, timeout: float | None) -> None:
-        self._holder, self._name, self._timeout = holder, Name(name), timeout
-        self._lease = holder.lease(ttl)
+    def __init__(self, backend: Any, name: Bytes, ttl: float, timeout: float | None) -> None:
+        self._backend, self._name, self._timeout = backend, Name(name), timeout
+        self._lease = backend.lease(ttl)
         self._retry_unavailable = False  # keep waiting while the cluster is unavailable
-        self.token = 0
+        self.token: int = 0
+        """The fencing token, which grows with each holder. It is 0 until the lock is acquired."""
 
     @property
     def name(self) -> bytes:
@@ -183,7 +184,7 @@ class BaseLock(ABC):
         """Wait for the lock. If the lease is lost meanwhile, queue again with a new one."""
         end = time.monotonic() + (float("inf") if self._timeout is None else self._timeout)
         while True:
-            self._lease = self._holder.lease(self._lease.ttl)
+            self._lease = self._backend.lease(self._lease.ttl)
             try:
                 return await self._wait_with_lease(end)
             except LeaseLostError as error:
@@ -199,13 +200,13 @@ class BaseLock(ABC):
         """Join the queue and return once we hold the lock. `event` is a thread's or a task's."""
         key = self._name.key(self._lease.id)
         self.token = await self._retry(lambda: self._enqueue(key), end)
-        with queued((id(self._holder), self._name.raw, loop), self.token, event):
+        with queued((id(self._backend), self._name.raw, loop), self.token, event):
             await self._wait_for_event(event, end)
             while (position := await self._retry(self._position, end)).ahead:
                 if position.orphan:
                     log.warning("deleting %r, which blocks a lock and has no lease (it may be a "
                                 "copied key)", position.ahead)
-                    await resolve(self._holder.delete(position.ahead))
+                    await resolve(self._backend.delete(position.ahead))
                 else:
                     await self._wait_for_change(position.ahead, position.revision, end)
         self._lease.check()  # the process may have been paused
@@ -224,13 +225,13 @@ class BaseLock(ABC):
         """Create our key and return its revision, the fencing token."""
         try:
             return await resolve(
-                self._holder.put(key, owner(), if_revision=0, lease=self._lease.id))
+                self._backend.put(key, owner(), if_revision=0, lease=self._lease.id))
         except ConflictError as conflict:  # an earlier attempt with an unknown outcome created it
             return conflict.revision
 
     async def _position(self) -> QueuePosition:
         """Read our position, waiting no longer than the lease lasts. Raise LeaseLostError."""
-        position: QueuePosition = await resolve(self._holder._lock_position(
+        position: QueuePosition = await resolve(self._backend._lock_position(
             self._name.waiters, self._name.key(self._lease.id), self.token,
             max(0.1, self._lease.remaining)))
         if position.ahead is None:
@@ -243,7 +244,7 @@ class BaseLock(ABC):
         if left <= 0:
             raise self._name.timeout_error()
         try:
-            await self._next_event(self._holder._watch_key(key, since, left))
+            await self._next_event(self._backend._watch_key(key, since, left))
         except RequestError:  # the node keeps no history, so poll
             await self._sleep(min(left, RETRY_DELAY_S))
         except UnavailableError:  # no watch is available; the caller polls instead
@@ -293,8 +294,8 @@ class Lock(BaseLock):
     _statement = "with"
     _lease: Lease
 
-    def __init__(self, holder: Holder, name: Bytes, ttl: float, timeout: float | None) -> None:
-        super().__init__(holder, name, ttl, timeout)
+    def __init__(self, backend: Backend, name: Bytes, ttl: float, timeout: float | None) -> None:
+        super().__init__(backend, name, ttl, timeout)
         self._in_use = threading.Lock()
 
     def __enter__(self) -> Self:

@@ -65,9 +65,9 @@ class BaseMirror(Mapping[bytes, bytes]):
     """The dict behind Mirror and AsyncMirror. Iteration sees a single revision."""
 
     def __init__(self, on_change: Callable[[Event], object] | None) -> None:
-        self.revision = 0
+        self.revision: int = 0
         """The store revision that the mirror reflects."""
-        self.stale = False
+        self.stale: bool = False
         """True while no node with a leader is reachable, so the keys may be out of date."""
         self._on_change = on_change
         self._items: dict[bytes, bytes] = {}
@@ -203,8 +203,6 @@ class Mirror(BaseMirror):
 
     A background thread updates it and calls `on_change` after each event. The thread runs until the
     mirror is closed or, if there is no `on_change`, garbage collected. Any thread may read it.
-    `revision` is the store revision that it reflects. `stale` is true while no node with a leader
-    is reachable.
     """
 
     def __init__(self, read: Callable[[], State], watch: Callable[[int], Watch],
@@ -302,8 +300,7 @@ def _next(events: Watch,
 class AsyncMirror(BaseMirror):
     """A read-only dict that follows the keys under a prefix during an `async with` block.
 
-    A task in the current event loop updates it. `on_change` may be a coroutine function. `revision`
-    and `stale` are as in `Mirror`.
+    A task in the current event loop updates it. `on_change` may be a coroutine function.
     """
 
     def __init__(self, read: Callable[[], Awaitable[State]],

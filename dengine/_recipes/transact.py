@@ -213,8 +213,8 @@ class Retries:
     other processes, a call backs off for a random time that grows with each conflict.
     """
 
-    def __init__(self, holder: object, timeout: float | None) -> None:
-        self.holder, self.seconds = holder, RETRY_TIMEOUT_S if timeout is None else timeout
+    def __init__(self, backend: object, timeout: float | None) -> None:
+        self.backend, self.seconds = backend, RETRY_TIMEOUT_S if timeout is None else timeout
         self.conflicts = 0
         self.started = self.ran_at = 0.0
 
@@ -226,7 +226,7 @@ class Retries:
             return None
         contested = min(record.reads.keys() & record.writes, default=None) or next(
             iter([*record.reads, *record.ranges]), None)
-        return _key_locks.setdefault((id(self.holder), scope, contested), KeyLock(new_lock()))
+        return _key_locks.setdefault((id(self.backend), scope, contested), KeyLock(new_lock()))
 
     def pause(self) -> float:
         """Return the seconds to wait before the next run. Raise ConflictError once time is up."""
@@ -273,7 +273,7 @@ def run(function: Callable[[Transaction], T], begin: Callable[[], tuple[Reader, 
                 return attempt.finish()
             if key_lock := retries.on_conflict(attempt.record, threading.Lock, None):
                 held.enter_context(key_lock.lock)
-                held.callback(lambda kept: _retrying.set(False), key_lock)
+                held.callback(lambda _: _retrying.set(False), key_lock)
                 _retrying.set(True)
             time.sleep(retries.pause())
 
@@ -299,7 +299,7 @@ async def run_async(function: Callable[[AsyncTransaction], Awaitable[T]],
             if key_lock := retries.on_conflict(attempt.record, asyncio.Lock,
                                                asyncio.get_running_loop()):
                 await held.enter_async_context(key_lock.lock)
-                held.callback(lambda kept: _retrying.set(False), key_lock)
+                held.callback(lambda _: _retrying.set(False), key_lock)
                 _retrying.set(True)
             await asyncio.sleep(retries.pause())
 

@@ -75,7 +75,7 @@ class Identity:
         self.mixed = settings.mixed
         self._limiter = LogRateLimiter()
         self._fingerprint = self._hash_files()
-        self.now = self._load()
+        self.contexts = self._load()
 
     def files(self) -> dict[str, str]:
         """Return the configured paths by setting name."""
@@ -88,14 +88,14 @@ class Identity:
         found = self._hash_files()
         if found != self._fingerprint:
             try:
-                self.now = self._load()
+                self.contexts = self._load()
             except ConfigError as error:
                 self._warn(f"the changed TLS files cannot be used: {error}; keeping the previous "
                            "ones")
             else:
                 log.info("reloaded the TLS files; new connections will use them")
                 self._fingerprint = found
-        for file, at in self.now.expires.items():
+        for file, at in self.contexts.expires.items():
             if (left := at - time.time()) < EXPIRY_WARNING_S:
                 when = f"expires in {left / 86400:.1f} days" if left > 0 else "has expired"
                 self._warn(f"the certificate in {file} {when}; renew it (no restart needed)", file)
@@ -123,16 +123,16 @@ class Identity:
                 raise ConfigError(f"tls.{name} = {path}: {error.strerror}; expected a PEM file, "
                                   "which `dengine certificates` can create") from None
         try:
-            now = self._contexts()
+            contexts = self._build_contexts()
         except OSError as error:  # a file disappeared in the meantime
             raise ConfigError(f"{error.filename or 'a [tls] file'}: {error.strerror}") from None
-        if self.host and (why := peer_rejection(now, self.host)):
+        if self.host and (why := peer_rejection(contexts, self.host)):
             name = "peer_certificate" if settings.peer_certificate else "certificate"
             log.warning("nodes that trust tls.authority = %s will refuse tls.%s = %s at %s: %s",
                         settings.authority, name, getattr(settings, name), self.host, why)
-        return now
+        return contexts
 
-    def _contexts(self) -> Contexts:
+    def _build_contexts(self) -> Contexts:
         settings = self.settings
         peer = "peer_" if settings.peer_certificate else ""
         clients = self._context(ssl.PROTOCOL_TLS_SERVER, "",

@@ -28,22 +28,20 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("dengine.server")
 
-POLICIES = {"LinearizableRead": 0, "LeaseRead": 1, "EventualRead": 2}
-CONSISTENCY = ("linearizable", "lease", "eventual")         # indexed by the values above
 BACKLOG = 1024              # connections waiting to be accepted
 
 
 class HealthPort:
-    """The health port. `http` and `gate` belong to the application port, if there is one.
+    """The health port. `http` and `engine` belong to the application port, if there is one.
     `admission` is shared by all ports. `host` overrides http.host."""
 
     def __init__(self, node: Node, config: Config, http: HttpServer | None = None,
-                 gate: EngineBase | None = None, admission: Admission | None = None, *,
+                 engine: EngineBase | None = None, admission: Admission | None = None, *,
                  host: str = "") -> None:
-        if gate is None:
-            gate = create_gate(node, config)
-            admission = create_admission(gate, node, config, host)
-        self.health = Health(node, http, host_names(config, host), gate, admission,
+        if engine is None:
+            engine = create_engine(node, config)
+            admission = create_admission(engine, node, config, host)
+        self.health = Health(node, http, host_names(config, host), engine, admission,
                              Audit(config.cluster.node_id, config.access.audit_file),
                              config.cluster.name)
         self.node = node
@@ -83,20 +81,21 @@ class HealthPort:
         drop_sockets([*listening, *self.health.server.sockets()])
 
 
-def create_gate(node: Node, config: Config, max_timeout_s: float = 1e6) -> EngineBase:
+def create_engine(node: Node, config: Config, max_timeout_s: float = 1e6) -> EngineBase:
     """Return the interface through which handlers call the node, as an Engine's tasks do."""
-    gate = EngineBase()
-    gate.attach(node.driver, asyncio.get_running_loop(),
-                min(config.http.request_timeout_ms / 1000, max_timeout_s),
-                CONSISTENCY[POLICIES[config.raft.read_consistency.default_policy]])
-    return gate
+    engine = EngineBase()
+    engine.attach(node.driver, asyncio.get_running_loop(),
+                  min(config.http.request_timeout_ms / 1000, max_timeout_s),
+                  config.raft.read_consistency.default_consistency)
+    return engine
 
 
-def create_admission(gate: EngineBase, node: Node, config: Config, host: str = "") -> Admission | None:
+def create_admission(engine: EngineBase, node: Node, config: Config,
+                     host: str = "") -> Admission | None:
     """Return the access control, or None if it is off. Warn if it is off on a non-local host."""
     host = host or config.http.host
     if config.access.required:
-        admission = Admission(gate, create_operator_token(node.directory.path), eventual=(
+        admission = Admission(engine, create_operator_token(node.directory.path), eventual=(
             config.raft.read_consistency.default_policy == "EventualRead"))
         node.on_role.append(admission.guard.invalidate)
         return admission

@@ -17,6 +17,7 @@ import uvloop
 from dengine._core.http.access import Guard
 from dengine._core.http.server import HttpServer
 from dengine._core.node.driver import Driver
+from dengine._model.arguments import CONSISTENCIES
 from dengine._node import ports
 from dengine._node.datadir import raise_file_limit
 from dengine._node.join import cluster_to_join
@@ -25,10 +26,9 @@ from dengine._node.transport import listen
 from dengine._security.tls import identity_of
 from dengine._server.health_port import (
     BACKLOG,
-    POLICIES,
     HealthPort,
     create_admission,
-    create_gate,
+    create_engine,
     host_names,
 )
 from dengine._server.http.application import routes
@@ -52,8 +52,7 @@ DRAIN_S = 1.0               # added to the request timeout, for the last respons
 CLOSE_S = 10.0              # for the node to flush; the log is safe even if this is exceeded
 UNSENT = 128 << 10          # unsent bytes that the kernel buffers for a slow client
 TCP_NOTSENT_LOWAT = 25      # Linux value; missing from Pythons built with old headers
-GC_THRESHOLD = 100_000          # GC threshold; one change may wake 10,000 watches, each of
-                            # which allocates a few objects
+GC_THRESHOLD = 100_000      # one change may wake 10,000 watches, which all allocate objects
 OTHER_FILES = 512           # file descriptors reserved for other uses than client connections
 
 logger = logging.getLogger("dengine.server")
@@ -169,46 +168,45 @@ class Service:
             raft = [stack.enter_context(each)
                     for each in await ports.hold(ports.raft_port(self.config))]
         to_join = await cluster_to_join(self.config)
-        patience = LockTimeout(self.config.cluster.lock_timeout_ms / 1000)
+        lock_wait = LockTimeout(self.config.cluster.lock_timeout_ms / 1000)
         while True:
             try:
                 self.node = Node(self.config, self.loop, to_join=to_join, raft_port=raft,
                                  machines=self.runner)
                 return serving
             except LockedError as error:
-                await asyncio.sleep(patience.next_delay(error))
+                await asyncio.sleep(lock_wait.next_delay(error))
 
     async def serve_clients(self, application: socket.socket, health: socket.socket,
                             *etcd: socket.socket) -> None:
         """Serve until shutdown, then drain the connections. `etcd` is at most one socket."""
-        gate = create_gate(self.node, self.config)
+        engine = create_engine(self.node, self.config)
         limit = connection_limit(self.config.http.max_connections)
         max_watches = watch_limit(self.config.watch.max_connections, limit)
         if self.runner is not None:
-            self.runner.start(gate, self.config.cluster.node_id)
-        admission = create_admission(gate, self.node, self.config)
+            self.runner.start(engine, self.config.cluster.node_id)
+        admission = create_admission(engine, self.node, self.config)
         guard = None if admission is None else admission.guard
-        gate.driver.requests.value_bytes = self.config.limits.value_bytes
-        find = Routes(routes(gate, self.config, max_watches, self.runner), admission=admission).find
-        http = http_server(self.config, limit, find, gate.driver, guard, self.spans)
+        engine.driver.requests.value_bytes = self.config.limits.value_bytes
+        router = Routes(routes(engine, self.config, max_watches, self.runner), admission=admission)
+        http = http_server(self.config, limit, router.find, engine.driver, guard, self.spans)
         servers = [http]
-        health_port = HealthPort(self.node, self.config, http, gate, admission)
+        health_port = HealthPort(self.node, self.config, http, engine, admission)
         for each in (application, *etcd):
             set_client_timeouts(each, self.config.http.idle_timeout_ms)
         listeners: list[Listener | asyncio.Server] = []
         try:
-            listeners.append(await listen(application, http, self.node.identity,
-                                             backlog=BACKLOG))
+            listeners.append(await listen(application, http, self.node.identity, backlog=BACKLOG))
             await health_port.listen(health)
             for each in etcd:
                 from dengine._server.etcd.gateway import Gateway  # rarely needed
 
-                gateway = Gateway(create_gate(self.node, self.config, ETCD_S), self.node,
+                gateway = Gateway(create_engine(self.node, self.config, ETCD_S), self.node,
                                   self.config, max_watches, admission)
                 servers.append(http_server(self.config, limit, gateway.find, guard=guard))
                 servers[-1].translate = gateway.translate
                 listeners.append(await listen(each, servers[-1], self.node.identity,
-                                                 backlog=BACKLOG))
+                                              backlog=BACKLOG))
                 logger.info("serving the etcd gateway on port %d", each.getsockname()[1])
             self.announce_ports(application, health)
             await wait_first(self.node.failed, self.stop)
@@ -244,8 +242,8 @@ class Service:
         """Report the node's role for `systemctl status`."""
         state = self.node.status()
         role, leader = state["role"], state["leader"]
-        self.systemd.set_status(role if role == "leader" else f"{role}, node {leader} leads" if leader
-                            else f"{role}, no leader known")
+        follows = f"node {leader} leads" if leader else "no leader known"
+        self.systemd.set_status(role if role == "leader" else f"{role}, {follows}")
 
 
 async def wait_first(*futures: "asyncio.Future[Any]", timeout_s: float | None = None) -> None:
@@ -290,9 +288,9 @@ def load_machines(config: Config, stack: contextlib.ExitStack) -> "AsyncRunner":
     """Load the configured state machines. Raise ConfigError on failure."""
     from dengine._machines.worker import Worker, load_machines  # rarely needed
 
-    workshop = Worker(load_machines(config.machines))
-    stack.callback(workshop.close)
-    return workshop.runner
+    worker = Worker(load_machines(config.machines))
+    stack.callback(worker.close)
+    return worker.runner
 
 
 def start_tracing(config: Config, stack: contextlib.ExitStack) -> "Spans":
@@ -324,7 +322,7 @@ def http_server(config: Config, limit: int, find: Any, driver: Driver | None = N
     return HttpServer(
         driver,
         find=find,
-        default_policy=POLICIES[config.raft.read_consistency.default_policy],
+        default_policy=CONSISTENCIES.index(config.raft.read_consistency.default_consistency),
         request_timeout_us=http.request_timeout_ms * 1000,
         idle_timeout_ms=idle,
         late_ms=late,

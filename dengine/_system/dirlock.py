@@ -106,21 +106,25 @@ class Lock:
 
 
 def locker(file: tuple[int, int], written: str) -> int | None:
-    """Return the pid that holds a lock on `file`, 0 if it is not visible here, or None if unknown.
-
-    If the kernel reports a different device than stat (overlayfs, btrfs), the holder is matched by
-    the pid `written` in the file.
-    """
+    """Like `flock_holder`, but return None if /proc is unusable or from another pid namespace."""
     try:
-        if os.readlink("/proc/self") != str(os.getpid()):  # /proc is from another pid namespace
-            return None
-        with open("/proc/locks") as locks:
-            held = [words for line in locks if (words := line.split())[1] == "FLOCK"]
+        is_own_proc = os.readlink("/proc/self") == str(os.getpid())
+        return flock_holder(file, written) if is_own_proc else None
     except OSError:
         return None
+
+
+def flock_holder(file: tuple[int, int], written: str) -> int:
+    """Return the pid that holds a lock on `file` (device, inode), or 0 if none is visible here.
+
+    If the kernel reports a different device than stat (overlayfs, btrfs), the holder is matched by
+    the pid `written` in the file. Raises OSError if /proc/locks cannot be read.
+    """
+    with open("/proc/locks") as locks:
+        flocks = [words for line in locks if (words := line.split())[1] == "FLOCK"]
     device = f"{os.major(file[0]):02x}:{os.minor(file[0]):02x}"
-    for _, _, _, _, pid, place, *_ in held:
-        other, _, inode = place.rpartition(":")
+    for _, _, _, _, pid, location, *_ in flocks:
+        other, _, inode = location.rpartition(":")
         if int(inode) == file[1] and (other == device or pid == written):
             return int(pid)
     return 0

@@ -5,7 +5,7 @@ import atexit
 from collections.abc import Callable
 
 
-class Last:
+class ExitHook:
     """Runs the function from its finalizer, when `atexit` drops its handlers after calling them."""
 
     def __init__(self, function: Callable[[], object]) -> None:
@@ -22,4 +22,4 @@ class Last:
 
 def after_exit_handlers(function: Callable[[], object]) -> None:
     """Run `function` last, so that other exit handlers (`logging`) can still use what it closes."""
-    atexit.register(Last(function))
+    atexit.register(ExitHook(function))

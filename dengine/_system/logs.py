@@ -159,7 +159,7 @@ def log_loop_error(_: asyncio.AbstractEventLoop, context: dict[str, Any]) -> Non
 
 
 async def delivered() -> None:
-    """Wait until all queued records have been handled, for at most PATIENCE_S."""
+    """Wait until all queued records have been handled, for at most FLUSH_TIMEOUT_S."""
     end = time.monotonic() + FLUSH_TIMEOUT_S
     while _queue.behind and not _queue.late:
         await asyncio.sleep(0.005)

@@ -27,7 +27,7 @@ def occupy() -> None:
 
 
 def hold() -> None:
-    """Fill closed standard descriptors without touching `sys`, as befits a library.
+    """Fill closed standard descriptors without touching `sys`.
 
     Call this before creating sockets, since their descriptors cannot be chosen.
     """

@@ -9,7 +9,7 @@ import click
 
 from dengine import errors
 from dengine.cli.arguments import Group
-from dengine.cli.identity import with_login
+from dengine.cli.credentials import add_credential_options
 from dengine.cli.output import print_error, status_of
 
 # Command name -> module. Modules are imported on demand, so that `serve` does not load rich.
@@ -40,7 +40,7 @@ class Root(Group):
         if name not in MODULES:
             return self.commands.get(name)
         command: click.Command = getattr(import_module(f"dengine.cli.{MODULES[name]}"), name)
-        return with_login(command)
+        return add_credential_options(command)
 
     def invoke(self, ctx: click.Context) -> object:
         try:

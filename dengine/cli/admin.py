@@ -1,25 +1,47 @@
-"""Sends admin requests to a node's health port and maps failures to dengine errors."""
+"""Admin requests to a node's health port: their options, and how failures map to errors."""
 from __future__ import annotations
 
 import json
 import urllib.error
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from http.client import BadStatusLine, HTTPException, HTTPResponse, IncompleteRead
+from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
+import click
+
 from dengine import errors
-from dengine.client import LONGEST_S
+from dengine.cli.arguments import SECONDS
 from dengine.client._auth import load_credentials
 from dengine.client._connection import RAFT
+from dengine.client._retry import MAX_TIMEOUT_S
 
+F = TypeVar("F", bound=Callable[..., Any])
+
+HEALTH = "http://127.0.0.1:10001,http://127.0.0.1:10002,http://127.0.0.1:10003"
 # Raised when a request was sent but its response is incomplete. An unsent request raises URLError.
 INCOMPLETE = (ConnectionError, TimeoutError, BadStatusLine, IncompleteRead)
 # Paths that users tend to copy along with the address, e.g. from a load balancer's health check.
 PATHS = ("/health", "/ready", "/primary", "/replica", "/metrics", "/admin/status")
 USE_HEALTH_PORT = "use its health port (http.health_port in its configuration)"
 USE_RUNNING_NODE = "; specify the health port of a running node as http://HOST:PORT"
+
+
+def health_options(timeout: float, timeout_help: str, note: str = "") -> Callable[[F], F]:
+    """Return a decorator that adds --health and --timeout. `note` extends the help of --health."""
+    add_health = click.option(
+        "--health", envvar="DENGINE_HEALTH", default=HEALTH, show_default=True, show_envvar=True,
+        metavar="URL[,URL...]", help=f"Health endpoints of the nodes. {note}".rstrip())
+    add_timeout = click.option("--timeout", default=timeout, show_default=True, metavar="SECONDS",
+                               type=SECONDS, help=timeout_help)
+    return lambda command: add_health(add_timeout(command))
+
+
+def urls_of(health: str) -> list[str]:
+    """Return the base URL of each address in a comma-separated list."""
+    return [url_of(text) for text in health.split(",") if text.strip()]
 
 
 def url_of(health: str) -> str:
@@ -51,7 +73,7 @@ def send(request: urllib.request.Request | str, timeout: float) -> HTTPResponse:
     if request.type == "https":
         handlers.append(urllib.request.HTTPSHandler(context=credentials.context()))
     opener = urllib.request.build_opener(*handlers)
-    response: HTTPResponse = opener.open(request, timeout=min(timeout, LONGEST_S))
+    response: HTTPResponse = opener.open(request, timeout=min(timeout, MAX_TIMEOUT_S))
     return response
 
 

@@ -28,14 +28,13 @@ from dengine._system.dirlock import FILE_MODE, sync_directory
 from dengine._system.paths import user_path
 from dengine.cli.admin import open_response, refuse_password, url_of
 from dengine.cli.arguments import SECONDS
-from dengine.cli.directory import signals_raise, writable
-from dengine.cli.folder import diagnose_path
+from dengine.cli.directory import diagnose_path, signals_raise, writable
 from dengine.cli.output import print_error
 from dengine.cli.progress import Bar
 
 HEALTH = "http://127.0.0.1:10001"
-CHUNK_BYTES = 1 << 20  # bytes
-SAVING_S = 0.005  # poll interval while a snapshot is being written
+CHUNK_BYTES = 1 << 20
+SNAPSHOT_POLL_S = 0.005  # poll interval while a snapshot is being written
 COPY = "restore.new"  # temporary copy of a backup read from standard input, in the new directory
 NOT_A_SNAPSHOT = "the header is not that of a snapshot"  # must match the core's error message
 DECOMPRESSORS = {b"\x1f\x8b": "gunzip", b"BZh": "bunzip2", b"\xfd7zX": "unxz",
@@ -179,7 +178,7 @@ def snapshot_of(directory: str) -> Iterator[str]:
         saving = SnapshotRequest(store.driver)
         while not saving.done():
             store.driver.run()
-            time.sleep(SAVING_S)
+            time.sleep(SNAPSHOT_POLL_S)
         yield data_dir.newest_snapshot(store.driver)
 
 
@@ -200,12 +199,13 @@ def open_store(directory: str) -> Iterator[tuple[Directory, LocalStore]]:
         raise errors.StorageError(f"{directory} is not a data directory; specify the directory "
                                   "that contains `meta` and `log`")
     with writable(directory) as data_dir:
-        driver = data_dir.open_driver(setup_of(configuration.single(directory), from_directory=True))
+        setup = setup_of(configuration.single(directory), from_directory=True)
+        driver = data_dir.open_driver(setup)
         try:
             for note in driver.core.notes:
                 print_error(note)
             # Drain the command queue, because the core stops applying the log when it is full.
-            attach_runner(driver, lambda: get_machine_log(driver).take(get_machine_log(driver).count))
+            attach_runner(driver, lambda: (log := get_machine_log(driver)).take(log.count))
             control.start(driver, -1)
             yield data_dir, LocalStore(driver)
         finally:
@@ -341,6 +341,6 @@ def decompressor_of(file: str) -> str:
 def require_empty(directory: str) -> None:
     """Raise StorageError unless the directory is empty, ignoring leftovers of a killed restore."""
     paths = (directory, *(os.path.join(directory, name) for name in ("log", "snapshot")))
-    files = [name for data_dir in paths for _, _, names in os.walk(data_dir) for name in names]
+    files = [name for path in paths for _, _, names in os.walk(path) for name in names]
     if os.path.lexists(directory) and not (os.path.isdir(directory) and {*files} <= {"lock", COPY}):
         raise errors.StorageError(f"{directory} is not empty; specify a new directory")

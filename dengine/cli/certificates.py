@@ -38,9 +38,9 @@ def certificates(nodes: tuple[str, ...], clients: tuple[str, ...], servers: tupl
     """
     if not nodes and not clients and not servers:
         raise click.UsageError("Specify the nodes, for example: dengine certificates n1 n2 n3")
-    wanted = [*(with_hosts(text, peer=True) for text in nodes),
-              *(with_hosts(text, peer=False) for text in servers), *map(CertSpec, clients)]
-    names = [each.name for each in wanted]
+    specs = [*(with_hosts(text, peer=True) for text in nodes),
+             *(with_hosts(text, peer=False) for text in servers), *map(CertSpec, clients)]
+    names = [each.name for each in specs]
     for name in names:
         if not NAME.fullmatch(name):
             raise click.UsageError(f"Invalid certificate name {name!r}. Use up to 63 letters, "
@@ -53,7 +53,7 @@ def certificates(nodes: tuple[str, ...], clients: tuple[str, ...], servers: tupl
         use_cwd = has_authority(Path()) and not has_authority(DEFAULT_DIRECTORY)
         out = Path() if use_cwd else DEFAULT_DIRECTORY
     known = has_authority(out)
-    for path in write_certificates(out, wanted, days, force=force):
+    for path in write_certificates(out, specs, days, force=force):
         click.echo(path)
     authority, secret = files(out, AUTHORITY)
     click.echo(f"\nSigned by {authority}." if known else

@@ -7,10 +7,9 @@ from dataclasses import asdict
 import click
 
 from dengine._fsck.findings import Finding, Severity
-from dengine._fsck.scan import lock_holder, scan_directory, total_bytes
+from dengine._fsck.scan import lock_holder
 from dengine._fsck.verify import Verification
-from dengine.cli.folder import require_node
-from dengine.cli.progress import Bar
+from dengine.cli.directory import require_node, verify
 
 COLORS = {Severity.FINE: "green", Severity.REPAIRABLE: "yellow", Severity.CORRUPT: "red",
           Severity.UNREADABLE: "red"}
@@ -34,8 +33,7 @@ def check(directory: str, as_json: bool) -> None:
     if not as_json:
         require_node(directory)
     running = lock_holder(directory)
-    with Bar("check", total_bytes(directory)) as bar:
-        found = scan_directory(directory, bar)
+    found = verify(directory)
     if as_json:
         for finding in found.ordered():
             row = {"type": "finding", **asdict(finding), "severity": severity_name(finding)}

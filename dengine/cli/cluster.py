@@ -128,8 +128,7 @@ class Node:
             await asyncio.sleep(POLL_SECONDS)
 
     async def probe(self, request: bytes = b"") -> bytes:
-        """Return the health port's status line, or b"" on failure. Without a request, just connect.
-        """
+        """Return the health port's status line, or b"" on failure. No `request`: only connect."""
         try:
             reader, writer = await asyncio.open_connection(
                 self.config.http.host, self.config.http.health_port, ssl=self.context())
@@ -161,7 +160,7 @@ class Node:
         scheme = "https" if self.config.tls.certificate else "http"
         return f"{scheme}://{f'[{host}]' if ':' in host else host}:{http.port}"
 
-    def login_options(self) -> str:
+    def credential_options(self) -> str:
         """Return the command-line options that a local client needs to authenticate."""
         config = self.config
         token = str(Path(config.cluster.db_root_dir, ADMIN_TOKEN_FILE))
@@ -236,6 +235,6 @@ async def _print_hint(nodes: list[Node]) -> None:
         await asyncio.sleep(POLL_SECONDS)
     first, last = nodes[0].url(), nodes[-1].url()
     example = f"curl -X PUT {first}/kv/hello -d world && curl {last}/kv/hello"
-    if login := nodes[0].login_options():
-        example = f"dengine put hello world --endpoint {first}{login}"
+    if credentials := nodes[0].credential_options():
+        example = f"dengine put hello world --endpoint {first}{credentials}"
     output.put(f"[cluster] ready; try this in another terminal: {example}")

@@ -47,8 +47,7 @@ def check(file: str, node_id: int | None) -> None:
 
 
 def owner_of(directory: str) -> int:
-    """Return the ID of the node that owns the directory, or 0 if there is none or it is unreadable.
-    """
+    """Return the ID of the node that owns the directory, or 0 if that cannot be determined."""
     with suppress(OSError, ValueError), open(os.path.join(directory, "meta"), "rb") as meta:
         for _ in range(2):  # `meta` has two slots
             fault, fields = slot(meta.read(PAGE))

@@ -1,4 +1,4 @@
-"""Opens a data directory for commands that write to it.
+"""Identifies, verifies and opens a data directory for the offline commands.
 
 A failed command leaves no partially created directory behind. A command run as root leaves no files
 that the directory's owner cannot open.
@@ -14,11 +14,59 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
+import click
+
+from dengine._fsck.scan import lock_holder, scan_directory, total_bytes
+from dengine._fsck.verify import Verification
 from dengine._node.datadir import Directory, has_node
 from dengine._system.dirlock import ancestors
 from dengine.cli.output import print_error
+from dengine.cli.progress import Bar
+from dengine.errors import LockedError
 
 SUBDIRECTORIES = ("log", "snapshot")
+UNREADABLE = 3  # exit status of the read-only commands
+
+
+def require_node(directory: str) -> None:
+    """Exit if the path is clearly the wrong directory.
+
+    A directory that is empty or has lost its `meta` passes, so that it can be examined.
+    """
+    if why := diagnose_path(directory):
+        print_error(f"{directory} {why}")
+        click.get_current_context().exit(UNREADABLE)
+
+
+def diagnose_path(directory: str) -> str:
+    """Return why the path is not a data directory and what to use instead, or "" if it may be."""
+    if not os.path.isdir(directory):
+        what = "it is a file" if os.path.lexists(directory) else "no such directory"
+        return f"could not be read: {what}; specify a node's data directory"
+    if is_node(directory):
+        return ""
+    above = os.path.dirname(os.path.abspath(directory))
+    if os.path.basename(os.path.abspath(directory)) in SUBDIRECTORIES and is_node(above):
+        return f"is a subdirectory of the data directory {above}; specify that instead"
+    inside = sorted(entry.path for entry in os.scandir(directory)
+                    if entry.is_dir() and is_node(entry.path))
+    return f"is not a data directory; specify one of: {', '.join(inside)}" if inside else ""
+
+
+def is_node(directory: str) -> bool:
+    return any(os.path.lexists(os.path.join(directory, name)) for name in ("meta", "log"))
+
+
+def require_stopped(directory: str) -> None:
+    """Raise LockedError if a process has the directory open."""
+    if pid := lock_holder(directory):
+        raise LockedError(f"{directory} is open in process {pid}; stop it first")
+
+
+def verify(directory: str) -> Verification:
+    """Verify the directory, showing a progress bar."""
+    with Bar("check", total_bytes(directory)) as bar:
+        return scan_directory(directory, bar)
 
 
 @contextmanager

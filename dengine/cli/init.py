@@ -29,7 +29,7 @@ from dengine._deploy.plan import (
     TARGETS,
     Plan,
 )
-from dengine._deploy.targets import STATE, Target, targets
+from dengine._deploy.targets import DATA_DIR, Target, targets
 from dengine._deploy.templates import write
 from dengine._model.names import ADMIN_TOKEN_FILE
 from dengine.client._auth import CA
@@ -67,7 +67,7 @@ DESCRIPTIONS = {
 @click.option("--health-port", default=HEALTH, show_default=True,
               help="Port for health checks, metrics and admin requests.")
 @click.option("--raft-port", default=RAFT, show_default=True, help="Port for peer traffic.")
-@click.option("--etcd-port", "etcd", default=0,
+@click.option("--etcd-port", default=0,
               help="Port of the etcd JSON gateway; etcd clients expect 2379.  [default: disabled]")
 @click.option("--image", default=DEFAULT.image, show_default=True, help="Container image.")
 @click.option("--program", "binary", default="", metavar="PATH",
@@ -93,7 +93,7 @@ def init(directory: str, *, yes: bool, force: bool, **chosen: Any) -> None:
     if not yes and not flags and sys.stdin.isatty() and sys.stdout.isatty():
         chosen |= prompt()
     plan = make_plan(directory, **chosen)
-    plan.check(free=not force)
+    plan.check(available=not force)
     outputs = targets(plan)
     texts = {name: text for target in outputs for name, text in target.files.items()}
     for name, text in texts.items():
@@ -132,8 +132,7 @@ def prompt() -> dict[str, Any]:
 
 
 def make_plan(directory: str, *, target: tuple[str, ...], nodes: int | None, hosts: str, data: str,
-              proxy: tuple[str, ...], port: int, health_port: int, raft_port: int, binary: str,
-              names: str, **same: Any) -> Plan:
+              proxy: tuple[str, ...], port: int, binary: str, names: str, **fields: Any) -> Plan:
     machines = split_list(hosts)
     target = tuple(dict.fromkeys(target)) or ((SYSTEMD,) if machines else (LOCAL,))
     if nodes is not None and machines and nodes != len(machines):
@@ -141,8 +140,8 @@ def make_plan(directory: str, *, target: tuple[str, ...], nodes: int | None, hos
                                "--nodes.")
     count = len(machines) or (DEFAULT.count if nodes is None else nodes)
     return Plan(count=count, hosts=machines, targets=target, names=split_list(names),
-                proxies=tuple(dict.fromkeys(proxy)), http=port, health=health_port, raft=raft_port,
-                program=binary, data=os.path.expanduser(data), directory=directory, **same)
+                proxies=tuple(dict.fromkeys(proxy)), http_port=port, program=binary,
+                data=os.path.expanduser(data), directory=directory, **fields)
 
 
 def split_list(text: str) -> tuple[str, ...]:
@@ -157,10 +156,10 @@ def certificates(plan: Plan, outputs: list[Target]) -> dict[str, str]:
     for target in outputs:
         for name, own in target.hosts.items():
             hosts[name] = hosts.get(name, ()) + own
-    wanted = [CertSpec(name, own + plan.names) for name, own in hosts.items()]
+    specs = [CertSpec(name, own + plan.names) for name, own in hosts.items()]
     if plan.proxies:
-        wanted.append(CertSpec("proxy", plan.proxy_hosts, peer=False))
-    missing = [each for each in wanted if not is_usable(Path(plan.directory), each)]
+        specs.append(CertSpec("proxy", plan.proxy_hosts, peer=False))
+    missing = [each for each in specs if not is_usable(Path(plan.directory), each)]
     return issue(Path(plan.directory), missing, CERTIFICATE_DAYS) if missing else {}
 
 
@@ -168,7 +167,7 @@ def environment_step(plan: Plan) -> dict[str, list[str]]:
     """Return the step that points the CLI at the nodes, since it defaults to 127.0.0.1."""
     nodes = plan.nodes()
     variables = {"DENGINE_ENDPOINT": ",".join(node.url for node in nodes),
-                 "DENGINE_HEALTH": ",".join(node.url_of(node.health) for node in nodes)}
+                 "DENGINE_HEALTH": ",".join(node.url_of(node.health_port) for node in nodes)}
     if plan.secure:
         variables[CA] = os.path.abspath(os.path.join(plan.directory, "ca.crt"))
     return {"Point the CLI at the nodes; the cluster forms once all of them are running": [
@@ -186,7 +185,8 @@ def example_command(plan: Plan) -> tuple[str, str] | None:
                 else f"kubectl exec {plan.name}-1 -- dengine"), ""
     if plan.secure:  # an admin token is valid only on its own node
         directory = os.path.abspath(plan.directory)
-        data = os.path.abspath(plan.data or (f"{directory}/db" if LOCAL in plan.targets else STATE))
+        default = f"{directory}/db" if LOCAL in plan.targets else DATA_DIR
+        data = os.path.abspath(plan.data or default)
         return program.shell_command(), " " + shlex.join([
             "--endpoint", first.url, "--ca", f"{directory}/ca.crt", "--token-file",
             f"{data}/n1/{ADMIN_TOKEN_FILE}"])

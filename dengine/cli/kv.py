@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 import click
 
 from dengine import errors
+from dengine._model.arguments import CONSISTENCIES
 from dengine._system import stdio
 from dengine.cli.arguments import SECONDS, TextCommand, bytes_of
 from dengine.cli.output import print_error, standard_output
@@ -33,7 +34,7 @@ def client_options(waits: str) -> Callable[[F], F]:
 connection = client_options("Total timeout, including retries. Keep it above the nodes' request "
                             "timeout (5 s by default).")
 consistency_option = click.option(
-    "--consistency", type=click.Choice(["linearizable", "lease", "eventual"]),
+    "--consistency", type=click.Choice(CONSISTENCIES),
     help="Read consistency.  [default: the node's default policy]")
 if_match = click.option("--if-match", type=int, metavar="REVISION",
                         help="Proceed only if the key was last modified at this revision.")

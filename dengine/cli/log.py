@@ -14,7 +14,7 @@ from dengine._fsck.findings import DAMAGED, Segment, Severity
 from dengine._fsck.scan import lock_holder, scan_directory, total_bytes
 from dengine._fsck.verify import MAX_INDEX, Verification
 from dengine.cli.check import describe_holder
-from dengine.cli.folder import require_node
+from dengine.cli.directory import require_node
 from dengine.cli.progress import Bar
 
 HEADERS = ("ok", "blank", "damaged", "of a newer format")

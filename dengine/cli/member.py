@@ -8,7 +8,6 @@ import contextlib
 import json
 import time
 import urllib.request
-from collections.abc import Callable
 from typing import Any
 from urllib.parse import urlencode
 
@@ -16,26 +15,15 @@ import click
 from rich.table import Column, Table
 
 from dengine import errors
-from dengine.cli.admin import open_response
-from dengine.cli.arguments import SECONDS, Group
+from dengine.cli.admin import health_options, open_response
+from dengine.cli.arguments import Group
 from dengine.cli.output import console
-from dengine.cli.status import HEALTH
 from dengine.cli.transfer import leader
 
 RETRY_S = 0.2
 
 
-def common_options(command: Callable[..., None]) -> Callable[..., None]:
-    """Add the options common to all `member` commands."""
-    for option in (
-        click.option("--timeout", default=30.0, show_default=True, metavar="SECONDS",
-                     type=SECONDS, help="Time to wait for the operation, including retries."),
-        click.option("--health", envvar="DENGINE_HEALTH", default=HEALTH, show_default=True,
-                     show_envvar=True, metavar="URL[,URL...]",
-                     help="Health endpoints of the nodes."),
-    ):
-        command = option(command)
-    return command
+common_options = health_options(30.0, "Time to wait for the operation, including retries.")
 
 
 class NodeId(click.IntRange):
@@ -64,7 +52,7 @@ def list_members(health: str, timeout: float, *, as_json: bool) -> None:
         table.add_column(name, no_wrap=True)
     for row in rows:
         table.add_row(str(row["id"]), row["address"],
-                      row["role"] + (", to vote" if row["promoting"] else ""),
+                      row["role"] + (", being promoted" if row["promoting"] else ""),
                       "yes" if row["connected"] else "no", str(row["match"]))
     console(wide=True).print(table)
 
@@ -149,15 +137,15 @@ def members(health: str, timeout: float) -> list[dict[str, Any]]:
 
 
 def wait_for_voter(node: int, health: str, timeout: float) -> None:
-    """Wait until the node is a voter. A replaced learner stays a learner, which also ends the wait.
-    """
+    """Wait until the node is a voter, or is a learner that is not going to be promoted."""
     until = time.monotonic() + timeout
     while time.monotonic() < until:
         rows: list[dict[str, Any]] = []
         with contextlib.suppress(errors.UnavailableError):
             rows = [row for row in members(health, timeout) if row["id"] == node]
         if rows and (rows[0]["role"] == "voter" or not rows[0]["promoting"]):
-            click.echo(f"node {node} {'votes' if rows[0]['role'] == 'voter' else 'is a learner'}")
+            role = "voter" if rows[0]["role"] == "voter" else "learner"
+            click.echo(f"node {node} is a {role}")
             return
         time.sleep(RETRY_S)
     raise errors.OutcomeUnknownError(

@@ -7,12 +7,10 @@ import click
 
 from dengine import config as configuration
 from dengine import errors
-from dengine._fsck.scan import lock_holder, scan_directory, total_bytes
 from dengine._node.datadir import Setup, setup_of
 from dengine._system.paths import user_path
 from dengine.cli.backup import election_timeout_option, require_empty
-from dengine.cli.directory import writable
-from dengine.cli.folder import diagnose_path
+from dengine.cli.directory import diagnose_path, require_stopped, verify, writable
 from dengine.cli.progress import Bar
 
 
@@ -32,17 +30,16 @@ def recover(directory: str, new: str | None, yes: bool, min_timeout_ms: int | No
     The new cluster gets a new ID and its revision jumps by 1,000,000,000. Other nodes join it with
     empty data directories.
     """
-    if running := lock_holder(directory):
-        raise errors.LockedError(f"{directory} is open in process {running}; stop it first")
+    require_stopped(directory)
     if new is not None:
         new = user_path(new, "new data directory")
         require_empty(new)
     setup = setup_to_read(directory)
     with writable(directory) as old:  # only to hold the lock
-        holds = old.describe(setup)
-        for note in holds["notes"]:
+        info = old.describe(setup)
+        for note in info["notes"]:
             click.echo(note)
-        click.echo(describe(holds))
+        click.echo(describe(info))
         if new is None:
             click.echo("Nothing was changed; specify a new directory to proceed.")
             return
@@ -53,18 +50,17 @@ def recover(directory: str, new: str | None, yes: bool, min_timeout_ms: int | No
         fresh.min_timeout_ms = min_timeout_ms or fresh.min_timeout_ms
         with writable(new, like=directory) as to:
             require_empty(new)  # check again while holding the lock
-            with Bar("recover", holds["last"]) as bar:
-                info = old.recover(setup, to, fresh, bar)
-    click.echo(f"{new}: {info['keys']} keys, revision {info['revision']}, node {setup.node} of "
-               f"cluster {info['cluster']:016x}")
+            with Bar("recover", info["last"]) as bar:
+                created = old.recover(setup, to, fresh, bar)
+    click.echo(f"{new}: {created['keys']} keys, revision {created['revision']}, node {setup.node} "
+               f"of cluster {created['cluster']:016x}")
 
 
 def setup_to_read(directory: str) -> Setup:
     """Return a Setup that reads any node's directory up to the first damaged record."""
     if why := diagnose_path(directory):
         raise errors.StorageError(f"{directory} {why}")
-    with Bar("check", total_bytes(directory)) as bar:
-        found = scan_directory(directory, bar)
+    found = verify(directory)
     if found.meta is None:
         raise errors.CorruptionError(
             f"{directory} has no readable `meta` file, so its node cannot be identified; use "
@@ -75,13 +71,13 @@ def setup_to_read(directory: str) -> Setup:
     return setup
 
 
-def describe(holds: dict[str, object]) -> str:
+def describe(info: dict[str, object]) -> str:
     """Describe what the node holds, what is lost, and which uncommitted entries are kept."""
-    voters = ", ".join(map(str, holds["voters"])) or "none"         # type: ignore[call-overload]
-    last, commit = holds["last"], holds["commit"]
+    voters = ", ".join(map(str, info["voters"])) or "none"  # type: ignore[call-overload]
+    last, commit = info["last"], info["commit"]
     lines = [
-        f"Node {holds['node']} of cluster {holds['cluster']:016x}, whose voters are {voters}.",
-        f"Its log ends at entry {last} (term {holds['term']}) and is known to be committed up to "
+        f"Node {info['node']} of cluster {info['cluster']:016x}, whose voters are {voters}.",
+        f"Its log ends at entry {last} (term {info['term']}) and is known to be committed up to "
         f"entry {commit}.",
         f"Anything that the other nodes acknowledged after entry {last} is lost."]
     if last != commit:

@@ -13,13 +13,10 @@ from dengine import config as configuration
 from dengine import errors
 from dengine._core.node.restore import rejoin as write_meta
 from dengine._fsck.findings import Severity
-from dengine._fsck.scan import lock_holder, scan_directory, total_bytes
 from dengine._fsck.verify import Verification
 from dengine._node.datadir import Setup, setup_of
 from dengine.cli.admin import open_response, url_of
-from dengine.cli.directory import writable
-from dengine.cli.folder import diagnose_path
-from dengine.cli.progress import Bar
+from dengine.cli.directory import diagnose_path, require_stopped, verify, writable
 
 HEALTH_S = 5.0
 
@@ -39,11 +36,9 @@ def rejoin(directory: str, config_path: str, health: str) -> None:
     """
     if why := diagnose_path(directory):
         raise errors.StorageError(f"{directory} {why}")
-    if running := lock_holder(directory):
-        raise errors.LockedError(f"{directory} is open in process {running}; stop it first")
+    require_stopped(directory)
     setup = setup_of(configuration.load(config_path, {"cluster.db_root_dir": directory}))
-    with Bar("check", total_bytes(directory)) as bar:
-        found = scan_directory(directory, bar)
+    found = verify(directory)
     if found.meta is not None and found.term <= found.meta["term"]:
         click.echo(f"{directory} has a valid hard state; just start the node")
         return

@@ -16,14 +16,12 @@ from dengine import config as configuration
 from dengine import errors
 from dengine._core.node import control, restore
 from dengine._fsck.findings import END, Severity
-from dengine._fsck.scan import lock_holder, scan_directory, total_bytes
 from dengine._fsck.verify import Verification
 from dengine._node.datadir import Setup, setup_of
 from dengine._system.paths import user_path
 from dengine.cli.backup import fsync_file
 from dengine.cli.check import line
-from dengine.cli.directory import writable
-from dengine.cli.progress import Bar
+from dengine.cli.directory import require_stopped, verify, writable
 
 
 @click.command()
@@ -40,10 +38,8 @@ def repair(directory: str, yes: bool) -> None:
     peers.
     """
     directory = user_path(directory, "data directory")
-    if running := lock_holder(directory):
-        raise errors.LockedError(f"{directory} is open in process {running}; stop it first")
-    with Bar("check", total_bytes(directory)) as bar:
-        found = scan_directory(directory, bar)
+    require_stopped(directory)
+    found = verify(directory)
     for finding in found.ordered():
         if finding.severity:
             click.echo(line(finding))
@@ -99,7 +95,7 @@ def read_without_meta(directory: str, found: Verification, setup: Setup) -> dict
         names, snapshots = (sorted(os.listdir(os.path.join(scratch, name)))
                             for name in ("log", "snapshot"))
         return restore.describe(os.fsencode(scratch), names, snapshots,
-                             dataclasses.replace(setup, from_directory=False))
+                                dataclasses.replace(setup, from_directory=False))
 
 
 def back_up_segments(found: Verification, left: int) -> None:

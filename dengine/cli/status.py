@@ -20,11 +20,10 @@ from rich.text import Text
 
 from dengine.cli import admin
 from dengine.cli.admin import failure_reason
-from dengine.cli.arguments import SECONDS, Seconds
+from dengine.cli.arguments import Seconds
 from dengine.cli.output import console
 from dengine.client._connection import RAFT
 
-HEALTH = "http://127.0.0.1:10001,http://127.0.0.1:10002,http://127.0.0.1:10003"
 PORT = "health port"
 COLUMNS = ("node", "role", "term", "level", "commit", "lag", "health", PORT)
 WATCHED = ("node", "role", "term", "lease", "commit", "lag", "per s", "waits", "health")
@@ -34,10 +33,7 @@ EVENTS = 10  # number of recent events shown, across all nodes
 
 
 @click.command()
-@click.option("--health", envvar="DENGINE_HEALTH", default=HEALTH, show_default=True,
-              show_envvar=True, metavar="URL[,URL...]", help="Health endpoints of the nodes.")
-@click.option("--timeout", default=2.0, show_default=True, metavar="SECONDS",
-              type=SECONDS, help="Time to wait for each node.")
+@admin.health_options(2.0, "Time to wait for each node.")
 @click.option("--json", "as_json", is_flag=True, help="Print the full status of each node as JSON.")
 @click.option("--watch", is_flag=True, help="Refresh until interrupted, and show recent events.")
 @click.option("--interval", default=1.0, show_default=True, metavar="SECONDS",

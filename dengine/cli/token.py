@@ -16,26 +16,16 @@ from rich.table import Column, Table
 
 from dengine import errors
 from dengine._security.tokens import OPERATOR_NAME, PERMISSIONS, check_name, hashed, new_token
-from dengine.cli.admin import open_response, url_of
-from dengine.cli.arguments import SECONDS, Group, bytes_of
+from dengine.cli.admin import health_options, open_response, urls_of
+from dengine.cli.arguments import Group, bytes_of
 from dengine.cli.output import console
-from dengine.cli.status import HEALTH
 from dengine.client._auth import load_credentials
 
 PATH = "/admin/tokens"
 
 
-def common_options(command: Callable[..., None]) -> Callable[..., None]:
-    """Add the options common to all `token` commands."""
-    for option in (
-        click.option("--timeout", default=10.0, show_default=True, metavar="SECONDS",
-                     type=SECONDS, help="Time to wait for each node."),
-        click.option("--health", envvar="DENGINE_HEALTH", default=HEALTH, show_default=True,
-                     show_envvar=True, metavar="URL[,URL...]",
-                     help="Health endpoints of the nodes. If one fails, the next is tried."),
-    ):
-        command = option(command)
-    return command
+common_options = health_options(10.0, "Time to wait for each node.",
+                                "If one fails, the next is tried.")
 
 
 def permission_options(command: Callable[..., None]) -> Callable[..., None]:
@@ -149,7 +139,7 @@ def permission_fields(prefixes: tuple[str, ...], chosen: dict[str, bool]) -> dic
 def send(method: str, path: str, health: str, timeout: float, body: Any = None) -> dict[str, Any]:
     """Try each node in turn and return the first response. The requests are safe to repeat."""
     first_error: errors.Error | None = None
-    for url in [url_of(text) for text in health.split(",") if text.strip()]:
+    for url in urls_of(health):
         request = urllib.request.Request(
             f"{url}{PATH}{path}", None if body is None else json.dumps(body).encode(),
             {"Content-Type": "application/json"}, method=method)
@@ -160,7 +150,8 @@ def send(method: str, path: str, health: str, timeout: float, body: Any = None) 
         except errors.UnavailableError as error:
             first_error = first_error or error
         except errors.AccessError as error:
-            if not load_credentials().token.startswith(f"{OPERATOR_NAME}."):  # it may be the next node's admin token
+            # An admin.token is valid on one node only, which may be the next one.
+            if not load_credentials().token.startswith(f"{OPERATOR_NAME}."):
                 raise
             first_error = first_error or error
     raise first_error or errors.ConfigError("--health must list at least one node")

@@ -7,9 +7,7 @@ import urllib.request
 import click
 
 from dengine import errors
-from dengine.cli.admin import open_response, url_of
-from dengine.cli.arguments import SECONDS
-from dengine.cli.status import HEALTH
+from dengine.cli.admin import health_options, open_response, urls_of
 
 PROBE_S = 2.0  # timeout for reading one node's role; a healthy node responds immediately
 
@@ -17,10 +15,7 @@ PROBE_S = 2.0  # timeout for reading one node's role; a healthy node responds im
 @click.command()
 @click.option("--to", type=click.IntRange(min=1), metavar="ID",
               help="ID of the new leader.  [default: the most up-to-date follower]")
-@click.option("--health", envvar="DENGINE_HEALTH", default=HEALTH, show_default=True,
-              show_envvar=True, metavar="URL[,URL...]", help="Health endpoints of the nodes.")
-@click.option("--timeout", default=10.0, show_default=True, metavar="SECONDS", type=SECONDS,
-              help="Time to wait for the transfer.")
+@health_options(10.0, "Time to wait for the transfer.")
 def transfer(to: int | None, health: str, timeout: float) -> None:
     """Transfer leadership to another node.
 
@@ -30,13 +25,13 @@ def transfer(to: int | None, health: str, timeout: float) -> None:
     request = urllib.request.Request(
         f"{leader(health, timeout)}/admin/transfer{f'?to={to}' if to else ''}", method="POST")
     with open_response(request, timeout) as response:
-        click.echo(f"node {json.load(response)['leader']} leads")
+        click.echo(f"node {json.load(response)['leader']} is now the leader")
 
 
 def leader(health: str, timeout: float) -> str:
     """Return the URL of the leader's health port. Raise UnavailableError if none is found."""
     seen: list[str] = []
-    for url in [url_of(text) for text in health.split(",") if text.strip()]:
+    for url in urls_of(health):
         try:
             with open_response(f"{url}/health", min(timeout, PROBE_S)) as response:
                 state = json.load(response)
@@ -45,7 +40,7 @@ def leader(health: str, timeout: float) -> str:
                 return url
             seen.append(f"{url}: {role}" + (f" of node {leader_id}" if leader_id else ""))
         except errors.Error as error:
-            seen.append(str(error).partition(";")[0].removesuffix(": nothing was changed"))
+            seen.append(str(error).partition(";")[0])
     raise errors.UnavailableError(
         f"no leader found ({', '.join(seen)}); pass the health ports of all nodes with --health, "
         "or wait for an election")

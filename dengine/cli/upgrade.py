@@ -8,20 +8,14 @@ import click
 
 from dengine._core.calls.store import upgrade_cluster
 from dengine._core.node.status import HIGHEST_LEVEL, level
-from dengine.cli.admin import open_response, url_of
-from dengine.cli.arguments import SECONDS
+from dengine.cli.admin import health_options, open_response, url_of
 from dengine.cli.backup import open_store
-from dengine.cli.status import HEALTH
 from dengine.errors import UnavailableError
 
 
 @click.command()
 @click.argument("directory", required=False)
-@click.option("--health", envvar="DENGINE_HEALTH", default=HEALTH, show_default=True,
-              show_envvar=True, metavar="URL[,URL...]",
-              help="Health endpoints of the nodes. Only the first is contacted.")
-@click.option("--timeout", default=10.0, show_default=True, metavar="SECONDS", type=SECONDS,
-              help="Time to wait for the upgrade.")
+@health_options(10.0, "Time to wait for the upgrade.", "Only the first is contacted.")
 def upgrade(directory: str | None, health: str, timeout: float) -> None:
     """Finalize an upgrade by raising the cluster version.
 

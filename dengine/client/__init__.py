@@ -13,4 +13,5 @@ from dengine.client._retry import MAX_TIMEOUT_S as LONGEST_S
 from dengine.client._retry import RETRY_WINDOW_S as REPEAT_S
 from dengine.client._sync import Client, Items
 
+# LONGEST_S and REPEAT_S are the names that released versions exported.
 __all__ = ["LONGEST_S", "REPEAT_S", "Client", "Consistency", "Items", "Page", "Watch"]

@@ -152,7 +152,7 @@ def parts_of(text: str, what: str = "endpoint") -> tuple[str, str, int]:
     except ValueError:
         raise errors.ConfigError(f"{label}: port must be from 1 to 65535; {example}") from None
     if (parts.scheme not in PORTS or port == 0 or (host.lower() in ("http", "https") and parts.path)
-        or any(c.isspace() for c in parts.netloc)):
+            or any(c.isspace() for c in parts.netloc)):
         raise errors.ConfigError(f"{label}: is not a valid node address; {example}")
     if not host or host.isdigit():
         raise errors.ConfigError(f"{label}: has no host; use http://127.0.0.1:"

@@ -18,6 +18,7 @@ ERRORS = [row for row in OUTCOMES.values() if row.error is not None]
 BY_STATUS = {row.http: row for row in reversed(ERRORS) if row.http < 500} | {
     429: OUTCOMES["TOO_BUSY"]}
 HEALTH = "/primary"  # appears in the health port's response to an unknown path
+NOT_FROM_NODE = "not from a node"  # marks the error for a proxy's response; see Request.explain
 HTTP_PORT = "nothing was changed; use its HTTP port (http.port in its configuration)"
 
 
@@ -87,7 +88,7 @@ def describe(response: Response) -> str:
     if response.status == 413:
         return "status 413 from a proxy; raise its limit on the size of request bodies"
     to = response.headers.get(b"location", "")
-    return (f"status {response.status}{to and f', to {to}'}, but not from a node; use the HTTP "
+    return (f"status {response.status}{to and f', to {to}'}, but {NOT_FROM_NODE}; use the HTTP "
             "port of a dengine node")
 
 

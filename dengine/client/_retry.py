@@ -113,7 +113,7 @@ class RetryLoop(Generic[T]):
         """
         count = sum(max(1, len(endpoint.addresses)) for endpoint in self.endpoints)
         if (self.rejection or now > self.last_attempt_at
-            or len(self.in_flight) + len(self.lookups) > count // 2):
+                or len(self.in_flight) + len(self.lookups) > count // 2):
             return False
         if not self.write or self.attempts.count == 0:
             return True

@@ -50,8 +50,8 @@ class Client(BaseClient):
 
     `token` is an access token from `dengine token new`, or a Path to a file that contains one. For
     https, `ca` is the file of the CA that signed the nodes' certificates, and `certificate` is the
-    client's certificate file or a (certificate, key) pair. They default to $DENGINE_ACCESS_TOKEN or
-    $DENGINE_TOKEN_FILE, $DENGINE_CA, and $DENGINE_CERTIFICATE with $DENGINE_KEY.
+    client's certificate file or a (certificate, key) pair. They default to `$DENGINE_ACCESS_TOKEN`
+    or `$DENGINE_TOKEN_FILE`, `$DENGINE_CA`, and `$DENGINE_CERTIFICATE` with `$DENGINE_KEY`.
 
     Raises ConfigError for invalid arguments. Connections are opened on demand and pooled.
     """

@@ -84,9 +84,9 @@ def load(path: str | bytes | os.PathLike[str] | os.PathLike[bytes],
                  os.environ if environ is None else environ)
 
 
-def _example(folder: Path) -> str:
-    names = sorted(file.name for file in folder.glob("*.toml"))
-    return f", such as {folder / names[0]}" if names else ""
+def _example(directory: Path) -> str:
+    names = sorted(file.name for file in directory.glob("*.toml"))
+    return f", such as {directory / names[0]}" if names else ""
 
 
 def loads(text: str, name: str, overrides: Mapping[str, object] = {},

@@ -13,6 +13,8 @@ from typing import Annotated, Any, Literal, NamedTuple, get_args
 import msgspec
 from msgspec.structs import force_setattr, replace
 
+from dengine._model.types import Consistency
+
 KIB, MIB = 1024, 1024 * 1024
 ETCD_BYTES = 3 * MIB // 2  # etcd's maximum request size
 HOUR_MS = 3_600_000
@@ -22,6 +24,8 @@ ADDRESS = r"^(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+):[0-9]{1,5}$"
 Strategy = Literal["DiskFirst", "MemFirst"]
 Mmap = Literal["Auto", "Always", "Never"]
 Policy = Literal["LinearizableRead", "LeaseRead", "EventualRead"]
+CONSISTENCY_OF: dict[Policy, Consistency] = {
+    "LinearizableRead": "linearizable", "LeaseRead": "lease", "EventualRead": "eventual"}
 
 
 def _int(unit: str, low: int, high: int, meaning: str, **extra: str) -> msgspec.Meta:
@@ -106,6 +110,11 @@ class ReadConsistency(Section, frozen=True, kw_only=True):
     lease_duration_ms: Annotated[int, _int(
         "ms", 1, HOUR_MS, "Duration of the leader lease: how long the leader serves lease reads on "
         "the strength of its last completed heartbeat round")] = 500
+
+    @property
+    def default_consistency(self) -> Consistency:
+        """`default_policy`, as the `consistency` argument of a read spells it."""
+        return CONSISTENCY_OF[self.default_policy]
 
 
 class Batch(Section, frozen=True, kw_only=True):
@@ -575,8 +584,8 @@ def _keys(section: type[Section], prefix: str = "") -> Iterator[tuple[str, type[
             yield path, f.type
             yield from _keys(f.type, path + ".")
         else:
-            made = f.default_factory is not msgspec.NODEFAULT
-            yield path, Field(f.type, f.default_factory() if made else f.default,
+            has_factory = f.default_factory is not msgspec.NODEFAULT
+            yield path, Field(f.type, f.default_factory() if has_factory else f.default,
                               f.type.__metadata__[0])
 
 

@@ -82,7 +82,6 @@ if TYPE_CHECKING:
 log = logging.getLogger("dengine.engine")
 
 CHANGES = 64  # leadership changes buffered for a slow listener; older ones are dropped
-POLICIES = {"LinearizableRead": "linearizable", "LeaseRead": "lease", "EventualRead": "eventual"}
 
 T = TypeVar("T")
 M = TypeVar("M", bound="Machine")
@@ -138,7 +137,8 @@ class Engine(EngineBase):
             raise TypeError("use Engine.open(directory or configuration) to create an Engine")
         if loop not in ("own", "current"):
             raise ValueError(f"loop must be 'own' or 'current', not {loop!r}")
-        self.config = settings
+        self.config: configuration.Config = settings
+        """The node's configuration."""
         self._own_thread = loop == "own"
         self._listeners: list[_Listener] = []
         self._started = False
@@ -148,8 +148,8 @@ class Engine(EngineBase):
         self._engine_thread = EngineThread(
             settings, from_directory=from_directory, health_port=health_port,
             opened=self._opened, changed=self._role_changed, ended=self._ended,
-            patience=LockTimeout(settings.cluster.lock_timeout_ms / 1000 if lock_timeout is None
-                              else lock_timeout))
+            lock_timeout=LockTimeout(settings.cluster.lock_timeout_ms / 1000 if lock_timeout is None
+                                     else lock_timeout))
 
     @classmethod
     def open(cls, where: str | bytes | os.PathLike[str] | os.PathLike[bytes] | configuration.Config,
@@ -203,13 +203,13 @@ class Engine(EngineBase):
             raise
 
     def _opened(self, node: Node) -> None:
-        policy = POLICIES[self.config.raft.read_consistency.default_policy]
+        policy = self.config.raft.read_consistency.default_consistency
         self.attach(node.driver, node.loop, self.config.http.request_timeout_ms / 1000, policy)
 
     def _ended(self) -> None:
         self.disable()
         if self._runner is not None:
-            self._runner.runner.moment.stopped = True
+            self._runner.runner.context.stopped = True
         if not self._engine_thread.forked:  # a child must not wake the parent's waiters
             if self._runner is not None:
                 self._runner.node_ended()
@@ -544,8 +544,8 @@ class Engine(EngineBase):
                 yield change
         finally:
             self._listeners.remove(listener)
-        if not isinstance(refusal := self.closed_error(), ClosedError):
-            raise refusal
+        if not isinstance(error := self.closed_error(), ClosedError):
+            raise error
 
     def _leadership(self, node: Node) -> Leadership:
         raft = node.driver.core.raft

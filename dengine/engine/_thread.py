@@ -50,7 +50,7 @@ class EngineThread:
     serving, `changed` when its role, term or leader changes, and `ended` when it stops serving.
     """
 
-    def __init__(self, config: Config, *, from_directory: bool, patience: LockTimeout,
+    def __init__(self, config: Config, *, from_directory: bool, lock_timeout: LockTimeout,
                  health_port: Port | None,
                  opened: Callable[[Node], None], changed: Callable[[], None],
                  ended: Callable[[], None]) -> None:
@@ -60,9 +60,9 @@ class EngineThread:
         self._started = False
         self._config = config
         self._from_directory = from_directory
-        self._patience = patience
+        self._lock_timeout = lock_timeout
         self._health_port = health_port
-        self._checks: HealthPort | None = None
+        self._health_server: HealthPort | None = None
         self.machines: Machines | None = None
         self._opened = weak_callback(opened)
         self._changed = weak_callback(changed)
@@ -116,14 +116,14 @@ class EngineThread:
                     await self._serve(node, port)
                 finally:
                     try:
-                        if self._checks is not None:
-                            self._checks.mark_stopping()
+                        if self._health_server is not None:
+                            self._health_server.mark_stopping()
                         if not node.failed.done():
                             await node.resign()
                     finally:  # also when the loop cancels this task
                         self._on_ended()
-                        if self._checks is not None:
-                            self._checks.close()
+                        if self._health_server is not None:
+                            self._health_server.close()
                         await node.close()
         except asyncio.CancelledError:  # the loop is shutting down
             _resolve(self._ready, ClosedError(CLOSED))
@@ -150,8 +150,8 @@ class EngineThread:
             from dengine._server.health_port import HealthPort  # most engines have no health port
 
             ports.ready(port)
-            self._checks = HealthPort(node, self._config, host=self._health_port.host)
-            await self._checks.listen(port)
+            self._health_server = HealthPort(node, self._config, host=self._health_port.host)
+            await self._health_server.listen(port)
         _resolve(self._ready, None)
         if not self.closed:  # a stop requested before the loop was known did not set the event
             await self._stop.wait()
@@ -165,7 +165,7 @@ class EngineThread:
                 return Node(self._config, self._loop, from_directory=self._from_directory,
                             to_join=to_join, machines=self.machines)
             except LockedError as error:
-                wait = self._patience.next_delay(error)
+                wait = self._lock_timeout.next_delay(error)
             await self._unless_closed(asyncio.sleep(wait))
 
     async def _unless_closed(self, work: Coroutine[None, None, T]) -> T:
@@ -217,8 +217,8 @@ class EngineThread:
 
     def _abandon(self) -> None:
         """Close the node without its loop, which is closed or stopped."""
-        if self._checks is not None:
-            self._checks.detach()
+        if self._health_server is not None:
+            self._health_server.detach()
         if self.node is not None:
             self.node.abandon()
         self._mark_ended()
@@ -243,8 +243,8 @@ class EngineThread:
         self._on_ended()
         if self.node is not None:
             self.node.detach()
-        if self._checks is not None:
-            self._checks.detach()
+        if self._health_server is not None:
+            self._health_server.detach()
 
 
 def weak_callback(method: Callable[..., None]) -> Callable[..., None]:

@@ -245,7 +245,7 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
         is as in `put`.
         """
         return transact.run(function, lambda: (PinReader(self.pin()), True),
-                            lambda *steps: self.txn(*steps, fence=fence).succeeded,
+                            lambda *parts: self.txn(*parts, fence=fence).succeeded,
                             transact.Retries(self, timeout))
 
     # ------------------------------------------------------------------------------------ leases
@@ -479,7 +479,7 @@ class Store(LocalStore, MutableMapping[Any, bytes]):
     def _forked(self) -> None:
         self._closed = True
         if self._runner is not None:
-            self._runner.runner.moment.stopped = True
+            self._runner.runner.context.stopped = True
         self.after_fork()
 
     def __enter__(self) -> Self:
@@ -514,14 +514,14 @@ def open_store(directory: str | bytes | os.PathLike[str] | os.PathLike[bytes], *
     path = user_path(directory, "store")
     settings = configuration.single(path, strategy=strategy, flush_policy=flush_policy,
                                     overrides={"log.mmap": mmap})
-    patience = LockTimeout(settings.cluster.lock_timeout_ms / 1000 if lock_timeout is None
-                        else lock_timeout)
+    lock_wait = LockTimeout(settings.cluster.lock_timeout_ms / 1000 if lock_timeout is None
+                            else lock_timeout)
     while True:
         try:
             opened = Directory(path)
             break
         except LockedError as error:
-            time.sleep(patience.next_delay(error))
+            time.sleep(lock_wait.next_delay(error))
     try:
         return Store(opened, settings, machines)
     except BaseException:

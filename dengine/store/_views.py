@@ -6,7 +6,7 @@ cover the whole range and consume nothing.
 from __future__ import annotations
 
 from collections.abc import ItemsView, Iterator, KeysView, ValuesView
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from dengine._core.calls.store import as_bytes
 from dengine._core.store.scan import Part
@@ -19,6 +19,8 @@ if TYPE_CHECKING:
     from dengine._core.store.scan import Scan
 else:
     Bytes = bytes
+
+T = TypeVar("T")
 
 
 class PinnedRange:
@@ -47,79 +49,58 @@ class PinnedRange:
         return found[1] if found is not None and found[0] == target else None
 
 
-class Keys(RangeIterator[bytes], KeysView[Bytes]):
-    """The keys of a range."""
+class View(RangeIterator[T]):
+    """The iterator and length that the three views share."""
 
-    __slots__ = ("_iterator", "_range")
+    __slots__ = ()
+    _part: int  # what the scan yields
+    _noun: str  # for the repr
+    _range: PinnedRange
+    _iterator: Iterator[T]
 
     def __init__(self, of: PinnedRange) -> None:
-        self._range = of
-        self._iterator: Iterator[bytes] = of.scan(Part.KEYS)
+        self._range, self._iterator = of, of.scan(self._part)
 
-    def __iter__(self) -> Iterator[bytes]:
+    def __iter__(self) -> Iterator[T]:
         return self._iterator
 
-    def __next__(self) -> bytes:
+    def __next__(self) -> T:
         return next(self._iterator)
 
     def __len__(self) -> int:
         return len(self._range)
+
+    def __repr__(self) -> str:
+        return f"<{len(self)} {self._noun} of a store>"
+
+
+class Keys(View[bytes], KeysView[Bytes]):
+    """The keys of a range."""
+
+    __slots__ = ("_iterator", "_range")
+    _part, _noun = Part.KEYS, "keys"
 
     def __contains__(self, key: object) -> bool:
         return self._range.get(key) is not None
 
-    def __repr__(self) -> str:
-        return f"<{len(self)} keys of a store>"
 
-
-class Values(ValuesView[bytes], RangeIterator[bytes]):
+class Values(View[bytes], ValuesView[bytes]):
     """The values of a range, in key order."""
 
     __slots__ = ("_iterator", "_range")
-
-    def __init__(self, of: PinnedRange) -> None:
-        self._range = of
-        self._iterator: Iterator[bytes] = of.scan(Part.VALUES)
-
-    def __iter__(self) -> Iterator[bytes]:
-        return self._iterator
-
-    def __next__(self) -> bytes:
-        return next(self._iterator)
-
-    def __len__(self) -> int:
-        return len(self._range)
+    _part, _noun = Part.VALUES, "values"
 
     def __contains__(self, value: object) -> bool:
-        target = as_bytes(value)
-        return any(value == target for value in self._range.scan(Part.VALUES))
-
-    def __repr__(self) -> str:
-        return f"<{len(self)} values of a store>"
+        return as_bytes(value) in self._range.scan(Part.VALUES)
 
 
-class Items(RangeIterator[tuple[bytes, bytes]], ItemsView[Bytes, bytes]):
+class Items(View[tuple[bytes, bytes]], ItemsView[Bytes, bytes]):
     """The (key, value) pairs of a range."""
 
     __slots__ = ("_iterator", "_range")
-
-    def __init__(self, of: PinnedRange) -> None:
-        self._range = of
-        self._iterator: Iterator[tuple[bytes, bytes]] = of.scan(Part.PAIRS)
-
-    def __iter__(self) -> Iterator[tuple[bytes, bytes]]:
-        return self._iterator
-
-    def __next__(self) -> tuple[bytes, bytes]:
-        return next(self._iterator)
-
-    def __len__(self) -> int:
-        return len(self._range)
+    _part, _noun = Part.PAIRS, "items"
 
     def __contains__(self, item: object) -> bool:
         if not isinstance(item, tuple) or len(item) != 2:
             return False
         return self._range.get(item[0]) == as_bytes(item[1])
-
-    def __repr__(self) -> str:
-        return f"<{len(self)} items of a store>"

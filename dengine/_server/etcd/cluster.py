@@ -59,8 +59,8 @@ class Quorum:
     While any are waiting, they share one linearizable read per second. An election that completes
     within the read timeout goes unnoticed."""
 
-    def __init__(self, gate: EngineBase) -> None:
-        self.gate = gate
+    def __init__(self, engine: EngineBase) -> None:
+        self.engine = engine
         self.waiting: set[asyncio.Future[Any]] = set()
         self.probing = False
 
@@ -81,7 +81,7 @@ class Quorum:
 
     def probe(self) -> None:
         try:
-            read = asyncio.ensure_future(self.gate.pin(consistency="linearizable"))
+            read = asyncio.ensure_future(self.engine.pin(consistency="linearizable"))
         except Error as error:
             self.probed(error)
         else:

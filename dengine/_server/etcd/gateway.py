@@ -77,17 +77,17 @@ class Gateway:
 
     translate = staticmethod(translate_problem)             # for the HttpServer
 
-    def __init__(self, gate: EngineBase, node: Any, config: Config, max_watches: int,
+    def __init__(self, engine: EngineBase, node: Any, config: Config, max_watches: int,
                  admission: Admission | None = None) -> None:
-        self.gate = gate
+        self.engine = engine
         self.node = node
         self.max_watches = max_watches
         self.admission = admission
         self.ids = int(node.status()["cluster_id"], 16), config.cluster.node_id
-        quorum = Quorum(gate)
-        self.watches = Watches(gate, quorum, self.header)
-        keys, leases = Keys(gate, config.limits), Leases(gate)
-        locks = Locks(gate, quorum, config.limits)
+        quorum = Quorum(engine)
+        self.watches = Watches(engine, quorum, self.header)
+        keys, leases = Keys(engine, config.limits), Leases(engine)
+        locks = Locks(engine, quorum, config.limits)
         members = Members(node, config)
         self.calls = {
             "kv/range": Call("Range", keys.range),
@@ -178,7 +178,7 @@ class Gateway:
 
     def header(self, revision: int | None = None) -> dict[str, int]:
         """Return a response header. `revision` defaults to the store's current one."""
-        now, term, *_ = history.position(self.gate)
+        now, term, *_ = history.position(self.engine)
         return {"cluster_id": self.ids[0], "member_id": self.ids[1],
                 "revision": (now if revision is None else revision) + 1, "raft_term": term}
 
@@ -199,7 +199,7 @@ class Gateway:
                              "request may or may not have been applied").response()
 
     async def call_unary(self, call: Call, message: Any, caller: Caller) -> Iterator[bytes]:
-        await authorize_message(self.gate, caller, call.message, message)
+        await authorize_message(self.engine, caller, call.message, message)
         found = await call.handler(message)
         found["header"] = self.header() | found.get("header", {})
         return pieces(f"{call.message}Response", found)
@@ -225,9 +225,9 @@ class Gateway:
                               for each in split_documents(body, MAX_DOCUMENTS)], request)
             authorize_watches(request.caller, requests)
             # A watch without a start revision must begin after every acknowledged write.
-            await self.gate.pin(consistency="linearizable")
+            await self.engine.pin(consistency="linearizable")
             wanted = max(1, sum(each.create_request is not None for each in requests))
-            if self.gate.driver.core.watchers.count + wanted > self.max_watches:
+            if self.engine.driver.core.watchers.count + wanted > self.max_watches:
                 return Problem.TOO_MANY_WATCHES
             stream = self.watches.begin(requests)
         except EtcdError as error:
@@ -243,7 +243,7 @@ class Gateway:
         """Report whether a linearizable read succeeds, or a local one with ?serializable=true."""
         local = parse_qs(request.query).get("serializable") == ["true"]
         try:
-            await self.gate.pin(consistency="eventual" if local else "linearizable")
+            await self.engine.pin(consistency="eventual" if local else "linearizable")
         except Error:
             return Response(b'{"health":"false"}', status=503, code="unhealthy")
         return Response(b'{"health":"true"}')

@@ -60,19 +60,19 @@ EQUAL, GREATER, LESS, NOT_EQUAL = range(4)
 SIGNS = {EQUAL: "=", GREATER: ">", LESS: "<", NOT_EQUAL: "!="}
 BY_VERSION, BY_CREATE, BY_MOD, BY_VALUE, BY_LEASE = range(5)
 # Always fails, which rolls the transaction back: adding to a non-numeric value is an error.
-FAILING_STEPS = ({"put": {"key": b"0", "value": b"word"}}, {"add": {"key": b"0"}})
+FAILING_OPERATIONS = ({"put": {"key": b"0", "value": b"word"}}, {"add": {"key": b"0"}})
 NEVER = {"key": b"0", "version": {"<": 0}}
 
 
 class Keys:
     """Handlers for /v3/kv."""
 
-    def __init__(self, gate: EngineBase, limits: Limits) -> None:
-        self.gate = gate
+    def __init__(self, engine: EngineBase, limits: Limits) -> None:
+        self.engine = engine
         self.limits = limits
 
     async def range(self, request: Any) -> dict[str, Any]:
-        return await read_range(self.gate, request)
+        return await read_range(self.engine, request)
 
     async def put(self, request: Any) -> dict[str, Any]:
         if request.prev_kv or request.ignore_value or request.ignore_lease or not request.key:
@@ -81,7 +81,7 @@ class Keys:
             raise no_lease()
         check_put(len(request.key), len(request.value), self.limits.key_bytes,
                   self.limits.value_bytes)
-        revision = await self.gate.put(request.key, request.value, lease=request.lease or None)
+        revision = await self.engine.put(request.key, request.value, lease=request.lease or None)
         return {"header": {"revision": revision + 1}}
 
     async def delete(self, request: Any) -> dict[str, Any]:
@@ -93,7 +93,7 @@ class Keys:
             1 + (len(each.request_txn.compare) if each.request_txn else 0) for each in operations)
         await offload(size, check, request)
         for _ in range(ATTEMPTS):
-            plan = Plan(self.gate, self.limits, read_policy(request), single=single)
+            plan = Plan(self.engine, self.limits, read_policy(request), single=single)
             await plan.prepare(operations)
             if (found := await plan.run(request, size)) is not None:
                 return found
@@ -103,7 +103,7 @@ class Keys:
     async def compact(self, request: Any) -> dict[str, Any]:
         if request.revision < 0:
             raise compacted()
-        if why := await history.compact(self.gate, max(0, request.revision - 1)):
+        if why := await history.compact(self.engine, max(0, request.revision - 1)):
             raise compacted() if why == 1 else future_revision()
         return {}
 
@@ -207,8 +207,8 @@ class Results:
     """Iterates over the results of a native transaction and builds the etcd responses. Each
     response header carries the store revision after its operation."""
 
-    def __init__(self, given: list[Any]) -> None:
-        self.given = iter(given)
+    def __init__(self, values: list[Any]) -> None:
+        self.values = iter(values)
         self.changed = False
         self.headers: list[tuple[dict[str, int], bool]] = []
 
@@ -227,45 +227,46 @@ class Results:
 class Plan:
     """Translates an etcd transaction to a native one and interprets its results."""
 
-    def __init__(self, gate: EngineBase, limits: Limits, policy: Consistency | None, *,
+    def __init__(self, engine: EngineBase, limits: Limits, policy: Consistency | None, *,
                  single: bool) -> None:
-        self.gate = gate
+        self.engine = engine
         self.limits = limits
         self.policy = policy                    # set if read-only; None if it goes through the log
         self.single = single                    # a standalone operation, not a txn request
-        self.kept: dict[bytes, Any] = {}        # rows for ignore_value and ignore_lease
+        self.current_rows: dict[bytes, Any] = {}    # for ignore_value and ignore_lease
         # Nested branches that fail if taken: (transaction, whether it is `success`, error).
         self.inner: list[tuple[Any, bool, EtcdError]] = []
-        self.gone: set[int] = set()             # leases that do not exist
-        self.past: dict[int, dict[str, Any] | EtcdError] = {}   # historical reads, by id(request)
-        self.past_keys = self.past_bytes = 0    # totals over those reads
+        self.missing_leases: set[int] = set()
+        self.historical: dict[int, dict[str, Any] | EtcdError] = {}     # by id(request)
+        self.read_keys = self.read_bytes = 0    # totals over all reads in `prepare`
 
     async def prepare(self, operations: list[Any]) -> None:
         """Perform the reads that are needed to build the transaction."""
         puts = [each.request_put for each in operations if each.request_put is not None]
-        keeping = [put for put in puts if put.ignore_value or put.ignore_lease]
+        preserving = [put for put in puts if put.ignore_value or put.ignore_lease]
         ranges = [each.request_range for each in operations if each.request_range is not None
                   and each.request_range.revision > 0]
-        if not (keeping or ranges or self.policy):
+        if not (preserving or ranges or self.policy):
             return
-        pin = await self.gate.pin(consistency=self.policy or "linearizable")
-        for key in {put.key for put in keeping}:
-            row = self.kept[key] = next(pin.scan(b"", *bounds(key, b""), part=Part.ROWS), None)
+        pin = await self.engine.pin(consistency=self.policy or "linearizable")
+        for key in {put.key for put in preserving}:
+            row = next(pin.scan(b"", *bounds(key, b""), part=Part.ROWS), None)
+            self.current_rows[key] = row
             self.count_read(0 if row is None else len(row[1]))
         for lease in {put.lease for put in puts}:       # a missing lease is reported first
-            if lease > 0 and await granted(self.gate, lease) is None:
-                self.gone.add(lease)
+            if lease > 0 and await granted(self.engine, lease) is None:
+                self.missing_leases.add(lease)
         for request in ranges:
             try:
-                self.past[id(request)] = await self.read_past(pin, request)
+                self.historical[id(request)] = await self.read_historical(pin, request)
             except EtcdError as error:          # raised only if this branch is taken
-                self.past[id(request)] = error
+                self.historical[id(request)] = error
 
-    async def read_past(self, pin: Pin, request: Any) -> dict[str, Any]:
+    async def read_historical(self, pin: Pin, request: Any) -> dict[str, Any]:
         """Read a range at an earlier revision, within a transaction's read limits."""
         self.count_read(0)
         await asyncio.sleep(0)
-        found = await select(self.gate, pin, bounds(request.key, request.range_end), request)
+        found = await select(self.engine, pin, bounds(request.key, request.range_end), request)
         kvs = []
         for kv in found.get("kvs", ()):
             self.count_read(len(kv["key"]) + len(kv["value"]))
@@ -275,18 +276,18 @@ class Plan:
         return {**found, "kvs": kvs}
 
     def count_read(self, size: int) -> None:
-        self.past_keys += size > 0
-        self.past_bytes += size
-        if self.past_keys > MAX_READ_KEYS or self.past_bytes > MAX_READ_BYTES:
+        self.read_keys += size > 0
+        self.read_bytes += size
+        if self.read_keys > MAX_READ_KEYS or self.read_bytes > MAX_READ_BYTES:
             raise to_etcd_error(failure("TOO_MUCH_AT_ONCE"))
 
     def command(self, txn: Any) -> tuple[bytes, list[Branch]]:
         compare = comparisons(txn)
         branches = [self.branch(txn.success), self.branch(txn.failure)]
-        script: Any = compare, branches[0].steps, branches[1].steps
-        if self.kept:
+        script: Any = compare, branches[0].native, branches[1].native
+        if self.current_rows:
             script = ([{"key": key, "revision": 0 if row is None else row[2]}
-                       for key, row in self.kept.items()],
+                       for key, row in self.current_rows.items()],
                       [{"txn": dict(zip(("compare", "then", "otherwise"), script, strict=True))}],
                       ())
         command = writes.txn(*script).command
@@ -294,29 +295,30 @@ class Plan:
         return command, branches
 
     async def run(self, txn: Any, size: int) -> dict[str, Any] | None:
-        """Return the response fields, or None if a row in `kept` changed and nothing was done."""
+        """Return the response fields, or None, without writing, if `current_rows` are stale."""
         command, branches = await offload(size, self.command, txn)
         try:
-            found: TxnResult = (TxnResult(*evaluate(self.gate.driver.core.kv, command)) if self.policy else
-                           await self.gate.commit(Write(command, lambda result: result)))
+            found: TxnResult = (
+                TxnResult(*evaluate(self.engine.driver.core.kv, command)) if self.policy
+                else await self.engine.commit(Write(command, lambda result: result)))
         except RequestError as error:
             if error.outcome == "NOT_A_NUMBER" and self.inner:
                 raise await self.nested_error(txn) from None
             raise
         if found.results is None:               # a retry: the first attempt's reads are lost
             raise failure("OUTCOME_UNKNOWN")
-        held, given = found.succeeded, found.results
-        if self.kept:
-            if not held:
+        succeeded, values = found.succeeded, found.results
+        if self.current_rows:
+            if not succeeded:
                 return None
-            held, given = given[0]
-        taken = branches[not held]
+            succeeded, values = values[0]
+        taken = branches[not succeeded]
         if taken.error is not None:
             raise taken.error
-        results = Results(given)
+        results = Results(values)
         responses = await offload(size, lambda: [read(results) for read in taken.reads])
         results.set_revision(found.revision)
-        return {"header": {"revision": found.revision + 1}, "succeeded": held,
+        return {"header": {"revision": found.revision + 1}, "succeeded": succeeded,
                 "responses": responses}
 
     async def nested_error(self, txn: Any) -> EtcdError:
@@ -324,12 +326,13 @@ class Plan:
         if len(self.inner) > 1:
             nested = [[each.request_txn for each in operations if each.request_txn is not None]
                       for operations in (txn.success, txn.failure)]
-            found: TxnResult = await self.gate.commit(Write(writes.txn(comparisons(txn), *(
+            found: TxnResult = await self.engine.commit(Write(writes.txn(comparisons(txn), *(
                 [{"txn": {"compare": comparisons(each)}} for each in operations]
                 for operations in nested)).command, lambda result: result))
-            for request, (held, _) in zip(nested[not found.succeeded], found.results or (), strict=False):
+            for request, (succeeded, _) in zip(nested[not found.succeeded], found.results or (),
+                                               strict=False):
                 for inner, success, error in self.inner:
-                    if inner is request and success == held:
+                    if inner is request and success == succeeded:
                         return error
         return self.inner[-1][2]
 
@@ -342,14 +345,14 @@ class Plan:
                     self.check(each.request_put)
             for each in operations:
                 if each.request_range is not None:
-                    steps, read = self.range(each.request_range)
+                    native, read = self.range(each.request_range)
                 elif each.request_put is not None:
-                    steps, read = self.put(each.request_put)
+                    native, read = self.put(each.request_put)
                 elif each.request_delete_range is not None:
-                    steps, read = delete(each.request_delete_range)
+                    native, read = delete(each.request_delete_range)
                 else:
-                    steps, read = self.nested(each.request_txn)
-                branch.steps.extend(steps)
+                    native, read = self.nested(each.request_txn)
+                branch.native.extend(native)
                 branch.reads.append(read)
         except EtcdError as error:
             return Branch([], [], error)
@@ -357,9 +360,9 @@ class Plan:
 
     def check(self, put: Any) -> None:
         """Raise EtcdError if the put needs a key or lease that does not exist."""
-        missing = (put.ignore_value or put.ignore_lease) and self.kept[put.key] is None
-        gone = put.lease < 0 or put.lease in self.gone
-        if gone and (self.single or not missing):
+        missing = (put.ignore_value or put.ignore_lease) and self.current_rows[put.key] is None
+        lacks_lease = put.lease < 0 or put.lease in self.missing_leases
+        if lacks_lease and (self.single or not missing):
             raise no_lease()
         if missing:
             raise EtcdError(INVALID, "etcdserver: key not found")
@@ -367,74 +370,74 @@ class Plan:
     def range(self, request: Any) -> tuple[list[Any], Read]:
         span = bounds(request.key, request.range_end)
         if request.revision > 0 or span.empty:
-            found = self.past.get(id(request), {})
+            found = self.historical.get(id(request), {})
             if isinstance(found, EtcdError):
                 raise found
             return [], lambda results: results.add("range", found)
         limit = rows_needed(request)
         if request.count_only:
             return [{"count": span.fields()}], lambda results: results.add(
-                "range", {"count": next(results.given)})
+                "range", {"count": next(results.values)})
         if not request.range_end and not request.keys_only:
             return [{"entry": {"key": request.key}}], lambda results: results.add(
-                "range", rows_response(request, [row] if (row := next(results.given)) else [],
+                "range", rows_response(request, [row] if (row := next(results.values)) else [],
                                        None))
         name = "keys" if request.keys_only and request.sort_target != VALUE else "items"
-        steps: list[Any] = [{name: {**span.fields(), "limit": limit}}]
+        native: list[Any] = [{name: {**span.fields(), "limit": limit}}]
         if limit is not None:
-            steps.append({"count": span.fields()})
+            native.append({"count": span.fields()})
 
         def read(results: Results) -> dict[str, Any]:
-            rows = next(results.given)
-            count = None if limit is None else next(results.given)
+            rows = next(results.values)
+            count = None if limit is None else next(results.values)
             return results.add("range", rows_response(request, rows, count))
 
-        return steps, read
+        return native, read
 
     def put(self, request: Any) -> tuple[list[Any], Read]:
         value, lease = request.value, request.lease
         if request.ignore_value or request.ignore_lease:
-            row = self.kept[request.key]
+            row = self.current_rows[request.key]
             value = row[1] if request.ignore_value else value
             lease = row[5] if request.ignore_lease else lease
-        steps: list[Any] = [{"put": {"key": request.key, "value": value, "lease": lease or None}}]
+        native: list[Any] = [{"put": {"key": request.key, "value": value, "lease": lease or None}}]
         if request.prev_kv:
-            steps.insert(0, {"entry": {"key": request.key}})
+            native.insert(0, {"entry": {"key": request.key}})
 
         def read(results: Results) -> dict[str, Any]:
-            before = next(results.given) if request.prev_kv else None
-            next(results.given)
+            before = next(results.values) if request.prev_kv else None
+            next(results.values)
             return results.add("put", {"prev_kv": key_value(before)}, changed=True)
 
-        return steps, read
+        return native, read
 
     def nested(self, request: Any) -> tuple[list[Any], Read]:
         if any(each.request_txn is not None for each in [*request.success, *request.failure]):
             raise EtcdError(UNIMPLEMENTED,
                             "etcdserver: transactions can be nested only one level deep")
-        if self.kept:
+        if self.current_rows:
             raise EtcdError(UNIMPLEMENTED, "etcdserver: ignore_value and ignore_lease are not "
                             "supported together with a nested transaction")
         branches = [self.branch(request.success), self.branch(request.failure)]
         for branch, success in zip(branches, (True, False), strict=True):
             if branch.error is not None:
-                branch.steps.extend(FAILING_STEPS)
+                branch.native.extend(FAILING_OPERATIONS)
                 self.inner.append((request, success, branch.error))
         compare = comparisons(request)
 
         def read(results: Results) -> dict[str, Any]:
-            held, inner = next(results.given)
-            outer, results.given = results.given, iter(inner)
-            responses = [each(results) for each in branches[not held].reads]
-            results.given = outer
-            return {"response_txn": {"header": {}, "succeeded": held, "responses": responses}}
+            succeeded, inner = next(results.values)
+            outer, results.values = results.values, iter(inner)
+            responses = [each(results) for each in branches[not succeeded].reads]
+            results.values = outer
+            return {"response_txn": {"header": {}, "succeeded": succeeded, "responses": responses}}
 
-        return [{"txn": {"compare": compare, "then": branches[0].steps,
-                         "otherwise": branches[1].steps}}], read
+        return [{"txn": {"compare": compare, "then": branches[0].native,
+                         "otherwise": branches[1].native}}], read
 
 
 class Branch(NamedTuple):
-    steps: list[Any]            # native operations
+    native: list[Any]           # native operations
     reads: list[Read]           # one per etcd operation; builds its response from the results
     error: EtcdError | None
 
@@ -457,21 +460,21 @@ def delete(request: Any) -> tuple[list[Any], Read]:
     span = bounds(request.key, request.range_end)
     if span.empty:
         return [], lambda results: results.add("delete_range", {})
-    steps: list[Any] = ([{"items": span.fields()}, {"delete_range": span.fields()}]
-                        if request.range_end
-                        else [{"entry": {"key": request.key}}, {"delete": {"key": request.key}}])
+    native: list[Any] = ([{"items": span.fields()}, {"delete_range": span.fields()}]
+                         if request.range_end
+                         else [{"entry": {"key": request.key}}, {"delete": {"key": request.key}}])
 
     def read(results: Results) -> dict[str, Any]:
-        before = next(results.given) if request.prev_kv else ()
+        before = next(results.values) if request.prev_kv else ()
         if request.prev_kv and not request.range_end:
             before = [before] if before else []
-        deleted = int(next(results.given))
+        deleted = int(next(results.values))
         if len(before) > deleted:               # lock keys are not deleted
             before = [row for row in before if not is_lock_key(row[0], row[5])]
         return results.add("delete_range", {
             "deleted": deleted, "prev_kvs": map(key_value, before)}, changed=deleted > 0)
 
-    return steps if request.prev_kv else steps[1:], read
+    return native if request.prev_kv else native[1:], read
 
 
 # ----------------------------------------------------------------------------------- comparisons

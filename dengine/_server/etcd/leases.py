@@ -15,17 +15,17 @@ MAX_TTL_S = 9_000_000_000
 PAGE = 10_000
 
 
-async def granted(gate: EngineBase, id: int) -> int | None:
+async def granted(engine: EngineBase, id: int) -> int | None:
     """Return a lease's granted TTL in seconds, or None if this node does not have the lease."""
-    found = await leases.leases(gate, id - 1, 1, consistency="eventual")
+    found = await leases.leases(engine, id - 1, 1, consistency="eventual")
     return found[0][1] // 1000 if found and found[0][0] == id else None
 
 
 class Leases:
     """Handlers for /v3/lease."""
 
-    def __init__(self, gate: EngineBase) -> None:
-        self.gate = gate
+    def __init__(self, engine: EngineBase) -> None:
+        self.engine = engine
 
     async def grant(self, request: Any) -> dict[str, Any]:
         if request.TTL > MAX_TTL_S:
@@ -34,27 +34,27 @@ class Leases:
             raise EtcdError(INVALID, "etcdserver: lease ID must not be negative")
         ttl = max(MIN_TTL_S, request.TTL)
         try:
-            id = await leases.grant(self.gate, ttl * 1000, lease=request.ID)
+            id = await leases.grant(self.engine, ttl * 1000, lease=request.ID)
         except ConflictError:
             raise EtcdError(PRECONDITION, "etcdserver: lease already exists") from None
         return {"ID": id, "TTL": ttl}
 
     async def revoke(self, request: Any) -> dict[str, Any]:
-        if request.ID <= 0 or not await leases.revoke(self.gate, request.ID):
+        if request.ID <= 0 or not await leases.revoke(self.engine, request.ID):
             raise no_lease()
         return {}
 
     async def keep_alive(self, request: Any) -> dict[str, Any]:
         """Renew a lease. A response without a TTL means that the lease no longer exists."""
-        if request.ID > 0 and not await leases.renew(self.gate, [request.ID]):
-            ttl = await granted(self.gate, request.ID)
+        if request.ID > 0 and not await leases.renew(self.engine, [request.ID]):
+            ttl = await granted(self.engine, request.ID)
             return {"ID": request.ID, "TTL": ttl}
         return {"ID": request.ID}
 
     async def time_to_live(self, request: Any) -> dict[str, Any]:
         found = None
         if request.ID > 0:
-            found = await leases.lease(self.gate, request.ID, consistency="linearizable")
+            found = await leases.lease(self.engine, request.ID, consistency="linearizable")
         if found is None:
             return {"ID": request.ID, "TTL": -1}
         id, ttl, left, keys = found
@@ -64,7 +64,7 @@ class Leases:
     async def all(self, _: Any) -> dict[str, Any]:
         ids: list[int] = []
         while True:
-            found = await leases.leases(self.gate, ids[-1] if ids else 0, PAGE,
+            found = await leases.leases(self.engine, ids[-1] if ids else 0, PAGE,
                                         consistency="linearizable")
             ids += [id for id, *_ in found]
             if len(found) < PAGE:

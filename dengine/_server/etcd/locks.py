@@ -30,8 +30,8 @@ BATCH, BATCH_BYTES = 1000, 1 << 20      # keys or changes read without yielding
 class Locks:
     """Handlers for /v3/lock."""
 
-    def __init__(self, gate: EngineBase, quorum: Quorum, limits: Limits) -> None:
-        self.gate = gate
+    def __init__(self, engine: EngineBase, quorum: Quorum, limits: Limits) -> None:
+        self.engine = engine
         self.quorum = quorum
         self.limits = limits
         self.queues: dict[bytes, Queue] = {}    # by prefix, while this node has waiters
@@ -41,13 +41,13 @@ class Locks:
             raise no_key()
         if request.lease < 0:
             raise no_lease()
-        lease = request.lease or await leases.grant(self.gate, TTL_S * 1000)
+        lease = request.lease or await leases.grant(self.engine, TTL_S * 1000)
         key = b"%b/%x" % (request.name, lease)
         check_put(len(key), 0, self.limits.key_bytes, self.limits.value_bytes)
         # An earlier request with the same lease may have created the key and hold the lock with it.
         remove = not request.lease
         try:
-            created_key = await self.gate.commit(writes.txn(
+            created_key = await self.engine.commit(writes.txn(
                 [{"key": key, "version": 0}], [{"put": {"key": key, "value": "", "lease": lease}}]))
             remove |= created_key.succeeded
             await self.wait_until_oldest(request.name + b"/", key)
@@ -58,21 +58,21 @@ class Locks:
             remove = not request.lease
             raise
         finally:
-            if remove and self.gate.is_open:    # the client left, or the wait failed
-                self.gate.delete(key).add_done_callback(lambda done: done.exception())
+            if remove and self.engine.is_open:    # the client left, or the wait failed
+                self.engine.delete(key).add_done_callback(lambda done: done.exception())
         return {"key": key}
 
     async def unlock(self, request: Any) -> dict[str, Any]:
         if not request.key:
             raise no_key()
-        await self.gate.delete(request.key)
+        await self.engine.delete(request.key)
         return {}
 
     async def wait_until_oldest(self, prefix: bytes, key: bytes) -> None:
         """Wait until no older key exists. Raise EtcdError if the key is deleted with its lease."""
         queue = self.queues.get(prefix)
         if queue is None or queue.task.done():
-            queue = self.queues[prefix] = Queue(self.gate, prefix)
+            queue = self.queues[prefix] = Queue(self.engine, prefix)
         first = queue.join(key)
         try:
             with self.quorum.required(first):
@@ -83,7 +83,7 @@ class Locks:
                 queue.task.cancel()
                 if self.queues.get(prefix) is queue:
                     del self.queues[prefix]
-        pin = await self.gate.pin(consistency="linearizable")       # the queue may lag behind
+        pin = await self.engine.pin(consistency="linearizable")       # the queue may lag behind
         row = next(pin.scan(b"", key, key + b"\0", part=Part.ROWS), None)
         if row is None or row[3] != created:
             raise no_lease()
@@ -93,8 +93,8 @@ class Queue:
     """The keys of one lock, oldest first. They are read once and then tracked by a single watch, so
     the cost of passing the lock on does not depend on the number of waiters."""
 
-    def __init__(self, gate: EngineBase, prefix: bytes) -> None:
-        self.gate = gate
+    def __init__(self, engine: EngineBase, prefix: bytes) -> None:
+        self.engine = engine
         self.prefix = prefix
         self.keys: OrderedDict[bytes, int] = OrderedDict()      # key -> create revision
         self.waiters: dict[bytes, set[asyncio.Future[int]]] = {}
@@ -130,7 +130,7 @@ class Queue:
 
     async def load(self) -> int:
         """Read all keys and return the revision of that read."""
-        pin = await self.gate.pin(consistency="eventual")
+        pin = await self.engine.pin(consistency="eventual")
         scan = pin.scan(self.prefix, part=Part.ROWS)
         created = {row[0]: row[3] for row in scan.take(BATCH, BATCH_BYTES)}
         while not scan.ended:
@@ -141,9 +141,9 @@ class Queue:
         return pin.revision
 
     async def follow(self, since: int) -> None:
-        watcher = TaskWatcher(self.gate, None, self.prefix, None, None, since, ROWS)
+        watcher = TaskWatcher(self.engine, None, self.prefix, None, None, since, ROWS)
         try:
-            for steps in count(1):
+            for passes in count(1):
                 found = watcher.step()
                 if isinstance(found, asyncio.Future):   # caught up with the applied state
                     self.wake()
@@ -153,7 +153,7 @@ class Queue:
                     continue
                 if found is not None:
                     self.apply(found.changes)
-                if found is None or steps % BATCH == 0:
+                if found is None or passes % BATCH == 0:
                     await asyncio.sleep(0)
         finally:
             watcher.close()

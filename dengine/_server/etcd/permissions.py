@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 ANY_CALLER = ("MemberList", "Status")  # allowed for any known caller
 
 
-async def authorize_message(gate: EngineBase, caller: Caller, message: str, request: Any) -> None:
+async def authorize_message(engine: EngineBase, caller: Caller, message: str, request: Any) -> None:
     """Raise AccessError unless the caller may send this message."""
     if caller is UNRESTRICTED or message in ANY_CALLER:
         return
@@ -46,7 +46,7 @@ async def authorize_message(gate: EngineBase, caller: Caller, message: str, requ
         require_lease(caller, Permission.WRITE, request.ID)
     elif message in ("LeaseRevoke", "LeaseTimeToLive"):
         permission = Permission.WRITE if message == "LeaseRevoke" else Permission.READ
-        await require_lease_now(gate, caller, permission, request.ID)
+        await require_lease_now(engine, caller, permission, request.ID)
     elif message == "LeaseLeases":
         require(caller, Permission.READ)
     else:  # compaction, and any message added later

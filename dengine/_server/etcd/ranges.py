@@ -70,20 +70,20 @@ def key_value(row: Row | None, *, value: bool = True) -> dict[str, Any] | None:
 
 
 # ------------------------------------------------------------------------------------- one range
-async def read_range(gate: EngineBase, request: Any) -> dict[str, Any]:
+async def read_range(engine: EngineBase, request: Any) -> dict[str, Any]:
     """Handle a RangeRequest. The header carries the revision of the state that was read."""
     span = bounds(request.key, request.range_end)
-    pin = await gate.pin(consistency="eventual" if request.serializable else "linearizable")
-    return {"header": {"revision": pin.revision + 1}, **await select(gate, pin, span, request)}
+    pin = await engine.pin(consistency="eventual" if request.serializable else "linearizable")
+    return {"header": {"revision": pin.revision + 1}, **await select(engine, pin, span, request)}
 
 
-async def select(gate: EngineBase, pin: Pin, span: Bounds, request: Any) -> dict[str, Any]:
+async def select(engine: EngineBase, pin: Pin, span: Bounds, request: Any) -> dict[str, Any]:
     """Return the fields of a RangeResponse. `kvs` reads the values lazily."""
     changed: dict[bytes, Row | None] = {}       # old rows of keys changed since that revision
     if request.revision > 0:
-        check_revision(gate, request.revision, pin.revision)
+        check_revision(engine, request.revision, pin.revision)
     if 0 < request.revision <= pin.revision:
-        changed = history.rows_at(gate, request.revision - 1, span.low, span.high)
+        changed = history.rows_at(engine, request.revision - 1, span.low, span.high)
     if span.empty:
         return {}
     if len(changed) > BATCH or (len(pin) > THREADED_COUNT and request.range_end):
@@ -107,11 +107,11 @@ async def select(gate: EngineBase, pin: Pin, span: Bounds, request: Any) -> dict
     return range_fields(request, merged, sum(map(len, runs)), count)
 
 
-def check_revision(gate: EngineBase, revision: int, newest: int) -> None:
+def check_revision(engine: EngineBase, revision: int, newest: int) -> None:
     """Raise EtcdError if the revision, in etcd's numbering, is compacted or in the future."""
     if revision > newest + 1:
         raise future_revision()
-    if revision < history.position(gate)[2]:
+    if revision < history.position(engine)[2]:
         raise compacted()
 
 

@@ -35,10 +35,10 @@ PUT, DELETE = 0, 1          # event types, and the filters that exclude them
 class Watch:
     """One watch and its position in the history."""
 
-    def __init__(self, gate: EngineBase, create: Any, number: int) -> None:
+    def __init__(self, engine: EngineBase, create: Any, number: int) -> None:
         self.request, self.number = create, number
         self.end: dict[str, Any] | None = None          # the cancellation message
-        revision, _, compacted, base = history.position(gate)
+        revision, _, compacted, base = history.position(engine)
         span = bounds(create.key or b"\0", create.range_end)
         since = revision if create.start_revision <= 0 else create.start_revision - 2
         self.sent = since = max(0, min(since, revision))
@@ -48,9 +48,9 @@ class Watch:
         if 0 < create.start_revision < oldest:
             self.end = {"canceled": True, "compact_revision": oldest}
         else:
-            self.watcher = (TaskWatcher(gate, None, None, span.low, span.high, since, ALL)
+            self.watcher = (TaskWatcher(engine, None, None, span.low, span.high, since, ALL)
                             if create.range_end else
-                            TaskWatcher(gate, create.key, None, None, None, since, ALL))
+                            TaskWatcher(engine, create.key, None, None, None, since, ALL))
 
     def step(self) -> dict[str, Any] | asyncio.Future[bool | None] | None:
         """Return the next message, a future to wait for, or None to be called again at once."""
@@ -114,8 +114,8 @@ class Watch:
 class Watches:
     """Produces watch streams. `header` builds a message header for a revision."""
 
-    def __init__(self, gate: EngineBase, quorum: Quorum, header: Any) -> None:
-        self.gate = gate
+    def __init__(self, engine: EngineBase, quorum: Quorum, header: Any) -> None:
+        self.engine = engine
         self.quorum = quorum
         self.header = header
 
@@ -147,7 +147,7 @@ class Watches:
                         continue
                     number = create.watch_id or next(unused)
                     used.add(number)
-                    watches.append(Watch(self.gate, create, number))
+                    watches.append(Watch(self.engine, create, number))
                     yield self.message(number, None, {"created": True})
             waits: dict[asyncio.Future[bool | None], Watch] = {}
             ready = watches

@@ -54,11 +54,11 @@ class Admission:
     """A node's access control. `operator_hash` is the hash of its operator token, and `eventual` is
     whether reads default to eventual consistency."""
 
-    def __init__(self, gate: EngineBase, operator_hash: bytes, *, eventual: bool = False) -> None:
-        self.gate = gate
+    def __init__(self, engine: EngineBase, operator_hash: bytes, *, eventual: bool = False) -> None:
+        self.engine = engine
         self.operator_hash = operator_hash
         self.eventual = eventual
-        self.guard = Guard(gate.driver, self.find_caller, names_of, self.on_unknown)
+        self.guard = Guard(engine.driver, self.find_caller, names_of, self.on_unknown)
 
     def find_caller(self, records: dict[bytes, bytes], authorization: bytes | None,
                     certificate: tuple[str, ...]) -> Caller:
@@ -118,7 +118,7 @@ class Admission:
         epoch = self.guard.epoch
         try:
             async with asyncio.timeout(BARRIER_S):
-                await self.gate.pin(consistency="linearizable")
+                await self.engine.pin(consistency="linearizable")
         except (Error, TimeoutError):
             return False
         self.guard.confirm(epoch)
@@ -224,11 +224,11 @@ def require_lease(caller: Caller, permission: int, id: int) -> None:
         raise forbidden_lease(caller, permission, id)
 
 
-async def require_lease_now(gate: EngineBase, caller: Caller, permission: int, id: int) -> None:
+async def require_lease_now(engine: EngineBase, caller: Caller, permission: int, id: int) -> None:
     """Like `require_lease`, but first catch up on keys attached through other nodes."""
     require_any(caller, permission)
     if not caller.may_all(permission, b"", None):
-        await gate.pin(consistency="linearizable")
+        await engine.pin(consistency="linearizable")
         require_lease(caller, permission, id)
 
 
@@ -239,8 +239,8 @@ def authorize_txn(caller: Caller, compare: Any, then: Any, otherwise: Any) -> No
         return
     for each in compare or ():
         authorize_operation(caller, Permission.READ, each)
-    for step in [*(then or ()), *(otherwise or ())]:
-        (name, fields), = step.items()
+    for operation in [*(then or ()), *(otherwise or ())]:
+        (name, fields), = operation.items()
         if name == "txn":
             authorize_txn(caller, *(fields.get(part) for part in ("compare", "then", "otherwise")))
         else:

@@ -25,27 +25,27 @@ if TYPE_CHECKING:
     from dengine.config._schema import Config
 
 
-def routes(gate: EngineBase, config: Config, watches: int = 1024,
+def routes(engine: EngineBase, config: Config, watches: int = 1024,
            runner: AsyncRunner | None = None) -> Table:
     """Return the routing table. `watches` limits open watches; `runner` enables /machines."""
-    leases = Leases(gate)
+    leases = Leases(engine)
     handlers: dict[str, Handler] = {
-        "getRange": Ranges(gate),
-        "deleteRange": Deletions(gate),
-        "transact": Transactions(gate, config.limits),
-        "watch": WatchHandler(gate, watches),
+        "getRange": Ranges(engine),
+        "deleteRange": Deletions(engine),
+        "transact": Transactions(engine, config.limits),
+        "watch": WatchHandler(engine, watches),
         "getItem": with_problems(leases.item, "bad_lease"),
         "listLeases": with_problems(leases.all, "bad_lease"),
         "grantLease": with_problems(leases.grant, "bad_lease"),
         "renewLeases": with_problems(leases.renew, "bad_lease"),
         "getLease": with_problems(leases.get, "bad_lease"),
         "revokeLease": with_problems(leases.revoke, "bad_lease"),
-        "getWaiter": Waiters(gate),
-        "getLimits": Limits(gate, config),
+        "getWaiter": Waiters(engine),
+        "getLimits": Limits(engine, config),
         "getOpenApi": describe,
     }
     if runner is not None:
-        machines = Machines(gate, runner)
+        machines = Machines(engine, runner)
         handlers |= {"listMachines": machines.all, "callMachine": machines.call}
     table: dict[str, dict[str, Handler]] = {"/kv": {"*": lambda _: Problem.METHOD_KV},
                                             "/leases/renew": {"*": only_post}}

@@ -61,11 +61,11 @@ class Health:
     """The health port's routes, and the protocol factory for its listener."""
 
     def __init__(self, node: Node, http: Requests | None, names: Set[str] = frozenset(),
-                 gate: EngineBase | None = None, admission: Admission | None = None,
+                 engine: EngineBase | None = None, admission: Admission | None = None,
                  audit: Audit | None = None, cluster: str = "") -> None:
         self.node = node
         self.cluster = cluster          # cluster name
-        self.gate = gate or EngineBase()      # for routes that write
+        self.engine = engine or EngineBase()      # for routes that write
         self.audit = audit or Audit(0)
         self.access_required = admission is not None
         self.metrics = Metrics(node, http)
@@ -103,7 +103,7 @@ class Health:
             "/admin/transfer": {"POST": self.transfer},
             "/admin/upgrade": {"POST": self.upgrade},
             "/admin/member/": {"POST": self.change_members},
-            **Tokens(self.gate).routes(),
+            **Tokens(self.engine).routes(),
         }
 
     def audited(self, method: str, path: str, handler: Handler) -> Handler:
@@ -136,7 +136,7 @@ class Health:
         identity = self.node.identity
         if identity is None:
             return None
-        left = {file: round(at - time.time()) for file, at in identity.now.expires.items()}
+        left = {file: round(at - time.time()) for file, at in identity.contexts.expires.items()}
         return {"mixed": identity.mixed, "expires_in_s": min(left.values()),
                 "expiring": [{"file": file, "in_s": seconds} for file, seconds in left.items()
                              if seconds < EXPIRY_WARNING_S]}
@@ -170,7 +170,7 @@ class Health:
         if request.query:
             return Problem.NO_CHECK
         try:
-            await upgrade_cluster(self.gate)
+            await upgrade_cluster(self.engine)
             return as_json(self.state(public=False))
         except RequestError as error:
             return problem_response(str(error), "not_upgraded", 501)

@@ -18,10 +18,10 @@ many pieces the request is read. Idle connections are closed after the shorter t
 a client is never rejected merely for pausing. Both are fractions of the retention; if you shorten
 it, also shorten the client and proxy timeouts.
 
-A node that was itself paused deals with the data left in its sockets (Requests.after_pause). A client
-that abandons a request to a proxy resets the connection (SO_LINGER of 0 s), so that nothing stays
-in its own kernel. During a connection flood that triggers SYN cookies, a handshake may take two
-minutes.
+A node that was itself paused deals with the data left in its sockets (Requests.after_pause). A
+client that abandons a request to a proxy resets the connection (SO_LINGER of 0 s), so that nothing
+stays in its own kernel. During a connection flood that triggers SYN cookies, a handshake may take
+two minutes.
 """
 from typing import NamedTuple
 

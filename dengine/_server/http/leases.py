@@ -68,14 +68,14 @@ class Revocation(msgspec.Struct):
 class Leases:
     """Handlers for /leases and /item. They raise dengine errors; see `with_problems`."""
 
-    def __init__(self, gate: EngineBase) -> None:
-        self.gate = gate
+    def __init__(self, engine: EngineBase) -> None:
+        self.engine = engine
 
     async def grant(self, request: Request) -> Response:
         request.parameters()
         require_any(request.caller, Permission.WRITE)
         ttl = check_ttl(fields(request, "ttl")["ttl"])
-        id = await leases.grant(self.gate, round(ttl * 1000), once=idempotency_key(request))
+        id = await leases.grant(self.engine, round(ttl * 1000), once=idempotency_key(request))
         return self.respond(LeaseInfo(id, ttl, ttl, []))
 
     async def renew(self, request: Request) -> Response:
@@ -98,15 +98,15 @@ class Leases:
                 (allowed if request.caller.may_lease(Permission.WRITE, id) else denied).append(id)
         if denied and not allowed:
             raise forbidden_lease(request.caller, Permission.WRITE, denied[0])
-        gone = await leases.renew(self.gate, allowed) + denied
+        gone = await leases.renew(self.engine, allowed) + denied
         return self.respond(Renewal(len(ids) - len(gone), gone))
 
     async def get(self, request: Request) -> Response:
         params = request.raw_parameters("consistency")
         require_any(request.caller, Permission.READ)
-        found = await leases.lease(self.gate, id_of(request), consistency=consistency(params))
+        found = await leases.lease(self.engine, id_of(request), consistency=consistency(params))
         if found is None:
-            return missing("lease", self.gate)
+            return missing("lease", self.engine)
         id, ttl, left, keys = found
         if not all(request.caller.may(Permission.READ, key) for key in keys):
             raise forbidden_lease(request.caller, Permission.READ, id)
@@ -114,8 +114,8 @@ class Leases:
 
     async def revoke(self, request: Request) -> Response:
         request.parameters()
-        await require_lease_now(self.gate, request.caller, Permission.WRITE, id_of(request))
-        ended = await leases.revoke(self.gate, id_of(request), once=idempotency_key(request))
+        await require_lease_now(self.engine, request.caller, Permission.WRITE, id_of(request))
+        ended = await leases.revoke(self.engine, id_of(request), once=idempotency_key(request))
         return self.respond(Revocation(ended))
 
     async def all(self, request: Request) -> Response:
@@ -125,7 +125,7 @@ class Leases:
         start = number("start", params, 2**63 - 1) or 1
         limit = number("limit", params, MAX_PAGE)
         limit = PAGE if limit is None else limit
-        found = await leases.leases(self.gate, start - 1, limit + 1,
+        found = await leases.leases(self.engine, start - 1, limit + 1,
                                     consistency=consistency(params))
         return self.respond(LeasePage(
             [LeaseSummary(id, seconds(ttl), seconds(left), count)
@@ -138,16 +138,16 @@ class Leases:
         if not key:
             raise RequestError("key must not be empty; use /item/KEY")
         require_keys(request.caller, Permission.READ, [key])
-        found = await leases.item(self.gate, key, consistency=consistency(params))
+        found = await leases.item(self.engine, key, consistency=consistency(params))
         if found is None:
-            return missing("key", self.gate)
+            return missing("key", self.engine)
         value, created, changed, version, lease, left = found
         return self.respond({**text_of("key", key), **text_of("value", value), "revision": changed,
                              "created": created, "version": version, "lease": lease,
                              "remaining": None if left is None else seconds(left)})
 
     def respond(self, value: object) -> Response:
-        return Response(msgspec.json.encode(value), headers=revision(self.gate))
+        return Response(msgspec.json.encode(value), headers=revision(self.engine))
 
 
 def only_post(_: Request) -> Response:
@@ -155,13 +155,13 @@ def only_post(_: Request) -> Response:
                             {"Allow": "POST"})
 
 
-def revision(gate: EngineBase) -> dict[str, str]:
+def revision(engine: EngineBase) -> dict[str, str]:
     """Return the Dengine-Revision header, by which clients recognize a node's response."""
-    return {"Dengine-Revision": str(gate.driver.core.kv.revision)}
+    return {"Dengine-Revision": str(engine.driver.core.kv.revision)}
 
 
-def missing(what: str, gate: EngineBase) -> Response:
-    return problem_response(f"There is no such {what}.", f"{what}_not_found", 404, revision(gate))
+def missing(what: str, engine: EngineBase) -> Response:
+    return problem_response(f"There is no such {what}.", f"{what}_not_found", 404, revision(engine))
 
 
 def id_of(request: Request) -> int:

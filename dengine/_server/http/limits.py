@@ -25,12 +25,12 @@ class NodeLimits(msgspec.Struct):
 class Limits:
     """Handler for GET /limits. Clients call it before growing a batch beyond the default limits."""
 
-    def __init__(self, gate: EngineBase, config: Config) -> None:
-        self.gate = gate
+    def __init__(self, engine: EngineBase, config: Config) -> None:
+        self.engine = engine
         self.config = config
 
     def __call__(self, request: Request) -> Response:
-        state = status.report(self.gate.driver)
+        state = status.report(self.engine.driver)
         limits = NodeLimits(self.config.limits.key_bytes, self.config.limits.value_bytes,
                             self.config.http.max_body_bytes, state["level"])
         return Response(msgspec.json.encode(limits),

@@ -30,8 +30,8 @@ class QueuePosition(msgspec.Struct):
 class Waiters:
     """Handler for GET /waiter."""
 
-    def __init__(self, gate: EngineBase) -> None:
-        self.gate = gate
+    def __init__(self, engine: EngineBase) -> None:
+        self.engine = engine
 
     async def __call__(self, request: Request) -> Response:
         try:
@@ -42,10 +42,10 @@ class Waiters:
                 raise RequestError("key and token are required; send ?key=NAME/lock@ID&token=N")
             prefix = name + separator
             require(request.caller, Permission.READ, prefix)
-            pin = await self.gate.pin(consistency="linearizable")
+            pin = await self.engine.pin(consistency="linearizable")
         except Error as error:
             return error_response(error, "bad_query")
-        ahead, revision, orphan = predecessor(self.gate.driver, pin, prefix, key, token)
+        ahead, revision, orphan = predecessor(self.engine.driver, pin, prefix, key, token)
         position = QueuePosition(ahead is not None, quote(ahead[len(prefix):]) if ahead else None,
                                  orphan)
         return Response(msgspec.json.encode(position), headers={"Dengine-Revision": str(revision)})

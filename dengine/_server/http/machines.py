@@ -35,8 +35,8 @@ PREFIX = "/machines/"
 class Machines:
     """Handlers for /machines."""
 
-    def __init__(self, gate: EngineBase, runner: AsyncRunner) -> None:
-        self.gate = gate
+    def __init__(self, engine: EngineBase, runner: AsyncRunner) -> None:
+        self.engine = engine
         self.runner = runner
 
     def all(self, _: Request) -> Response:
@@ -44,7 +44,7 @@ class Machines:
         found = {name: {each.name: {"takes": each.takes, "changes": each.changes}
                         for each in methods.values() if not each.retired}
                  for name, methods in self.runner.runner.methods.items()}
-        return Response(msgspec.json.encode(found), headers=revision(self.gate))
+        return Response(msgspec.json.encode(found), headers=revision(self.engine))
 
     def changes(self, machine: str, name: str) -> bool:
         """Return whether the method is a command. Unknown ones count as such and fail later."""
@@ -63,19 +63,19 @@ class Machines:
                 hashed(key, 16) + hashed(request.path.encode() + b" " + request.body, 8))
             result = await self.runner.call(machine, name, args, named, policy, request_id)
         except Refused as error:
-            return problem_response(str(error), "refused", 406, revision(self.gate))
+            return problem_response(str(error), "refused", 406, revision(self.engine))
         except Error as error:
             summary = getattr(error, "summary", None)       # set for an exception in a query
             return error_response(error if summary is None else RequestError(summary), "bad_call")
         if request.headers.get("accept") == MSGPACK:
             return Response(msgspec.msgpack.encode({"result": result}), MSGPACK,
-                            headers=revision(self.gate))
+                            headers=revision(self.engine))
         try:
             body = msgspec.json.encode({"result": result})
         except (TypeError, ValueError, ArithmeticError) as error:       # such as a huge integer
             return problem_response("The call succeeded, but its result cannot be encoded as JSON: "
                                     f"{error}.", "no_json", 500)
-        return Response(body, headers=revision(self.gate))
+        return Response(body, headers=revision(self.engine))
 
 
 def arguments(body: bytes, is_msgpack: bool) -> tuple[list[Any], dict[str, Any]]:

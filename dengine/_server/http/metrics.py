@@ -155,10 +155,10 @@ class Metrics(Collector):
                 yield CounterMetricFamily(f"dengine_{name}", COUNTERS[name], value=value)
         yield from in_base_units({**status, **counters})
         yield from histograms(status["latency"])
-        if self.node.identity is not None:
+        if (identity := self.node.identity) is not None:
             yield labelled("tls_certificate_expiry_timestamp_seconds",
                            "Expiry of the certificate in this file, as Unix time.",
-                           {(file,): at for file, at in self.node.identity.now.expires.items()},
+                           {(file,): at for file, at in identity.contexts.expires.items()},
                            "file")
         yield from self.http_metrics()
 

@@ -15,6 +15,7 @@ from typing import Any
 import msgspec
 
 from dengine._core.http.body import Post
+from dengine._model.arguments import CONSISTENCIES
 from dengine._model.outcomes import OUTCOMES
 from dengine._server.http import leases, ranges, txn, watch
 from dengine._server.http.handler import Request, Response
@@ -67,7 +68,7 @@ PARAMETERS: dict[str, tuple[Spec, str]] = {
     "id": (LEASE, "The lease ID."),
     "machine": (NAME, "The name of the state machine."),
     "method": (NAME, "The name of the command or query."),
-    "consistency": (TEXT | {"enum": ["linearizable", "lease", "eventual"]},
+    "consistency": (TEXT | {"enum": CONSISTENCIES},
                     "The read consistency. Defaults to the node's configured policy."),
     "ttl": ({"type": "number", "minimum": 0.001, "maximum": 3.1e9},
             "Delete the key after this many seconds."),

@@ -19,6 +19,7 @@ from dengine._core.http.response import Problem
 from dengine._core.store.kv import Pin
 from dengine._core.store.scan import Part, Scan
 from dengine._local.ranges import Range
+from dengine._model.arguments import CONSISTENCIES
 from dengine._model.types import MAX_PAGE_ITEMS, PAGE_BYTES, PAGE_ITEMS
 from dengine._server.http.admission import require
 from dengine._server.http.handler import Request, Response, error_response
@@ -47,15 +48,15 @@ class RangeQuery:
 class Ranges:
     """Handler for GET /kv. Tests override `pin_s`."""
 
-    def __init__(self, gate: EngineBase, pin_s: float = PIN_S) -> None:
-        self.gate = gate
+    def __init__(self, engine: EngineBase, pin_s: float = PIN_S) -> None:
+        self.engine = engine
         self.pin_s = pin_s
 
     async def __call__(self, request: Request) -> Response | Problem:
         try:
             query = parse_query(request)
             require(request.caller, Permission.READ, *query.range[:3])
-            pin = await self.gate.pin(consistency=query.consistency)
+            pin = await self.engine.pin(consistency=query.consistency)
         except RequestError as error:
             return error_response(error, "bad_query")
         except Error as error:
@@ -186,7 +187,7 @@ def number(name: str, fields: dict[str, bytes], maximum: int) -> int | None:
 
 def consistency(fields: dict[str, bytes]) -> Consistency | None:
     value = fields.get("consistency")
-    if value not in (None, b"linearizable", b"lease", b"eventual"):
+    if value is not None and value.decode(errors="replace") not in CONSISTENCIES:
         raise RequestError(f"the parameter consistency={abbreviated(value)} must be "
                            "linearizable, lease or eventual")
     return None if value is None else cast("Consistency", value.decode())

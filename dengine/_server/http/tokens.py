@@ -51,8 +51,8 @@ class TokenRequest(msgspec.Struct, forbid_unknown_fields=True):
 class Tokens:
     """Handlers for /admin/tokens."""
 
-    def __init__(self, gate: EngineBase) -> None:
-        self.gate = gate
+    def __init__(self, engine: EngineBase) -> None:
+        self.engine = engine
 
     def routes(self) -> Table:
         table = {PATH: {"GET": self.all},
@@ -62,13 +62,13 @@ class Tokens:
 
     async def all(self, request: Request) -> Response:
         request.parameters()
-        await self.gate.pin(consistency="linearizable")
+        await self.engine.pin(consistency="linearizable")
         return as_json({"tokens": [public_fields(name.decode(), record)
                                    for name, record in sorted(self.records.items())]})
 
     @property
     def records(self) -> dict[bytes, bytes]:
-        return tokens.records(self.gate.driver)
+        return tokens.records(self.engine.driver)
 
     async def create(self, request: Request) -> Response:
         """Create a token. Unless a hash or certificate is given, generate it and return it once."""
@@ -79,11 +79,11 @@ class Tokens:
         if len(self.records) >= MAX_TOKENS:
             raise RequestError(f"the limit of {MAX_TOKENS} tokens is reached; revoke some first")
         if record.certificate:
-            await self.gate.pin(consistency="linearizable")
+            await self.engine.pin(consistency="linearizable")
         if conflict := self.other_owner(name, record.certificate):
             return conflict
         await self.prepare(record)
-        if await tokens.create(self.gate, name.encode(), record.encode()):
+        if await tokens.create(self.engine, name.encode(), record.encode()):
             return problem_response(f"The token {name} already exists. Choose another name, or "
                                     "revoke it first.", "token_exists", 409)
         return as_json({**public_fields(name, record.encode()),
@@ -94,7 +94,7 @@ class Tokens:
         name = token_name(request)
         body = parse_body(request)
         for _ in range(ATTEMPTS):
-            await self.gate.pin(consistency="linearizable")
+            await self.engine.pin(consistency="linearizable")
             before = self.records.get(name.encode())
             if before is None:
                 return missing(name)
@@ -106,10 +106,10 @@ class Tokens:
                 build_record(body, "", () if "admin" in body.rights else old.prefixes),
                 hash=old.hash, made=old.made, certificate=body.certificate or old.certificate)
             await self.prepare(record)
-            if level(self.gate.driver) >= NEW_LEVEL:
-                failed = await tokens.swap(self.gate, name.encode(), before, record.encode())
+            if level(self.engine.driver) >= NEW_LEVEL:
+                failed = await tokens.swap(self.engine, name.encode(), before, record.encode())
             else:
-                failed = await tokens.replace(self.gate, name.encode(), record.encode())
+                failed = await tokens.replace(self.engine, name.encode(), record.encode())
             if not failed:
                 return as_json(public_fields(name, record.encode()))
         return problem_response(f"The token {name} kept being modified concurrently. Nothing was "
@@ -124,12 +124,12 @@ class Tokens:
 
     async def prepare(self, record: Record) -> None:
         """Raise the cluster version if older nodes would not honor the record."""
-        if "backup" in record.rights and level(self.gate.driver) < NEW_LEVEL:
-            await upgrade_cluster(self.gate)
+        if "backup" in record.rights and level(self.engine.driver) < NEW_LEVEL:
+            await upgrade_cluster(self.engine)
 
     async def revoke(self, request: Request) -> Response:
         name = token_name(request)
-        if await tokens.replace(self.gate, name.encode(), b""):
+        if await tokens.replace(self.engine, name.encode(), b""):
             return missing(name)
         return as_json({"revoked": name})
 

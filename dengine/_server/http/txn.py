@@ -47,8 +47,8 @@ FIELDS = {"put": "revision", "delete": "deleted", "delete_range": "deleted", "co
 class Transactions:
     """Handler for POST /txn."""
 
-    def __init__(self, gate: EngineBase, limits: Limits) -> None:
-        self.gate = gate
+    def __init__(self, engine: EngineBase, limits: Limits) -> None:
+        self.engine = engine
         self.limits = limits
 
     async def __call__(self, request: Request) -> Response:
@@ -57,31 +57,31 @@ class Transactions:
             if parse_qs(request.query).keys() & {"lock", "token"}:
                 raise RequestError("a transaction does not accept lock and token in its query; "
                                    'compare {"prefix": "NAME/lock@", "oldest": TOKEN} instead')
-            steps, write = await offload(len(request.body), self.parse, request)
-            result = await commit(self.gate, request, write)
+            operations, write = await offload(len(request.body), self.parse, request)
+            result = await commit(self.engine, request, write)
         except Error as error:
             if (isinstance(error, TooLargeError) and error.outcome not in OUTCOMES
-                and "empty" not in str(error)):     # an empty key is a TooLargeError too
+                    and "empty" not in str(error)):     # an empty key is a TooLargeError too
                 return problem_response(f"{sentence(str(error))}.", "transaction_too_large", 413)
             return error_response(error, "bad_json")
-        return Response(body_of(encode_response(steps, result)),
+        return Response(body_of(encode_response(operations, result)),
                         headers={"Dengine-Revision": str(result.revision)})
 
     def parse(self, request: Request) -> tuple[list[Any], Write[Any]]:
         """Validate and authorize the transaction. Return its three lists and its write."""
         data = parse_body(request.body)
-        steps = [data.get(name) or () for name in ("compare", "then", "otherwise")]
-        write = writes.txn(*steps)
-        authorize_txn(request.caller, *steps)
+        operations = [data.get(name) or () for name in ("compare", "then", "otherwise")]
+        write = writes.txn(*operations)
+        authorize_txn(request.caller, *operations)
         check_puts(write.command, self.limits.key_bytes, self.limits.value_bytes)
-        return steps, write
+        return operations, write
 
 
 class Deletions:
     """Handler for DELETE /kv."""
 
-    def __init__(self, gate: EngineBase) -> None:
-        self.gate = gate
+    def __init__(self, engine: EngineBase) -> None:
+        self.engine = engine
 
     async def __call__(self, request: Request) -> Response:
         revision = deleted = 0
@@ -92,7 +92,7 @@ class Deletions:
             require(request.caller, Permission.WRITE,
                     *(fields.get(name, b"") for name in BOUNDS[:3]))
             for index, part in enumerate(writes.chunk_limits(number("limit", fields, 10**18))):
-                result = await commit(self.gate, request, writes.clear(
+                result = await commit(self.engine, request, writes.clear(
                     fields.get("prefix"), fields.get("start"), fields.get("end"), part), index)
                 revision, deleted = result.revision, deleted + result.number
                 if result.number < part:
@@ -110,13 +110,14 @@ def check_conditions(request: Request, instead: str) -> None:
             raise RequestError(f"{name} applies only to a single key; {instead}")
 
 
-async def commit(gate: EngineBase, request: Request, write: Write[Any], index: int = 0) -> TxnResult:
+async def commit(engine: EngineBase, request: Request, write: Write[Any],
+                 index: int = 0) -> TxnResult:
     """Commit the write with the request's Idempotency-Key, if any. `index` distinguishes the writes
     of one request, so that each gets its own key."""
     key, command = idempotency_key(request), write.command
     if key is not None:
         command = with_idempotency_key(command, key + (b"\0%d" % index if index else b""))
-    return await gate.commit(Write(command, lambda result: result))
+    return await engine.commit(Write(command, lambda result: result))
 
 
 # -------------------------------------------------------------------------------------------- JSON
@@ -156,22 +157,22 @@ def decode_base64_fields(data: Any, depth: int = 1) -> Any:
     return found
 
 
-def encode_response(steps: list[Any], result: TxnResult) -> Iterator[bytes]:
+def encode_response(operations: list[Any], result: TxnResult) -> Iterator[bytes]:
     """Yield the JSON response in pieces, each with at most one key and value."""
     yield b'{"succeeded":%b,"revision":%d,"number":%d,"results":' % (
         encode(result.succeeded), result.revision, writes.signed(result.number))
     if result.results is None:
         yield b"null"
     else:
-        yield from results(steps[2 - result.succeeded], result.results, result.revision)
+        yield from results(operations[2 - result.succeeded], result.results, result.revision)
     yield b"}"
 
 
-def results(steps: Any, given: list[Any], revision: int) -> Iterator[bytes]:
+def results(operations: Any, given: list[Any], revision: int) -> Iterator[bytes]:
     """Yield the JSON list of the operations' results."""
     yield b"["
-    for index, (step, raw) in enumerate(zip(steps, given, strict=True)):
-        (name, fields), = step.items()
+    for index, (operation, raw) in enumerate(zip(operations, given, strict=True)):
+        (name, fields), = operation.items()
         if index:
             yield b","
         if name == "txn":

@@ -42,8 +42,8 @@ class WatchQuery(TypedDict):
 class WatchHandler:
     """Handler for GET /watch."""
 
-    def __init__(self, gate: EngineBase, limit: int, beat_s: float = HEARTBEAT_S) -> None:
-        self.gate = gate
+    def __init__(self, engine: EngineBase, limit: int, beat_s: float = HEARTBEAT_S) -> None:
+        self.engine = engine
         self.limit = limit
         self.heartbeats = Heartbeats(beat_s)
         # Hashes of the query and last ID of streams that ended with `compacted`. An EventSource
@@ -59,11 +59,11 @@ class WatchHandler:
         try:
             query = parse_query(request)
             authorize_watch(request.caller, query)
-            if self.gate.driver.core.watchers.count >= self.limit:
+            if self.engine.driver.core.watchers.count >= self.limit:
                 return Problem.TOO_MANY_WATCHES
-            if self.gate.driver.is_cut_off():
+            if self.engine.driver.is_cut_off():
                 return Problem.NO_LEADER
-            watch = await EngineWatch(self.gate, **query).begin()
+            watch = await EngineWatch(self.engine, **query).begin()
         except RequestError as error:
             return error_response(error, "bad_query")
         except Error as error:

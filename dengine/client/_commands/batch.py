@@ -72,7 +72,7 @@ class Changes(BaseBatch):
         operation = json.dumps({name: txn.to_json(fields)})
         large = self._large or value > MIB
         if (len(self._operations) == MAX_CHANGES or self._data + key + value > MAX_DATA_BYTES
-            or not self._fits(self._size + len(operation), large)):
+                or not self._fits(self._size + len(operation), large)):
             raise BatchFullError(
                 f"the batch is full with {len(self)} changes in {self._data} bytes (limits: "
                 f"{MAX_CHANGES} changes, 16 MiB, the node's http.max_body_bytes, and 1 MiB before "
@@ -84,7 +84,7 @@ class Changes(BaseBatch):
         self._large = large
 
     def _fits(self, size: int, large: bool) -> bool:
-        """Return whether the body fits. Below level 3 the default limit applies, unless `large`."""
+        """Return whether the body fits. Below cluster version 3, only a `large` batch may grow."""
         if size + RESERVED_BYTES <= DEFAULTS.body_bytes:
             return True
         node = self._node_limits()

@@ -18,7 +18,7 @@ from dengine._model.arguments import (
 from dengine._model.outcomes import conflict, fence_error
 from dengine._model.types import Bytes, Consistency
 from dengine.client._connection import Response
-from dengine.client._response import revision_in
+from dengine.client._response import NOT_FROM_NODE, revision_in
 
 if TYPE_CHECKING:
     from dengine._core.base.interfaces import Entry
@@ -49,10 +49,10 @@ class Request(NamedTuple, Generic[T]):
     def write(self) -> bool:
         return self.method != "GET"
 
-    def encode(self, host: str, params: str = "") -> bytes:
-        """Return the bytes to send to `host`, with `params` headers that each end in CRLF."""
+    def encode(self, host: str, headers: str = "") -> bytes:
+        """Return the bytes to send to `host`, with extra `headers` that each end in CRLF."""
         head = (f"{self.method} {self.path} HTTP/1.1\r\nHost: {host}\r\n"
-                f"Accept-Encoding: identity\r\n{params}{self.headers}\r\n")
+                f"Accept-Encoding: identity\r\n{headers}{self.headers}\r\n")
         return head.encode() + self.body
 
     def explain(self, error: errors.Error) -> errors.Error:
@@ -62,11 +62,16 @@ class Request(NamedTuple, Generic[T]):
         if isinstance(error, errors.LeaseLostError) and self.fence is not None:
             return fence_error(*self.fence)
         if type(error) is errors.RequestError and "%00" in self.path.partition("?")[0] and (
-                "not from a node" in str(error)):
+                NOT_FROM_NODE in str(error)):
             return errors.RequestError(
                 "a proxy has refused the key because it contains a NUL byte (%00 in the path): "
                 "nothing was changed; use txn() for such keys, or connect to the nodes directly")
         return error
+
+
+def idempotency_header() -> str:
+    """Return a new Idempotency-Key header, which all retries of one request share."""
+    return f"Idempotency-Key: {os.urandom(16).hex()}\r\n"
 
 
 # ------------------------------------------------------------------------------------- reads
@@ -123,7 +128,7 @@ def _fenced(fence: Any) -> dict[str, Any]:
 def _write(method: str, key: Bytes, body: bytes | None, if_revision: int | None,
            result: Callable[[Response], T], params: dict[str, Any]) -> Request[T]:
     headers = "" if body is None else f"Content-Length: {len(body)}\r\n"
-    headers += f"Idempotency-Key: {os.urandom(16).hex()}\r\n"
+    headers += idempotency_header()
     condition = None
     if if_revision is not None:
         condition = Condition(as_bytes(key), check_revision(if_revision))

@@ -2,7 +2,6 @@
 from __future__ import annotations
 
 import json
-import os
 from binascii import a2b_base64
 from collections.abc import Collection
 from typing import Any
@@ -11,7 +10,7 @@ from urllib.parse import quote, unquote_to_bytes
 from dengine._model.arguments import check_consistency, check_key
 from dengine._model.types import Bytes, Consistency, Item
 from dengine._recipes.locks import QueuePosition
-from dengine.client._commands.kv import Request
+from dengine.client._commands.kv import Request, idempotency_header
 from dengine.client._connection import Response
 
 
@@ -27,7 +26,7 @@ def renew(ids: Collection[int]) -> Request[list[int]]:
 
 def revoke(id: int) -> Request[bool]:
     """Revoke a lease. The result is whether it existed."""
-    return Request("DELETE", f"/leases/{id}", f"Idempotency-Key: {os.urandom(16).hex()}\r\n", b"",
+    return Request("DELETE", f"/leases/{id}", idempotency_header(), b"",
                    lambda response: bool(json.loads(response.body)["ended"]))
 
 
@@ -85,5 +84,5 @@ def _post(path: str, data: dict[str, Any], result: Any, *, once: bool) -> Reques
     body = json.dumps(data).encode()
     headers = f"Content-Length: {len(body)}\r\n"
     if once:
-        headers += f"Idempotency-Key: {os.urandom(16).hex()}\r\n"
+        headers += idempotency_header()
     return Request("POST", path, headers, body, lambda response: result(json.loads(response.body)))

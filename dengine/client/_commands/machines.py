@@ -2,7 +2,6 @@
 from __future__ import annotations
 
 import json
-import os
 from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
@@ -12,7 +11,7 @@ from dengine._model.arguments import check_consistency
 from dengine._model.names import MSGPACK
 from dengine._model.types import Consistency
 from dengine._recipes.interfaces import MachineProxy
-from dengine.client._commands.kv import Request
+from dengine.client._commands.kv import Request, idempotency_header
 from dengine.client._connection import Response
 from dengine.errors import RequestError
 
@@ -38,7 +37,7 @@ def call(machine: str, name: str, args: tuple[Any, ...], named: dict[str, Any],
         return value
 
     check_consistency(consistency)
-    headers = f"Idempotency-Key: {os.urandom(16).hex()}\r\n"
+    headers = idempotency_header()
     if method is not None:
         method.encode(args, named)
         headers += f"Accept: {MSGPACK}\r\n"

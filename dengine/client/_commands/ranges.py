@@ -95,8 +95,7 @@ def _rows(path: str, decode: Callable[[Any], T]) -> Request[Rows[T]]:
         assert response.stream is not None  # the request is streamed
         return Rows(response.stream, decode)
 
-    return Request("GET", path, "Accept: application/x-ndjson\r\n",
-                   b"", rows, streamed=True)
+    return Request("GET", path, "Accept: application/x-ndjson\r\n", b"", rows, streamed=True)
 
 
 # ------------------------------------------------------------------------------------ responses

@@ -6,7 +6,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import os
 from base64 import b64encode
 from collections.abc import Mapping, Sequence
 from reprlib import repr as shortened
@@ -17,7 +16,7 @@ from dengine._model.arguments import as_bytes, check_delete_limit, check_fence
 from dengine._model.outcomes import Operations, Outcome, conflict, fence_error
 from dengine._model.types import Bytes
 from dengine._recipes.locks import WAITERS
-from dengine.client._commands.kv import Request
+from dengine.client._commands.kv import Request, idempotency_header
 from dengine.client._commands.ranges import bytes_in
 from dengine.client._connection import Response
 from dengine.errors import ConflictError, RequestError
@@ -37,8 +36,8 @@ def request(compare: Operations, then: Operations | Sequence[str], otherwise: Op
     parts = {"compare": compare, "then": then, "otherwise": otherwise}
     for name, operations in parts.items():
         if not isinstance(operations, (list, tuple)):
-            raise RequestError(f"{name} is {shortened(operations)}: nothing was changed; pass a "
-                               "list of dicts")
+            raise RequestError(f"{name} must be a list of dicts, not {shortened(operations)}; "
+                               "nothing was changed")
     try:
         fields = ", ".join([
             f'"{name}": [{", ".join(cast("Sequence[str]", part))}]' if part is then and encoded else
@@ -47,8 +46,8 @@ def request(compare: Operations, then: Operations | Sequence[str], otherwise: Op
     except (TypeError, ValueError, RecursionError) as error:
         raise RequestError(f"the transaction cannot be encoded as JSON ({error}); use only "
                            "numbers, str and bytes") from None
-    return Request("POST", "/txn", f"Content-Length: {len(body)}\r\nIdempotency-Key: "
-                   f"{os.urandom(16).hex()}\r\n", body.encode(), result)
+    return Request("POST", "/txn", f"Content-Length: {len(body)}\r\n{idempotency_header()}",
+                   body.encode(), result)
 
 
 def add(key: Bytes, n: int, ttl: float | None) -> Request[int]:
@@ -66,7 +65,7 @@ def clear(prefix: Bytes | None, start: Bytes | None, end: Bytes | None,
               "limit": None if limit is None else str(int(limit))}
     query = "&".join([f"{name}={quote(as_bytes(value), safe='')}"
                       for name, value in bounds.items() if value is not None])
-    return Request("DELETE", f"/kv?{query}", f"Idempotency-Key: {os.urandom(16).hex()}\r\n", b"",
+    return Request("DELETE", f"/kv?{query}", idempotency_header(), b"",
                    lambda response: int(json.loads(response.body)["deleted"]))
 
 
@@ -131,8 +130,8 @@ def batch_conditions(if_revisions: Mapping[Bytes, int] | None,
     compare: list[Mapping[str, Any]] = []
     otherwise: list[Mapping[str, Any]] = []
     if if_revisions is not None and not isinstance(if_revisions, Mapping):
-        raise RequestError(f"if_revisions is {shortened(if_revisions)}: nothing was changed; pass "
-                           "a dict of keys and revisions")
+        raise RequestError("if_revisions must be a dict of keys and revisions, not "
+                           f"{shortened(if_revisions)}")
     if fence is not None:
         name, token = check_fence(fence)
         compare.append({"prefix": name + WAITERS, "oldest": token})

@@ -4,7 +4,6 @@ from __future__ import annotations
 import json
 import os
 import time
-from binascii import a2b_base64
 from collections import deque
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
@@ -13,6 +12,7 @@ from dengine import errors
 from dengine._model.arguments import as_bytes
 from dengine._model.types import Bytes
 from dengine.client._commands.kv import Request
+from dengine.client._commands.ranges import bytes_in
 from dengine.client._connection import (
     MALFORMED,
     Response,
@@ -184,10 +184,7 @@ def _stream(response: Response) -> ResponseStream:
 
 
 def _event(revision: int, changes: list[Any]) -> Event:
-    from dengine._core.base.interfaces import (  # lazy, as it loads the core
-        Change,
-        Event,
-    )
+    from dengine._core.base.interfaces import Change, Event  # lazy, as it loads the core
 
     return Event(revision, tuple(
         Change(_bytes(item, "key") or b"", _bytes(item, "value"), revision,
@@ -196,7 +193,5 @@ def _event(revision: int, changes: list[Any]) -> Event:
 
 def _bytes(item: Any, name: str) -> bytes | None:
     """Return the field `name`, sent as text or base64, as bytes, or None if it is absent."""
-    text = item.get(name)
-    if text is not None:
-        return str(text).encode()
-    return a2b_base64(item[f"{name}_base64"]) if f"{name}_base64" in item else None
+    is_present = item.get(name) is not None or f"{name}_base64" in item
+    return bytes_in(item, name) if is_present else None

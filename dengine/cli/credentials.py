@@ -37,12 +37,12 @@ def options() -> list[click.Option]:
                    "Private key of the client certificate, if it is in a separate file.")]
 
 
-def with_login(command: click.Command) -> click.Command:
+def add_credential_options(command: click.Command) -> click.Command:
     """Add the options to the command and its subcommands, if they connect to a node."""
     names = {param.name for param in command.params}
     if (names & ENDPOINT_PARAMETERS or command.name in URL_COMMANDS) and "token_file" not in names:
         command.params += [each for each in options() if each.name not in names]
     if isinstance(command, click.Group):
         for each in command.commands.values():
-            with_login(each)
+            add_credential_options(each)
     return command
