@@ -197,7 +197,7 @@ def test_members_are_shown_whole(peer, address):
         h.answer(200, json.dumps([row] * 3).encode()) or True)
     head, *rows = dengine("member", "list", "--health", peer.url).output.splitlines()
     assert len(rows) == 3
-    assert all(address in line and "learner, to vote" in line for line in rows)
+    assert all(address in line and "learner, being promoted" in line for line in rows)
     assert len(head) <= 80 or len(address) > 30
 
 

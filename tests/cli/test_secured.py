@@ -167,7 +167,7 @@ def operate(nodes: Secured) -> None:
     assert "only its public status" in nodes.do("status", token="a.b")
     assert "has level" in nodes.do("upgrade")
     heir = nodes.wait_leader() % 3 + 1
-    assert nodes.do("transfer", "--to", heir) == f"node {heir} leads"
+    assert nodes.do("transfer", "--to", heir) == f"node {heir} is now the leader"
     nodes.do("certificates", "--out", nodes.folder, "--client", "shop", "--days", 1)
     nodes.do("token new", "shop", "--read", "--for-certificate", "shop")
     with pytest.MonkeyPatch.context() as environment:
@@ -224,11 +224,11 @@ def change_members(nodes: Secured) -> None:
     nodes.name_nodes()
     nodes.start(4)
     nodes.do("member add", 4, f"127.0.0.1:{new.raft}")
-    assert nodes.do("member promote", 4) == "node 4 votes"
+    assert nodes.do("member promote", 4) == "node 4 is a voter"
     nodes.kill(4)
     shutil.rmtree(nodes.data(4))
     nodes.start(4)
-    assert nodes.do("member replace", 4) == "node 4 votes"
+    assert nodes.do("member replace", 4) == "node 4 is a voter"
     nodes.do("member remove", 4)
     assert [row["id"] for row in json.loads(nodes.do("member list", "--json"))] == [1, 2, 3]
 

@@ -33,7 +33,7 @@ def command(*arguments: object) -> str:
     """What `dengine ...` prints; it must succeed."""
     done = CliRunner().invoke(root, [str(a) for a in arguments])
     assert done.exit_code == 0, done.output
-    return done.output
+    return done.stdout
 
 
 def test_the_commands_work_as_for_a_served_node(tmp_path: Path) -> None:
@@ -48,7 +48,7 @@ def test_the_commands_work_as_for_a_served_node(tmp_path: Path) -> None:
             assert (await asked).count("voter") == 3
             to = followers[0].config.cluster.node_id
             asked = asyncio.to_thread(command, "transfer", "--to", to, "--health", health)
-            assert await asked == f"node {to} leads\n"
+            assert await asked == f"node {to} is now the leader\n"
             port = followers[0].config.http.health_port
             await asyncio.to_thread(command, "snapshot", "--health", f"127.0.0.1:{port}")
             backup = child("from dengine.__main__ import main; main()", "backup",
@@ -196,7 +196,7 @@ def test_a_closed_loop_has_closed_the_port(tmp_path: Path) -> None:
     [port] = free_ports(1)
     e = Engine.open(tmp_path / "n", loop="current", health_port=port)
     home.run_until_complete(e.start())
-    checks = e._engine_thread._checks
+    checks = e._engine_thread._health_server
     assert checks is not None
     with socket.create_connection(("127.0.0.1", port)):
         home.run_until_complete(until("it is there", lambda: checks.health.server.connections))

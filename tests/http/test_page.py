@@ -196,7 +196,7 @@ def test_who_looks_keeps_no_check_out_and_costs_nothing_afterwards(tmp_path: Pat
             assert await looks[0][0].readuntil(b'"verdict":"Node 1 is the leader"')     # a second later
             for _, writer in (*idle, *looks):
                 writer.close()
-            checks = engine._engine_thread._checks
+            checks = engine._engine_thread._health_server
             assert checks is not None
             await until("they have gone", lambda: checks.health.page.open == 0)
 

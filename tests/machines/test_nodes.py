@@ -67,7 +67,7 @@ def test_a_command_that_looks_at_a_clock_is_named(tmp_path: Path,
             engines = await three(stack, tmp_path, Sloppy)
             for engine in engines:
                 assert engine._runner is not None
-                engine._runner.runner.moment.every_bytes = 20_000
+                engine._runner.runner.context.every_bytes = 20_000
             machine = engines[0].machine("ledger")
             await machine.pay_in("a", 1)
             for i in range(600):
@@ -94,7 +94,7 @@ def test_a_node_that_began_alone_compares_once_it_has_company(
     def compare_at_each_command(engine: Engine) -> DivergenceDetector:
         assert engine._runner is not None
         assert engine._runner.detector is not None
-        engine._runner.runner.moment.every_bytes = 1000
+        engine._runner.runner.context.every_bytes = 1000
         return engine._runner.detector
 
     async def ask() -> None:

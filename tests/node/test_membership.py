@@ -49,7 +49,7 @@ def test_the_command_line(tmp_path: Path, strategy: str) -> None:
         assert said.exit_code == 0, said.output
         assert roles(cluster) == {1: "voter", 2: "voter", 3: "voter", 4: "learner"}
         said = run(cluster, "promote", 4)
-        assert (said.exit_code, said.output) == (0, "node 4 votes\n")
+        assert (said.exit_code, said.output) == (0, "node 4 is a voter\n")
         again = run(cluster, "add", 4, f"127.0.0.1:{joining.raft}")
         assert (again.exit_code, "already a member" in again.output) == (1, True)
         leader = cluster.wait_leader()

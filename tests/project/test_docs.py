@@ -191,7 +191,7 @@ def test_the_reference_is_current(tmp_path: Path) -> None:
 
 
 def test_the_reference_has_every_client_method() -> None:
-    """A new method must be added to PUBLIC in site/reference.py."""
+    """site/reference.py must not hide a public method."""
     text = (DOCS / "reference" / "python.md").read_text()
     methods = {name for name in dir(dengine.Client) if not name.startswith("_")}
     for cls in ("Store", "Engine", "Client", "AsyncClient"):

@@ -16,8 +16,8 @@ from dengine.errors import LeaseLostError
 SOURCE = Path(leases.__file__).read_text()
 BUGS = {
     "counts from the answer": (
-        "self._begin(self._holder._grant(self.ttl, self._timeout), sent)",
-        "self._begin(self._holder._grant(self.ttl, self._timeout), now())"),
+        "self._begin(self._backend._grant(self.ttl, self._timeout), sent)",
+        "self._begin(self._backend._grant(self.ttl, self._timeout), now())"),
     "counts all of its time": ("SAFE_FRACTION = 0.8", "SAFE_FRACTION = 1.0"),
     "stands still while the machine sleeps": ("time.CLOCK_BOOTTIME", "time.CLOCK_MONOTONIC"),
     "comes back": (

@@ -168,7 +168,7 @@ def test_the_table_has_every_route(tmp_path: Path) -> None:
             runner = AsyncRunner({"n": Ledger()})
             node = engine._node
             routes = {"HTTP": application.routes(engine, engine.config, 1, runner),
-                      "health": Health(node, None, gate=engine).routes()}
+                      "health": Health(node, None, engine=engine).routes()}
             for port, table in routes.items():
                 for path, methods in table.items():
                     assert any(line.port == port and plain(line) == path for line in lines()), path

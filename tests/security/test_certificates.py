@@ -56,12 +56,12 @@ def sign_with(signer: Signer) -> None:
 
 
 def days_left(identity: Identity) -> dict[str, int]:
-    return {file: round((at - time.time()) / 86400) for file, at in identity.now.expires.items()}
+    return {file: round((at - time.time()) / 86400) for file, at in identity.contexts.expires.items()}
 
 
 def test_an_intermediate_is_trusted_without_its_root() -> None:
     sign_with(authority("team", 100, authority("company", 100)))
-    contexts = Identity(config.Tls(**OWN), HOST).now
+    contexts = Identity(config.Tls(**OWN), HOST).contexts
     assert peer_rejection(contexts, HOST) == ""
     assert peer_rejection(contexts._replace(outgoing=Credentials(
         ca="ca.crt", certificate="n1.crt", key="n1.key").context()), HOST) == ""
@@ -84,13 +84,13 @@ def test_the_authority_is_replaced_without_a_restart() -> None:
         write_certificates(Path(folder), [CertSpec("n1", (HOST,))], 30)
     old, new = (Identity(config.Tls(**{key: f"{folder}/{file}" for key, file in OWN.items()}), HOST)
                 for folder in ("old", "new"))
-    assert peer_rejection(old.now._replace(outgoing=new.now.outgoing), HOST)
+    assert peer_rejection(old.contexts._replace(outgoing=new.contexts.outgoing), HOST)
     both = Path("old/ca.crt").read_bytes() + Path("new/ca.crt").read_bytes()
     for identity in (old, new):
         Path(identity.settings.authority).write_bytes(both)
         identity.reload()
     for one, other in ((old, new), (new, old)):
-        assert peer_rejection(one.now._replace(outgoing=other.now.outgoing), HOST) == ""
+        assert peer_rejection(one.contexts._replace(outgoing=other.contexts.outgoing), HOST) == ""
 
 
 def test_a_certificate_for_servers_only() -> None:

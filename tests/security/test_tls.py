@@ -132,7 +132,7 @@ def test_files_that_change_are_taken_when_they_are_whole(
         tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     write_certificates(tmp_path, [CertSpec("n1", (HOST,))], 30)
     identity = Identity(settings(tmp_path))
-    before = identity.now
+    before = identity.contexts
     certificate, key = pair(tmp_path, "n1")
     old = certificate.read_bytes()
     write_certificates(tmp_path, [CertSpec("n1", (HOST,))], 60, force=True)
@@ -140,15 +140,15 @@ def test_files_that_change_are_taken_when_they_are_whole(
     for half in (old, new[:100], b""):      # the key is new already
         certificate.write_bytes(half)
         identity.reload()
-        assert identity.now is before
+        assert identity.contexts is before
     assert "cannot be used" in caplog.text
     certificate.write_bytes(new)
     identity.reload()
-    assert identity.now.expires[str(certificate)] > before.expires[str(certificate)]
+    assert identity.contexts.expires[str(certificate)] > before.expires[str(certificate)]
     key.unlink()
-    later = identity.now
+    later = identity.contexts
     identity.reload()
-    assert identity.now is later
+    assert identity.contexts is later
 
 
 @pytest.mark.parametrize(("more", "says"), [
