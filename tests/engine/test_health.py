@@ -28,7 +28,7 @@ def command(*arguments: object) -> str:
     """Run `dengine` with these arguments, require success, and return its output."""
     done = CliRunner().invoke(root, [str(a) for a in arguments])
     assert done.exit_code == 0, done.output
-    return done.output
+    return done.stdout
 
 
 def test_cli_commands_work_as_with_a_server(tmp_path: Path) -> None:
@@ -43,7 +43,7 @@ def test_cli_commands_work_as_with_a_server(tmp_path: Path) -> None:
             assert (await output).count("voter") == 3
             to = followers[0].config.cluster.node_id
             output = asyncio.to_thread(command, "transfer", "--to", to, "--health", health)
-            assert await output == f"node {to} leads\n"
+            assert await output == f"node {to} is now the leader\n"
             port = followers[0].config.http.health_port
             await asyncio.to_thread(command, "snapshot", "--health", f"127.0.0.1:{port}")
             backup = child("from dengine.__main__ import main; main()", "backup",
@@ -193,7 +193,7 @@ def test_close_does_not_touch_descriptors_of_a_closed_loop(tmp_path: Path) -> No
     [port] = free_ports(1)
     e = Engine.open(tmp_path / "n", loop="current", health_port=port)
     node_loop.run_until_complete(e.start())
-    checks = e._engine_thread._checks
+    checks = e._engine_thread._health_server
     assert checks is not None
     with socket.create_connection(("127.0.0.1", port)):
         node_loop.run_until_complete(

@@ -17,8 +17,8 @@ from dengine.errors import LeaseLostError
 SOURCE = Path(leases.__file__).read_text()
 MUTANTS = {
     "counts from the response": (
-        "self._begin(self._holder._grant(self.ttl, self._timeout), sent)",
-        "self._begin(self._holder._grant(self.ttl, self._timeout), now())"),
+        "self._begin(self._backend._grant(self.ttl, self._timeout), sent)",
+        "self._begin(self._backend._grant(self.ttl, self._timeout), now())"),
     "has no safety margin": ("SAFE_FRACTION = 0.8", "SAFE_FRACTION = 1.0"),
     "ignores time in suspend": ("time.CLOCK_BOOTTIME", "time.CLOCK_MONOTONIC"),
     "can be revived": (
