@@ -1,4 +1,4 @@
-"""What tests of simulated clusters ask of them."""
+"""Helpers for tests of simulated clusters."""
 from __future__ import annotations
 
 from tests.sim import history
@@ -6,15 +6,14 @@ from tests.sim import history
 SECOND = 1_000_000
 
 
-def done(cluster, *clients, within_us=10 * SECOND):
-    """Runs until these are answered; their statuses."""
+def wait_for(cluster, *clients, within_us=10 * SECOND):
+    """Run until all the given requests have completed, and return their statuses."""
     assert cluster.run_until(lambda: all(c.status >= 0 for c in clients), within_us), clients
     return [c.status for c in clients]
 
 
-def agreed(cluster):
-    """All nodes have one state and the same results, and they are what a plain replay of the log
-    says."""
+def converge(cluster):
+    """Assert that every node's state and results match a replay of the log. Return the replay."""
     assert cluster.run_until(cluster.settled, 10 * SECOND)
     replay = history.check(cluster.commands(), cluster.clients, cluster.configs())
     assert all(cluster.items(i) == replay.state and cluster.same_results(i, 0)
@@ -28,7 +27,7 @@ def followers(cluster):
 
 
 def write(c, n, *, node=0, size=500, prefix=b"k"):
-    """n puts of a few keys, all acknowledged."""
+    """Write `n` values to seven keys, and assert that each write is acknowledged."""
     for i in range(n):
         put = c.put(node, prefix + b"%d" % (i % 7), b"%d" % i + b"." * size)
         assert c.run_until(lambda put=put: put.status >= 0, 10 * SECOND)

@@ -1,4 +1,4 @@
-"""What tests of whole cores share."""
+"""Fixtures that create simulated clusters."""
 from __future__ import annotations
 
 import pytest
@@ -11,30 +11,30 @@ SECOND = 1_000_000
 
 @pytest.fixture
 def make():
-    """Builds a cluster, started and settled; closes it after the test."""
-    made = []
+    """Factory for clusters that are started and settled. They are closed after the test."""
+    clusters = []
 
     def build(nodes=3, *, strategy=0, seed=1, settle=True, **options):
         cluster = Cluster(seed, nodes=nodes, strategy=strategy, **options)
-        made.append(cluster)
+        clusters.append(cluster)
         if settle:
             cluster.start()
             assert cluster.run_until(cluster.settled, 5 * SECOND)
         return cluster
 
     yield build
-    for cluster in made:
+    for cluster in clusters:
         cluster.close()
 
 
 @pytest.fixture
 def stage():
-    """Builds a cluster without chance, in which node 0 leads; closes it after the test."""
-    made = []
+    """Factory for clusters without randomness, led by node 0. They are closed after the test."""
+    clusters = []
 
     def build(nodes, **options):
         c = Stage(nodes, **options)
-        made.append(c)
+        clusters.append(c)
         c.start()
         assert c.run_until(lambda: c.leader() >= 0 and c.settled(), 5 * SECOND)
         if c.leader():
@@ -43,5 +43,5 @@ def stage():
         return c
 
     yield build
-    for c in made:
+    for c in clusters:
         c.close()

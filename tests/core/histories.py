@@ -1,7 +1,7 @@
-"""Random histories of one log on a fake disk, beside a list of what was appended: from a seed.
+"""Seeded random histories of a log on a simulated disk, checked against a list of records.
 
-A history is a number of lives. In each, records are appended, cut, written, synced, until a crash;
-the next life must find what the one before was promised.
+A history consists of several runs. Each run appends, truncates, writes and syncs records until it
+crashes. The next run must recover every record that was reported as durable.
 """
 import errno
 import random
@@ -31,7 +31,7 @@ def crc_of(record: bytes) -> int:
 
 
 def marks(data: bytes) -> list[tuple[int, ...]]:
-    """(sequence, epoch, offset, index, term, commit, crc) of the valid marks of a segment."""
+    """Return (sequence, epoch, offset, index, term, commit, crc) for each valid sync watermark."""
     found = []
     for page in (data[PAGE:2 * PAGE], data[2 * PAGE:3 * PAGE]):
         if len(page) == PAGE and page[:4] == b"mark":
@@ -42,7 +42,7 @@ def marks(data: bytes) -> list[tuple[int, ...]]:
 
 
 def chain(data: bytes) -> dict[int, tuple[int, int, int]]:
-    """The valid records of a segment: the offset behind each -> its (index, term, crc)."""
+    """Map the end offset of each valid record in a segment to its (index, term, crc)."""
     *_, index, term, crc, _ = HEADER.unpack_from(data)
     ends, at = {DATA: (index, term, crc)}, DATA
     while at + 32 <= len(data):
@@ -61,7 +61,7 @@ def newest_mark(disk: Disk, tier: str = "durable") -> tuple[int, ...] | None:
 
 
 class History:
-    """One log through crashes. `model` is the log as its user knows it."""
+    """A log that is crashed and recovered repeatedly. `model` holds the expected records."""
 
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)
@@ -74,7 +74,8 @@ class History:
         self.open()
 
     def open(self, only_kill: bool = False) -> None:
-        """Sometimes the disk fails a call of recovery, and the machine goes down once more."""
+        """Recover the log. Sometimes recovery first hits an I/O error, followed by another
+        crash."""
         again = [self.disk.kill] if only_kill else [self.disk.kill, self.disk.power_cut]
         if self.random.random() < 0.2:
             call = self.random.choice(["sync_dir", "unlink", "write", "open", "read"])
@@ -85,18 +86,18 @@ class History:
         self.recover()
 
     def recover(self) -> None:
-        self.strategy ^= self.random.random() < 0.1     # a user may change it between two starts
+        self.strategy ^= self.random.random() < 0.1     # the setting may change across restarts
         self.log = LogBench(self.disk, strategy=self.strategy, segment_bytes=self.segment_bytes,
                             threshold=self.random.choice([1, 5, 100]),
                             interval_us=self.random.choice([0, 20000]))
         self.found = self.log.records()
         self.versions = [self.found]
         self.model = list(self.found)
-        self.promised = 0
+        self.durable_floor = 0
         self.term = self.log.last_term + 1
 
-    def live(self, steps: int) -> None:
-        """One life up to its crash; sometimes the disk fails, and the node stops."""
+    def run_until_crash(self, steps: int) -> None:
+        """Run up to `steps` operations, then crash. Sometimes an I/O error ends the run early."""
         faulty = self.random.random() < 0.2
         if faulty:
             call = self.random.choice(["write", "sync", "sync", "sync_dir", "open", "rename"])
@@ -110,7 +111,7 @@ class History:
         else:
             self.crash(["kill", "power"] if faulty else ["kill", "power", "power", "stop"])
 
-    # ------------------------------------------------------------------------------- one step
+    # ---------------------------------------------------------------------------------- operations
     def step(self) -> None:
         self.random.choices(
             [self.append, self.write, self.run_job, self.cut, self.copy, self.prepare, self.idle],
@@ -118,7 +119,7 @@ class History:
         assert self.log.last == len(self.model)
         durable = self.log.durable()
         assert durable <= self.log.written <= self.log.last
-        self.promised = max(self.promised, durable)
+        self.durable_floor = max(self.durable_floor, durable)
 
     def append(self) -> None:
         for _ in range(self.random.choice([1, 1, 2, 5])):
@@ -130,7 +131,7 @@ class History:
             self.model.append(self.log.record(index))
 
     def copy(self) -> None:
-        """A record that was cut comes back from another leader, byte for byte."""
+        """Re-append a truncated record byte for byte, as another leader might."""
         for version in reversed(self.versions[:-1]):
             n = len(self.model)
             if version[:n] == self.model and len(version) > n:
@@ -142,7 +143,7 @@ class History:
     def cut(self) -> None:
         to = self.random.randrange(max(0, len(self.model) - 6), len(self.model) + 1)
         self.versions[-1] = list(self.model)
-        self.promised = min(self.promised, to)
+        self.durable_floor = min(self.durable_floor, to)
         self.log.cut(to)
         del self.model[to:]
         self.versions.append(self.model)
@@ -167,12 +168,12 @@ class History:
             if error:
                 raise StorageError(f"errno {error}")
 
-    # ------------------------------------------------------------------------------- a crash
+    # ------------------------------------------------------------------------------------- crashes
     def crash(self, ways: list[str]) -> None:
-        """Kill, power cut, or a clean stop; then the next life."""
+        """End the run with a kill, a power failure or a clean shutdown, then recover and verify."""
         how = self.random.choice(ways)
         self.versions[-1] = list(self.model)
-        floor = self.promised
+        floor = self.durable_floor
         if how == "stop":
             self.log.settle(0)
             floor = len(self.model)
@@ -185,16 +186,16 @@ class History:
         else:
             floor = self.log.written if "stop" in ways else min(floor, self.log.synced)
             self.disk.kill()
-        self.marks_are_true()
+        self.check_watermarks()
         kept = self.model[:floor]
         versions = self.versions
         self.open(only_kill=how == "kill" and self.strategy == MEM_FIRST)
-        assert self.model[:floor] == kept, f"{how} lost what was promised"
-        assert any(v[:len(self.model)] == self.model for v in versions), f"{how} made up a log"
-        self.unchanged()
+        assert self.model[:floor] == kept, f"{how} lost durable records"
+        assert any(v[:len(self.model)] == self.model for v in versions), f"{how}: unknown log"
+        self.check_not_overwritten()
 
-    def marks_are_true(self) -> None:
-        """What a mark on the platter proves is on the platter."""
+    def check_watermarks(self) -> None:
+        """Assert that every durable sync watermark points to a durable record."""
         names = self.disk.names("log")
         for name in names:
             for _, epoch, offset, index, term, _, crc in marks(self.disk.durable(f"log/{name}")):
@@ -202,8 +203,8 @@ class History:
                     data = self.disk.durable(f"log/{epoch:016x}.seg")
                     assert chain(data)[offset] == (index, term, crc)
 
-    def unchanged(self) -> None:
-        """Nothing readable was overwritten: what was accepted stays while its file does."""
+    def check_not_overwritten(self) -> None:
+        """Assert that no recovered record is overwritten while its segment file exists."""
         names = set(self.disk.names("log"))
         for (epoch, offset), record in list(self.accepted.items()):
             name = f"{epoch:016x}.seg"

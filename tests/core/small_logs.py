@@ -1,4 +1,4 @@
-"""Logs on a fake disk for tests that go step by step."""
+"""Helpers for tests that drive a log on a simulated disk step by step."""
 import struct
 
 from dengine._core.base.crc import checksum
@@ -8,11 +8,11 @@ from tests.sim.bench_log import LogBench
 from tests.sim.disk import Disk
 
 KB, MB = 1 << 10, 1 << 20
-FIRST_CRC = checksum((7).to_bytes(8, "little"))     # of the cluster id: a log starts with it
+FIRST_CRC = checksum((7).to_bytes(8, "little"))     # CRC of the cluster id, which seeds the chain
 
 
 def of_format(segment: bytes, number: int) -> bytes:
-    """The same segment, as its header says of another format."""
+    """Return the segment with its header changed to format version `number`."""
     crc = checksum(segment[16:HEADER_BYTES], number - 1)
     return segment[:8] + struct.pack("<II", number, crc) + segment[16:]
 
@@ -29,7 +29,7 @@ def add(log: LogBench, *sizes: int, term: int = 1, kind: int = COMMAND) -> None:
 
 
 def write_all(log: LogBench, commit: int = 0) -> None:
-    """Until nothing is left to do but late syncs that are not due."""
+    """Run all pending jobs, except deferred syncs that are not yet due."""
     while True:
         log.write(commit)
         if log.run() + log.reap() == 0:

@@ -1,4 +1,4 @@
-"""Slices of entries, whose keys are looked for ahead, against a dict and against one at a time."""
+"""Batched apply with key prefetching, compared with a dict and with entry-by-entry apply."""
 import random
 
 import pytest
@@ -23,7 +23,7 @@ def contents(slices: Slices) -> dict[bytes, bytes]:
 
 
 def colliding() -> tuple[bytes, bytes]:
-    """Two keys with one hash: among 300,000 there are ten such pairs."""
+    """Return two keys with the same hash. About ten such pairs occur among 300,000 keys."""
     seen: dict[int, bytes] = {}
     slices = Slices()
     for n in range(1_000_000):
@@ -34,7 +34,7 @@ def colliding() -> tuple[bytes, bytes]:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_a_slice_does_what_its_entries_do_one_by_one(seed: int) -> None:
+def test_batched_apply_matches_single_apply(seed: int) -> None:
     rng = random.Random(seed)
     slices, single = Slices(), Slices()
     model: dict[bytes, bytes] = {}
@@ -47,7 +47,7 @@ def test_a_slice_does_what_its_entries_do_one_by_one(seed: int) -> None:
             if kind == 0:
                 commands.append(delete(key))
                 model.pop(key, None)
-            elif kind == 1:                             # against a revision that no key has
+            elif kind == 1:                             # a condition that always fails
                 commands.append(rng.choice([put_if(key, value, 1 << 60), delete_if(key, 1 << 60)]))
             elif kind == 2:
                 changes = [(number(rng.randrange(50 << seed)), rng.choice([None, value]))
@@ -66,13 +66,13 @@ def test_a_slice_does_what_its_entries_do_one_by_one(seed: int) -> None:
         slices.apply(commands)
         single.apply(commands, at_once=False)
         assert contents(slices) == model
-        assert slices.kv.digest() == single.kv.digest()     # with revisions and versions
+        assert slices.kv.digest() == single.kv.digest()     # includes revisions and versions
         if rng.randrange(4) == 0:
             pins.append((slices.kv.pin(), sorted(model.items())))
     assert all(list(pin.scan()) == expected for pin, expected in pins)
 
 
-def test_the_table_grows_between_the_look_and_the_put() -> None:
+def test_hash_table_grows_between_prefetch_and_put() -> None:
     slices = Slices()
     old = [number(n) for n in range(BUCKET_KEYS)]
     slices.apply([put(key, b"old") for key in old])
@@ -83,7 +83,7 @@ def test_the_table_grows_between_the_look_and_the_put() -> None:
     assert slices.kv.lookup(old[0]) == (b"new", 1, slices.kv.revision - 2 * BUCKET_KEYS + 2, 12)
 
 
-def test_keys_with_one_hash_are_told_apart() -> None:
+def test_colliding_keys_stay_distinct() -> None:
     a, b = colliding()
     slices = Slices()
     slices.apply([put(a, b"1"), put(b, b"2")])
@@ -94,7 +94,7 @@ def test_keys_with_one_hash_are_told_apart() -> None:
     assert slices.kv.lookup(a) == (b"8", 8, 10, 2)
 
 
-def test_what_is_pinned_stays_as_it_was() -> None:
+def test_pinned_view_is_unaffected_by_apply() -> None:
     slices = Slices()
     slices.apply([put(number(n), b"old") for n in range(1_000)])
     pin = slices.kv.pin()
@@ -115,16 +115,16 @@ def damaged() -> st.SearchStrategy[bytes]:
 
 @settings(derandomize=True, deadline=None, max_examples=500, database=None)
 @given(damaged(), st.integers(0, 70), st.integers(0, 70))
-def test_a_damaged_command_is_refused_in_its_turn(bad: bytes, before: int, behind: int) -> None:
+def test_entries_before_a_corrupt_command_are_applied(bad: bytes, before: int, after: int) -> None:
     single = Slices()
     try:
         single.apply([bad], at_once=False)
-        return                                          # it was none
+        return                                          # the command happens to be valid
     except (FormatError, InvariantError) as error:
-        refused = type(error)
+        expected = type(error)
     slices = Slices()
     commands = [put(number(n), b"v") for n in range(before)]
-    with pytest.raises(refused, match=f"entry {before + 1} contains"):
-        slices.apply([*commands, bad, *[put(b"behind", b"v")] * behind])
+    with pytest.raises(expected, match=f"entry {before + 1} contains"):
+        slices.apply([*commands, bad, *[put(b"behind", b"v")] * after])
     assert slices.applied == slices.kv.revision == before
     assert contents(slices) == {number(n): b"v" for n in range(before)}

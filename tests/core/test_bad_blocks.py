@@ -1,4 +1,4 @@
-"""One place of a leader's disk is bad: whoever needs what lay there gets it another way."""
+"""A bad block on the leader's disk must not keep a follower from catching up."""
 from __future__ import annotations
 
 import errno
@@ -12,32 +12,33 @@ from tests.sim.nodes import PATH
 
 @pytest.fixture
 def make(make):
-    """Three nodes with small segments; the second follower is away, and what it needs is old."""
+    """Factory for three nodes with small segments, of which one follower has been killed."""
     def build(**options):
         c = make(3, segment_bytes=16 << 10, snapshot_entries=1 << 30, snapshot_keep_bytes=0,
                  **options)
         leader = c.leader()
-        away = followers(c)[1]
+        lagging = followers(c)[1]
         write(c, 30, node=leader)
         c.run_for(SECOND)
-        c.kill(away)
-        return c, leader, away
+        c.kill(lagging)
+        return c, leader, lagging
 
     return build
 
 
-def catches_up(c, away):
-    c.boot(away)
+def assert_catches_up(c, lagging):
+    c.boot(lagging)
     assert c.run_until(c.settled, 120 * SECOND), c.states()
-    assert c.items(away) == c.items(c.leader())
-    assert not c.states()[away]["diverged"]
+    assert c.items(lagging) == c.items(c.leader())
+    assert not c.states()[lagging]["diverged"]
 
 
 @pytest.mark.parametrize("idle", [True, False])
 @pytest.mark.parametrize("offset", [-100, 40], ids=["frame", "header"])
-def test_the_newest_snapshot(make, offset, idle):
-    """The follower finds it damaged, and asks again; also where nobody writes."""
-    c, leader, away = make()
+def test_corrupt_newest_snapshot_is_replaced(make, offset, idle):
+    """The follower detects the corruption and requests another snapshot, even on an idle
+    cluster."""
+    c, leader, lagging = make()
     write(c, 200, node=leader)
     for _ in range(2):
         control.request_snapshot(c.nodes[leader].driver)
@@ -49,35 +50,35 @@ def test_the_newest_snapshot(make, offset, idle):
     path = f"{PATH}/snapshot/{c.snapshots(leader)[-1]}"
     size = len(c.nodes[leader].disk.read(path))
     c.nodes[leader].disk.flip(path, 8 * (offset % size))
-    catches_up(c, away)
+    assert_catches_up(c, lagging)
     assert "taking a new one" in " ".join(c.nodes[leader].driver.core.notes)
     assert c.nodes[leader].driver.core.checkpoint.taken == 3
 
 
 @pytest.mark.parametrize("nth", range(1, 6))
-def test_a_block_of_the_log_that_cannot_be_read(make, nth):
-    c, leader, away = make()
+def test_transient_log_read_error(make, nth):
+    c, leader, lagging = make()
     write(c, 200, node=leader)
     c.nodes[leader].disk.fail("read", nth, errno.EIO)
-    catches_up(c, away)
+    assert_catches_up(c, lagging)
     assert c.leader() == leader
 
 
-def test_the_entry_that_the_follower_ends_with(make):
-    """The leader says another checksum of it: the follower takes its own log for a diverged one,
-    until the snapshot has taken its place."""
-    c, leader, away = make()
+def test_corrupt_copy_of_followers_last_entry(make):
+    """The leader sends a wrong checksum for it, so the follower considers its own log diverged
+    until a snapshot replaces it."""
+    c, leader, lagging = make()
     epoch, offset = c.place(leader, c.states()[leader]["last"])
     write(c, 200, node=leader)
     c.nodes[leader].disk.write(f"{PATH}/log/{epoch:016x}.seg", offset // 512 * 512, bytes(512))
-    catches_up(c, away)
+    assert_catches_up(c, lagging)
 
 
-def test_a_place_that_stays_unreadable(make):
-    """What lies behind it cannot be checked against it."""
-    c, leader, away = make()
+def test_persistent_log_read_error(make):
+    """Records after the unreadable block cannot be verified against it."""
+    c, leader, lagging = make()
     write(c, 200, node=leader)
     for nth in range(1, 7):
         c.nodes[leader].disk.fail("read", nth, errno.EIO)
-    catches_up(c, away)
+    assert_catches_up(c, lagging)
     assert c.leader() == leader

@@ -1,4 +1,4 @@
-"""Damage in the log where a snapshot holds what is damaged: what came after the snapshot stays."""
+"""Log corruption in entries that a snapshot covers must not lose the entries after the snapshot."""
 from __future__ import annotations
 
 import errno
@@ -14,63 +14,63 @@ PAGE = 4096
 SEGMENT = f"{PATH}/log/{1:016x}.seg"
 
 
-def saved(make, behind, **options):
-    """A node alone with a snapshot of some 40 entries, and so many behind it, killed at once."""
+def killed_after_snapshot(make, after, **options):
+    """Kill a single node that has a snapshot of about 40 entries, followed by `after` more."""
     c = make(1, snapshot_entries=1 << 30, snapshot_keep_bytes=0, **options)
     write(c, 40)
     c.run_for(SECOND)
     control.request_snapshot(c.nodes[0].driver)
     assert c.run_until(lambda: c.snapshots(0), SECOND)
-    write(c, behind)
+    write(c, after)
     before = c.items(0), c.states()[0]["last"]
     c.kill(0)
     return c, before
 
 
-def damaged(c, what):
+def corrupt(c, what):
     disk = c.nodes[0].disk
     if what == "entry":
         disk.flip(SEGMENT, 8 * (3 * PAGE + 3000))
     elif what == "sector":
         disk.write(SEGMENT, 3 * PAGE + 1024, bytes(512))
-    else:                                       # and the first record, which could replace it
-        disk.flip(SEGMENT, 8 * 20 if what == "header" else 8 * 8 + 1)       # the format's number
+    else:  # also corrupt the first record, from which the header could be rebuilt
+        disk.flip(SEGMENT, 8 * 20 if what == "header" else 8 * 8 + 1)       # format version
         disk.flip(SEGMENT, 8 * (3 * PAGE + 40))
 
 
 @pytest.mark.parametrize("what", ["entry", "sector", "header", "format"])
-@pytest.mark.parametrize("behind", [1, 30, 300])
+@pytest.mark.parametrize("after", [1, 30, 300])
 @pytest.mark.parametrize("strategy", [0, 1], ids=["DiskFirst", "MemFirst"])
-def test_the_log_goes_on_behind_it(make, strategy, behind, what):
-    """Whether a mark proves any of that or not; also over the next segments."""
-    c, before = saved(make, behind, strategy=strategy, segment_bytes=64 << 10)
-    damaged(c, what)
+def test_entries_after_the_snapshot_survive(make, strategy, after, what):
+    """Holds with or without a sync watermark for them, and across later segments."""
+    c, before = killed_after_snapshot(make, after, strategy=strategy, segment_bytes=64 << 10)
+    corrupt(c, what)
     for _ in range(2):
         c.boot(0)
         assert c.run_until(c.settled, 5 * SECOND)
         assert c.items(0) == before[0]
         assert "a snapshot covers entries up to" in " ".join(c.nodes[0].driver.core.notes)
         assert not c.states()[0]["recovering"]
-        write(c, 5)                             # it can be written to, and started again
+        write(c, 5)                             # the log stays writable and recoverable
         before = c.items(0), 0
         c.kill(0)
 
 
-def test_what_is_damaged_behind_it_too_is_refused(make):
-    c, _ = saved(make, 30, segment_bytes=1 << 20)
+def test_corruption_after_the_snapshot_prevents_startup(make):
+    c, _ = killed_after_snapshot(make, 30, segment_bytes=1 << 20)
     c.boot(0)
     c.run_for(SECOND)
-    place = c.place(0, c.states()[0]["snapshot"] + 3)
+    position = c.place(0, c.states()[0]["snapshot"] + 3)
     c.stop(0)
-    damaged(c, "entry")
-    c.nodes[0].disk.flip(SEGMENT, 8 * (place[1] + 40))
+    corrupt(c, "entry")
+    c.nodes[0].disk.flip(SEGMENT, 8 * (position[1] + 40))
     with pytest.raises(CorruptionError, match=r"entries up to \d+ were synced"):
         c.boot(0)
 
 
-def test_marks_of_the_log_that_it_took_the_place_of(make):
-    """A follower that was cut off as the leader had a longer log of a lower term. Two starts are
-    killed while they remove its files."""
+def test_watermarks_of_a_replaced_log_are_ignored(make):
+    """A partitioned ex-leader has a longer log from an earlier term, which a snapshot replaces. It
+    is killed twice during startup while deleting the old segments."""
     c = make(3, segment_bytes=16 << 10, snapshot_entries=30, snapshot_keep_bytes=0)
     old = c.leader()
     write(c, 5, node=old)

@@ -1,4 +1,4 @@
-"""Snapshots in the life of a node: taken, started from, installed; what each damage comes to."""
+"""Taking, loading, transferring and installing snapshots, including corrupt ones."""
 from __future__ import annotations
 
 import errno
@@ -21,7 +21,7 @@ VOTE, OFFER = 2, 13
 
 @pytest.fixture
 def make(make):
-    """Likewise, with small segments and snapshots."""
+    """Cluster factory with small segments and frequent snapshots."""
     def build(nodes=3, **options):
         return make(nodes, **{"segment_bytes": 16 << 10, "snapshot_entries": 30,
                               "snapshot_keep_bytes": 0, **options})
@@ -29,7 +29,7 @@ def make(make):
     return build
 
 
-def agree(c):
+def converge(c):
     assert c.run_until(c.settled, 15 * SECOND), c.states()
     states = [c.items(i) for i in range(len(c.nodes))]
     assert all(s == states[0] for s in states)
@@ -40,8 +40,8 @@ def follower(c):
     return next(i for i in range(len(c.nodes)) if i != c.leader())
 
 
-def left_behind(c):
-    """A follower that died before so many writes that its next entries are in no log."""
+def lagging_follower(c):
+    """Kill a follower and write until the entries it needs are compacted. Return its index."""
     node = follower(c)
     c.kill(node)
     write(c, 200, node=c.leader())
@@ -49,7 +49,7 @@ def left_behind(c):
 
 
 @STRATEGIES
-def test_the_log_behind_the_snapshot_before_the_newest_goes(make, strategy):
+def test_log_is_compacted_up_to_the_second_newest_snapshot(make, strategy):
     c = make(1, strategy=strategy)
     write(c, 200)
     c.run_for(SECOND)
@@ -61,10 +61,10 @@ def test_the_log_behind_the_snapshot_before_the_newest_goes(make, strategy):
     assert "0000000000000001.seg" not in c.nodes[0].disk.names(f"{PATH}/log")
 
 
-def test_a_damaged_entry_that_only_one_node_needs_is_sent_in_a_snapshot(make):
-    """The leader has it in its state, so nothing is lost; the follower would refuse it for ever."""
+def test_corrupt_entry_reaches_a_follower_by_snapshot(make):
+    """The leader has already applied the entry. The follower would reject the record forever."""
     c = make(snapshot_entries=1 << 30)
-    node = left_behind(c)
+    node = lagging_follower(c)
     leader = c.leader()
     c.nodes[leader].disk.flip(f"{PATH}/log/{2:016x}.seg", 8 * 13000)
     c.kill(3 - leader - node)
@@ -75,11 +75,11 @@ def test_a_damaged_entry_that_only_one_node_needs_is_sent_in_a_snapshot(make):
     write(c, 10, node=leader)
 
 
-def test_what_was_read_for_a_follower_may_be_compacted_meanwhile(make):
+def test_compaction_during_a_catch_up_read(make):
     c = make(snapshot_entries=1 << 30)
-    node = left_behind(c)
+    node = lagging_follower(c)
     leader = c.leader()
-    for wait in range(0, 4 * MS, 100):          # in each moment of the reading
+    for wait in range(0, 4 * MS, 100):          # at every point of the read
         c.boot(node)
         c.run_for(wait)
         control.request_snapshot(c.nodes[leader].driver)
@@ -91,34 +91,34 @@ def test_what_was_read_for_a_follower_may_be_compacted_meanwhile(make):
         write(c, 40, node=leader)
 
 
-def test_a_snapshot_that_would_fill_the_disk_is_not_fetched(make):
+def test_snapshot_that_would_fill_the_disk_is_not_fetched(make):
     c = make()
-    node = left_behind(c)
+    node = lagging_follower(c)
     c.boot(node)
     c.nodes[node].driver.core.transfer.has_space = lambda size: size < 100
     c.run_for(SECOND)
     assert "snapshot installed" not in c.counts
     assert not [n for n in c.nodes[node].disk.names(SNAPSHOTS) if n.endswith(".part")]
     c.nodes[node].driver.core.transfer.has_space = None
-    agree(c)
+    converge(c)
 
 
 @STRATEGIES
 @pytest.mark.parametrize("power", [False, True], ids=["kill", "power"])
-def test_a_start_goes_on_from_the_newest_snapshot(make, strategy, power):
+def test_restart_loads_the_newest_snapshot(make, strategy, power):
     c = make(1, strategy=strategy)
     write(c, 200)
     before, revision = c.items(0), c.states()[0]["revision"]
-    c.run_for(SECOND)                       # all is synced
+    c.run_for(SECOND)                       # everything is synced
     c.kill(0, power)
     c.boot(0)
     assert c.first(0) > 1
-    assert agree(c) == before
+    assert converge(c) == before
     assert c.states()[0]["revision"] % 10**9 == revision
     write(c, 1)
 
 
-def test_without_the_newest_the_one_before_and_the_log_make_the_same_state(make):
+def test_restart_falls_back_to_the_previous_snapshot(make):
     c = make(1)
     write(c, 200)
     before = c.items(0)
@@ -126,15 +126,15 @@ def test_without_the_newest_the_one_before_and_the_log_make_the_same_state(make)
     newest = c.snapshots(0)[-1]
     c.nodes[0].disk.flip(f"{SNAPSHOTS}/{newest}", 8 * 4100)
     c.boot(0)
-    assert agree(c) == before
+    assert converge(c) == before
     assert newest not in c.snapshots(0)
     assert newest + ".corrupt" in c.nodes[0].disk.names(SNAPSHOTS)
     write(c, 100)
     assert len(c.snapshots(0)) == 2
 
 
-def test_the_third_newest_stays_while_it_is_the_only_good_one(make):
-    """The process may have died before it removed it."""
+def test_third_newest_snapshot_is_kept_while_it_is_the_only_valid_one(make):
+    """It can still exist if the process died before deleting it."""
     c = make(snapshot_keep_bytes=100 << 10)
     node = follower(c)
     disk, older = c.nodes[node].disk, {}
@@ -153,16 +153,16 @@ def test_the_third_newest_stays_while_it_is_the_only_good_one(make):
         assert not c.states()[node]["recovering"]
         c.kill(node)
     c.boot(node)
-    agree(c)
+    converge(c)
 
 
 @STRATEGIES
-def test_no_snapshot_of_a_term_before_the_term_is_saved(make, strategy):
-    """Else a kill leaves a snapshot that knows a term whose vote is forgotten."""
+def test_snapshot_waits_until_its_term_is_persisted(make, strategy):
+    """Otherwise a kill could leave a snapshot from a term whose vote was lost."""
     c = make(5, strategy=strategy)
     write(c, 1)
     slow = follower(c)
-    while not c.snapshots(slow):                # the first comes when it likes
+    while not c.snapshots(slow):                # the first one is taken at a random index
         write(c, 1)
         c.run_for(100 * MS)
     due = int(c.snapshots(slow)[0][:16], 16) + 30
@@ -170,13 +170,13 @@ def test_no_snapshot_of_a_term_before_the_term_is_saved(make, strategy):
     c.run_for(SECOND)
     c.stall(slow, 60 * SECOND)
     write(c, 1, node=c.leader())
-    c.run_for(100 * MS)                         # a sync is under way: the next term waits for it
+    c.run_for(100 * MS)  # a sync is in progress, which delays saving the next term
     before = c.snapshots(slow)
     c.kill(c.leader())
     assert c.run_until(lambda: c.leader() not in (-1, slow), 9 * SECOND)
     c.run_for(SECOND)
-    assert c.states()[slow]["applied"] == due, "of the next term, and a snapshot is due"
-    assert c.states()[slow]["term"] == 1, "which is not saved"
+    assert c.states()[slow]["applied"] == due, "a snapshot in the next term should be due"
+    assert c.states()[slow]["term"] == 1, "the next term should not be persisted yet"
     assert c.snapshots(slow) == before
     c.kill(slow)
     c.boot(slow)
@@ -184,20 +184,20 @@ def test_no_snapshot_of_a_term_before_the_term_is_saved(make, strategy):
 
 
 @pytest.mark.parametrize("nth", [2, 3, 4])
-def test_one_that_the_disk_does_not_return_is_left_out(make, nth):
+def test_unreadable_snapshot_is_skipped(make, nth):
     c = make(1)
     write(c, 200)
     before = c.items(0)
     c.stop(0)
     newest = c.snapshots(0)[-1]
-    c.nodes[0].disk.fail("read", nth, errno.EIO)    # the first is that of `meta`
+    c.nodes[0].disk.fail("read", nth, errno.EIO)    # the first read is of `meta`
     c.boot(0)
-    assert agree(c) == before
+    assert converge(c) == before
     assert newest not in c.snapshots(0)
     write(c, 100)
 
 
-def test_without_any_snapshot_a_node_alone_refuses(make):
+def test_single_node_without_a_valid_snapshot_does_not_start(make):
     c = make(1)
     write(c, 200)
     c.stop(0)
@@ -207,15 +207,15 @@ def test_without_any_snapshot_a_node_alone_refuses(make):
     with pytest.raises(CorruptionError, match="nothing was changed"):
         c.boot(0)
     assert c.nodes[0].disk.names(SNAPSHOTS) == names
-    for name in names:                      # the disk is well again
+    for name in names:                      # undo the corruption
         c.nodes[0].disk.flip(f"{SNAPSHOTS}/{name}", 8 * 4100)
     c.boot(0)
-    agree(c)
+    converge(c)
 
 
 @pytest.mark.parametrize("lost", ["log", "snapshot"])
-def test_what_was_there_is_missed(make, lost):
-    """One of the two is not enough where the other held more."""
+def test_missing_log_or_snapshots_are_detected(make, lost):
+    """Neither the log nor the snapshots alone contain the full state."""
     c = make(1)
     write(c, 205)
     c.stop(0)
@@ -226,22 +226,22 @@ def test_what_was_there_is_missed(make, lost):
 
 
 @STRATEGIES
-def test_a_follower_whose_entries_are_gone_gets_the_snapshot(make, strategy):
+def test_follower_behind_the_compacted_log_gets_a_snapshot(make, strategy):
     c = make(strategy=strategy)
-    node = left_behind(c)
+    node = lagging_follower(c)
     c.boot(node)
-    agree(c)
+    converge(c)
     assert c.nodes[node].driver.core.transfer.installed >= 1
     assert c.first(node) > 1
     write(c, 10, node=node)
     c.kill(node)
-    c.boot(node)                            # from what was installed
-    agree(c)
+    c.boot(node)                            # from the installed snapshot
+    converge(c)
 
 
-def test_a_log_that_does_not_lead_to_the_snapshot_begins_anew(make):
-    """A node that died when a snapshot had its name, and the log was still the old one: longer than
-    the snapshot, but of another term."""
+def test_log_that_conflicts_with_the_snapshot_is_discarded(make):
+    """The node died after renaming the snapshot, but before replacing its log, which is longer than
+    the snapshot and from another term."""
     c = make()
     old = c.leader()
     for i in range(3):
@@ -254,8 +254,8 @@ def test_a_log_that_does_not_lead_to_the_snapshot_begins_anew(make):
     write(c, 70, node=leader)
     c.run_for(SECOND)
     term = c.states()[leader]["term"]
-    asked = views.build_frame(VOTE, 0, term, struct.pack("<QQ", 0, 0))
-    assert c.receive(old, leader, asked) is None        # so it knows of the term
+    request = views.build_frame(VOTE, 0, term, struct.pack("<QQ", 0, 0))
+    assert c.receive(old, leader, request) is None      # makes it adopt the term
     c.run_for(SECOND)
     c.kill(old)
     name = c.snapshots(leader)[-1]
@@ -265,12 +265,11 @@ def test_a_log_that_does_not_lead_to_the_snapshot_begins_anew(make):
     c.heal()
     c.boot(old)
     assert any("does not lead to the snapshot" in note for note in c.nodes[old].driver.core.notes)
-    assert b"never" not in agree(c)
+    assert b"never" not in converge(c)
 
 
 @pytest.mark.parametrize("who", ["follower", "leader"])
-def test_a_transfer_goes_on_where_it_stopped(make, who):
-    """Whichever side is started again."""
+def test_snapshot_transfer_resumes_after_a_restart(make, who):
     c = make()
     leader, (node, third) = c.leader(), [i for i in range(3) if i != c.leader()]
     c.kill(node)
@@ -280,7 +279,7 @@ def test_a_transfer_goes_on_where_it_stopped(make, who):
     write(c, 60, node=leader)
     c.run_for(SECOND)
     assert c.first(leader) > 10
-    c.kill(third)                           # so that nobody else can lead
+    c.kill(third)                           # so that no other node can become leader
     c.boot(node)
     got = 0
     for _ in range(3):
@@ -291,15 +290,15 @@ def test_a_transfer_goes_on_where_it_stopped(make, who):
         c.kill(victim)
         c.boot(victim)
     c.boot(third)
-    agree(c)
+    converge(c)
     assert c.nodes[node].driver.core.transfer.installed == 1
     size = len(c.nodes[node].disk.read(f"{SNAPSHOTS}/{c.snapshots(node)[0]}"))
     assert size > 1_800_000
     assert size * 0.99 <= got + received(c, node) <= 1.1 * size
 
 
-def test_a_transfer_ends_although_the_leader_takes_new_snapshots_faster(make):
-    """Else a slow connection would never bring one. The log that comes after it waits."""
+def test_transfer_completes_although_new_snapshots_outpace_it(make):
+    """Otherwise a slow link would never deliver one. The log after the snapshot is retained."""
     c = make()
     node, leader = follower(c), c.leader()
     c.kill(node)
@@ -319,14 +318,14 @@ def test_a_transfer_ends_although_the_leader_takes_new_snapshots_faster(make):
             break
     assert c.nodes[leader].driver.core.checkpoint.taken > before + 2
     assert c.nodes[node].driver.core.transfer.installed == 1
-    agree(c)
+    converge(c)
     assert c.nodes[node].driver.core.transfer.installed == 1
     assert received(c, node) < 1.1 * 6 * 600_000
     c.run_for(5 * SECOND)
-    assert c.nodes[leader].disk.freed == freed, "a turn does not wait until a large file is free"
+    assert c.nodes[leader].disk.freed == freed, "a step must not block on freeing a large file"
 
 
-def test_a_transfer_begins_anew_where_the_next_leader_has_another_file(make):
+def test_transfer_restarts_if_the_new_leader_has_a_different_snapshot(make):
     c = make()
     node, leader = follower(c), c.leader()
     c.kill(node)
@@ -338,14 +337,14 @@ def test_a_transfer_begins_anew_where_the_next_leader_has_another_file(make):
     c.boot(node)
     assert c.run_until(lambda: received(c, node), 10 * SECOND)
     c.ask_hand_over(leader)
-    agree(c)
+    converge(c)
     assert c.nodes[node].driver.core.transfer.installed == 1
 
 
-def test_an_offer_that_comes_late_puts_no_node_back(make):
-    """All of the snapshot lies there, and the log has brought more meanwhile."""
+def test_stale_snapshot_offer_does_not_roll_back_a_node(make):
+    """The complete snapshot is on disk, but the log has already advanced past it."""
     c = make()
-    node, leader, offers = left_behind(c), c.leader(), []
+    node, leader, offers = lagging_follower(c), c.leader(), []
 
     def spy(_, to, data):
         while data and to == node:
@@ -360,12 +359,12 @@ def test_an_offer_that_comes_late_puts_no_node_back(make):
     offer, body = offers[0]
     index = struct.unpack_from("<Q", body)[0]
     file = c.nodes[leader].disk.read(f"{SNAPSHOTS}/{index:016x}.snap")
-    agree(c)
+    converge(c)
     c.nodes[node].disk.leave(f"{SNAPSHOTS}/{index:016x}.snap.part", file)
     assert c.receive(node, leader, offer) is None
     c.run_for(SECOND)
     write(c, 20, node=leader)
-    agree(c)
+    converge(c)
     assert c.nodes[node].driver.core.transfer.installed == 1
 
 
@@ -373,7 +372,7 @@ def received(c, i):
     return c.nodes[i].driver.core.transfer.received
 
 
-def test_parts_of_other_snapshots_go(make):
+def test_partial_files_of_other_snapshots_are_deleted(make):
     c = make()
     node = follower(c)
     c.kill(node)
@@ -381,24 +380,24 @@ def test_parts_of_other_snapshots_go(make):
         c.nodes[node].disk.put(f"{SNAPSHOTS}/{name}", b"x" * 5000)
     write(c, 200, node=c.leader())
     c.boot(node)
-    agree(c)
+    converge(c)
     assert not [n for n in c.nodes[node].disk.names(SNAPSHOTS) if n.endswith(".part")]
 
 
-def test_pieces_are_spread_out_while_there_are_writes():
+def test_chunks_are_throttled_during_writes():
     idle = [(us, 7) for us in (1000, 1100, 1200)]
     busy = [(1300, 8), (3600, 9), (3700, 10), (6190, 11), (6200, 12)]
     assert views.served(idle + busy) == [True, True, True, False, False, True, False, True]
 
 
-def test_a_piece_that_does_not_come_is_asked_for_ever_more_seldom(tmp_path):
-    """A slow connection would bring each as often as it was asked for."""
-    seconds = [n for n in range(70) if views.asked(bytes(tmp_path), [0, *range(0, 70 * SECOND,
-                                                                            SECOND)])[n + 1]]
+def test_chunk_requests_back_off(tmp_path):
+    """On a slow link, every repeated request would deliver a duplicate chunk."""
+    times = [0, *range(0, 70 * SECOND, SECOND)]
+    seconds = [n for n in range(70) if views.asked(bytes(tmp_path), times)[n + 1]]
     assert seconds == [1, 3, 7, 15, 31, 61]
 
 
-def test_a_node_alone_keeps_no_log_for_others(make):
+def test_single_node_retains_no_log_for_followers(make):
     c = make(1, snapshot_keep_bytes=1 << 30)
     write(c, 200)
     c.run_for(SECOND)
@@ -406,8 +405,8 @@ def test_a_node_alone_keeps_no_log_for_others(make):
     assert c.first(0) > 1
 
 
-def test_a_part_that_was_never_synced_is_synced_before_it_counts(make):
-    """All had arrived when the process was killed: nothing more is written to the file."""
+def test_unsynced_partial_file_is_synced_before_install(make):
+    """All bytes had arrived before the kill, so no further write triggers a sync."""
     c = make()
     node, leader = follower(c), c.leader()
     c.kill(node)
@@ -422,22 +421,22 @@ def test_a_part_that_was_never_synced_is_synced_before_it_counts(make):
     c.kill(node, True)
     c.boot(node)
     assert not c.states()[node]["recovering"]
-    agree(c)
+    converge(c)
 
 
-def test_a_part_that_cannot_be_written_is_told_and_tried_again(make):
+def test_failed_write_of_a_partial_file_is_logged_and_retried(make):
     c = make()
-    node = left_behind(c)
+    node = lagging_follower(c)
     c.boot(node)
     c.fail(node, "open", 1)
     notes = c.nodes[node].driver.core.notes
     assert c.run_until(lambda: any("could not be written" in n for n in notes), 5 * SECOND)
-    agree(c)
+    converge(c)
 
 
-def test_a_damaged_part_is_fetched_again(make):
+def test_corrupt_partial_file_is_fetched_again(make):
     c = make()
-    node = left_behind(c)
+    node = lagging_follower(c)
     c.run_for(SECOND)
     c.at(c.now_us + 1, lambda: c.boot(node))
 
@@ -446,55 +445,55 @@ def test_a_damaged_part_is_fetched_again(make):
 
     assert c.run_until(lambda: part() and c.nodes[node].driver.core.transfer.received, 20 * SECOND)
     c.nodes[node].disk.flip(f"{SNAPSHOTS}/{part()[0]}", 8 * 4200)
-    assert c.run_until(lambda: not part(), 5 * SECOND), "it is of no use"
+    assert c.run_until(lambda: not part(), 5 * SECOND), "the corrupt file should be deleted"
     assert not c.nodes[node].driver.core.transfer.installed
     assert c.run_until(lambda: c.nodes[node].driver.core.transfer.installed, 60 * SECOND)
     size = len(c.nodes[node].disk.read(f"{SNAPSHOTS}/{c.snapshots(node)[0]}"))
     assert c.nodes[node].driver.core.transfer.received > 1.5 * size
-    agree(c)
+    converge(c)
 
 
-def test_a_part_that_cannot_be_read_is_fetched_again(make):
+def test_unreadable_partial_file_is_fetched_again(make):
     c = make()
-    node, leader = left_behind(c), c.leader()
+    node, leader = lagging_follower(c), c.leader()
     c.run_for(SECOND)
     name, disk = c.snapshots(leader)[-1], c.nodes[node].disk
     disk.leave(f"{SNAPSHOTS}/{name}.part", c.nodes[leader].disk.read(f"{SNAPSHOTS}/{name}"))
     c.boot(node)
     dropped = disk.calls("drop")
-    assert c.run_until(lambda: disk.calls("drop") > dropped, 20 * SECOND), "its header was read"
+    assert c.run_until(lambda: disk.calls("drop") > dropped, 20 * SECOND), "header was not read"
     c.fail(node, "read")
     assert c.run_until(lambda: c.nodes[node].driver.core.transfer.installed, 60 * SECOND)
     assert c.nodes[node].driver.core.transfer.received
-    agree(c)
+    converge(c)
 
 
-def test_an_installed_snapshot_that_is_lost_is_missed(make):
-    """Before anything else was written: nothing but its name tells of it."""
+def test_loss_of_an_installed_snapshot_is_detected(make):
+    """Nothing was written after the install, so only the file name records that it happened."""
     c = make()
     node = follower(c)
-    c.stop(node)                            # the hard state knows what was there
+    c.stop(node)                            # the hard state records the old log
     write(c, 200, node=c.leader())
     c.boot(node)
     assert c.run_until(lambda: c.nodes[node].driver.core.transfer.installed, 20 * SECOND)
     c.kill(node)
     for name in c.snapshots(node):
         c.damage_snapshot(node, name, 8 * 4100, True)
-    assert c.nodes[node].disk.names(f"{PATH}/log")      # of before, with marks that are true
+    assert c.nodes[node].disk.names(f"{PATH}/log")      # the old log, with valid watermarks
     c.boot(node)
     assert c.states()[node]["recovering"]
-    agree(c)
+    converge(c)
 
 
-def test_a_node_that_lost_its_only_snapshot_is_in_doubt_and_gets_another(make):
+def test_node_that_lost_its_only_snapshot_recovers_from_the_leader(make):
     c = make()
-    node = left_behind(c)
+    node = lagging_follower(c)
     c.boot(node)
-    agree(c)
+    converge(c)
     c.stop(node)
     for name in c.snapshots(node):
         c.damage_snapshot(node, name, 8 * 4100, True)
     c.boot(node)
     assert c.states()[node]["recovering"]
-    agree(c)
+    converge(c)
     assert c.run_until(lambda: not c.states()[node]["recovering"], 150 * MS)     # a heartbeat

@@ -1,6 +1,6 @@
-"""Whole cores in one process: load and faults from a seed, then peace; all checked at each step.
+"""Simulated clusters under seeded load and faults, with invariants checked at every step.
 
-A seed that fails is told by `python -m tests.sim --seed N --trace`.
+To trace a failing seed, run `python -m tests.sim --seed N --trace`.
 """
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from dengine._core.base.interfaces import Status
 from dengine._core.inspect.reader import SEGMENT_DATA
 from dengine._core.node import status
 from dengine.errors import ConfigError, StorageError
-from tests.core.clusters import done, followers
+from tests.core.clusters import followers, wait_for
 from tests.sim import history
 from tests.sim.checks import Violation
 from tests.sim.plan import Fault, Plan, plan
@@ -24,13 +24,13 @@ FOUND = Path(__file__).parents[1] / "sim" / "found"
 MS = 1000
 SECOND = 1_000_000
 LINEARIZABLE, LEASE, EVENTUAL = 0, 1, 2
-VOTED, READ, GRANTED = 3, 9, 10  # kinds of frames
+VOTED, READ, GRANTED = 3, 9, 10  # frame types
 POLICIES = (LINEARIZABLE, LEASE, EVENTUAL)
 STRATEGIES = pytest.mark.parametrize("strategy", [0, 1], ids=["DiskFirst", "MemFirst"])
 
 
 @pytest.mark.parametrize("path", sorted(FOUND.glob("*.json")), ids=lambda path: path.stem)
-def test_plans_that_found_something(path):
+def test_regression_plans(path):
     run(Plan.loads(path.read_text()))
 
 
@@ -43,7 +43,7 @@ def test_random_runs(nodes, strategy):
         run(seed, nodes=nodes, strategy=strategy, load_ms=4000)
 
 
-def test_equal_seeds_are_equal_runs():
+def test_runs_are_deterministic():
     first, second = (run(99, nodes=3, load_ms=3000) for _ in range(2))
     assert first.cluster.digest == second.cluster.digest
     assert first.cluster.steps == second.cluster.steps
@@ -51,9 +51,9 @@ def test_equal_seeds_are_equal_runs():
 
 
 @pytest.mark.long
-def test_a_clock_beyond_the_bound_is_noticed():
-    """Leases hold while clocks drift less than lease and promise differ; beyond, a check sees."""
-    fast = 3_000_000                                # ppm: a follower's promise ends too early
+def test_excessive_clock_drift_is_detected():
+    """Leases are safe only while drift is below the margin to the minimum election timeout."""
+    fast = 3_000_000                                # ppm; followers become free to vote too early
     found = []
     for seed in range(40):
         if any("primary" in x or "stale" in x for x in found):
@@ -66,32 +66,32 @@ def test_a_clock_beyond_the_bound_is_noticed():
             current.cluster.set_clock(node, 1_000_000, fast * (node != 0))
         try:
             current()
-        except Violation as wrong:
-            found.append(str(wrong))
+        except Violation as violation:
+            found.append(str(violation))
         finally:
             current.close()
     assert any("primary" in x or "stale" in x for x in found), found
 
 
 # --------------------------------------------------------------------------------- named scenarios
-def primary(cluster):
+def primaries(cluster):
     states = enumerate(cluster.states())
     return [i for i, s in states if s and s["role"] == "leader" and s["lease_ms"]]
 
 
 @STRATEGIES
-def test_every_node_takes_writes_and_reads(make, strategy):
+def test_every_node_serves_writes_and_reads(make, strategy):
     c = make(strategy=strategy)
     puts = [c.put(i, b"k%d" % i, b"v%d" % i) for i in range(3)]
-    assert done(c, *puts) == [0, 0, 0]
-    asked = [(i, j, p) for i in range(3) for j in range(3) for p in (LINEARIZABLE, LEASE)]
-    reads = [c.get(i, b"k%d" % j, p) for i, j, p in asked]
-    done(c, *reads)
-    assert [r.value for r in reads] == [b"v%d" % j for _, j, _ in asked]
+    assert wait_for(c, *puts) == [0, 0, 0]
+    requests = [(i, j, p) for i in range(3) for j in range(3) for p in (LINEARIZABLE, LEASE)]
+    reads = [c.get(i, b"k%d" % j, p) for i, j, p in requests]
+    wait_for(c, *reads)
+    assert [r.value for r in reads] == [b"v%d" % j for _, j, _ in requests]
 
 
 @pytest.mark.parametrize("missing", [0, 1, 2])
-def test_a_cluster_is_formed_by_all_of_its_first_voters_only(make, missing):
+def test_bootstrap_requires_all_initial_voters(make, missing):
     c = make(settle=False)
     c.start([i for i in range(3) if i != missing])
     c.run_for(10 * SECOND)
@@ -101,8 +101,8 @@ def test_a_cluster_is_formed_by_all_of_its_first_voters_only(make, missing):
     assert c.run_until(c.settled, 3 * SECOND)
 
 
-def test_a_directory_that_the_configuration_does_not_name_counts_for_nothing(make):
-    """One voter lost its directory, one is down: no vote, no acknowledgement is enough."""
+def test_wiped_voter_does_not_count_towards_quorum(make):
+    """With one voter wiped and another down, nothing commits and no leader is elected."""
     c = make()
     leader, (wiped, down) = c.leader(), followers(c)
     for i in (wiped, down):
@@ -110,20 +110,20 @@ def test_a_directory_that_the_configuration_does_not_name_counts_for_nothing(mak
     c.wipe(wiped)
     c.boot(wiped)
     write = c.put(leader, b"k", b"v", 3 * SECOND)
-    assert done(c, write) in ([3], [4])
+    assert wait_for(c, write) in ([3], [4])
     c.run_for(10 * SECOND)
-    assert primary(c) == []
+    assert primaries(c) == []
     assert c.states()[wiped]["last"] == 0
     c.kill(leader)
     c.boot(leader)
     c.run_for(10 * SECOND)
-    assert primary(c) == []
+    assert primaries(c) == []
     c.boot(down)
-    assert c.run_until(lambda: primary(c) != [], 3 * SECOND)
-    assert done(c, c.put(down, b"k2", b"v2")) == [0]
+    assert c.run_until(lambda: primaries(c) != [], 3 * SECOND)
+    assert wait_for(c, c.put(down, b"k2", b"v2")) == [0]
 
 
-def test_an_empty_node_beside_a_log_forms_no_cluster(make):
+def test_empty_node_does_not_bootstrap_when_a_peer_has_a_log(make):
     c = make()
     wiped = followers(c)[0]
     c.kill(wiped)
@@ -131,35 +131,35 @@ def test_an_empty_node_beside_a_log_forms_no_cluster(make):
     c.boot(wiped)
     c.run_for(5 * SECOND)
     assert c.states()[wiped]["connected"] != []
-    assert c.states()[wiped]["role"] == "follower", "nobody has to vote for it"
+    assert c.states()[wiped]["role"] == "follower", "it must not start an election"
 
 
 @STRATEGIES
-def test_a_formed_cluster_starts_with_a_majority(make, strategy):
+def test_bootstrapped_cluster_restarts_with_a_majority(make, strategy):
     c = make(strategy=strategy)
     write = c.put(0, b"k", b"v")
-    done(c, write)
+    wait_for(c, write)
     for i in range(3):
         c.kill(i)
     c.boot(1)
     c.boot(2)
     read = c.get(1, b"k", LINEARIZABLE)
-    assert done(c, read) == [0]
+    assert wait_for(c, read) == [0]
     assert read.value == b"v"
 
 
-def test_a_leader_that_is_killed_is_replaced_within_two_seconds(make):
+def test_killed_leader_is_replaced_within_two_seconds(make):
     for seed in range(8):
         c = make(seed=seed)
         c.kill(c.leader())
         began = c.now_us
-        c.run_for(50 * MS)  # what was sent to the dead leader has an unknown outcome
+        c.run_for(50 * MS)  # a write sent to the dead leader would have an unknown outcome
         write = c.put(next(i for i in range(3) if c.nodes[i].alive), b"k", b"v")
-        assert done(c, write) == [0]
+        assert wait_for(c, write) == [0]
         assert c.now_us - began < 2 * SECOND
 
 
-def test_no_leader_no_answer_but_an_eventual_one(make):
+def test_only_eventual_reads_succeed_without_a_leader(make):
     c = make()
     one = followers(c)[0]
     for i in range(3):
@@ -168,23 +168,23 @@ def test_no_leader_no_answer_but_an_eventual_one(make):
     c.run_for(2 * SECOND)
     write = c.put(one, b"k", b"v", 1 * SECOND)
     reads = [c.get(one, b"k", policy, 1 * SECOND) for policy in POLICIES]
-    assert done(c, write, *reads) == [3, 5, 5, 1]
+    assert wait_for(c, write, *reads) == [3, 5, 5, 1]
     assert c.now_us < 10 * SECOND
 
 
-def test_a_partitioned_leader_is_primary_no_longer_than_its_lease(make):
+def test_partitioned_leader_stops_serving_when_its_lease_expires(make):
     c = make()
     old = c.leader()
     for i in followers(c):
         c.cut(old, i)
     c.run_for(520 * MS)
-    assert primary(c) == []
-    assert c.run_until(lambda: primary(c) not in ([], [old]), 2 * SECOND)
+    assert primaries(c) == []
+    assert c.run_until(lambda: primaries(c) not in ([], [old]), 2 * SECOND)
     stale = c.get(old, b"k", LEASE, 300 * MS)
-    assert done(c, stale) == [5]
+    assert wait_for(c, stale) == [5]
 
 
-def test_a_node_without_the_leader_s_connection_disturbs_nobody(make):
+def test_follower_cut_off_from_the_leader_causes_no_election(make):
     c = make()
     leader, (lost, _) = c.leader(), followers(c)
     c.cut(leader, lost)
@@ -195,7 +195,7 @@ def test_a_node_without_the_leader_s_connection_disturbs_nobody(make):
     assert c.run_until(c.settled, 3 * SECOND)
 
 
-def test_a_rejoining_node_disturbs_nobody(make):
+def test_rejoining_node_causes_no_election(make):
     c = make()
     leader, (lost, other) = c.leader(), followers(c)
     c.cut(leader, lost)
@@ -207,11 +207,11 @@ def test_a_rejoining_node_disturbs_nobody(make):
     assert {s["term"] for s in c.states()} == {1}
 
 
-def test_a_pause_does_not_end_in_an_election(make):
-    """What lay in the socket is read before the clock is looked at."""
+def test_pause_causes_no_election(make):
+    """After a pause, buffered input is processed before timers."""
     for seed in range(10):
         c = make(seed=seed)
-        c.run_for(SECOND)                       # no job of its disk ends during the pause
+        c.run_for(SECOND)                       # so that no disk job completes during the pause
         slow = followers(c)[0]
         terms = {s["term"] for s in c.states()}
         for _ in range(3):
@@ -219,22 +219,22 @@ def test_a_pause_does_not_end_in_an_election(make):
             c.run_for(3 * SECOND - 1)
             for _ in range(300):
                 c.step()
-                assert c.states()[slow]["role"] == "follower", "not even a pre-vote"
+                assert c.states()[slow]["role"] == "follower", "it must not even start a pre-vote"
         assert {s["term"] for s in c.states()} == terms
 
 
-def test_a_node_with_a_stalled_disk_hands_over_by_stepping_down(make):
+def test_leader_with_a_stalled_disk_steps_down(make):
     c = make()
     slow = c.leader()
     c.stall(slow, 20 * SECOND)
     c.put(slow, b"k", b"v")
     assert c.run_until(lambda: c.leader() not in (-1, slow), 5 * SECOND)
     write = c.put(c.leader(), b"k2", b"v2")
-    assert done(c, write) == [0]
+    assert wait_for(c, write) == [0]
 
 
-def test_a_stalled_disk_stops_no_node(make):
-    """Terms rise while nothing is saved: the hard state waits, no ring of jobs overflows."""
+def test_stalled_disk_does_not_crash_a_node(make):
+    """The term rises while nothing can be saved. The job queue must not overflow."""
     c = make()
     slow, other = followers(c)
     c.run_for(SECOND)
@@ -245,21 +245,22 @@ def test_a_stalled_disk_stops_no_node(make):
         assert c.receive(slow, other, build_frame(VOTED, 0, term, b"")) is None
         c.run_for(1 * MS)
     assert c.nodes[slow].driver.core.raft.term == 199
-    assert c.states()[slow]["term"] < 100           # what is not saved is not told
+    assert c.states()[slow]["term"] < 100           # an unsaved term is not reported
 
 
 @STRATEGIES
-def test_no_entry_of_a_term_is_written_before_the_term_is_saved(make, strategy):
-    """Else a kill leaves a log that knows a term whose vote is forgotten: it could vote again."""
+def test_entries_are_not_written_before_their_term_is_persisted(make, strategy):
+    """Otherwise a kill could leave entries of a term whose vote was lost, allowing a second
+    vote."""
     c = make(nodes=5, strategy=strategy)
     slow = followers(c)[0]
-    done(c, c.put(slow, b"k", b"v"))
+    wait_for(c, c.put(slow, b"k", b"v"))
     c.stall(slow, 60 * SECOND)
-    done(c, c.put(c.leader(), b"k", b"v"))
-    c.run_for(100 * MS)  # a sync is under way: the next term has to wait for it
+    wait_for(c, c.put(c.leader(), b"k", b"v"))
+    c.run_for(100 * MS)  # a sync is in progress, which delays saving the next term
     before = c.states()[slow]["last"]
     c.kill(c.leader())
-    assert c.run_until(lambda: primary(c) != [] and c.states()[slow]["last"] > before, 9 * SECOND)
+    assert c.run_until(lambda: primaries(c) != [] and c.states()[slow]["last"] > before, 9 * SECOND)
     c.run_for(100 * MS)
     c.kill(slow)
     c.boot(slow)
@@ -270,7 +271,7 @@ def test_no_entry_of_a_term_is_written_before_the_term_is_saved(make, strategy):
     assert c.run_until(c.settled, 5 * SECOND)
 
 
-def test_at_rest_both_copies_of_the_hard_state_are_equal(make):
+def test_both_copies_of_the_hard_state_match_when_idle(make):
     c = make()
     c.run_for(100_000)                          # the save that follows the first commit
     for node in c.nodes:
@@ -279,13 +280,13 @@ def test_at_rest_both_copies_of_the_hard_state_are_equal(make):
         assert meta[:PAGE] == meta[PAGE:]
 
 
-def test_a_failed_sync_of_a_start_is_doubt_at_the_next(make):
-    """What the run before left unsynced may be gone, and the kernel tells it only once."""
+def test_failed_sync_at_startup_makes_the_next_start_recovering(make):
+    """Unsynced data from the previous run may be lost, and the kernel reports that only once."""
     c = make()
     node = followers(c)[0]
-    c.run_for(100_000)                          # no save is under way
+    c.run_for(100_000)                          # no save is in progress
     c.kill(node)
-    c.nodes[node].disk.fail("sync", 2, errno.EIO)       # after the hard state: of the first segment
+    c.nodes[node].disk.fail("sync", 2, errno.EIO)       # the first segment, after the hard state
     with pytest.raises(StorageError, match="the log could not be synced"):
         c.boot(node)
     c.boot(node)
@@ -294,11 +295,11 @@ def test_a_failed_sync_of_a_start_is_doubt_at_the_next(make):
 
 @pytest.mark.parametrize("strategy", [0, 1])
 @pytest.mark.parametrize("memo", [True, False])
-def test_a_failed_write_is_doubt_at_the_next_start(make, strategy, memo):
-    """The turn may be the first to notice that a disk is gone; and no sync comes after that."""
+def test_failed_write_makes_the_next_start_recovering(make, strategy, memo):
+    """An inline write may be the first call to see a disk failure, with no sync after it."""
     c = make(strategy=strategy)
     node, other = followers(c)
-    c.run_for(200 * MS)                         # no save is under way
+    c.run_for(200 * MS)                         # no save is in progress
     if not memo:
         c.nodes[node].disk.keep_no_memo()
     c.fail(node, "write")
@@ -308,16 +309,16 @@ def test_a_failed_write_is_doubt_at_the_next_start(make, strategy, memo):
     assert c.states()[node]["recovering"]
 
 
-def test_a_recovering_node_is_no_replica(make):
-    """It follows and hears its leader; but whoever asks may be told less than was acknowledged."""
+def test_recovering_node_is_not_reported_as_a_replica(make):
+    """It follows the leader, but may lack acknowledged writes."""
     c = make()
     node, other = followers(c)
-    c.run_for(200 * MS)                         # no save is under way
+    c.run_for(200 * MS)                         # no save is in progress
     c.fail(node, "sync")
     c.put(other, b"k", b"v")
     assert c.run_until(lambda: not c.nodes[node].alive, SECOND)
     c.boot(node)
-    c.stall(node, SECOND)                       # it hears of new entries, and cannot keep them
+    c.stall(node, SECOND)                       # it receives entries but cannot persist them
     c.put(other, b"k", b"w")
     c.run_for(500 * MS)
     state = c.states()[node]
@@ -330,13 +331,13 @@ def test_a_recovering_node_is_no_replica(make):
 
 
 @pytest.mark.parametrize("wiped", [0, 1, 2])
-def test_nodes_that_lost_their_logs_form_no_second_cluster(make, wiped):
-    """Hard state knows that there was one; nodes without any cannot persuade it."""
+def test_nodes_that_lost_their_logs_do_not_bootstrap_again(make, wiped):
+    """The hard state records that a cluster existed. Wiped nodes cannot override that."""
     c = make()
     c.run_for(200 * MS)
     for node in range(3):
         c.stop(node)
-        c.damage(node, 1, 1, 8 * SEGMENT_DATA)  # for the checks: nothing of it counts
+        c.damage(node, 1, 1, 8 * SEGMENT_DATA)  # tells the checker that the log is lost
         for name in c.nodes[node].disk.names("/node/log"):
             c.nodes[node].disk.remove(f"/node/log/{name}")
     for node in range(wiped):
@@ -348,8 +349,9 @@ def test_nodes_that_lost_their_logs_form_no_second_cluster(make, wiped):
     assert [s["formed"] for s in c.states()] == [False] * 3
 
 
-def test_the_promise_is_the_cluster_s(make):
-    """A follower's own file cannot shorten what the leader's lease relies on."""
+def test_minimum_election_timeout_is_fixed_at_bootstrap(make):
+    """A follower's local configuration cannot shorten the timeout that the leader lease relies
+    on."""
     c = make()
     node = followers(c)[0]
     c.kill(node)
@@ -359,7 +361,7 @@ def test_the_promise_is_the_cluster_s(make):
 
 
 @STRATEGIES
-def test_a_node_that_missed_a_hundred_elections_catches_up(make, strategy):
+def test_node_catches_up_after_a_hundred_elections(make, strategy):
     c = make(strategy=strategy, segment_bytes=1 << 20)
     late = followers(c)[0]
     c.kill(late)
@@ -369,56 +371,56 @@ def test_a_node_that_missed_a_hundred_elections_catches_up(make, strategy):
             c.kill(i)
         for i in others:
             c.boot(i)
-        assert c.run_until(lambda: primary(c) != [], 20 * SECOND)
+        assert c.run_until(lambda: primaries(c) != [], 20 * SECOND)
     c.boot(late)
     assert c.run_until(c.settled, 5 * SECOND)
     assert c.states()[late]["term"] > 64
 
 
 @STRATEGIES
-def test_catching_up_from_old_segments(make, strategy):
-    """Entries that are in no map are read by the preparer."""
+def test_catch_up_from_old_segments(make, strategy):
+    """Entries in unmapped segments are read by a background thread."""
     c = make(strategy=strategy, segment_bytes=1 << 20)
     late = followers(c)[0]
     c.kill(late)
     for i in range(60):
-        done(c, c.put(c.leader(), b"k%d" % (i % 5), b"%d" % i + b"." * 200_000))
+        wait_for(c, c.put(c.leader(), b"k%d" % (i % 5), b"%d" % i + b"." * 200_000))
     c.boot(late)
     assert c.run_until(c.settled, 10 * SECOND)
     history.check(c.commands(), c.clients, c.configs())
 
 
 @STRATEGIES
-def test_a_large_write_behind_a_thousand_small_ones(make, strategy):
+def test_large_write_after_a_thousand_small_ones(make, strategy):
     c = make(strategy=strategy)
     node = followers(c)[0]
     puts = [c.put(node, b"k%d" % i, b"%d" % i + b"." * 1000) for i in range(1030)]
     puts.append(c.put(node, b"large", b"x" * (1 << 20)))
-    assert set(done(c, *puts)) == {0}
+    assert set(wait_for(c, *puts)) == {0}
 
 
-def test_a_single_node_reads_before_it_leads(make):
+def test_single_node_accepts_reads_before_its_election(make):
     c = make(nodes=1, settle=False)
     c.start()
     reads = [c.get(0, b"k", policy) for policy in POLICIES]
-    assert done(c, *reads, within_us=SECOND) == [1, 1, 1]
+    assert wait_for(c, *reads, within_us=SECOND) == [1, 1, 1]
 
 
 @STRATEGIES
-def test_an_entry_of_an_earlier_process_answers_nobody(make, strategy):
-    """The log may hold entries with the session and the numbers that a new process uses."""
+def test_replayed_entry_does_not_complete_a_new_request(make, strategy):
+    """The log may contain entries with the session and sequence numbers that a new process uses."""
     c = make(nodes=1, strategy=strategy)
-    assert done(c, c.put(0, b"k", b"old")) == [0]
+    assert wait_for(c, c.put(0, b"k", b"old")) == [0]
     c.kill(0)
     c.boot(0)
-    new = c.put(0, b"k", b"new")  # waits while the old one is applied again
-    assert done(c, new) == [0]
+    new = c.put(0, b"k", b"new")  # waits while the old write is replayed
+    assert wait_for(c, new) == [0]
     assert new.revision == 2
 
 
 @pytest.mark.parametrize("again", [False, True], ids=["connected", "connected again"])
-def test_a_read_index_goes_to_the_connection_that_asked(make, again):
-    """A process that was started since counts its tickets from one again."""
+def test_read_index_is_sent_only_on_the_requesting_connection(make, again):
+    """A restarted process numbers its read requests from 1 again."""
     c = make()
     leader, node, granted = c.leader(), followers(c)[0], []
 
@@ -437,19 +439,19 @@ def test_a_read_index_goes_to_the_connection_that_asked(make, again):
     if again:
         c.disconnect(leader, node)
         c.run_for(50 * MS)
-    c.heal(leader, node)  # the first to confirm is the one that asked
+    c.heal(leader, node)  # the requester is the first to confirm
     assert c.run_until(lambda: node + 1 in c.states()[leader]["connected"], SECOND)
     c.run_for(200 * MS)
     assert c.leader() == leader
     assert len(granted) == (0 if again else 1)
 
 
-def test_a_lease_read_waits_until_all_that_is_committed_is_applied(make):
-    """A new leader has much to apply; a state of the past is not the answer."""
+def test_lease_read_waits_until_committed_entries_are_applied(make):
+    """A new leader with an apply backlog must not serve stale state."""
     c = make()
     old, others = c.leader(), followers(c)
     for i in others:
-        c.cut(i, old, both=False)  # it hears of no acknowledgement
+        c.cut(i, old, both=False)  # the leader receives no acknowledgements
     for i in range(3000):
         c.put(old, b"k", b"%d" % i)
     c.run_for(100 * MS)
@@ -457,21 +459,21 @@ def test_a_lease_read_waits_until_all_that_is_committed_is_applied(make):
     reads = []
 
     def applying():
-        return [i for i in primary(c) if c.states()[i]["applied"] < c.states()[i]["commit"]]
+        return [i for i in primaries(c) if c.states()[i]["applied"] < c.states()[i]["commit"]]
 
     assert c.run_until(applying, 5 * SECOND)
     while applying():
         reads += [c.get(i, b"k", LEASE) for i in applying()]
         c.step()
-    assert set(done(c, *reads)) == {0}
+    assert set(wait_for(c, *reads)) == {0}
     assert {r.value for r in reads} == {b"2999"}
 
 
-def test_a_leader_that_stepped_down_is_not_asked_in_a_loop(make):
+def test_requests_to_a_former_leader_do_not_busy_loop(make):
     c = make()
     old, (one, _) = c.leader(), followers(c)
     c.stall(old, 10 * SECOND)
-    done(c, c.put(old, b"k", b"v", 100 * MS))
+    wait_for(c, c.put(old, b"k", b"v", 100 * MS))
     c.run_until(lambda: c.states()[old]["role"] != "leader", 5 * SECOND)
     before = c.frames
     c.put(one, b"k1", b"v1")
@@ -480,7 +482,7 @@ def test_a_leader_that_stepped_down_is_not_asked_in_a_loop(make):
     assert c.frames - before < 1000
 
 
-def test_a_follower_of_no_leader_runs_no_endless_turns(make):
+def test_follower_without_a_leader_does_not_busy_loop(make):
     c = make()
     old = c.leader()
     for i in followers(c):
@@ -492,11 +494,11 @@ def test_a_follower_of_no_leader_runs_no_endless_turns(make):
 
 
 @pytest.mark.parametrize(("size", "status"), [(40, "MALFORMED"), (17 << 20, "TOO_LARGE")])
-def test_a_command_that_apply_would_refuse(make, size, status):
-    """It never enters a log, whichever node is asked."""
+def test_invalid_command_is_rejected_before_it_is_appended(make, size, status):
+    """This holds on every node."""
     c = make()
     c.run_for(SECOND)
     before = [state["last"] for state in c.states()]
-    asked = [c.write(node, b"\x06" + b"\xff" * size) for node in range(3)]
-    assert done(c, *asked) == [Status[status]] * 3
+    requests = [c.write(node, b"\x06" + b"\xff" * size) for node in range(3)]
+    assert wait_for(c, *requests) == [Status[status]] * 3
     assert [state["last"] for state in c.states()] == before

@@ -1,4 +1,4 @@
-"""Records, commands and configurations against a plain encoder, and whatever is damaged in them."""
+"""Encoding of records, commands and configurations: a reference encoder, and corrupt input."""
 import struct
 from itertools import product
 
@@ -29,7 +29,7 @@ def record(term: int, index: int, kind: int, payload: bytes, crc: int, flags: in
 
 # ------------------------------------------------------------------------------------ records
 @given(st.integers(1, 2**64 - 1), u64, st.integers(1, 3), st.binary(max_size=100), u32)
-def test_a_record_is_what_the_format_says(
+def test_record_matches_the_reference_encoding(
         term: int, index: int, kind: int, payload: bytes, crc: int) -> None:
     data = views.encode_record(term, index, kind, payload, crc)
     assert data == record(term, index, kind, payload, crc)
@@ -37,10 +37,10 @@ def test_a_record_is_what_the_format_says(
     assert views.check_record(data + b"behind", index, 0, crc) == OK
 
 
-def test_a_record_must_continue_the_chain() -> None:
+def test_record_must_continue_the_chain() -> None:
     data = record(5, 9, 2, b"payload", 77)
     assert views.check_record(data, 9, 5, 77) == views.check_record(data, 9, 1, 77) == OK
-    assert views.check_record(data, 9, 6, 77) == ORDER             # terms never fall
+    assert views.check_record(data, 9, 6, 77) == ORDER             # terms never decrease
     assert views.check_record(data, 8, 5, 77) == ORDER
     assert views.check_record(data, 10, 5, 77) == ORDER
     assert views.check_record(data, 9, 5, 78) == CRC
@@ -53,7 +53,7 @@ def test_every_flipped_bit_of_a_record_is_refused(size: int) -> None:
     for bit in range(8 * len(data)):
         damaged = bytearray(data)
         damaged[bit // 8] ^= 1 << bit % 8
-        padding = bit // 8 >= 32 + size                             # in no checksum, never read
+        padding = bit // 8 >= 32 + size                             # not checksummed, never read
         assert (views.check_record(bytes(damaged), 9, 5, 77) == OK) == padding
 
 
@@ -74,7 +74,7 @@ def test_lengths_are_limited() -> None:
 
 @pytest.mark.parametrize("fields", [{"kind": 0}, {"kind": 99}, {"kind": 255}, {"flags": 1},
                                     {"zero": 1}, {"raw": 1}])
-def test_what_a_newer_version_wrote_is_named_as_such(fields: dict[str, int]) -> None:
+def test_record_from_a_newer_version_is_recognized(fields: dict[str, int]) -> None:
     data = record(**{"term": 5, "index": 9, "kind": 2, "payload": b"x", "crc": 7, **fields})
     assert views.check_record(data, 9, 5, 7) == KIND
 
@@ -95,7 +95,7 @@ def command(op: int, key: bytes, value: bytes | None, compare: int = 0, revision
 
 
 @given(st.binary(min_size=1, max_size=50), st.binary(max_size=50), st.integers(0, 1), u64)
-def test_a_command_is_what_the_format_says(
+def test_command_matches_the_reference_encoding(
         key: bytes, value: bytes, compare: int, revision: int) -> None:
     cases = [
         (views.encode_put(key, value), 1, value, 0, 0),
@@ -129,21 +129,21 @@ def batch(changes: Changes, count: int | None = None) -> bytes:
 
 @given(st.lists(st.tuples(st.binary(min_size=1, max_size=50), st.none() | st.binary(max_size=50)),
                 min_size=1, max_size=20))
-def test_a_batch_is_what_the_format_says(changes: Changes) -> None:
+def test_batch_matches_the_reference_encoding(changes: Changes) -> None:
     data = batch(changes)
     assert views.encode_batch(changes) == data
     assert views.decode_command(data) == (5, 0, 0, 0, changes)
 
 
 def test_fields_of_a_batch_are_checked() -> None:
-    """All of them, before the first change is made."""
+    """The whole batch is validated before its first change is applied."""
     good: Changes = [(b"k", b"v"), (b"l", None)]
     assert views.decode_command(batch(good * 5000))[4] == good * 5000
     bad = [batch([]), batch([*good, (b"", b"v")]), batch([*good, (b"k" * (MAX_KEY + 1), None)]),
            batch([*good, (b"k", b"v" * (MAX_VALUE + 1))]), batch(good * 5000 + good[:1]),
-           batch([(b"k", bytes(MAX_VALUE)), (b"l", bytes(MAX_VALUE))]),  # no record holds it
+           batch([(b"k", bytes(MAX_VALUE)), (b"l", bytes(MAX_VALUE))]),  # exceeds a record
            batch(good, 1), batch(good, 3), batch(good, 2**32 - 1)]
-    for at, wrong in ((30, 1), (43, 1)):        # what is zero, the value of a delete
+    for at, wrong in ((30, 1), (43, 1)):        # a reserved byte, the value length of a delete
         data = bytearray(batch([(b"k", b"v"), (b"l", None), (b"m", b"")]))
         data[at] = wrong
         bad.append(bytes(data))
@@ -174,7 +174,7 @@ def test_every_truncated_or_longer_command_is_refused(data: bytes) -> None:
 
 
 @pytest.mark.parametrize("data", VALID, ids=lambda d: str(d[0]))
-def test_a_damaged_command_never_reads_beyond_its_end(data: bytes) -> None:
+def test_decoding_a_corrupt_command_stays_in_bounds(data: bytes) -> None:
     for bit in range(8 * len(data)):
         damaged = bytearray(data)
         damaged[bit // 8] ^= 1 << bit % 8
@@ -191,8 +191,8 @@ OPS = {1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 15, 16}
 KEYED = {64 + op for op in OPS}
 
 
-def test_a_command_under_an_idempotency_key() -> None:
-    """Hashes of key and request stand before the fields; a session is never registered so."""
+def test_command_with_an_idempotency_key() -> None:
+    """The key and request hashes precede the fields. A session registration cannot have them."""
     hashes = struct.pack("<QQQ", 5, 6, 7)
     plain = command(3, b"key", b"value", revision=9, session=(1, 2, 3))
     keyed = bytes([plain[0] + 64]) + plain[1:25] + hashes + plain[25:]
@@ -206,7 +206,7 @@ def test_a_command_under_an_idempotency_key() -> None:
         views.decode_command(struct.pack("<BQQQ", 64 + 16, 0, 0, 0) + bytes(24))
 
 
-def test_unknown_ops_are_of_a_newer_format() -> None:
+def test_unknown_ops_are_reported_as_a_newer_format() -> None:
     for op in set(range(256)) - {*OPS, *KEYED}:
         with pytest.raises(ValueError, match="newer format"):
             views.decode_command(struct.pack("<BQQQ", op, 0, 0, 0) + bytes(30))
@@ -226,7 +226,7 @@ def test_fields_of_a_command_are_checked() -> None:
 def test_limits_of_keys_and_values() -> None:
     views.encode_put(b"k" * MAX_KEY, b"v" * MAX_VALUE)
     for key, value in [(b"", b"v"), (b"k" * (MAX_KEY + 1), b"v"), (b"k", b"v" * (MAX_VALUE + 1))]:
-        with pytest.raises(TooLargeError, match="must not be empty|the limit is"):
+        with pytest.raises(TooLargeError, match=r"must not be empty|the limit is"):
             views.encode_put(key, value)
         with pytest.raises(TooLargeError):
             views.encode_put_if(key, value, 0, 0)
@@ -248,19 +248,19 @@ rows = st.lists(st.tuples(st.integers(1, 2**64 - 1), u64, st.sampled_from([1, 2,
                 min_size=1, max_size=16, unique_by=lambda row: row[0]).map(sorted)
 
 
-def configuration(members: list[Row], promise: int, version: int = 1) -> bytes:
-    return struct.pack("<HHI", version, len(members), promise) + b"".join(
+def configuration(members: list[Row], timeout_ms: int, version: int = 1) -> bytes:
+    return struct.pack("<HHI", version, len(members), timeout_ms) + b"".join(
         struct.pack("<QQBH", *row[:3], len(row[3])) + row[3] for row in members)
 
 
 @given(rows, u32)
-def test_a_configuration_is_what_the_format_says(members: list[Row], promise: int) -> None:
-    data = configuration(members, promise)
-    assert views.build_members(members, promise) == data
+def test_configuration_matches_the_reference_encoding(members: list[Row], timeout_ms: int) -> None:
+    data = configuration(members, timeout_ms)
+    assert views.build_members(members, timeout_ms) == data
     assert views.roundtrip_members(data) == data
 
 
-def refused(data: bytes) -> bool:
+def is_refused(data: bytes) -> bool:
     try:
         views.roundtrip_members(data)
     except ValueError:
@@ -273,17 +273,17 @@ MEMBERS: list[Row] = [(1, 11, 1, b"a:1"), (2, 12, 2, b"b:22"), (7, 17, 4, b"")]
 
 def test_every_truncated_or_longer_configuration_is_refused() -> None:
     data = configuration(MEMBERS, 600)
-    assert not refused(data)
-    assert all(refused(data[:n]) for n in range(len(data)))
-    assert refused(data + b"\0")
+    assert not is_refused(data)
+    assert all(is_refused(data[:n]) for n in range(len(data)))
+    assert is_refused(data + b"\0")
 
 
-def test_a_damaged_configuration_is_refused_or_read_as_it_stands() -> None:
+def test_corrupt_configuration_is_refused_or_round_trips() -> None:
     data = configuration(MEMBERS, 600)
     for bit in range(8 * len(data)):
         damaged = bytearray(data)
         damaged[bit // 8] ^= 1 << bit % 8
-        if not refused(bytes(damaged)):
+        if not is_refused(bytes(damaged)):
             assert views.roundtrip_members(bytes(damaged)) == damaged
 
 
@@ -291,8 +291,8 @@ def test_fields_of_a_configuration_are_checked() -> None:
     a, b = (1, 1, 1, b"a"), (2, 2, 1, b"b")
     bad = [[], [b, a], [a, a], [(0, 1, 1, b"a")], [(i, i, 1, b"") for i in range(1, 18)],
            [(1, 1, 0, b"a")], [(1, 1, 8, b"a")], [(1, 1, 5, b"a")]]
-    assert all(refused(configuration(members, 600)) for members in bad)
-    assert all(refused(configuration([a, b], 600, version)) for version in (0, 2))
+    assert all(is_refused(configuration(members, 600)) for members in bad)
+    assert all(is_refused(configuration([a, b], 600, version)) for version in (0, 2))
     with pytest.raises(ValueError, match="255 bytes"):
         views.build_members([(1, 1, 1, b"x" * 256)], 600)
     with pytest.raises(ValueError, match="too many"):
@@ -301,5 +301,5 @@ def test_fields_of_a_configuration_are_checked() -> None:
 
 def test_every_combination_of_flags_is_known_or_refused() -> None:
     for first, second in product(range(256), (1, 3)):
-        known = first in (1, 2, 3, 4, 6, 12, 14)    # 8 goes with 4
-        assert refused(configuration([(1, 1, first, b""), (2, 2, second, b"")], 1)) != known
+        known = first in (1, 2, 3, 4, 6, 12, 14)    # flag 8 requires flag 4
+        assert is_refused(configuration([(1, 1, first, b""), (2, 2, second, b"")], 1)) != known

@@ -1,4 +1,4 @@
-"""CRC-32C against published vectors and a bit-by-bit oracle, by both ways of computing it."""
+"""Both CRC-32C implementations, checked against published vectors and a bitwise reference."""
 import random
 
 import pytest
@@ -7,7 +7,7 @@ from dengine._core.base.crc import checksum
 
 POLYNOMIAL = 0x82F63B78
 DATA = random.Random(3720).randbytes(16_384)
-WAYS = pytest.mark.parametrize("portable", [False, True])
+IMPLEMENTATIONS = pytest.mark.parametrize("portable", [False, True])
 
 
 def bit_by_bit(data: bytes, seed: int = 0) -> int:
@@ -25,7 +25,7 @@ RFC_3720_READ_COMMAND = bytes.fromhex(
 )
 
 
-@WAYS
+@IMPLEMENTATIONS
 @pytest.mark.parametrize(
     ("data", "expected"),
     [
@@ -44,7 +44,7 @@ def test_published_vectors(data: bytes, expected: int, portable: bool) -> None:
     assert bit_by_bit(data) == expected
 
 
-def test_both_ways_agree_at_every_length_and_offset() -> None:
+def test_implementations_agree_at_every_length_and_offset() -> None:
     view = memoryview(DATA)
     for size in range(1101):
         for offset in range(8):
@@ -59,8 +59,8 @@ def test_long_streams(size: int) -> None:
     assert checksum(DATA[:size], 0xDEADBEEF, portable=True) == expected
 
 
-@WAYS
-def test_a_checksum_continues_its_seed(portable: bool) -> None:
+@IMPLEMENTATIONS
+def test_checksum_can_be_computed_incrementally(portable: bool) -> None:
     whole = checksum(DATA, portable=portable)
     for cut in (0, 1, 7, 8, 191, 192, 1000, 3072, 16_383, 16_384):
         first = checksum(DATA[:cut], portable=portable)
@@ -76,6 +76,6 @@ def test_any_changed_bit_changes_the_checksum() -> None:
         record[bit // 8] ^= 1 << bit % 8
 
 
-def test_refuses_what_is_not_bytes() -> None:
+def test_rejects_non_bytes() -> None:
     with pytest.raises(TypeError):
         checksum("text")  # type: ignore[arg-type]

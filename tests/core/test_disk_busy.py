@@ -1,11 +1,11 @@
-"""How long a disk has owed a sync: what the log of a node says of slow ones."""
+"""The age of the oldest pending sync, which a node uses to report a slow disk."""
 from __future__ import annotations
 
 from dengine._core.node import status
 from tests.core.clusters import SECOND
 
 
-def test_a_sync_under_way_is_seen_before_it_ends(stage):
+def test_sync_in_progress_counts_as_busy(stage):
     c = stage(3)
     driver = c.nodes[1].driver
     c.run_for(SECOND)
@@ -17,7 +17,7 @@ def test_a_sync_under_way_is_seen_before_it_ends(stage):
     assert c.run_until(lambda: status.disk_busy_us(driver) < SECOND // 2, 30 * SECOND)
 
 
-def test_a_vote_that_is_not_saved_counts_too(stage):
+def test_pending_vote_save_counts_as_busy(stage):
     c = stage(3)
     c.stall(1, 60 * SECOND)
     c.kill(0)

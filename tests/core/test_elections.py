@@ -1,7 +1,7 @@
-"""Elections, terms and votes, sentence by sentence.
+"""Elections, terms and votes, tested on a single Raft state machine.
 
-The Raft paper is R, Ongaro's dissertation D, the rest is docs/internals/decisions.md. One node at a
-time, alone.
+"R" cites the Raft paper and "D" Ongaro's dissertation. For the other rules, see
+docs/internals/decisions.md.
 """
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from tests.core.bare_rafts import (
     APPEND,
     GRANTED,
     LEASE_MS,
+    MIN_TIMEOUT_MS,
     PRE,
-    PROMISE_MS,
     RANK_MS,
     TIMEOUT_MS,
     VOTE,
@@ -26,8 +26,8 @@ from tests.sim.bare import BareRaft, Msg
 @pytest.mark.parametrize(("log", "index", "term", "granted"), [
     ([1, 1], 2, 1, True), ([1, 1], 3, 1, True), ([1, 1], 1, 1, False), ([1, 2], 9, 1, False),
     ([1, 1, 1], 1, 2, True)])
-def test_a_vote_goes_only_to_a_log_at_least_as_up_to_date(log, index, term, granted):
-    """R 5.4.1: the election restriction; for the pre-vote too."""
+def test_vote_requires_an_up_to_date_log(log, index, term, granted):
+    """R 5.4.1: the election restriction, which also applies to pre-votes."""
     for pre in (0, PRE):
         raft = BareRaft(log=log, term=2)
         replies = raft.step(VOTE, 2, 5, index=index, index_term=term, flags=pre)
@@ -35,7 +35,7 @@ def test_a_vote_goes_only_to_a_log_at_least_as_up_to_date(log, index, term, gran
         assert only(replies, "voted")[0].flags == pre | (GRANTED if granted else 0)
 
 
-def test_a_vote_is_saved_before_it_is_said():
+def test_vote_is_persisted_before_the_reply():
     """R 5.2, figure 2: the vote is on stable storage before the reply."""
     raft = BareRaft(term=1)
     assert raft.step(VOTE, 2, 2) == []
@@ -43,38 +43,38 @@ def test_a_vote_is_saved_before_it_is_said():
     assert raft.saved() == [Msg("voted", 2, 2, 0, 0, 0, 0, 0, GRANTED)]
 
 
-def test_a_node_votes_once_in_a_term():
+def test_node_votes_once_per_term():
     raft = BareRaft(term=1)
     raft.step(VOTE, 2, 2)
     raft.saved()
     assert raft.step(VOTE, 3, 2)[0].flags == 0
-    assert raft.step(VOTE, 2, 2)[0].flags == GRANTED, "the same one again"
+    assert raft.step(VOTE, 2, 2)[0].flags == GRANTED, "the same candidate gets the vote again"
 
 
-def test_a_vote_of_before_the_start_binds():
+def test_vote_survives_a_restart():
     raft = BareRaft(term=2, vote=2)
     assert raft.step(VOTE, 3, 2)[0].flags == 0
 
 
-def test_requests_for_votes_wait_for_the_own_vote():
+def test_candidate_persists_its_vote_before_requesting_votes():
     raft = BareRaft(log=[1], term=1)
     assert [m.flags for m in raft.campaigns()] == [PRE, PRE]
     assert raft.step(VOTED, 2, 2, flags=PRE | GRANTED) == []
     assert [(m.kind, m.to, m.term) for m in raft.saved()] == [("vote", 2, 2), ("vote", 3, 2)]
 
 
-def test_the_own_vote_counts_only_once_it_is_durable():
+def test_own_vote_counts_only_once_durable():
     raft = BareRaft(log=[1], term=1)
     raft.campaigns()
     raft.step(VOTED, 2, 2, flags=PRE | GRANTED)
     assert raft.role == "candidate"
     raft.step(VOTED, 2, 2, flags=GRANTED)
-    assert raft.role == "candidate", "two of three, but the own vote is not saved"
+    assert raft.role == "candidate", "its own vote is not persisted yet"
     raft.saved()
     assert raft.role == "leader"
 
 
-def test_votes_of_another_term_do_not_count():
+def test_votes_from_another_term_do_not_count():
     raft = BareRaft(log=[1], term=3)
     raft.campaigns()
     raft.step(VOTED, 2, 4, flags=PRE | GRANTED)
@@ -84,7 +84,7 @@ def test_votes_of_another_term_do_not_count():
     assert raft.role == "candidate"
 
 
-def test_one_voter_twice_is_one_vote():
+def test_duplicate_votes_count_once():
     raft = BareRaft(nodes=5, log=[1], term=1)
     raft.campaigns()
     for _ in range(4):
@@ -92,8 +92,8 @@ def test_one_voter_twice_is_one_vote():
     assert raft.role == "precandidate"
 
 
-def test_a_pre_vote_raises_no_terms():
-    """D 9.6: neither the asker's nor the voter's."""
+def test_pre_vote_does_not_raise_terms():
+    """D 9.6: neither the candidate nor the voter changes its term."""
     raft = BareRaft(log=[1], term=1)
     raft.campaigns()
     assert (raft.role, raft.term, raft.save) == ("precandidate", 1, False)
@@ -102,34 +102,34 @@ def test_a_pre_vote_raises_no_terms():
     assert (voter.term, voter.vote, voter.save) == (1, 0, False)
 
 
-def test_a_server_that_rejoins_disrupts_nobody():
-    """D 9.6: cut off for long, it asks in vain, and its asking unseats no leader."""
+def test_rejoining_node_does_not_disrupt_the_leader():
+    """D 9.6: the pre-votes of a partitioned node fail and do not depose the leader."""
     old = BareRaft(3, log=[1], term=1)
     for _ in range(10):
-        asked = old.campaigns()
-    assert asked[0].term == 2
-    assert asked[0].flags == PRE
+        requests = old.campaigns()
+    assert requests[0].term == 2
+    assert requests[0].flags == PRE
     raft = serving(log=[1], term=1)
     reply = raft.step(VOTE, 3, 2, index=1, index_term=1, flags=PRE)
     assert only(reply, "voted")[0].flags == PRE
     assert raft.role == "leader"
 
 
-def test_an_older_pre_vote_learns_the_higher_term():
+def test_stale_pre_candidate_learns_the_higher_term():
     raft = BareRaft(log=[1], term=7)
     reply = raft.step(VOTE, 2, 3, index=1, index_term=1, flags=PRE)[0]
     assert (reply.term, reply.flags) == (7, PRE)
-    asker = BareRaft(2, log=[1], term=2)
-    asker.campaigns()
-    asker.step(VOTED, 1, 7, flags=PRE)
-    assert (asker.term, asker.role) == (7, "follower")
+    candidate = BareRaft(2, log=[1], term=2)
+    candidate.campaigns()
+    candidate.step(VOTED, 1, 7, flags=PRE)
+    assert (candidate.term, candidate.role) == (7, "follower")
 
 
-def test_no_vote_within_the_promise():
-    """D 6.2, 6.4.1: who heard a leader votes for nobody, and is not moved to a higher term."""
+def test_no_vote_within_the_minimum_election_timeout():
+    """D 6.2, 6.4.1: a node that recently heard from a leader neither votes nor raises its term."""
     raft = BareRaft(2, log=[1], term=1)
     raft.step(APPEND, 1, 1, index=1, index_term=1, round=1)
-    raft.tick(PROMISE_MS - 1)
+    raft.tick(MIN_TIMEOUT_MS - 1)
     for flags in (0, PRE):
         reply = raft.step(VOTE, 3, 9, index=5, index_term=5, flags=flags)[0]
         assert (reply.kind, reply.flags) == ("voted", flags)
@@ -139,7 +139,7 @@ def test_no_vote_within_the_promise():
     assert raft.vote == 3
 
 
-def test_a_leader_with_a_lease_votes_for_nobody():
+def test_leader_with_a_lease_does_not_vote():
     raft = serving()
     raft.step(VOTE, 3, 9, index=99, index_term=8)
     assert (raft.role, raft.term) == ("leader", 1)
@@ -148,25 +148,25 @@ def test_a_leader_with_a_lease_votes_for_nobody():
     assert (raft.role, raft.term) == ("follower", 9)
 
 
-def test_a_start_makes_a_promise():
-    """The start rule: it may have promised something before it was stopped."""
+def test_no_vote_right_after_startup():
+    """The node may have confirmed a leader's lease just before it stopped."""
     raft = BareRaft(log=[1], term=1, start_rule=True)
-    assert raft.promise_left_ms == PROMISE_MS
-    assert raft.election_in_ms >= PROMISE_MS
+    assert raft.promise_left_ms == MIN_TIMEOUT_MS
+    assert raft.election_in_ms >= MIN_TIMEOUT_MS
     assert raft.step(VOTE, 2, 2, index=1, index_term=1, flags=PRE)[0].flags == PRE
 
 
-def test_an_empty_node_with_a_term_may_have_promised_too():
+def test_empty_node_with_a_term_also_waits_after_startup():
     raft = BareRaft(term=1, formed=False, start_rule=True)
     assert raft.step(VOTE, 2, 2)[0].flags == 0
-    assert raft.election_in_ms >= PROMISE_MS
+    assert raft.election_in_ms >= MIN_TIMEOUT_MS
     new = BareRaft(2, term=0, formed=False, start_rule=True)
     assert new.promise_left_ms == 0
-    assert new.election_in_ms == RANK_MS, "ranks keep the first election from being a draw"
+    assert new.election_in_ms == RANK_MS, "ranks prevent a split vote in the first election"
 
 
-def test_the_first_election_needs_every_vote():
-    """Two halves of the first voters must not form two clusters."""
+def test_first_election_needs_every_vote():
+    """Two disjoint groups of initial voters must not bootstrap two clusters."""
     raft = BareRaft(nodes=5, formed=False)
     raft.campaigns()
     for peer in (2, 3, 4):
@@ -181,7 +181,7 @@ def test_the_first_election_needs_every_vote():
     assert raft.role == "leader"
 
 
-def test_a_lone_voter_leads_at_once():
+def test_sole_voter_becomes_leader_immediately():
     raft = BareRaft(nodes=1, log=[1], term=1)
     assert raft.tick() == []
     assert raft.role == "candidate"
@@ -192,31 +192,31 @@ def test_a_lone_voter_leads_at_once():
     assert raft.read(5) == [(5, 2)]
 
 
-def test_election_timeouts_are_drawn_anew():
+def test_election_timeouts_are_randomized():
     """R 5.2."""
     raft = BareRaft(log=[1], term=1)
     waits = {raft.campaigns() and raft.election_in_ms for _ in range(30)}
     assert len(waits) > 20
-    assert min(waits) >= PROMISE_MS
+    assert min(waits) >= MIN_TIMEOUT_MS
     assert max(waits) <= TIMEOUT_MS
 
 
-def test_a_lost_connection_lets_a_follower_ask_at_the_end_of_its_promise():
-    """By rank, then every 20 ms; the promise itself is never shortened."""
+def test_follower_campaigns_early_after_losing_the_leader_connection():
+    """It waits for the minimum election timeout plus its rank delay, then retries every 20 ms."""
     raft = BareRaft(3, log=[1], term=1)
     raft.step(APPEND, 1, 1, index=1, index_term=1, round=1)
     raft.tick(100)
     raft.link_down(1)
-    assert raft.election_in_ms == PROMISE_MS - 100 + 2 * RANK_MS
+    assert raft.election_in_ms == MIN_TIMEOUT_MS - 100 + 2 * RANK_MS
     raft.campaigns()
     assert (raft.role, raft.election_in_ms) == ("precandidate", RANK_MS)
-    raft.link_up(1)                             # the connection alone says nothing: it may flap
+    raft.link_up(1)                             # a reconnect alone proves nothing, as it may flap
     assert raft.election_in_ms == RANK_MS
     raft.step(APPEND, 1, 1, index=1, index_term=1, round=2)
-    assert raft.election_in_ms >= PROMISE_MS
+    assert raft.election_in_ms >= MIN_TIMEOUT_MS
 
 
-def test_another_peer_s_lost_connection_changes_nothing():
+def test_losing_another_connection_does_not_affect_the_timeout():
     raft = BareRaft(3, log=[1], term=1)
     raft.step(APPEND, 1, 1, index=1, index_term=1, round=1)
     before = raft.election_in_ms
@@ -224,7 +224,7 @@ def test_another_peer_s_lost_connection_changes_nothing():
     assert raft.election_in_ms == before
 
 
-def test_a_node_with_a_stalled_disk_neither_leads_nor_campaigns():
+def test_node_with_a_stalled_disk_neither_leads_nor_campaigns():
     raft = serving()
     raft.stall()
     raft.tick()
@@ -237,10 +237,10 @@ def test_a_node_with_a_stalled_disk_neither_leads_nor_campaigns():
 
 
 def test_check_quorum():
-    """D 6.2: a leader that no quorum answers steps down."""
+    """D 6.2: a leader steps down if it does not hear from a quorum."""
     raft = serving()
     raft.tick(TIMEOUT_MS)
     assert raft.role == "leader"
     raft.tick(1)
     assert (raft.role, raft.term) == ("follower", 1)
-    assert raft.tick() == [], "and starts no round"
+    assert raft.tick() == [], "it must not start a heartbeat round"

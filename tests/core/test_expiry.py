@@ -1,4 +1,4 @@
-"""Keys that end: what an entry does to leases and to what is on them."""
+"""Key expiry: the effect of log entries on leases and their keys."""
 import random
 
 from tests.sim.expiry import Expiry
@@ -6,36 +6,36 @@ from tests.sim.leases import FIRST_OWN
 
 
 class Model:
-    """Leases as [TTL, deadline, is it single], and the lease of each key."""
+    """Reference model. Maps each lease to [TTL, deadline, single-key flag], and keys to leases."""
 
     def __init__(self) -> None:
         self.leases: dict[int, list[int]] = {}
         self.keys: dict[bytes, int] = {}
-        self.now = self.revision = self.made = 0
+        self.now = self.revision = self.created = 0
 
-    def of(self, lease: int) -> list[bytes]:
-        return [key for key, its in self.keys.items() if its == lease]
+    def keys_of(self, lease: int) -> list[bytes]:
+        return [key for key, owner in self.keys.items() if owner == lease]
 
     def new(self, ttl: int, id: int = 0, single: int = 0) -> int:
         if id == 0:
-            id = FIRST_OWN + self.made
-            self.made += 1
+            id = FIRST_OWN + self.created
+            self.created += 1
         self.leases[id] = [ttl, self.now + ttl, single]
         return id
 
-    def leave(self, key: bytes, to: int) -> None:
+    def detach(self, key: bytes, to: int) -> None:
         lease = self.keys.pop(key, 0)
         if lease and lease != to and self.leases[lease][2]:
             del self.leases[lease]
 
     def put(self, key: bytes, lease: int, ttl: int) -> None:
         lease = self.new(ttl, single=1) if ttl else lease
-        self.leave(key, lease)
+        self.detach(key, lease)
         self.keys[key] = lease
         self.revision += 1
 
     def end(self, lease: int) -> None:
-        keys = self.of(lease)
+        keys = self.keys_of(lease)
         self.revision += bool(keys)
         for key in keys:
             del self.keys[key]
@@ -48,42 +48,42 @@ class Model:
             self.end(id)
 
 
-def test_histories_of_leases_and_their_keys() -> None:
+def test_random_histories_match_the_model() -> None:
     for seed in range(150):
-        chance = random.Random(seed)
+        rng = random.Random(seed)
         machine, model = Expiry(), Model()
-        keys = [b"key%d" % i for i in range(chance.choice([3, 12]))]
+        keys = [b"key%d" % i for i in range(rng.choice([3, 12]))]
         for _ in range(150):
-            key = chance.choice(keys)
-            there = [*model.leases, 5]
-            match chance.randrange(8):
+            key = rng.choice(keys)
+            ids = [*model.leases, 5]
+            match rng.randrange(8):
                 case 0 | 1:
-                    ttl = chance.choice([0, 1, 40, 300])
+                    ttl = rng.choice([0, 1, 40, 300])
                     machine.put(key, 0, ttl)
                     model.put(key, 0, ttl)
                 case 2 | 3:
-                    lease = chance.choice(there)
+                    lease = rng.choice(ids)
                     if machine.takes(lease) or model.keys.get(key) == lease:
                         machine.put(key, lease)
                         model.put(key, lease, 0)
                 case 4:
-                    there_is = key in model.keys
-                    assert machine.delete(key) == there_is
-                    model.leave(key, 0)
-                    model.revision += there_is
+                    exists = key in model.keys
+                    assert machine.delete(key) == exists
+                    model.detach(key, 0)
+                    model.revision += exists
                 case 5:
-                    model.now += chance.randrange(60)
-                    id = chance.choice([0, 0, 5, 6])
+                    model.now += rng.randrange(60)
+                    id = rng.choice([0, 0, 5, 6])
                     machine.grant(200, model.now, id)
                     if id not in model.leases:
                         model.new(200, id)
                 case 6:
-                    lease = chance.choice(there)
+                    lease = rng.choice(ids)
                     machine.revoke(lease)
                     model.end(lease)
                 case 7:
-                    model.now += chance.randrange(200)
-                    renewed = chance.sample(there, chance.randrange(len(there) + 1))
+                    model.now += rng.randrange(200)
+                    renewed = rng.sample(ids, rng.randrange(len(ids) + 1))
                     machine.tick(model.now, renewed)
                     for id in {*renewed} & {*model.leases}:
                         model.leases[id][1] = model.now + model.leases[id][0]
@@ -92,12 +92,12 @@ def test_histories_of_leases_and_their_keys() -> None:
             assert machine.revision == model.revision
             assert machine.now == model.now
             assert machine.table().check() == {
-                id: (ttl, deadline, len(model.of(id)))
+                id: (ttl, deadline, len(model.keys_of(id)))
                 for id, (ttl, deadline, _) in model.leases.items()}
 
 
-def test_an_entry_ends_so_many_keys_at_most() -> None:
-    """And each lease whole, at a revision of its own."""
+def test_keys_expired_per_entry_are_limited() -> None:
+    """Each lease still expires atomically, at its own revision."""
     machine = Expiry()
     for id in (1, 2, 3):
         machine.grant(10 + id, 0, id)
@@ -115,7 +115,7 @@ def test_an_entry_ends_so_many_keys_at_most() -> None:
     assert machine.tick(1000) == 1
 
 
-def test_leases_without_keys_count_too() -> None:
+def test_leases_without_keys_count_towards_the_limit() -> None:
     machine = Expiry()
     for _ in range(10_100):
         machine.grant(1, 0)

@@ -1,4 +1,4 @@
-"""What the flusher runs: marks that are always true, and a thread that loses no job."""
+"""The flusher: sync watermarks never overstate what is durable, and the thread loses no job."""
 import errno
 import os
 import select
@@ -13,8 +13,8 @@ from tests.sim.bench_log import LogBench
 from tests.sim.disk import Disk
 
 SEGMENT = 256 << 10
-FAR_US = 600_000_000            # a late job that no test waits for
-PATIENCE_S = 20
+FAR_US = 600_000_000            # long enough that a deferred sync never becomes due
+TIMEOUT_S = 20
 
 
 def on_disk(**options: int) -> tuple[Disk, LogBench]:
@@ -32,20 +32,20 @@ def batch(log: LogBench, n: int = 1, commit: int = 0) -> None:
     log.write(commit)
 
 
-# ------------------------------------------------------------------------------------- marks
+# --------------------------------------------------------------------------------- sync watermarks
 @pytest.mark.parametrize("seed", range(100))
-def test_marks_are_true_at_every_moment(seed: int) -> None:
+def test_watermarks_are_valid_at_every_step(seed: int) -> None:
     history = History(seed)
     sequence = 0
     for _ in range(120):
         history.step()
-        history.marks_are_true()
+        history.check_watermarks()
         mark = newest_mark(history.disk)
         assert (mark[0] if mark else 0) >= sequence
         sequence = mark[0] if mark else 0
 
 
-def test_each_sync_carries_the_mark_of_the_one_before() -> None:
+def test_each_sync_writes_the_watermark_of_the_previous_one() -> None:
     disk, log = on_disk()
     for i in range(1, 6):
         batch(log, commit=i - 1)
@@ -59,7 +59,7 @@ def test_each_sync_carries_the_mark_of_the_one_before() -> None:
             assert (sequence, epoch, index, term, commit) == (i - 1, 1, i - 1, 1, i - 2)
 
 
-def test_a_mark_never_overwrites_the_newest_one() -> None:
+def test_newest_watermark_is_never_overwritten() -> None:
     disk, log = on_disk()
     for i in range(1, 8):
         batch(log)
@@ -69,7 +69,7 @@ def test_a_mark_never_overwrites_the_newest_one() -> None:
         assert found == [n for n in (i - 2, i - 1) if n > 0]
 
 
-def test_idleness_brings_the_mark_up_to_date_once() -> None:
+def test_idle_refresh_updates_the_watermark_once() -> None:
     disk, log = on_disk()
     batch(log, 3)
     log.run()
@@ -81,7 +81,7 @@ def test_idleness_brings_the_mark_up_to_date_once() -> None:
     assert disk.calls("sync") == syncs
 
 
-def test_a_mark_does_not_name_what_is_only_written() -> None:
+def test_watermark_excludes_unsynced_records() -> None:
     disk, log = on_disk(strategy=MEM_FIRST)
     batch(log, 3)
     assert log.refresh() == 0
@@ -92,7 +92,7 @@ def test_a_mark_does_not_name_what_is_only_written() -> None:
     assert newest_mark(disk)[3] == 3
 
 
-def test_no_commit_beyond_the_entries_is_marked() -> None:
+def test_watermark_commit_index_is_capped_at_the_last_entry() -> None:
     disk, log = on_disk()
     batch(log, 2, commit=99)
     log.run()
@@ -101,8 +101,8 @@ def test_no_commit_beyond_the_entries_is_marked() -> None:
 
 
 @pytest.mark.parametrize("call", ["write", "sync"])
-def test_after_a_failure_no_mark_is_written(call: str) -> None:
-    """Jobs that were queued behind the failed one neither run nor prove anything."""
+def test_no_watermark_is_written_after_a_failure(call: str) -> None:
+    """Jobs queued after the failed one must neither run nor advance the watermark."""
     disk, log = on_disk()
     batch(log)
     log.settle()
@@ -120,7 +120,7 @@ def test_after_a_failure_no_mark_is_written(call: str) -> None:
     assert LogBench(disk, segment_bytes=SEGMENT).last >= 1
 
 
-def test_a_failed_sync_is_never_tried_again() -> None:
+def test_failed_sync_is_never_retried() -> None:
     disk, log = on_disk()
     batch(log)
     log.run()
@@ -129,12 +129,12 @@ def test_a_failed_sync_is_never_tried_again() -> None:
     disk.fail("write", 1, errno.EIO)
     log.run()
     syncs, writes = disk.calls("sync"), disk.calls("write")
-    assert log.refresh() == 0                   # though the first sync stands in no mark yet
+    assert log.refresh() == 0                   # although no watermark covers the first sync yet
     assert (disk.calls("sync"), disk.calls("write")) == (syncs, writes)
 
 
-# ------------------------------------------------------------------------------- the thread
-def test_the_thread_syncs_what_is_written(tmp_path: Path) -> None:
+# ---------------------------------------------------------------------------------- flusher thread
+def test_thread_syncs_written_records(tmp_path: Path) -> None:
     log = in_files(tmp_path)
     log.start()
     for i in range(1, 50):
@@ -149,7 +149,7 @@ def test_the_thread_syncs_what_is_written(tmp_path: Path) -> None:
     log.close()
 
 
-def test_a_late_job_waits_until_it_is_hurried(tmp_path: Path) -> None:
+def test_deferred_sync_waits_until_expedited(tmp_path: Path) -> None:
     log = in_files(tmp_path, strategy=MEM_FIRST, interval_us=FAR_US)
     log.start()
     batch(log, 3)
@@ -161,7 +161,7 @@ def test_a_late_job_waits_until_it_is_hurried(tmp_path: Path) -> None:
     log.close()
 
 
-def test_the_threshold_hurries_the_late_job(tmp_path: Path) -> None:
+def test_threshold_expedites_a_deferred_sync(tmp_path: Path) -> None:
     log = in_files(tmp_path, strategy=MEM_FIRST, interval_us=FAR_US, threshold=10)
     log.start()
     batch(log, 9)
@@ -172,7 +172,7 @@ def test_the_threshold_hurries_the_late_job(tmp_path: Path) -> None:
     log.close()
 
 
-def test_a_late_job_runs_when_its_time_has_come(tmp_path: Path) -> None:
+def test_deferred_sync_runs_when_due(tmp_path: Path) -> None:
     log = in_files(tmp_path, strategy=MEM_FIRST, interval_us=1000)
     log.start()
     batch(log)
@@ -181,21 +181,21 @@ def test_a_late_job_runs_when_its_time_has_come(tmp_path: Path) -> None:
     log.close()
 
 
-def test_a_job_behind_a_late_one_lets_it_go(tmp_path: Path) -> None:
-    """One order for all: nothing waits behind a timer."""
+def test_later_job_expedites_a_deferred_sync(tmp_path: Path) -> None:
+    """Jobs run in order, so none may be blocked by a timer."""
     log = in_files(tmp_path, strategy=MEM_FIRST, interval_us=FAR_US)
     log.start()
     batch(log)
     for _ in range(6):
-        log.append(1, COMMAND, b"x" * 50_000)   # a large batch: it goes to the flusher
+        log.append(1, COMMAND, b"x" * 50_000)   # a large batch, written by the flusher
     log.write()
-    log.finish_jobs(but=1)                      # that one is late itself
+    log.finish_jobs(but=1)                      # its own sync is deferred
     assert log.written == 7
     assert log.synced >= 1
     log.close()
 
 
-def test_stop_finishes_everything_and_marks_it(tmp_path: Path) -> None:
+def test_stop_completes_all_jobs_and_writes_a_watermark(tmp_path: Path) -> None:
     for strategy in (DISK_FIRST, MEM_FIRST):
         directory = tmp_path / str(strategy)
         directory.mkdir()
@@ -211,20 +211,20 @@ def test_stop_finishes_everything_and_marks_it(tmp_path: Path) -> None:
         log.close()
 
 
-def test_an_idle_thread_refreshes_the_mark(tmp_path: Path) -> None:
+def test_idle_thread_refreshes_the_watermark(tmp_path: Path) -> None:
     log = in_files(tmp_path)
     log.start()
     batch(log, 4)
     log.finish_jobs()
     path = tmp_path / f"{1:016x}.seg"
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + TIMEOUT_S
     while not marks(path.read_bytes()):
         assert time.monotonic() < deadline
     assert max(marks(path.read_bytes()))[3] == 4
     log.close()
 
 
-def test_each_job_tells_the_event_file(tmp_path: Path) -> None:
+def test_each_job_signals_the_eventfd(tmp_path: Path) -> None:
     event = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
     try:
         log = in_files(tmp_path)
@@ -232,7 +232,7 @@ def test_each_job_tells_the_event_file(tmp_path: Path) -> None:
         batch(log)
         jobs = 2                                # the header page, then the record
         while jobs:
-            assert select.select([event], [], [], PATIENCE_S)[0]
+            assert select.select([event], [], [], TIMEOUT_S)[0]
             jobs -= os.eventfd_read(event)
         log.reap()
         assert log.synced == 1
@@ -241,7 +241,7 @@ def test_each_job_tells_the_event_file(tmp_path: Path) -> None:
         os.close(event)
 
 
-def test_the_thread_reports_a_failed_sync_and_syncs_no_more() -> None:
+def test_thread_reports_a_failed_sync_and_stops_syncing() -> None:
     disk, log = on_disk()
     batch(log)
     log.settle()
@@ -263,17 +263,17 @@ def test_the_thread_reports_a_failed_sync_and_syncs_no_more() -> None:
     assert disk.calls("sync") == syncs + 1
 
 
-def test_a_failed_sync_of_an_idle_mark_is_reported() -> None:
+def test_failed_sync_of_an_idle_watermark_is_reported() -> None:
     disk, log = on_disk()
     batch(log)
-    disk.fail("sync", 2, errno.EIO)             # the first is the batch's own
+    disk.fail("sync", 2, errno.EIO)             # the first sync is for the batch
     log.start()
     log.stop()
     with pytest.raises(StorageError, match="Input/output error"):
         log.reap()
 
 
-def test_a_thread_can_be_started_and_stopped_with_nothing_to_do(tmp_path: Path) -> None:
+def test_thread_starts_and_stops_without_jobs(tmp_path: Path) -> None:
     for _ in range(20):
         log = in_files(tmp_path)
         log.start()

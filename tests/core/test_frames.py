@@ -1,4 +1,4 @@
-"""What a peer may say and what is refused: with a sentence, nothing changed, the node goes on."""
+"""Invalid peer frames are rejected with a reason, change no state and do not stop the node."""
 from __future__ import annotations
 
 import random
@@ -32,29 +32,30 @@ def cluster():
 
 
 def visible(c):
-    """All that a refused frame must leave alone."""
+    """Return the state that a rejected frame must not change."""
     return [{k: v for k, v in s.items() if k not in ("counters", "lease_ms")} for s in c.states()]
 
 
 def pair(c, role):
-    """(a node of this role, another node)."""
+    """Return a node with the given role, and one of its peers."""
     leader = c.leader()
     node = leader if role == "leader" else (leader + 1) % 3
     return node, leader if role == "follower" else (leader + 1) % 3
 
 
 def refused(c, node, peer, kind, body, *, flags=0, term=None):
-    """The sentence; nothing changed, and the cluster still serves."""
+    """Assert that the frame is rejected, nothing changes and writes still work. Return the
+    reason."""
     before = visible(c)
     term = c.states()[node]["term"] if term is None else term
-    why = c.receive(node, peer, build_frame(kind, flags, term, body))
-    assert isinstance(why, str), why
-    assert why
+    reason = c.receive(node, peer, build_frame(kind, flags, term, body))
+    assert isinstance(reason, str), reason
+    assert reason
     assert visible(c) == before
     again = c.put(node, b"after", b"after")
     assert c.run_until(lambda: again.status >= 0, 5_000_000)
     assert again.status == 0
-    return why
+    return reason
 
 
 def append(prev, prev_term, crc, commit, round_, count, records=b""):
@@ -72,7 +73,7 @@ BODIES = {
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
 @pytest.mark.parametrize("kind", sorted(BODIES))
-def test_a_body_with_a_byte_more_or_less(cluster, role, kind):
+def test_body_one_byte_too_long_or_short(cluster, role, kind):
     node, peer = pair(cluster, role)
     refused(cluster, node, peer, kind, BODIES[kind] + b"\0")
     if BODIES[kind]:
@@ -87,25 +88,25 @@ def test_impossible_terms(cluster, kind, term):
     refused(cluster, node, peer, kind, BODIES[kind], term=term)
 
 
-def test_a_second_handshake(cluster):
+def test_second_handshake(cluster):
     assert "handshake" in refused(cluster, *pair(cluster, "leader"), HELLO, b"")
 
 
-def test_a_goodbye_says_why(cluster):
+def test_bye_frame_carries_a_reason(cluster):
     assert "enough" in refused(cluster, *pair(cluster, "leader"), BYE, b"enough of \xff this")
 
 
 @pytest.mark.parametrize("kind", [HEARD, DURABLE])
 @pytest.mark.parametrize("flags", [0, FLAG_REJECTED])
-def test_answers_about_entries_that_were_never_sent(cluster, kind, flags):
+def test_acknowledgements_of_entries_that_were_never_sent(cluster, kind, flags):
     last = cluster.states()[cluster.leader()]["last"]
     for index in (last + 1, HUGE):
         body = struct.pack("<QQQ", 1, index, 1) if kind == HEARD else struct.pack("<Q", index)
         refused(cluster, *pair(cluster, "leader"), kind, body, flags=flags)
 
 
-def test_answers_to_a_leader_that_lost_its_tail(cluster):
-    """It restarts behind a follower in the same term: no reason to end the connection."""
+def test_acknowledgement_to_a_former_leader_that_lost_its_tail(cluster):
+    """It restarted in the same term with a shorter log, which is no reason to disconnect."""
     node, peer = pair(cluster, "follower")
     state = cluster.states()[node]
     frame = build_frame(DURABLE, 0, state["term"], struct.pack("<Q", state["last"] + 2))
@@ -120,30 +121,30 @@ def test_appends_that_do_not_continue_the_chain(cluster):
     crc = cluster.crc(node, last)
     good = encode_record(term, last + 1, COMMAND, encode_put(b"k", b"v"), crc)
     bad = {
-        "another crc before it": (crc ^ 1, 1, good),
+        "wrong previous crc": (crc ^ 1, 1, good),
         "a changed byte": (crc, 1, good[:40] + bytes([good[40] ^ 1]) + good[41:]),
         "a gap": (crc, 1, encode_record(term, last + 2, NOOP, b"", crc)),
-        "a term that falls": (crc, 1, encode_record(term - 1, last + 1, NOOP, b"", crc)),
+        "decreasing term": (crc, 1, encode_record(term - 1, last + 1, NOOP, b"", crc)),
         "a term above the frame's": (crc, 1, encode_record(term + 1, last + 1, NOOP, b"", crc)),
         "an unknown kind": (crc, 1, encode_record(term, last + 1, 99, b"", crc)),
-        "fewer than it says": (crc, 2, good),
-        "more than it says": (crc, 1, good + good),
+        "fewer records than declared": (crc, 2, good),
+        "more records than declared": (crc, 1, good + good),
         "half a record": (crc, 1, good[:20]),
         "none": (crc, 1, b""),
-        "a count without end": (crc, 2**32 - 1, good)}
+        "huge count": (crc, 2**32 - 1, good)}
     for name, (prev_crc, count, records) in bad.items():
         body = append(last, term, prev_crc, last, 10**6, count, records)
         assert refused(cluster, node, peer, APPEND, body), name
         assert cluster.run_until(cluster.settled, 5_000_000)
-        state = cluster.states()[node]      # a write came between: the next one continues it
+        state = cluster.states()[node]      # the log has grown, so rebuild the valid record
         last, crc = state["last"], cluster.crc(node, state["last"])
         good = encode_record(term, last + 1, COMMAND, encode_put(b"k", b"v"), crc)
-        break_here = name == "a count without end"
+        break_here = name == "huge count"
     assert break_here
 
 
-def test_an_equal_entry_with_another_crc_is_a_diverged_log(cluster):
-    """It says so, acknowledges nothing more, and goes on saying it."""
+def test_same_index_and_term_with_another_crc_is_divergence(cluster):
+    """The follower reports the divergence and acknowledges no further entries."""
     node, peer = pair(cluster, "follower")
     state = cluster.states()[node]
     crc = cluster.crc(node, state["last"])
@@ -157,11 +158,11 @@ def test_an_equal_entry_with_another_crc_is_a_diverged_log(cluster):
 
 
 @pytest.mark.parametrize(("prev", "prev_term"), [(0, 1), (5, 0)])
-def test_an_append_after_an_entry_that_cannot_be(cluster, prev, prev_term):
+def test_append_with_an_impossible_previous_entry(cluster, prev, prev_term):
     refused(cluster, *pair(cluster, "follower"), APPEND, append(prev, prev_term, 0, 0, 1, 0))
 
 
-def test_more_changes_of_term_than_a_frame_has(cluster):
+def test_append_with_too_many_term_changes(cluster):
     node, peer = pair(cluster, "follower")
     state = cluster.states()[node]
     records, crc = b"", cluster.crc(node, state["last"])
@@ -178,27 +179,27 @@ def test_more_changes_of_term_than_a_frame_has(cluster):
     encode_put(b"k", b"v"), encode_put(b"k", b"v")[:-1]],
     ids=["empty", "one byte", "no op", "no fields", "unknown op", "no session", "cut short"])
 @pytest.mark.parametrize("role", ["leader", "follower"])
-def test_forwarded_rubbish(cluster, role, command):
+def test_forwarded_garbage(cluster, role, command):
     good = struct.pack("<BQQQ", 1, 9, 1, 1) + encode_put(b"k", b"v")[25:]
     body = struct.pack("<I", 2) + b"".join(struct.pack("<I", len(x)) + x for x in (good, command))
     refused(cluster, *pair(cluster, role), FORWARD, body)
 
 
-def test_a_count_without_commands(cluster):
+def test_count_without_commands(cluster):
     refused(cluster, *pair(cluster, "leader"), FORWARD, struct.pack("<I", 2**32 - 1))
     refused(cluster, *pair(cluster, "leader"), REFUSED, struct.pack("<I", 2**32 - 1))
 
 
-def test_a_session_in_another_s_name(cluster):
+def test_session_registration_for_another_node(cluster):
     node, peer = pair(cluster, "leader")
-    for stranger in (node + 1, 77):
-        command = struct.pack("<BQQQQQQ", REGISTER, 0, 0, 0, stranger, 5, 5)
+    for other in (node + 1, 77):
+        command = struct.pack("<BQQQQQQ", REGISTER, 0, 0, 0, other, 5, 5)
         body = struct.pack("<II", 1, len(command)) + command
         assert "session" in refused(cluster, node, peer, FORWARD, body)
 
 
-def test_a_repeated_registration_changes_nothing(cluster):
-    """It arrives late, behind writes of its session that are under way."""
+def test_duplicate_session_registration_changes_nothing(cluster):
+    """The duplicate arrives late, while writes of the session are in flight."""
     leader = cluster.leader()
     node = (leader + 1) % 3
     setup = cluster.nodes[node].setup
@@ -211,11 +212,11 @@ def test_a_repeated_registration_changes_nothing(cluster):
     assert put.status == 0
 
 
-def test_a_read_with_a_ticket_of_another_s(cluster):
+def test_read_ticket_out_of_range(cluster):
     refused(cluster, *pair(cluster, "leader"), READ, struct.pack("<Q", 1 << 40))
 
 
-def test_answers_that_nobody_waits_for_change_nothing(cluster):
+def test_unsolicited_responses_change_nothing(cluster):
     node, peer = pair(cluster, "follower")
     before = visible(cluster)
     for kind, body in ((GRANTED, struct.pack("<QQ", 999, 1)), (REFUSED, struct.pack("<IQ", 1, 999)),
@@ -226,8 +227,8 @@ def test_answers_that_nobody_waits_for_change_nothing(cluster):
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
-def test_noise_never_stops_a_node(cluster, role):
-    """Damaged bodies of every kind: refused, ignored or believed, but the node does not fail."""
+def test_fuzzed_frames_never_stop_a_node(cluster, role):
+    """A corrupt body may be rejected, ignored or accepted, but the node must keep running."""
     r = random.Random(3)
     node, peer = pair(cluster, role)
     for _ in range(3000):
@@ -238,7 +239,7 @@ def test_noise_never_stops_a_node(cluster, role):
                 body[r.randrange(min(len(body), 20))] = r.choice((0, 1, 2, 255, r.randrange(256)))
         term = r.choice((0, 1, 1, 1))
         if kind == APPEND and role == "leader":
-            term = 0  # of its own term it is proof of two leaders: the node has to stop
+            term = 0  # in its own term, an append implies two leaders, which is fatal
         frame = build_frame(kind, r.choice((0, 1, 2, 3, 8)), term, bytes(body))
         cluster.receive(node, peer, frame)
         assert cluster.failed(node) is None, (kind, bytes(body))

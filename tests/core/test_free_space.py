@@ -1,10 +1,10 @@
-"""Small disks, and full ones: what is past gives way to what is written."""
+"""Small and full disks: old snapshots and log segments are deleted to make room for writes."""
 import random
 
 import pytest
 
 from dengine._core.base.interfaces import Status
-from tests.core.clusters import done, followers
+from tests.core.clusters import followers, wait_for
 from tests.sim.history import OK
 
 NO_SPACE = Status.NO_SPACE
@@ -14,17 +14,17 @@ VALUE = bytes(50_000)
 
 
 def overwrite(cluster, writes, each=10):
-    """So many writes of a few keys, some at once. The longest time in us for which the disk was
-    too full for one."""
+    """Overwrite `each` keys concurrently, `writes` times in total. Return the longest time, in
+    microseconds, for which a write was rejected."""
     longest = 0
     leader = cluster.leader()
     for n in range(0, writes, each):
         todo, begun = list(range(each)), cluster.now_us
         while todo:
-            asked = [(k, cluster.put(leader, b"%d" % k, b"%d " % n + VALUE)) for k in todo]
-            assert cluster.run_until(lambda asked=asked: all(c.status >= 0 for _, c in asked),
+            puts = [(k, cluster.put(leader, b"%d" % k, b"%d " % n + VALUE)) for k in todo]
+            assert cluster.run_until(lambda puts=puts: all(c.status >= 0 for _, c in puts),
                                      3 * SECOND)
-            todo = [k for k, c in asked if c.status != OK]
+            todo = [k for k, c in puts if c.status != OK]
             if todo:
                 cluster.run_for(10_000)
                 longest = max(longest, cluster.now_us - begun)
@@ -35,8 +35,8 @@ def overwrite(cluster, writes, each=10):
 @pytest.mark.long
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize("strategy", [0, 1])
-def test_a_small_disk_is_never_full_of_old_versions(make, nodes, strategy):
-    """100 MB are written, and 12 of each disk are free; the keys have half a MB."""
+def test_small_disk_does_not_fill_up_with_old_versions(make, nodes, strategy):
+    """Write 100 MB to disks with 12 MB free. The live data is 0.5 MB."""
     c = make(nodes, strategy=strategy)
     c.sync_us = 1000
     for node in range(nodes):
@@ -44,12 +44,12 @@ def test_a_small_disk_is_never_full_of_old_versions(make, nodes, strategy):
     assert overwrite(c, 2000) < 2 * SECOND
 
 
-def test_a_disk_that_fills_up_keeps_one_snapshot(make):
+def test_nearly_full_disk_keeps_only_one_snapshot(make):
     c = make(1, snapshot_bytes=5 * MB)
     c.fill(0, 60 * MB)
     overwrite(c, 600)
     c.run_for(SECOND)
-    assert len(c.snapshots(0)) == 2, "there was room for the past"
+    assert len(c.snapshots(0)) == 2, "there is space for two snapshots"
     c.fill(0, 3 * MB)
     overwrite(c, 400)
     c.run_for(SECOND)
@@ -57,8 +57,8 @@ def test_a_disk_that_fills_up_keeps_one_snapshot(make):
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
-def test_writing_over_a_copy_on_a_full_disk_is_a_full_disk(make, nodes):
-    """Blocks that a copy shares take room when they are written over. That stops no node."""
+def test_copy_on_write_on_a_full_disk_stops_no_node(make, nodes):
+    """Overwriting blocks that are shared with a copy needs space, and fails like any full disk."""
     c = make(nodes, strategy=1)
     leader = c.leader()
     for node in range(nodes):
@@ -81,43 +81,43 @@ def test_writing_over_a_copy_on_a_full_disk_is_a_full_disk(make, nodes):
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
-def test_a_record_larger_than_the_reserve_is_refused_and_a_delete_is_not(make, nodes):
+def test_full_disk_rejects_a_record_larger_than_the_reserve_but_allows_deletes(make, nodes):
     """The disks have just filled up, and no node has noticed yet."""
     c = make(nodes)
-    assert done(c, c.put(0, b"k", b"v")) == [OK]
+    assert wait_for(c, c.put(0, b"k", b"v")) == [OK]
     for node in range(nodes):
         c.fill(node, 0)
     follower = (c.leader() + 1) % nodes
-    assert done(c, c.put(follower, b"large", bytes(500_000))) == [NO_SPACE]
+    assert wait_for(c, c.put(follower, b"large", bytes(500_000))) == [NO_SPACE]
     c.run_for(3 * SECOND)
-    assert done(c, c.delete(follower, b"k")) == [OK]
+    assert wait_for(c, c.delete(follower, b"k")) == [OK]
     assert all(node.alive for node in c.nodes)
 
 
 @pytest.mark.parametrize("small", [1, 2])
-def test_full_followers_get_their_space_back(make, small):
-    """The leader has more room, and appends what they have none for. Two of them have to take it
-    for any delete to be committed; one gets a snapshot afterwards."""
+def test_full_followers_reclaim_space(make, small):
+    """The leader has more space and appends entries that do not fit on the followers. If both are
+    full, they must accept them for any delete to commit. If one is, it gets a snapshot later."""
     c = make(3)
-    leader, chance = c.leader(), random.Random(1)
+    leader, rng = c.leader(), random.Random(1)
     for node in followers(c)[:small]:
         c.fill(node, 8 * MB)
     keys = [b"k%d" % n for n in range(12)]
     for key in keys:
-        assert done(c, c.put(leader, key, chance.randbytes(900_000))) in ([OK], [NO_SPACE])
+        assert wait_for(c, c.put(leader, key, rng.randbytes(900_000))) in ([OK], [NO_SPACE])
     assert any(state["disk_full"] for state in c.states())
-    assert set(done(c, *(c.delete(leader, key) for key in keys))) <= {OK, Status.MISSING}
+    assert set(wait_for(c, *(c.delete(leader, key) for key in keys))) <= {OK, Status.MISSING}
     assert c.run_until(lambda: not any(state["disk_full"] for state in c.states()), 30 * SECOND)
     c.run_for(SECOND)
-    assert done(c, *(c.put(node, b"again", b"v") for node in range(3))) == [OK] * 3
+    assert wait_for(c, *(c.put(node, b"again", b"v") for node in range(3))) == [OK] * 3
 
 
-def test_a_large_value_without_room_causes_no_election(make):
+def test_large_value_without_space_causes_no_election(make):
     c = make(3, first_level=3)
     term = c.states()[0]["term"]
     for node in range(3):
         c.fill(node, 2 * MB)
     for node in range(3):
-        assert done(c, c.put(node, b"large", bytes(1_500_000))) == [NO_SPACE]
-        assert done(c, c.put(node, b"small", b"%d" % node)) == [OK]
+        assert wait_for(c, c.put(node, b"large", bytes(1_500_000))) == [NO_SPACE]
+        assert wait_for(c, c.put(node, b"small", b"%d" % node)) == [OK]
     assert {state["term"] for state in c.states()} == {term}

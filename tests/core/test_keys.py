@@ -1,4 +1,4 @@
-"""The table of results by Idempotency-Key, against a plain dict."""
+"""The table of results by Idempotency-Key, compared with a dict."""
 from __future__ import annotations
 
 from collections import OrderedDict
@@ -14,8 +14,8 @@ from tests.sim.keys import Keys
 @settings(max_examples=150)
 @given(st.lists(st.tuples(st.sampled_from("aaaaftd"), st.integers(0, 60), st.integers(0, 9)),
                 min_size=60, max_size=200))
-def test_against_a_dict(steps: list[tuple[str, int, int]]) -> None:
-    """Keys lie in each other's way: what goes, oldest first, closes its gap in the index."""
+def test_matches_a_dict(steps: list[tuple[str, int, int]]) -> None:
+    """The keys collide, so removing the oldest must close the gap in the hash index."""
     keys, model, clock = Keys(close=True), OrderedDict(), 0
     for what, key, more in steps:
         if what == "f":
@@ -33,8 +33,8 @@ def test_against_a_dict(steps: list[tuple[str, int, int]]) -> None:
     assert all(keys.find(key) == model.get(key) for key in range(61))
 
 
-def test_many_and_a_pin() -> None:
-    """More than some chunks: a pin holds what it saw, whatever comes and goes."""
+def test_pin_is_stable_across_many_changes() -> None:
+    """Uses enough keys to span several chunks."""
     keys = Keys()
     for i in range(30_000):
         keys.add(i, i, i)
@@ -51,8 +51,8 @@ def test_many_and_a_pin() -> None:
     assert keys.find(59_999) is None
 
 
-def test_it_is_full_of_what_is_needed() -> None:
+def test_table_is_full_only_of_unexpired_results() -> None:
     keys = Keys()
     keys.fill(1)
     assert not keys.has_room(1)
-    assert keys.has_room(2), "what is older than the horizon goes"
+    assert keys.has_room(2), "results older than the horizon can be evicted"

@@ -1,4 +1,4 @@
-"""The table of leases against plain dicts; pins against what they were."""
+"""The lease table and its pinned views, compared with dicts."""
 from typing import Any
 
 from hypothesis import settings
@@ -12,34 +12,34 @@ which = st.integers(0, 1000)
 
 
 class Leases(RuleBasedStateMachine):
-    """Any history of leases, beside a dict of [TTL, deadline, keys, single]."""
+    """Arbitrary lease operations, checked against a dict of [TTL, deadline, keys, single]."""
 
     def __init__(self) -> None:
         super().__init__()
         self.table, self.twin = Table(), Table()
         self.model: dict[int, list[Any]] = {}
-        self.now = self.made = 0
+        self.now = self.created = 0
         self.pins: list[tuple[Any, dict[int, tuple[int, int, bytes]]]] = []
 
     def id_of(self, which: int) -> int:
-        """One that there is, as a rule."""
-        there = sorted(self.model)
-        return there[which % len(there)] if there and which % 7 else which
+        """Return a lease id, usually an existing one."""
+        ids = sorted(self.model)
+        return ids[which % len(ids)] if ids and which % 7 else which
 
     def as_pinned(self) -> dict[int, tuple[int, int, bytes]]:
         return {id: (ttl, deadline, next(iter(keys)) if single else b"")
                 for id, (ttl, deadline, keys, single) in self.model.items()}
 
     @rule(ms=st.integers(0, 50))
-    def time_goes_on(self, ms: int) -> None:
+    def advance_time(self, ms: int) -> None:
         self.now += ms
 
     @rule(ttl=st.integers(1, 100), key=st.just(b"") | keys, id=st.just(0) | st.integers(1, 99))
     def make(self, ttl: int, key: bytes, id: int) -> None:
         if id in self.model:
             return
-        expected = id or FIRST_OWN + self.made
-        self.made += id == 0
+        expected = id or FIRST_OWN + self.created
+        self.created += id == 0
         for table in (self.table, self.twin):
             assert table.make(ttl, self.now, key, id) == expected
         self.model[expected] = [ttl, self.now + ttl, {key} - {b""}, key != b""]
@@ -74,7 +74,7 @@ class Leases(RuleBasedStateMachine):
                 del self.model[id]
 
     @rule()
-    def end_what_is_due(self) -> None:
+    def expire_due_leases(self) -> None:
         while id := self.table.due(self.now):
             assert self.twin.due(self.now) == id
             first = min((deadline, id) for id, (_, deadline, _, _) in self.model.items())
@@ -93,7 +93,7 @@ class Leases(RuleBasedStateMachine):
             self.pins.append((self.table.pin(), self.as_pinned()))
 
     @invariant()
-    def all_is_as_it_must_be(self) -> None:
+    def matches_model(self) -> None:
         assert self.table.check() == {
             id: (ttl, deadline, len(keys)) for id, (ttl, deadline, keys, _) in self.model.items()}
         for id, (_, _, keys, _) in self.model.items():
@@ -107,7 +107,7 @@ TestLeases = Leases.TestCase
 TestLeases.settings = settings(max_examples=60, stateful_step_count=50, deadline=None)
 
 
-def test_a_lease_takes_so_many_keys() -> None:
+def test_keys_per_lease_are_limited() -> None:
     table = Table()
     lease = table.make(10, 0)
     assert table.takes(lease, 10_000)
@@ -122,7 +122,7 @@ def test_a_lease_takes_so_many_keys() -> None:
     assert table.check() == {}
 
 
-def test_a_million_leases_are_ordinary() -> None:
-    """Here of ten thousand: memory and the time of a pin do not depend on their number."""
+def test_memory_per_lease_is_small() -> None:
+    """The cost per lease is independent of their number, so 10,000 stand in for a million."""
     cost = measure(10_000)
     assert cost["bytes"] < 140, cost

@@ -1,27 +1,28 @@
-"""Nodes that are left out of their cluster, and do not know it, or lead it meanwhile."""
+"""Nodes that are being removed from the cluster, either unknowingly or while they are the
+leader."""
 from __future__ import annotations
 
-from tests.core.clusters import SECOND, done, write
+from tests.core.clusters import SECOND, wait_for, write
 from tests.sim import history
 
 MS = 1000
 
 
-def has_left(c, node, leader=0):
+def wait_until_removed(c, node, leader=0):
     assert c.run_until(lambda: node not in c.members(leader), 10 * SECOND), c.members(leader)
 
 
-def test_writes_of_a_node_that_was_away_while_it_was_removed(stage):
-    """The one that stays is started alone: its writes have no session, and are not taken for those
-    of the other, which comes back."""
+def test_writes_of_a_node_removed_while_partitioned(stage):
+    """The remaining node restarts as a single-node cluster, so its writes have no session. The
+    removed node must not mistake them for its own when it returns."""
     c = stage(3)
-    done(c, c.put(1, b"x", b"first"))
+    wait_for(c, c.put(1, b"x", b"first"))
     c.cut(0, 1)
     c.cut(1, 2)
     lost = c.put(1, b"x", b"never", 60 * SECOND)
     for gone in (1, 2):
         assert c.run_until(lambda gone=gone: c.change(0, "remove", gone), 10 * SECOND)
-        has_left(c, gone)
+        wait_until_removed(c, gone)
     c.stop(0)
     c.boot(0)
     assert c.run_until(lambda: c.leader() == 0, 5 * SECOND)
@@ -30,31 +31,32 @@ def test_writes_of_a_node_that_was_away_while_it_was_removed(stage):
     c.heal()
     assert c.run_until(lambda: lost.status >= 0, 70 * SECOND)
     assert "unknown" in lost.outcome()
-    assert done(c, c.put(1, b"x", b"later"))
+    assert wait_for(c, c.put(1, b"x", b"later"))
     assert c.items(0)[b"x"] == b"later"
     history.check(c.commands(), c.clients, c.configs())
 
 
-def leaves_as_it_leads(c):
-    """Node 0 dies with the configuration that leaves node 1 out, which nobody else has; node 1
-    leads, to finish that."""
+def elect_leaving_node(c):
+    """Kill node 0 while it alone has the configuration without node 1. Node 1 is then elected and
+    completes its own removal."""
     others = [i for i in c.members(0) if i]
     c.ask_change(0, "remove", 1)
     assert c.run_until(lambda: all(c.members(i).get(1) == "leaving" for i in others), SECOND)
     for i in others:
         c.hold(0, i)
-    has_left(c, 1)
+    wait_until_removed(c, 1)
     c.run_for(5 * MS)
     c.kill(0)
     c.time_out(1)
     assert c.run_until(lambda: c.leader() == 1, 5 * SECOND)
 
 
-def test_who_has_left_changes_nothing_any_more(stage):
-    """It leads until its next tick, and has no place in the configuration that it would extend."""
+def test_removed_leader_cannot_change_the_membership(stage):
+    """It remains leader until its next tick, but is not in the configuration that it would
+    extend."""
     c = stage(7, spare=1)
-    leaves_as_it_leads(c)
-    has_left(c, 1, 1)
+    elect_leaving_node(c)
+    wait_until_removed(c, 1, 1)
     end = c.configs()[-1][0]
     assert c.run_until(lambda: c.states()[1]["commit"] >= end, SECOND)
     c.boot(7)
@@ -63,10 +65,10 @@ def test_who_has_left_changes_nothing_any_more(stage):
     assert set(c.members(c.leader())) == {0, 2, 3, 4, 5, 6}
 
 
-def test_who_is_left_out_is_heard_until_that_is_committed(stage):
-    """It has the longest log, and needs the vote of the one whose configuration it is not in."""
+def test_removed_voter_can_be_elected_until_its_removal_commits(stage):
+    """It has the longest log, and needs the vote of a node whose configuration excludes it."""
     c = stage(4)
-    leaves_as_it_leads(c)
+    elect_leaving_node(c)
     c.hold(1, 3)
     before = c.states()[2]["last"]
     assert c.run_until(lambda: c.states()[2]["last"] > before, SECOND)
@@ -82,8 +84,9 @@ def test_who_is_left_out_is_heard_until_that_is_committed(stage):
     assert c.run_until(lambda: c.leader() >= 0, 20 * SECOND), c.states()
 
 
-def test_who_holds_a_change_that_nobody_else_has_hears_whoever_leads(stage):
-    """It led, its log is the longest, and it knows the one that leads now by another directory."""
+def test_node_with_an_uncommitted_configuration_accepts_any_leader(stage):
+    """The former leader has the longest log, and knows the new leader under an older
+    incarnation."""
     c = stage(5, spare=1)
     for other in range(1, 5):
         c.cut(0, other)

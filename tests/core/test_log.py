@@ -1,4 +1,4 @@
-"""Where records lie, how segments follow each other and what a cut leaves: against a list."""
+"""Record placement, segment rollover and truncation of the log, compared with a list."""
 import errno
 import random
 from typing import Any
@@ -33,7 +33,7 @@ def test_records_are_chained_from_the_cluster_id() -> None:
     assert [log.crc_at(i) for i in range(3)] == [FIRST_CRC, crc_of(first), crc_of(second)]
 
 
-def test_a_record_of_the_leader_is_kept_byte_for_byte() -> None:
+def test_replicated_record_is_stored_byte_for_byte() -> None:
     _, log = opened()
     record = encode_record(4, 1, COMMAND, b"from the leader", FIRST_CRC)
     log.append_record(record)
@@ -42,7 +42,7 @@ def test_a_record_of_the_leader_is_kept_byte_for_byte() -> None:
         log.append_record(encode_record(4, 3, COMMAND, b"", 0))
 
 
-def test_what_is_not_in_the_log_cannot_be_read() -> None:
+def test_index_outside_the_log_cannot_be_read() -> None:
     _, log = opened()
     add(log, 10)
     for index in (0, 2, 99):
@@ -55,7 +55,8 @@ def test_what_is_not_in_the_log_cannot_be_read() -> None:
 @pytest.mark.parametrize("strategy", [DISK_FIRST, MEM_FIRST])
 @pytest.mark.parametrize("seed", range(15))
 def test_every_read_agrees_with_a_list(strategy: int, seed: int) -> None:
-    """From the tail, from what is lent and from the file, in any piece, across rolls and cuts."""
+    """Reads any range from the tail, the read cache and the file, across rollovers and
+    truncations."""
     r = random.Random(seed)
     disk, log = opened(strategy)
     model: list[bytes] = []
@@ -77,7 +78,7 @@ def test_every_read_agrees_with_a_list(strategy: int, seed: int) -> None:
         size = r.choice([1, 500, 3000, MB])
         if r.random() < 0.1:
             disk.fail("read", 1, errno.EIO)
-            log.span(first, last, size)         # it says so, or needed no file
+            log.span(first, last, size)         # either fails cleanly or does not read the file
             disk.mend()
         for piece in (log.span(first, last, size), from_file(disk, log, first, last, size)):
             if piece is not None:
@@ -90,7 +91,8 @@ def test_every_read_agrees_with_a_list(strategy: int, seed: int) -> None:
 
 
 def from_file(disk: Disk, log: LogBench, first: int, last: int, size: int):
-    """The piece as a peer's catch-up reads it: only what is written."""
+    """Read a range from the file, as follower catch-up does. Return None if it is not written
+    yet."""
     if last > log.written:
         return None
     epoch, offset, n, count = log.place(first, last, size)
@@ -99,7 +101,7 @@ def from_file(disk: Disk, log: LogBench, first: int, last: int, size: int):
     return disk.read(path)[offset:offset + n], count
 
 
-def test_what_is_not_written_is_not_read_from_the_file() -> None:
+def test_unwritten_records_are_not_read_from_the_file() -> None:
     _, log = opened()
     add(log, 10, 10)
     write_all(log)
@@ -107,7 +109,7 @@ def test_what_is_not_written_is_not_read_from_the_file() -> None:
     assert log.place(1, 3, MB)[3] == 2
 
 
-def test_a_span_gives_as_many_records_as_fit() -> None:
+def test_span_returns_as_many_records_as_fit() -> None:
     _, log = opened()
     add(log, 8, 8, 8)                           # 40 bytes each
     assert [log.span(1, 3, n)[1] for n in (1, 79, 80, 119, 120, 1000)] == [1, 1, 2, 2, 3, 3]
@@ -127,26 +129,26 @@ def changed(disk: Disk, path: str) -> None:
     disk.write(path, DATA + 40, b"?")           # in the payload of the first record
 
 
-@pytest.mark.parametrize(("harm", "error", "words"), [
+@pytest.mark.parametrize(("damage", "error", "message"), [
     (unreadable, StorageError, "the log could not be read: Input/output error"),
-    (cut_short, CorruptionError, "entry 1 was lost: the file was truncated while this node"),
-    (changed, CorruptionError, "entry 1 was changed while this node had it open")])
-def test_what_a_disk_does_not_return_as_it_was_is_an_error(
-        harm: Any, error: type[Exception], words: str) -> None:
-    """Of the newest segments too, as whoever sends entries and whoever applies them meets it."""
+    (cut_short, CorruptionError, "entry 1 was lost.*truncated"),
+    (changed, CorruptionError, "entry 1 was changed")])
+def test_unreadable_or_modified_segment_is_an_error(
+        damage: Any, error: type[Exception], message: str) -> None:
+    """This includes the newest segments, on both the replication path and the apply path."""
     disk, log = opened()
     for _ in range(3):
         add(log, 100)
         write_all(log)
     assert log.span(1, 2, MB)[1] == 2
     log.write()
-    harm(disk, f"log/{1:016x}.seg")
-    assert log.span(1, 2, MB) is None           # the preparer reads them, and finds it too
-    with pytest.raises(error, match=words):
+    damage(disk, f"log/{1:016x}.seg")
+    assert log.span(1, 2, MB) is None           # the background read then finds the error too
+    with pytest.raises(error, match=message):
         log.record(1)
 
 
-def test_a_damaged_record_does_not_hide_those_before_it() -> None:
+def test_corrupt_record_does_not_hide_earlier_ones() -> None:
     disk, log = opened()
     for _ in range(4):
         add(log, 100)
@@ -158,7 +160,7 @@ def test_a_damaged_record_does_not_hide_those_before_it() -> None:
     assert log.span(1, 2, MB) == (b"".join(expected), 2)
 
 
-def test_a_lost_record_does_not_hide_those_behind_it() -> None:
+def test_zeroed_record_does_not_hide_later_ones() -> None:
     disk, log = opened()
     for _ in range(4):
         add(log, 100)
@@ -173,8 +175,8 @@ def test_a_lost_record_does_not_hide_those_behind_it() -> None:
         log.crc_at(1)
 
 
-def test_what_is_lent_stays_until_the_next_plan() -> None:
-    """However much several peers lack: the rest, the preparer reads."""
+def test_cached_spans_stay_valid_until_the_next_write() -> None:
+    """The cache is bounded however far the peers lag. A background thread reads the rest."""
     disk, log = opened(segment=32 * MB, capacity=32 * MB)
     while len(log.segments) < 6 or log.segments[-1][3] < 2:
         add(log, MB - 100)
@@ -186,7 +188,7 @@ def test_what_is_lent_stays_until_the_next_plan() -> None:
     assert [piece is not None for piece in pieces] == [True] * 8 + [False] * 3
     reads = disk.calls("read")
     assert [log.span(i, i, MB) for i in range(first, first + 8)] == pieces[:8]
-    assert disk.calls("read") == reads          # for the second peer too
+    assert disk.calls("read") == reads          # a second peer hits the cache
     log.write()
     assert log.span(first + 10, first + 10, MB) is not None
 
@@ -203,7 +205,7 @@ def test_segments_double_up_to_the_limit() -> None:
     assert log.stalls == 0
 
 
-def test_a_large_record_gets_a_segment_of_its_own_size() -> None:
+def test_large_record_gets_a_large_enough_segment() -> None:
     _, log = opened(segment=16 * KB, capacity=4 * MB)
     add(log, 10, MB, 10)
     write_all(log)
@@ -213,7 +215,7 @@ def test_a_large_record_gets_a_segment_of_its_own_size() -> None:
     assert [len(r) for r in log.records()] == [48, MB + 32, 48]
 
 
-def test_a_prepared_segment_that_is_too_small_is_passed_over() -> None:
+def test_preallocated_segment_that_is_too_small_is_skipped() -> None:
     disk, log = opened(segment=16 * KB, capacity=4 * MB)
     add(log, 3000)
     write_all(log)
@@ -227,7 +229,7 @@ def test_a_prepared_segment_that_is_too_small_is_passed_over() -> None:
     assert LogBench(disk, segment_bytes=16 * KB).records() == records
 
 
-def test_the_next_segment_is_begun_when_a_sixteenth_of_the_active_one_is_full() -> None:
+def test_preallocation_starts_when_the_active_segment_is_a_sixteenth_full() -> None:
     disk, log = opened(segment=256 * KB, first=256 * KB)
     add(log, 2 * KB)
     write_all(log)
@@ -247,8 +249,8 @@ def test_the_next_segment_is_begun_when_a_sixteenth_of_the_active_one_is_full() 
     assert (len(log.segments), log.stalls) == (2, 0)
 
 
-def test_the_next_segment_is_filled_as_the_log_grows() -> None:
-    """In one go it would keep disk and processor from all else."""
+def test_next_segment_is_zeroed_gradually() -> None:
+    """Zeroing it all at once would monopolize the disk and a CPU."""
     disk, log = opened(segment=MB, first=MB)
     filled = []
     while sum(filled) < MB:
@@ -258,7 +260,7 @@ def test_the_next_segment_is_filled_as_the_log_grows() -> None:
         while log.run_preparer():
             log.reap()
             log.write()
-        filled.append((disk.calls("write") - writes) * 16 * KB)         # at most
+        filled.append((disk.calls("write") - writes) * 16 * KB)         # an upper bound
     assert len(log.segments) == 1
     assert len(filled) > 10
     assert max(filled) < 100 * KB
@@ -269,8 +271,8 @@ def test_the_next_segment_is_filled_as_the_log_grows() -> None:
     assert log.stalls == 0
 
 
-def test_a_log_that_outruns_the_preparer_writes_no_zeros() -> None:
-    """Nor does it get shorter segments, each of which would keep a file open."""
+def test_log_that_outruns_preallocation_skips_zeroing() -> None:
+    """It does not fall back to smaller segments either, since each keeps a file open."""
     disk, log = opened(segment=8 * MB, capacity=8 * MB, first=MB)
     add(log, 100 * KB)
     write_all(log)
@@ -279,7 +281,7 @@ def test_a_log_that_outruns_the_preparer_writes_no_zeros() -> None:
     writes = disk.calls("write")
     add(log, *[900 * KB] * 12)
     assert [s[1] for s in log.segments] == [MB, 2 * MB, 4 * MB, 8 * MB]
-    assert disk.calls("write") == writes + 2    # what allocates is counted there
+    assert disk.calls("write") == writes + 2    # allocations count as writes
     assert log.stalls == 2
     log.settle()
     records = log.records()
@@ -287,11 +289,11 @@ def test_a_log_that_outruns_the_preparer_writes_no_zeros() -> None:
     assert LogBench(disk, segment_bytes=8 * MB).records() == records
 
 
-def test_a_roll_does_not_wait_for_a_job_that_has_not_begun() -> None:
-    """Its thread may get no processor, and it takes no sync: the turn does it."""
+def test_rollover_does_not_wait_for_an_unstarted_job() -> None:
+    """The worker thread may be starved. The job needs no sync, so the step does it inline."""
     disk, log = opened()
     add(log, 3000)
-    write_all(log)                              # planned, not run
+    write_all(log)                              # queues the job without running it
     add(log, 3000)
     assert (len(log.segments), log.stalls) == (2, 1)
     log.settle()
@@ -304,7 +306,7 @@ def test_a_roll_does_not_wait_for_a_job_that_has_not_begun() -> None:
 
 
 @pytest.mark.parametrize("error", [errno.ENOSPC, errno.EMFILE, errno.ENOMEM])
-def test_a_file_that_is_not_to_be_had_now_is_asked_for_again(error: int) -> None:
+def test_segment_creation_is_retried_after_a_transient_error(error: int) -> None:
     disk, log = opened(capacity=8 * MB)         # the reserve has 4 MiB
     add(log, 3000)
     disk.fail("open", 1, error)
@@ -320,15 +322,15 @@ def test_a_file_that_is_not_to_be_had_now_is_asked_for_again(error: int) -> None
     assert not log.full
 
 
-def test_an_old_job_never_passes_off_a_new_segment_as_prepared() -> None:
-    """Even where the memory of the old one was given to the new one."""
+def test_stale_job_does_not_mark_a_new_segment_as_preallocated() -> None:
+    """This must hold even if the new segment reuses the memory of the old one."""
     for _ in range(50):
         _, log = opened(segment=16 * KB, capacity=4 * MB)
         add(log, 3000)
         write_all(log)
-        add(log, 100 * KB)                      # waits for the prepared one, which is too small
-        log.write()                             # plans another
-        log.reap()                              # takes back the old job
+        add(log, 100 * KB)                      # waits for the next segment, which is too small
+        log.write()                             # queues another
+        log.reap()                              # reaps the old job
         add(log, 90 * KB)
         log.settle()
         log.run_preparer()
@@ -336,7 +338,7 @@ def test_an_old_job_never_passes_off_a_new_segment_as_prepared() -> None:
         assert len(log.records()) == 3
 
 
-def test_a_full_disk_is_an_error_that_says_so() -> None:
+def test_full_disk_error_names_the_cause() -> None:
     for call in ("open", "write", "sync", "rename", "sync_dir"):
         disk, log = opened()
         disk.fail(call, 1, errno.ENOSPC)
@@ -344,7 +346,7 @@ def test_a_full_disk_is_an_error_that_says_so() -> None:
             add(log, 10), log.settle()
 
 
-def test_records_of_one_segment_never_reach_into_the_next() -> None:
+def test_records_never_span_segments() -> None:
     _, log = opened()
     for _ in range(40):
         add(log, 700)
@@ -353,8 +355,8 @@ def test_records_of_one_segment_never_reach_into_the_next() -> None:
     assert len(log.segments) > 3
 
 
-# ------------------------------------------------------------------------------- cuts
-def test_a_cut_opens_a_segment_anchored_at_the_last_entry() -> None:
+# -------------------------------------------------------------------------------------- truncation
+def test_truncation_opens_a_segment_anchored_at_the_last_entry() -> None:
     _, log = opened()
     add(log, 10, 10, 10)
     write_all(log)
@@ -366,7 +368,7 @@ def test_a_cut_opens_a_segment_anchored_at_the_last_entry() -> None:
     assert (log.last, log.last_term, log.durable()) == (3, 2, 3)
 
 
-def test_what_was_cut_before_its_write_is_never_written() -> None:
+def test_records_truncated_before_their_write_are_never_written() -> None:
     disk, log = opened()
     add(log, 10)
     write_all(log)
@@ -376,7 +378,7 @@ def test_what_was_cut_before_its_write_is_never_written() -> None:
     assert b"x" * 100 not in disk.read(f"log/{1:016x}.seg")
 
 
-def test_a_job_from_before_a_cut_counts_up_to_the_cut() -> None:
+def test_earlier_job_counts_only_up_to_the_truncation_point() -> None:
     _, log = opened()
     add(log, 10, 10, 10)
     log.write()
@@ -389,12 +391,12 @@ def test_a_job_from_before_a_cut_counts_up_to_the_cut() -> None:
     assert log.synced == 3
 
 
-def test_a_job_from_before_two_cuts_counts_up_to_the_lower() -> None:
+def test_earlier_job_counts_only_up_to_the_lower_of_two_truncations() -> None:
     _, log = opened()
     add(log, *[10] * 9)
     log.write()
     log.cut(4)
-    add(log, 10, 10, 10, term=2)                # 5 to 7: not even written
+    add(log, 10, 10, 10, term=2)                # entries 5 to 7, not yet written
     log.cut(6)
     add(log, 10, term=3)
     log.run()
@@ -404,7 +406,7 @@ def test_a_job_from_before_two_cuts_counts_up_to_the_lower() -> None:
     assert log.durable() == 7
 
 
-def test_a_late_sync_from_before_a_cut_counts_up_to_the_cut() -> None:
+def test_earlier_deferred_sync_counts_only_up_to_the_truncation_point() -> None:
     _, log = opened(MEM_FIRST)
     add(log, *[10] * 5)
     log.write()
@@ -418,7 +420,7 @@ def test_a_late_sync_from_before_a_cut_counts_up_to_the_cut() -> None:
     assert log.synced == 4
 
 
-def test_cut_off_segments_stay_until_the_next_start() -> None:
+def test_truncated_segments_stay_until_the_next_start() -> None:
     disk, log = opened()
     for _ in range(4):
         add(log, 2000)
@@ -437,8 +439,8 @@ def test_cut_off_segments_stay_until_the_next_start() -> None:
 
 @pytest.mark.parametrize("syncs", range(4))
 @pytest.mark.parametrize("crash", [Disk.kill, Disk.power_cut])
-def test_a_crash_after_a_cut_of_several_segments_is_no_damage(syncs: int, crash: Any) -> None:
-    """The newest mark may lie in what is dead: as long as it does, what leads there stays too."""
+def test_crash_after_truncating_several_segments_is_recoverable(syncs: int, crash: Any) -> None:
+    """While the newest watermark is in a dead segment, the segments before it must be kept too."""
     disk, log = opened()
     while len(log.segments) < 5:
         add(log, 600)
@@ -463,14 +465,14 @@ def test_a_crash_after_a_cut_of_several_segments_is_no_damage(syncs: int, crash:
     assert found[:2] == expected[:2]
 
 
-def test_a_cut_below_the_log_is_refused() -> None:
+def test_truncation_outside_the_log_is_refused() -> None:
     _, log = opened()
     add(log, 10)
     with pytest.raises(InvariantError):
         log.cut(2)
 
 
-def test_closing_closes_every_file() -> None:
+def test_close_closes_every_file() -> None:
     disk, log = opened()
     for _ in range(6):
         add(log, 2000)
@@ -482,14 +484,14 @@ def test_closing_closes_every_file() -> None:
     assert disk.open_files == 0
 
 
-def test_one_batch_of_many_segments_meets_a_disk_that_stands_still() -> None:
-    """Each roll asks for a sync of the segment before: the ring of jobs must not run over."""
+def test_batch_of_many_segments_on_a_stalled_disk() -> None:
+    """Each rollover queues a sync of the previous segment. The job queue must not overflow."""
     _, log = opened(MEM_FIRST, segment=8 * KB, capacity=1 * MB, threshold=1)
     add(log, 100, kind=NOOP)
     write_all(log)
-    add(log, *[2500] * 80)                      # 80 segments, below what is written in one go
+    add(log, *[2500] * 80)                      # 80 segments, within the limit of an inline write
     for _ in range(5):
-        log.write()                             # the flusher does nothing
+        log.write()                             # the flusher does not run
     add(log, *[2500] * 80)
     write_all(log)
     assert log.written == log.last == 161

@@ -1,4 +1,4 @@
-"""When an entry counts as written, synced and durable, by the durability table."""
+"""When an entry counts as written, synced and durable under each persistence strategy."""
 import errno
 
 import pytest
@@ -14,7 +14,7 @@ INLINE = 512 * KB
 
 
 # ------------------------------------------------------------------------------- DiskFirst
-def test_disk_first_counts_after_the_sync() -> None:
+def test_disk_first_is_durable_after_the_sync() -> None:
     disk, log = opened()
     add(log, 10, 10)
     assert (log.written, log.synced, log.durable()) == (0, 0, 0)
@@ -30,7 +30,7 @@ def test_disk_first_counts_after_the_sync() -> None:
     assert LogBench(disk).last == 2
 
 
-def test_disk_first_gathers_while_a_batch_is_under_way() -> None:
+def test_disk_first_batches_records_while_a_sync_is_in_progress() -> None:
     disk, log = opened()
     add(log, 10)
     log.write()
@@ -47,7 +47,7 @@ def test_disk_first_gathers_while_a_batch_is_under_way() -> None:
     assert disk.calls("sync") == syncs + 1
 
 
-def test_a_roll_syncs_each_segment_before_the_next_one_counts() -> None:
+def test_rollover_syncs_each_segment_before_the_next_counts() -> None:
     disk, log = opened()
     add(log, 2000, 2000, 2000, 2000)
     log.write()
@@ -61,9 +61,9 @@ def test_a_roll_syncs_each_segment_before_the_next_one_counts() -> None:
     assert log.durable() == 4
 
 
-def test_a_failed_sync_is_final() -> None:
+def test_failed_sync_is_fatal() -> None:
     disk, log = opened()
-    add(log, 2000, 2000, 2000)                  # over a roll: more jobs are queued behind
+    add(log, 2000, 2000, 2000)                  # spans a rollover, so more jobs are queued
     log.write()
     disk.fail("sync", 1, errno.EIO)
     syncs = disk.calls("sync")
@@ -71,13 +71,13 @@ def test_a_failed_sync_is_final() -> None:
     with pytest.raises(StorageError, match="could not be synced: Input/output error"):
         log.reap()
     assert log.durable() == 0
-    assert disk.calls("sync") == syncs + 1      # never tried again
+    assert disk.calls("sync") == syncs + 1      # never retried
     assert log.refresh() == 0
     assert newest_mark(disk) is None
 
 
 # ------------------------------------------------------------------------------- MemFirst
-def test_mem_first_counts_after_the_write() -> None:
+def test_mem_first_is_durable_after_the_write() -> None:
     disk, log = opened(MEM_FIRST)
     add(log, 10, 10)
     log.write()
@@ -86,7 +86,7 @@ def test_mem_first_counts_after_the_write() -> None:
     assert LogBench(disk).last == 2
 
 
-def test_mem_first_syncs_late_and_covers_what_is_written_by_then() -> None:
+def test_mem_first_deferred_sync_covers_all_earlier_writes() -> None:
     _, log = opened(MEM_FIRST)
     add(log, 10)
     log.write()
@@ -102,11 +102,11 @@ def test_mem_first_syncs_late_and_covers_what_is_written_by_then() -> None:
     assert log.jobs == 0
 
 
-def test_while_something_is_not_synced_a_sync_is_queued() -> None:
+def test_sync_is_queued_while_anything_is_unsynced() -> None:
     _, log = opened(MEM_FIRST)
     add(log, 10)
     log.write()
-    log.run()                                   # begun: what comes now needs another
+    log.run()                                   # started, so later writes need another sync
     add(log, 10)
     log.write()
     assert log.jobs == 1
@@ -117,18 +117,18 @@ def test_while_something_is_not_synced_a_sync_is_queued() -> None:
     assert log.synced == 2
 
 
-def test_a_sync_of_one_segment_is_none_of_the_next() -> None:
+def test_sync_of_one_segment_does_not_cover_the_next() -> None:
     _, log = opened(MEM_FIRST)
     add(log, 10)
-    log.write()                                 # a late sync is queued, of the first segment
+    log.write()                                 # queues a deferred sync of the first segment
     add(log, 15 * KB)
     log.write()
-    log.run(2)                                  # it gives way to the sync before the roll
+    log.run(2)                                  # superseded by the sync for the rollover
     log.reap()
-    assert log.synced == 1, "the second record lies in another segment"
+    assert log.synced == 1, "the second record is in another segment"
     log.run()
     log.reap()
-    assert log.synced == 2, "that has a sync of its own"
+    assert log.synced == 2, "the second segment has its own sync"
 
 
 def test_mem_first_writes_large_batches_through_the_flusher() -> None:
@@ -144,8 +144,8 @@ def test_mem_first_writes_large_batches_through_the_flusher() -> None:
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_a_large_batch_over_a_roll_leaves_no_hole(seed: int) -> None:
-    """The segment before is synced before the next one's sync can prove anything."""
+def test_large_batch_across_a_rollover_leaves_no_hole(seed: int) -> None:
+    """The previous segment must be synced before a sync of the next one counts."""
     disk = Disk(seed, 2 * MB)
     log = LogBench(disk, strategy=MEM_FIRST, segment_bytes=64 * MB, first=MB)
     add(log, 10)
@@ -156,7 +156,7 @@ def test_a_large_batch_over_a_roll_leaves_no_hole(seed: int) -> None:
     log.reap()
     assert len(log.segments) == 2
     log.write()
-    log.run()                                   # the late sync, of the second segment only
+    log.run()                                   # the deferred sync, of the second segment only
     log.reap()
     assert log.synced == 13
     disk.power_cut()
@@ -164,7 +164,7 @@ def test_a_large_batch_over_a_roll_leaves_no_hole(seed: int) -> None:
 
 
 @pytest.mark.parametrize("strategy", [DISK_FIRST, MEM_FIRST])
-def test_the_no_op_of_a_term_counts_once_it_is_synced(strategy: int) -> None:
+def test_no_op_is_durable_only_once_synced(strategy: int) -> None:
     _, log = opened(strategy)
     add(log, 10)
     add(log, 0, kind=NOOP)
@@ -176,8 +176,8 @@ def test_the_no_op_of_a_term_counts_once_it_is_synced(strategy: int) -> None:
     assert log.durable() == 3
 
 
-def test_each_unsynced_no_op_holds_back() -> None:
-    """Also the older of two, also after a cut, also one that follows a cut."""
+def test_every_unsynced_no_op_holds_back_the_durable_index() -> None:
+    """Covers the older of two no-ops, and no-ops before and after a truncation."""
     _, log = opened(MEM_FIRST)
     add(log, 10)
     add(log, 0, kind=NOOP)
@@ -203,7 +203,7 @@ def test_each_unsynced_no_op_holds_back() -> None:
     assert log.durable() == 7
 
 
-def test_a_no_op_from_the_leader_counts_once_it_is_synced() -> None:
+def test_replicated_no_op_is_durable_only_once_synced() -> None:
     _, log = opened(MEM_FIRST)
     log.append_record(encode_record(1, 1, NOOP, b"", FIRST_CRC))
     log.write()
@@ -213,8 +213,8 @@ def test_a_no_op_from_the_leader_counts_once_it_is_synced() -> None:
     assert log.durable() == 1
 
 
-def test_too_old_an_unsynced_write_stops_the_counting() -> None:
-    """At most max_unflushed_ms of what is acknowledged can be lost with the power."""
+def test_overdue_sync_holds_back_the_durable_index() -> None:
+    """A power failure may lose at most max_unflushed_ms of acknowledged writes."""
     disk, log = opened(MEM_FIRST, max_unflushed_us=200_000)
     add(log, 10)
     log.write()
@@ -228,11 +228,11 @@ def test_too_old_an_unsynced_write_stops_the_counting() -> None:
     assert log.unsynced_us == 0
 
 
-def test_a_late_sync_that_covers_less_makes_nothing_younger() -> None:
-    """Of a segment that is full it does not cover what was written to the next one since."""
+def test_partial_sync_does_not_reset_the_age_of_unsynced_writes() -> None:
+    """The sync of a full segment does not cover later writes to the next one."""
     disk, log = opened(MEM_FIRST, max_unflushed_us=200_000)
     add(log, 10)
-    log.write()                                 # a late sync is queued, of the first segment
+    log.write()                                 # queues a deferred sync of the first segment
     add(log, 15 * KB)
     log.write()
     disk.advance(150_000)
@@ -243,7 +243,7 @@ def test_a_late_sync_that_covers_less_makes_nothing_younger() -> None:
     assert log.durable() == 1
 
 
-def test_a_cut_of_all_that_was_unsynced_leaves_nothing_overdue() -> None:
+def test_truncating_all_unsynced_records_leaves_nothing_overdue() -> None:
     disk, log = opened(MEM_FIRST)
     add(log, 10)
     log.settle()
@@ -257,11 +257,11 @@ def test_a_cut_of_all_that_was_unsynced_leaves_nothing_overdue() -> None:
     assert log.durable() == 2
 
 
-def test_a_short_write_goes_on() -> None:
+def test_short_write_is_resumed() -> None:
     for keep in (1, 511, 4096):
         for nth in (1, 2):
             disk, log = opened(MEM_FIRST)
-            add(log, 10)                        # the first roll writes zeros
+            add(log, 10)                        # the first rollover writes zeros
             disk.shorten(nth, keep)
             add(log, 2000)
             log.write()
@@ -270,7 +270,7 @@ def test_a_short_write_goes_on() -> None:
             assert LogBench(disk).last == 2
 
 
-def test_a_failed_write_stops_the_node() -> None:
+def test_failed_write_is_fatal() -> None:
     disk, log = opened(MEM_FIRST)
     add(log, 10)
     disk.fail("write", 2, errno.EIO)

@@ -1,4 +1,4 @@
-"""The log on a simulated disk whose mappings fault, tear and outlive their file system."""
+"""Memory-mapped log I/O on a simulated disk that injects faults, torn writes and truncation."""
 import errno
 
 import pytest
@@ -11,7 +11,7 @@ from tests.sim.bench_log import LogBench
 FIRST = f"log/{1:016x}.seg"
 
 
-def begun(seed=3, **options):
+def synced_log(seed=3, **options):
     disk, log = opened(MEM_FIRST, segment=64 * KB, seed=seed, **options)
     add(log, 100)
     log.settle()
@@ -20,7 +20,7 @@ def begun(seed=3, **options):
 
 @pytest.mark.parametrize(("mmap", "size", "stores"), [(1, 100, 1), (0, 100, 0), (1, 20 * KB, 0)])
 def test_small_batches_go_through_the_mapping(mmap, size, stores):
-    disk, log = begun(mmap=mmap)
+    disk, log = synced_log(mmap=mmap)
     before = disk.stores
     add(log, size)
     log.write()
@@ -28,8 +28,8 @@ def test_small_batches_go_through_the_mapping(mmap, size, stores):
 
 
 @pytest.mark.parametrize("seed", range(50))
-def test_a_torn_store_is_cut_and_never_overwritten(seed):
-    disk, log = begun(seed)
+def test_torn_mapped_write_is_discarded_and_never_overwritten(seed):
+    disk, log = synced_log(seed)
     records = log.records()
     add(log, 3000)
     disk.end("write", 1)
@@ -45,8 +45,8 @@ def test_a_torn_store_is_cut_and_never_overwritten(seed):
     assert LogBench(disk, segment_bytes=64 * KB).records() == records
 
 
-def test_a_fault_gets_its_error_from_pwrite():
-    disk, log = begun()
+def test_write_fault_gets_its_errno_from_pwrite():
+    disk, log = synced_log()
     add(log, 100)
     disk.fail("write", 1, errno.EIO)
     with pytest.raises(StorageError, match="Input/output error"):
@@ -54,9 +54,9 @@ def test_a_fault_gets_its_error_from_pwrite():
     assert log.written == 1
 
 
-def test_a_fault_on_a_truncated_file_is_not_repeated():
-    """pwrite would succeed there, behind a hole."""
-    disk, log = begun()
+def test_write_fault_on_a_truncated_file_is_not_retried():
+    """pwrite would succeed and leave a hole."""
+    disk, log = synced_log()
     disk.truncate(FIRST, DATA)
     add(log, 100)
     with pytest.raises(StorageError, match="truncated"):
@@ -64,17 +64,17 @@ def test_a_fault_on_a_truncated_file_is_not_repeated():
 
 
 @pytest.mark.parametrize("mmap", [0, 1])
-def test_a_sync_notices_a_truncated_file(mmap):
-    disk, log = begun(mmap=mmap)
+def test_sync_detects_a_truncated_file(mmap):
+    disk, log = synced_log(mmap=mmap)
     disk.truncate(FIRST, 32 * KB)
     add(log, 100)
     with pytest.raises(StorageError, match="truncated"):
         log.settle()
 
 
-def test_a_load_that_faults_gets_its_error_from_pread():
-    disk, log = begun()
-    for _ in range(3):                          # the first record leaves the memory
+def test_read_fault_gets_its_error_from_pread():
+    disk, log = synced_log()
+    for _ in range(3):                          # evicts the first record from memory
         add(log, 100)
         write_all(log)
     disk.truncate(FIRST, DATA)
@@ -83,7 +83,7 @@ def test_a_load_that_faults_gets_its_error_from_pread():
 
 
 def test_only_the_two_newest_segments_are_mapped():
-    disk, log = begun()
+    disk, log = synced_log()
     while len(log.segments) < 5:
         add(log, 10 * KB)
         write_all(log)
@@ -95,11 +95,11 @@ def test_only_the_two_newest_segments_are_mapped():
 
 
 @pytest.mark.parametrize("whole", [False, True])
-def test_a_record_is_withdrawn_only_if_the_file_lacks_it(whole):
-    disk, log = begun(mmap=0)
+def test_record_is_withdrawn_only_if_it_is_not_in_the_file(whole):
+    disk, log = synced_log(mmap=0)
     end = log.segments[0][4]
     add(log, 100)
-    disk.write(FIRST, end, log.record(2)[:None if whole else 50])       # before the write failed
+    disk.write(FIRST, end, log.record(2)[:None if whole else 50])       # written before the failure
     disk.fail("write", 1, errno.ENOSPC)
     log.write()
     assert log.written == 1
@@ -108,7 +108,7 @@ def test_a_record_is_withdrawn_only_if_the_file_lacks_it(whole):
 
 
 @pytest.mark.parametrize("strategy", [DISK_FIRST, MEM_FIRST])
-def test_a_write_to_the_end_does_not_hide_a_truncation(strategy):
+def test_write_at_the_end_does_not_hide_a_truncation(strategy):
     disk, log = opened(strategy, segment=64 * KB, mmap=0)
     add(log, 100)
     log.settle()

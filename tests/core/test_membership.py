@@ -1,5 +1,7 @@
-"""Changes of the membership: how a cluster grows, shrinks and replaces its nodes, and what cannot
-happen to it meanwhile (D 4)."""
+"""Membership changes: adding, removing and replacing nodes safely.
+
+"D" cites Ongaro's dissertation.
+"""
 from __future__ import annotations
 
 import asyncio
@@ -9,13 +11,13 @@ import pytest
 
 from dengine._core.node.peer import Peer
 from dengine.errors import CorruptionError, RemovedError, RequestError, UnavailableError
-from tests.core.clusters import SECOND, agreed, done, followers
+from tests.core.clusters import SECOND, converge, followers, wait_for
 from tests.sim import views
 from tests.sim.nodes import PATH
 
 HELLO, FORWARD, BYE, REGISTER = 1, 7, 12, 16
 OUTDATED, REMOVED = 1, 2
-STRANGERS = 20
+NON_MEMBERS = 20
 UNKNOWN = 4
 STRATEGIES = pytest.mark.parametrize("strategy", [0, 1], ids=["DiskFirst", "MemFirst"])
 
@@ -24,8 +26,8 @@ def voters(c):
     return sorted(i for i, role in c.members(c.leader()).items() if role == "voter")
 
 
-def becomes(c, *nodes, within_us=30 * SECOND):
-    """Runs until these are the voters, and all members agree."""
+def wait_for_voters(c, *nodes, within_us=30 * SECOND):
+    """Run until exactly these nodes are the voters, and assert that their states match."""
     assert c.run_until(lambda: c.leader() >= 0 and voters(c) == list(nodes) and c.settled(),
                        within_us), (c.states(), c.members(c.leader()))
     states = [c.items(i) for i in nodes]
@@ -34,32 +36,33 @@ def becomes(c, *nodes, within_us=30 * SECOND):
 
 
 def write(c, node, n, prefix=b"k"):
-    assert done(c, *(c.put(node, b"%s%d" % (prefix, i), b"v%d" % i) for i in range(n))) == [0] * n
+    puts = [c.put(node, b"%s%d" % (prefix, i), b"v%d" % i) for i in range(n)]
+    assert wait_for(c, *puts) == [0] * n
 
 
 @STRATEGIES
-def test_three_grow_to_five_and_shrink_again(make, strategy):
+def test_grow_from_three_to_five_and_shrink_again(make, strategy):
     c = make(3, spare=2, strategy=strategy)
     write(c, 0, 50)
     for new in (3, 4):
         c.boot(new)
         c.ask_change(c.leader(), "add", new)
-        becomes(c, *range(new + 1))
+        wait_for_voters(c, *range(new + 1))
         write(c, new, 10, b"of %d " % new)
     for old in (4, 3):
         if c.leader() == old:
             c.ask_hand_over(old)
             assert c.run_until(lambda old=old: c.leader() not in (old, -1), 5 * SECOND)
         c.ask_change(c.leader(), "remove", old)
-        becomes(c, *range(old))
-        assert c.run_until(lambda old=old: not c.nodes[old].alive, 10 * SECOND), "it was told"
+        wait_for_voters(c, *range(old))
+        assert c.run_until(lambda old=old: not c.nodes[old].alive, 10 * SECOND), "it should stop"
     assert len(c.items(0)) == 70
 
 
 @pytest.mark.long
 @STRATEGIES
-def test_one_grows_to_three_under_load(make, strategy):
-    """Writes of a node alone have no session; from the first learner on they need one."""
+def test_grow_from_one_to_three_under_load(make, strategy):
+    """Writes on a single node have no session, but need one once a learner is added."""
     c = make(1, spare=2, strategy=strategy)
     c.until_us = c.now_us + 20 * SECOND
     c.think_us = 1000
@@ -70,21 +73,21 @@ def test_one_grows_to_three_under_load(make, strategy):
         assert c.run_until(lambda new=new: c.change(c.leader(), "add", new), 5 * SECOND)
         assert c.run_until(lambda new=new: voters(c) == list(range(new + 1)), 20 * SECOND)
     c.run_for(20 * SECOND)
-    becomes(c, 0, 1, 2)
-    agreed(c)
+    wait_for_voters(c, 0, 1, 2)
+    converge(c)
     c.kill(c.leader())
-    assert c.run_until(lambda: c.leader() >= 0, 5 * SECOND), "two of three go on"
+    assert c.run_until(lambda: c.leader() >= 0, 5 * SECOND), "two of three are a quorum"
 
 
 @pytest.mark.parametrize("knows", [False, True])
-def test_the_founder_of_a_grown_cluster_does_not_take_itself_for_alone(make, knows):
-    """Its own file names nobody else, and damage may take the entries that do."""
+def test_founder_of_a_grown_cluster_does_not_restart_as_a_single_node(make, knows):
+    """Its configuration file lists no peers, and corruption may destroy the entries that do."""
     c = make(1, spare=2)
     write(c, 0, 30)
     for new in (1, 2):
         c.boot(new)
         assert c.run_until(lambda new=new: c.change(c.leader(), "add", new), 5 * SECOND)
-        becomes(c, *range(new + 1))
+        wait_for_voters(c, *range(new + 1))
     write(c, 0, 30)
     c.run_for(SECOND)
     c.stop(0)
@@ -99,11 +102,11 @@ def test_the_founder_of_a_grown_cluster_does_not_take_itself_for_alone(make, kno
             c.boot(0)
         return
     c.boot(0)
-    becomes(c, 0, 1, 2)
+    wait_for_voters(c, 0, 1, 2)
 
 
 @STRATEGIES
-def test_a_node_with_an_empty_disk_takes_the_place_of_the_one_it_was(make, strategy):
+def test_wiped_node_replaces_its_former_self(make, strategy):
     c = make(3, strategy=strategy)
     write(c, 0, 20)
     for old in range(3):
@@ -114,25 +117,25 @@ def test_a_node_with_an_empty_disk_takes_the_place_of_the_one_it_was(make, strat
         c.wipe(old)
         c.boot(old)
         assert c.run_until(lambda old=old: c.change(c.leader(), "replace", old), 5 * SECOND)
-        becomes(c, 0, 1, 2)
+        wait_for_voters(c, 0, 1, 2)
         write(c, old, 10, b"of %d " % old)
     assert c.run_until(lambda: len(c.items(0)) == 50, SECOND)
 
 
-def test_a_learner_that_has_no_log_yet_does_not_vote(make):
+def test_learner_is_not_promoted_before_it_catches_up(make):
     c = make(3, spare=1)
     write(c, 0, 20)
     c.boot(3)
     assert c.run_until(lambda: c.change(c.leader(), "add", 3), 5 * SECOND)
     assert c.run_until(lambda: c.seats(3), 5 * SECOND)
-    c.kill(3)                                   # it is to be a voter, and has nothing
+    c.kill(3)                                   # due for promotion, but its log is empty
     c.run_for(5 * SECOND)
     assert voters(c) == [0, 1, 2]
     c.boot(3)
-    becomes(c, 0, 1, 2, 3)
+    wait_for_voters(c, 0, 1, 2, 3)
 
 
-def test_a_learner_that_is_replaced_stays_one(make):
+def test_replaced_learner_stays_a_learner(make):
     c = make(3, spare=1)
     c.boot(3)
     assert c.run_until(lambda: c.change(c.leader(), "add", 3, promote=False), 5 * SECOND)
@@ -147,13 +150,14 @@ def test_a_learner_that_is_replaced_stays_one(make):
 
 
 @pytest.mark.parametrize("leaver_lives", [True, False])
-def test_a_joint_configuration_needs_both_halves(make, leaver_lives):
-    """Four voters are to become three. The leader and the leaver are a third of the new and half of
-    the old; the leader and one that stays are a majority of the new, and half of the old."""
+def test_joint_configuration_needs_both_majorities(make, leaver_lives):
+    """Shrink four voters to three. The leader and the leaving node are a third of the new set and
+    half of the old. The leader and a remaining node are a majority of the new, but half of the
+    old."""
     c = make(3, spare=1)
     c.boot(3)
     c.ask_change(c.leader(), "add", 3)
-    becomes(c, 0, 1, 2, 3)
+    wait_for_voters(c, 0, 1, 2, 3)
     leader = c.leader()
     if leader == 3:
         c.ask_hand_over(3, 1)
@@ -169,17 +173,17 @@ def test_a_joint_configuration_needs_both_halves(make, leaver_lives):
     assert put.status != 0
     for other in dead:
         c.boot(other)
-    becomes_without(c, 3)
+    wait_until_removed(c, 3)
 
 
-def becomes_without(c, gone):
+def wait_until_removed(c, gone):
     assert c.run_until(lambda: c.leader() >= 0 and gone not in c.members(c.leader()),
                        20 * SECOND), c.states()
 
 
-def test_who_is_being_left_out_leads_where_nobody_else_has_what_leaves_it_out(make):
-    """The leader dies when only the leaver has its last configuration (D 4.2.2): the others' logs
-    are too short, and one of four may die."""
+def test_leaving_node_is_elected_if_it_alone_has_the_final_configuration(make):
+    """D 4.2.2: when the leader dies, the other logs are too short to win, yet a cluster of four
+    must tolerate one failure."""
     c = make(4)
     write(c, 0, 5)
     leader = c.leader()
@@ -196,11 +200,11 @@ def test_who_is_being_left_out_leads_where_nobody_else_has_what_leaves_it_out(ma
     assert leaver not in c.members(others[0])
     c.heal()
     c.boot(leader)
-    becomes(c, *(n for n in range(4) if n != leaver))
+    wait_for_voters(c, *(n for n in range(4) if n != leaver))
 
 
-def test_a_configuration_that_is_cut_acts_no_more(make):
-    """The leader appends it, cut off, and is overruled."""
+def test_truncated_configuration_is_reverted(make):
+    """A partitioned leader appends it, and the next leader overwrites it."""
     c = make(3, spare=1)
     write(c, 0, 5)
     leader = c.leader()
@@ -212,11 +216,11 @@ def test_a_configuration_that_is_cut_acts_no_more(make):
     write(c, c.leader(), 5)
     c.heal()
     assert c.run_until(lambda: 3 not in c.members(leader), 10 * SECOND)
-    becomes(c, 0, 1, 2)
+    wait_for_voters(c, 0, 1, 2)
 
 
-def test_a_new_leader_changes_nothing_before_its_no_op_is_committed(make):
-    """The erratum to D 4.1: else two configurations without a common quorum may be at work."""
+def test_new_leader_rejects_changes_until_its_no_op_commits(make):
+    """The erratum to D 4.1: otherwise two configurations with disjoint quorums could be active."""
     c = make(3, spare=1)
     old = c.leader()
     c.kill(old)
@@ -225,8 +229,8 @@ def test_a_new_leader_changes_nothing_before_its_no_op_is_committed(make):
         c.ask_change(c.leader(), "add", 3)
 
 
-def test_a_node_that_was_away_hears_a_leader_that_was_replaced_meanwhile(make):
-    """It knows the leader's id with another directory only."""
+def test_returning_node_accepts_a_leader_that_was_replaced_meanwhile(make):
+    """It knows the leader's id only with an older incarnation."""
     c = make(5, seed=11)
     write(c, 0, 10)
     away, new, *_ = followers(c)
@@ -240,11 +244,11 @@ def test_a_node_that_was_away_hears_a_leader_that_was_replaced_meanwhile(make):
     assert c.run_until(lambda: c.leader() == new, 5 * SECOND)
     write(c, new, 10)
     c.boot(away)
-    becomes(c, 0, 1, 2, 3, 4)
+    wait_for_voters(c, 0, 1, 2, 3, 4)
 
 
-def test_a_member_that_lags_hears_one_that_was_replaced_while_it_was_connected(make):
-    """It shook hands with the empty directory, and has no other connection since."""
+def test_lagging_member_accepts_a_peer_replaced_while_connected(make):
+    """Its only connection began with a handshake from the wiped, not yet admitted node."""
     c = make(5)
     write(c, 0, 10)
     lags, new, *others = followers(c)
@@ -255,14 +259,14 @@ def test_a_member_that_lags_hears_one_that_was_replaced_while_it_was_connected(m
     c.boot(new)
     assert c.run_until(lambda: c.change(c.leader(), "replace", new), 5 * SECOND)
     assert c.run_until(lambda: len(voters(c)) == 5 and c.seats(new), 20 * SECOND)
-    c.run_for(SECOND)                           # the joint configuration is settled
+    c.run_for(SECOND)                           # lets the joint configuration complete
     for other in others:
         c.kill(other)
     assert c.run_until(lambda: c.leader() == new, 20 * SECOND), c.states()
     write(c, new, 10)
 
 
-def test_the_session_of_a_removed_node_ends_and_it_gets_no_other(make):
+def test_removed_node_loses_its_session_and_cannot_register_another(make):
     c = make(4)
     write(c, 3, 5)
     leader = c.leader()
@@ -273,17 +277,17 @@ def test_the_session_of_a_removed_node_ends_and_it_gets_no_other(make):
     incarnation = c.nodes[3].setup.incarnation
     c.kill(3)
     c.ask_change(leader, "remove", 3)
-    becomes_without(c, 3)
+    wait_until_removed(c, 3)
     assert c.run_until(c.settled, 5 * SECOND)
     assert c.with_sessions(leader) == [0, 1, 2]
     command = struct.pack("<BQQQQQQ", REGISTER, 0, 0, 0, 4, incarnation, 77)
-    slot = c.visit(leader, 3)                   # it asked just before it was told
+    slot = c.visit(leader, 3)                   # sent just before it learned of its removal
     assert c.receive(leader, slot, views.build_frame(
         FORWARD, 0, c.states()[leader]["term"],
         struct.pack("<II", 1, len(command)) + command)) is None
     write(c, leader, 5)
     assert c.with_sessions(leader) == [0, 1, 2]
-    becomes(c, 0, 1, 2)
+    wait_for_voters(c, 0, 1, 2)
 
 
 def test_one_change_at_a_time(make):
@@ -295,14 +299,14 @@ def test_one_change_at_a_time(make):
         c.ask_change(leader, "add", 4)
     with pytest.raises(UnavailableError, match=f"request to node {leader + 1}"):
         c.ask_change(followers(c)[0], "add", 4)
-    becomes(c, 0, 1, 2, 3)
+    wait_for_voters(c, 0, 1, 2, 3)
 
 
 @pytest.mark.parametrize(("what", "node", "why"), [
     ("add", 1, "already a member"), ("promote", 1, "already a voter"),
     ("promote", 3, "not a member"), ("remove", 3, "not a member"), ("replace", 3, "not a member"),
     ("replace", 1, "with its original directory"), ("praise", 1, "unknown membership change")])
-def test_what_makes_no_sense_is_refused(make, what, node, why):
+def test_invalid_changes_are_rejected(make, what, node, why):
     c = make(3, spare=1)
     if c.leader() == 1:
         c.ask_hand_over(1)
@@ -313,7 +317,7 @@ def test_what_makes_no_sense_is_refused(make, what, node, why):
     assert c.members(c.leader()) == before
 
 
-def test_no_voter_goes_while_the_rest_is_no_majority(make):
+def test_removal_is_rejected_if_it_would_lose_quorum(make):
     c = make(3)
     leader = c.leader()
     a, b = followers(c)
@@ -323,7 +327,7 @@ def test_no_voter_goes_while_the_rest_is_no_majority(make):
         c.ask_change(leader, "remove", b)
 
 
-def test_a_learner_does_not_vote_and_is_promoted_when_asked(make):
+def test_learner_is_promoted_only_on_request(make):
     c = make(3, spare=1)
     c.boot(3)
     c.ask_change(c.leader(), "add", 3, promote=False)
@@ -331,11 +335,11 @@ def test_a_learner_does_not_vote_and_is_promoted_when_asked(make):
     assert c.members(c.leader())[3] == "learner"
     write(c, 3, 5)
     assert c.run_until(lambda: c.change(c.leader(), "promote", 3), 5 * SECOND)
-    becomes(c, 0, 1, 2, 3)
+    wait_for_voters(c, 0, 1, 2, 3)
 
 
-def test_an_old_directory_of_a_replaced_node_stops(make):
-    """Its place was given away: it counts nowhere, and is told so."""
+def test_old_directory_of_a_replaced_node_cannot_rejoin(make):
+    """The node learns that it was replaced, and stops."""
     c = make(3)
     write(c, 0, 10)
     old = followers(c)[0]
@@ -345,7 +349,7 @@ def test_an_old_directory_of_a_replaced_node_stops(make):
     c.boot(old)
     leader = c.leader()
     assert c.run_until(lambda: c.change(leader, "replace", old), 5 * SECOND)
-    becomes(c, 0, 1, 2)
+    wait_for_voters(c, 0, 1, 2)
     c.kill(old)
     c.put_back(old, disk, incarnation)
     c.boot(old)
@@ -353,9 +357,9 @@ def test_an_old_directory_of_a_replaced_node_stops(make):
 
 
 @pytest.mark.parametrize("lives", [True, False])
-def test_a_directory_that_was_removed_may_come_back_when_its_id_does(make, lives):
-    """It was away meanwhile. What it was, it is again, with a session of its own; what was under
-    way is unknown."""
+def test_removed_directory_can_rejoin_when_its_id_is_added_again(make, lives):
+    """The node was partitioned meanwhile. It rejoins with a new session, and its in-flight write
+    has an unknown outcome."""
     c = make(4)
     write(c, 0, 10)
     old, *others = followers(c)
@@ -366,19 +370,20 @@ def test_a_directory_that_was_removed_may_come_back_when_its_id_does(make, lives
     if not lives:
         c.kill(old)
     c.ask_change(c.leader(), "remove", old)
-    becomes_without(c, old)
+    wait_until_removed(c, old)
     assert c.run_until(lambda: c.change(c.leader(), "add", old), 5 * SECOND)
     c.run_for(SECOND)
     c.heal()
     if not lives:
         c.boot(old)
-    becomes(c, 0, 1, 2, 3)
-    assert not lives or done(c, lost) == [UNKNOWN]
+    wait_for_voters(c, 0, 1, 2, 3)
+    assert not lives or wait_for(c, lost) == [UNKNOWN]
     write(c, old, 10)
 
 
-def test_a_directory_whose_naming_was_cut_joins_although_the_members_changed_since(make):
-    """The leader that named it is overruled, and another changes the members: it was no member."""
+def test_node_joins_after_its_admission_was_truncated(make):
+    """The next leader overwrites that entry and changes the membership. The node was never a
+    member, so it must not conclude that it was removed."""
     c = make(3, spare=2)
     leader, (a, b) = c.leader(), followers(c)[:2]
     c.ask_change(leader, "add", 3)
@@ -388,7 +393,7 @@ def test_a_directory_whose_naming_was_cut_joins_although_the_members_changed_sin
         c.cut(3, other)
     c.boot(3)
     assert c.run_until(lambda: c.leader() in (a, b), 10 * SECOND)
-    assert c.states()[3]["last"], "it has what names it"
+    assert c.states()[3]["last"], "it should have the entry that admits it"
     assert c.run_until(lambda: c.change(c.leader(), "add", 4), SECOND)
     c.run_for(SECOND)
     c.heal()
@@ -396,33 +401,33 @@ def test_a_directory_whose_naming_was_cut_joins_although_the_members_changed_sin
     write(c, 3, 5)
 
 
-def test_a_node_cannot_forget_with_its_power_that_there_is_another_voter(make):
-    """MemFirst: else it would be the only one again, and elect itself by the votes of all."""
+def test_power_failure_cannot_lose_the_addition_of_a_voter(make):
+    """Otherwise a MemFirst node would be the sole voter again and elect itself."""
     c = make(1, spare=1, strategy=1, threshold=1000, interval_us=150_000)
     c.boot(1)
     c.ask_change(0, "add", 1)
     assert c.run_until(lambda: voters(c) == [0, 1], 20 * SECOND)
     puts = [c.put(0, b"k%d" % i, b"v") for i in range(5)]
-    assert done(c, *puts) == [0] * 5
+    assert wait_for(c, *puts) == [0] * 5
     c.kill(0, True)
     c.boot(0)
-    becomes(c, 0, 1)
+    wait_for_voters(c, 0, 1)
     assert len(c.items(0)) == 5
 
 
-class Wire(asyncio.Transport):
-    """A connection that a stranger opened, with what the node said."""
+class FakeTransport(asyncio.Transport):
+    """A fake incoming connection that records what the node writes."""
 
     def __init__(self):
         super().__init__()
-        self.said = b""
+        self.written = b""
         self.open = True
 
     def set_write_buffer_limits(self, high=None, low=None):
         pass
 
     def write(self, data):
-        self.said += data
+        self.written += data
 
     def close(self):
         self.open = False
@@ -431,15 +436,15 @@ class Wire(asyncio.Transport):
 
 
 def connect(c, node):
-    """A peer at `node` that has said nothing yet, and its wire."""
+    """Open a connection to `node` without a handshake. Return the peer and its transport."""
     peer = Peer(c.nodes[node].driver, 0, lambda *_: None, lambda *_: None, lambda _: None)
-    wire = Wire()
+    wire = FakeTransport()
     peer.connection_made(wire)
     return peer, wire
 
 
 @pytest.mark.parametrize("flag", [OUTDATED, REMOVED])
-def test_a_stranger_cannot_send_a_member_away(make, flag):
+def test_non_member_cannot_evict_a_member(make, flag):
     c = make(3)
     for node in range(3):
         peer, wire = connect(c, node)
@@ -451,8 +456,9 @@ def test_a_stranger_cannot_send_a_member_away(make, flag):
 
 
 @pytest.mark.parametrize(("config", "obeyed"), [(1, False), (1_000_000, True), (None, False)])
-def test_a_member_that_lags_cannot_send_a_member_away(make, config, obeyed):
-    """It says by which configuration the other was removed: an older one than names it is none."""
+def test_lagging_member_cannot_evict_a_member(make, config, obeyed):
+    """A removal notice is ignored if its configuration is older than the one that added the
+    node."""
     c = make(3)
     peer, wire = connect(c, 0)
     other = c.nodes[1].setup
@@ -465,27 +471,27 @@ def test_a_member_that_lags_cannot_send_a_member_away(make, config, obeyed):
     assert isinstance(c.failed(0), RemovedError) == obeyed
 
 
-def test_strangers_do_not_take_the_slots_of_members(make):
-    """They say that they know of a later configuration, as a member would that is new here."""
+def test_non_members_cannot_exhaust_the_peer_slots(make):
+    """They claim to know a later configuration, as a new member would."""
     c = make(3, spare=1)
     cluster = c.nodes[0].setup.cluster
     opened = []
     for node in range(3):
-        for stranger in range(STRANGERS):
+        for n in range(NON_MEMBERS):
             peer, wire = connect(c, node)
             peer.data_received(views.build_frame(HELLO, 0, 0, struct.pack(
-                "<HQQQQQQQQ", 1, cluster, 100 + stranger, 7, node + 1, 0, 1, 1, 1_000_000)))
+                "<HQQQQQQQQ", 1, cluster, 100 + n, 7, node + 1, 0, 1, 1, 1_000_000)))
             opened.append((peer, wire))
-    assert sum(peer.up for peer, _ in opened) == 3 * 13, "so many slots are free"
+    assert sum(peer.up for peer, _ in opened) == 3 * 13, "every free slot is taken"
     c.boot(3)
     c.ask_change(c.leader(), "add", 3)
-    assert sum(wire.open for _, wire in opened) >= 3 * 12, "one makes room"
-    becomes(c, 0, 1, 2, 3)
+    assert sum(wire.open for _, wire in opened) >= 3 * 12, "only one is evicted"
+    wait_for_voters(c, 0, 1, 2, 3)
     write(c, 3, 5)
 
 
-def test_a_removed_directory_is_not_taken_for_the_one_that_is_added_in_its_place(make):
-    """The leader has not heard yet that the connection to it is gone."""
+def test_removed_directory_is_not_mistaken_for_its_successor(make):
+    """The leader has not yet noticed that the old connection is dead."""
     c = make(3, spare=1)
     leader = c.leader()
     peer, wire = connect(c, leader)
@@ -496,4 +502,4 @@ def test_a_removed_directory_is_not_taken_for_the_one_that_is_added_in_its_place
     assert not wire.open
     c.run_for(SECOND)
     c.boot(3)
-    becomes(c, 0, 1, 2, 3)
+    wait_for_voters(c, 0, 1, 2, 3)

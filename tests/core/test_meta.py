@@ -1,4 +1,4 @@
-"""The hard state through every crash point of a save, bit rot and newer formats."""
+"""The hard state file: crashes at every point of a save, bit rot and newer formats."""
 import errno
 import struct
 
@@ -10,13 +10,13 @@ from tests.sim.bench_log import MetaBench
 from tests.sim.disk import Disk
 
 PAGE = 4096
-SLOT = 96                   # bytes of a slot that mean something
+SLOT = 96                   # bytes of a slot that are in use
 FORMAT_AT, CRC_AT, CRC_FROM, SEQUENCE_AT, DIRTY_AT = 8, 12, 16, 16, 64
 CRASHES = pytest.mark.parametrize("crash", ["kill", "power_cut"])
 SEEDS = range(40)
 
 
-def made(seed: int = 0) -> tuple[Disk, MetaBench]:
+def create_meta(seed: int = 0) -> tuple[Disk, MetaBench]:
     disk = Disk(seed, 2 * PAGE)
     return disk, MetaBench(disk, create=True)
 
@@ -27,8 +27,8 @@ def vote_of(disk: Disk) -> tuple[int, int]:
     return state["term"], state["vote"]
 
 
-def test_a_new_file_names_this_node() -> None:
-    disk, meta = made()
+def test_new_file_identifies_the_node() -> None:
+    disk, meta = create_meta()
     meta.close()
     assert disk.names("node") == ["meta"]
     state = MetaBench(disk, cluster=0, node=0, incarnation=0).state
@@ -37,7 +37,7 @@ def test_a_new_file_names_this_node() -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_an_interrupted_creation_leaves_all_or_nothing(seed: int) -> None:
+def test_interrupted_creation_is_atomic(seed: int) -> None:
     for nth, call in [(n, c) for c in ("write", "sync", "rename", "sync_dir") for n in (1, 2)]:
         disk = Disk(seed, 2 * PAGE)
         disk.fail(call, nth, errno.EIO)
@@ -51,8 +51,8 @@ def test_an_interrupted_creation_leaves_all_or_nothing(seed: int) -> None:
             MetaBench(disk, create=True)
 
 
-def test_a_save_may_be_relied_on_after_its_first_slot() -> None:
-    _, meta = made()
+def test_save_is_durable_after_its_first_slot() -> None:
+    _, meta = create_meta()
     version = meta.save(3, 2)
     assert meta.saved < version
     assert meta.run() == 0
@@ -62,9 +62,9 @@ def test_a_save_may_be_relied_on_after_its_first_slot() -> None:
 
 @CRASHES
 @pytest.mark.parametrize("seed", SEEDS)
-def test_each_crash_point_keeps_the_old_vote_or_the_new(seed: int, crash: str) -> None:
+def test_crash_between_slots_keeps_the_old_or_the_new_vote(seed: int, crash: str) -> None:
     for jobs in range(3):
-        disk, meta = made(seed)
+        disk, meta = create_meta(seed)
         meta.save(3, 2)
         meta.run(), meta.run()
         meta.save(4, 1)
@@ -77,9 +77,9 @@ def test_each_crash_point_keeps_the_old_vote_or_the_new(seed: int, crash: str) -
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("call", ["write", "sync"])
-def test_a_crash_inside_a_slot_keeps_the_old_vote_or_the_new(seed: int, call: str) -> None:
+def test_crash_inside_a_slot_keeps_the_old_or_the_new_vote(seed: int, call: str) -> None:
     for nth in (1, 2):
-        disk, meta = made(seed)
+        disk, meta = create_meta(seed)
         meta.save(3, 2)
         meta.run(), meta.run()
         meta.save(4, 1)
@@ -91,11 +91,11 @@ def test_a_crash_inside_a_slot_keeps_the_old_vote_or_the_new(seed: int, call: st
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_what_a_start_found_never_goes_back(seed: int) -> None:
-    """Kill between the two slots, start, and lose the power in the next save or before it."""
+def test_recovered_state_never_regresses(seed: int) -> None:
+    """Kill between the two slots, restart, and cut the power before or during the next save."""
     for jobs in (0, 1):
         for rot in (False, True):
-            disk, meta = made(seed)
+            disk, meta = create_meta(seed)
             meta.save(3, 2)
             meta.run()
             disk.kill()
@@ -111,9 +111,9 @@ def test_what_a_start_found_never_goes_back(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_what_a_start_read_is_on_the_platter(seed: int) -> None:
-    """A save that a kill left in the page cache is synced before anything relies on it."""
-    disk, meta = made(seed)
+def test_recovered_state_is_durable(seed: int) -> None:
+    """A save that a kill left in the page cache is synced before it is used."""
+    disk, meta = create_meta(seed)
     meta.save(3, 2)
     disk.fail("sync", 1, errno.EIO)                     # written, not synced
     meta.run()
@@ -123,25 +123,25 @@ def test_what_a_start_read_is_on_the_platter(seed: int) -> None:
     assert vote_of(disk) == found
 
 
-def test_a_failed_sync_refuses_the_start() -> None:
-    """The kernel tells it once: what it kept in the cache is not believed."""
-    disk, _ = made()
+def test_failed_sync_prevents_startup() -> None:
+    """The kernel reports the error only once, so the cached page cannot be trusted."""
+    disk, _ = create_meta()
     disk.fail("sync", 1, errno.EIO)
     with pytest.raises(StorageError, match="could not be synced"):
         MetaBench(disk)
 
 
-def test_a_failed_save_is_reported() -> None:
+def test_failed_save_is_reported() -> None:
     for call, error in [("write", errno.ENOSPC), ("sync", errno.EIO)]:
-        disk, meta = made()
+        disk, meta = create_meta()
         meta.save(3, 2)
         disk.fail(call, 1, error)
         assert meta.run() == error
         assert meta.saved == 0
 
 
-def test_a_short_write_goes_on() -> None:
-    disk, meta = made()
+def test_short_write_is_resumed() -> None:
+    disk, meta = create_meta()
     for keep in (1, 100, 512):
         disk.shorten(1, keep)
         meta.save(keep, 1)
@@ -152,8 +152,8 @@ def test_a_short_write_goes_on() -> None:
 
 
 @pytest.mark.parametrize("slot", [0, 1])
-def test_one_bad_slot_is_covered_and_mended(slot: int) -> None:
-    disk, meta = made()
+def test_one_corrupt_slot_is_tolerated_and_repaired(slot: int) -> None:
+    disk, meta = create_meta()
     meta.save(3, 2)
     meta.run(), meta.run()
     good = disk.read("node/meta")
@@ -162,7 +162,7 @@ def test_one_bad_slot_is_covered_and_mended(slot: int) -> None:
         disk.flip("node/meta", bit)
         try:
             assert vote_of(disk) == (3, 2)
-        except FormatError:                             # a sequence of the future in a newer format
+        except FormatError:  # corruption must not look like a newer format
             pytest.fail(f"bit {bit} was taken for a newer format")
         assert disk.durable("node/meta")[:SLOT] == disk.durable("node/meta")[PAGE:][:SLOT]
     for block in range(slot * PAGE, (slot + 1) * PAGE, 512):
@@ -170,8 +170,8 @@ def test_one_bad_slot_is_covered_and_mended(slot: int) -> None:
         assert vote_of(disk) == (3, 2)
 
 
-def test_every_truncation_is_covered_or_refused() -> None:
-    disk, meta = made()
+def test_every_truncation_is_tolerated_or_refused() -> None:
+    disk, meta = create_meta()
     meta.save(3, 2)
     meta.run(), meta.run()
     good = disk.read("node/meta")
@@ -184,8 +184,8 @@ def test_every_truncation_is_covered_or_refused() -> None:
             assert vote_of(disk) == (3, 2)
 
 
-def test_two_bad_slots_are_refused_and_left_alone() -> None:
-    disk, _ = made()
+def test_two_corrupt_slots_are_refused_and_left_unchanged() -> None:
+    disk, _ = create_meta()
     disk.flip("node/meta", 8 * 40)
     disk.flip("node/meta", 8 * (PAGE + 41))
     before = disk.read("node/meta")
@@ -203,10 +203,10 @@ def newer(page: bytes, offset: int, value: int, sequence: int) -> bytes:
 
 
 @pytest.mark.parametrize(("offset", "value"), [(FORMAT_AT, 2), (DIRTY_AT, 2), (DIRTY_AT + 1, 2)])
-def test_a_newer_format_is_refused(offset: int, value: int) -> None:
-    disk, _ = made()
+def test_newer_format_is_refused(offset: int, value: int) -> None:
+    disk, _ = create_meta()
     good = disk.read("node/meta")
-    for slots in ((0,), (0, 1)):                        # also in the middle of its first save
+    for slots in ((0,), (0, 1)):                        # one slot: its first save was interrupted
         pages = [good[:PAGE], good[PAGE:]]
         for slot in slots:
             pages[slot] = newer(pages[slot], offset, value, 2)
@@ -216,82 +216,82 @@ def test_a_newer_format_is_refused(offset: int, value: int) -> None:
         assert disk.read("node/meta") == b"".join(pages)
 
 
-def test_a_missing_file_is_an_error() -> None:
+def test_missing_file_is_an_error() -> None:
     with pytest.raises(StorageError, match="could not be opened"):
         MetaBench(Disk())
 
 
-# ---------------------------------------------------------------------------------------- doubt
-HERE, THERE = bytes(16), bytes(15) + b"\1"          # boot ids
+# ---------------------------------------------------------------------------- the recovering state
+OLD_BOOT, NEW_BOOT = bytes(16), bytes(15) + b"\1"   # boot ids
 
 
-@pytest.mark.parametrize(("mem_first", "boot", "now", "doubt"), [
-    (True, THERE, True, 1), (True, THERE, False, 1),    # the strategy of the run before decides
-    (False, THERE, True, 0), (False, THERE, False, 0),
-    (True, HERE, True, 0)])                             # killed: the page cache is still there
-def test_a_page_cache_that_acknowledged_and_is_lost_is_doubt(
-        mem_first: bool, boot: bytes, now: bool, doubt: int) -> None:
+@pytest.mark.parametrize(("mem_first", "boot", "now", "recovering"), [
+    (True, NEW_BOOT, True, 1), (True, NEW_BOOT, False, 1),  # the previous run's strategy decides
+    (False, NEW_BOOT, True, 0), (False, NEW_BOOT, False, 0),
+    (True, OLD_BOOT, True, 0)])                         # after a kill the page cache is intact
+def test_losing_the_page_cache_under_mem_first_sets_recovering(
+        mem_first: bool, boot: bytes, now: bool, recovering: int) -> None:
     disk = Disk(0, 2 * PAGE)
     MetaBench(disk, create=True, mem_first=mem_first)
     disk.kill()
     MetaBench(disk).begin(boot, now)
-    for _ in range(2):                                  # it stays until it is ended
+    for _ in range(2):                                  # the flag persists until it is cleared
         disk.kill()
         meta = MetaBench(disk)
         meta.begin(boot, now)
-        assert meta.state["doubt"] == doubt
+        assert meta.state["doubt"] == recovering
         assert meta.state["dirty"] == now
 
 
-def killed(boot: bytes = HERE) -> Disk:
-    """A disk with a MemFirst run that did not end well."""
+def killed(boot: bytes = OLD_BOOT) -> Disk:
+    """Return the disk of a MemFirst node that was killed."""
     disk = Disk(0, 2 * PAGE)
     MetaBench(disk, create=True, mem_first=True, boot_id=boot).begin(boot, True)
     disk.kill()
     return disk
 
 
-@pytest.mark.parametrize(("happens", "boot", "doubt"), [
-    ("kill", HERE, 0),
-    ("kill", THERE, 0),                 # a container has a boot id of its own at each start
-    ("evict", HERE, 0),                 # the kernel wrote it back, and needed the memory
-    ("evict", THERE, 1),                # it looks like a loss of power
-    ("mount_again", HERE, 1),           # a volume that went away with what was not synced
-    ("mount_again", THERE, 1),
-    ("power_cut", THERE, 1)])
-def test_the_page_cache_is_known_by_what_the_kernel_remembers(
-        happens: str, boot: bytes, doubt: int) -> None:
+@pytest.mark.parametrize(("event", "boot", "recovering"), [
+    ("kill", OLD_BOOT, 0),
+    ("kill", NEW_BOOT, 0),              # a container may get a new boot id at each start
+    ("evict", OLD_BOOT, 0),             # the kernel wrote the pages back and evicted them
+    ("evict", NEW_BOOT, 1),             # indistinguishable from a power failure
+    ("mount_again", OLD_BOOT, 1),       # the volume was detached and lost unsynced data
+    ("mount_again", NEW_BOOT, 1),
+    ("power_cut", NEW_BOOT, 1)])
+def test_page_cache_loss_is_detected_from_kernel_state(
+        event: str, boot: bytes, recovering: int) -> None:
     disk = killed()
-    getattr(disk, happens)()
+    getattr(disk, event)()
     meta = MetaBench(disk)
     meta.begin(boot, True)
-    assert meta.state["doubt"] == doubt
+    assert meta.state["doubt"] == recovering
 
 
-@pytest.mark.parametrize(("boot", "doubt"), [(HERE, 0), (THERE, 1)])
-def test_without_a_memo_the_boot_id_decides(boot: bytes, doubt: int) -> None:
+@pytest.mark.parametrize(("boot", "recovering"), [(OLD_BOOT, 0), (NEW_BOOT, 1)])
+def test_boot_id_decides_without_kernel_state(boot: bytes, recovering: int) -> None:
     disk = killed()
     disk.keep_no_memo()
     meta = MetaBench(disk)
     meta.begin(boot, True)
-    assert meta.state["doubt"] == doubt
+    assert meta.state["doubt"] == recovering
 
 
-def test_a_start_that_dies_before_its_doubt_is_saved_proves_nothing() -> None:
+def test_crash_before_the_recovering_flag_is_saved_does_not_clear_it() -> None:
     for nth, call in [(n, c) for c in ("write", "sync") for n in (1, 2)]:
         disk = killed()
         disk.mount_again()
         disk.fail(call, nth, errno.EIO)
         with pytest.raises(StorageError):
-            MetaBench(disk).begin(HERE, True)
+            MetaBench(disk).begin(OLD_BOOT, True)
         disk.kill()
         meta = MetaBench(disk)
-        meta.begin(HERE, True)
+        meta.begin(OLD_BOOT, True)
         assert meta.state["doubt"]
 
 
-def test_a_file_of_the_released_version_is_in_no_doubt_for_want_of_a_mount() -> None:
-    """It says nothing of mounts: its page has zeros there."""
+def test_file_without_a_mount_id_does_not_set_recovering() -> None:
+    """Earlier releases do not record the mount, and leave zeros in that field."""
     disk = killed()
     disk.evict()
     page = disk.read("node/meta")
@@ -299,27 +299,27 @@ def test_a_file_of_the_released_version_is_in_no_doubt_for_want_of_a_mount() -> 
         disk.write("node/meta", slot + 256, bytes(16))
     assert page != disk.read("node/meta")
     meta = MetaBench(disk)
-    meta.begin(HERE, True)
+    meta.begin(OLD_BOOT, True)
     assert not meta.state["doubt"]
 
 
-def test_a_clean_stop_leaves_nothing_to_lose() -> None:
+def test_clean_shutdown_neither_sets_nor_clears_recovering() -> None:
     disk = Disk(0, 2 * PAGE)
     MetaBench(disk, create=True, mem_first=True).end()
     disk.power_cut()
     meta = MetaBench(disk)
-    meta.begin(THERE, True)
+    meta.begin(NEW_BOOT, True)
     assert not meta.state["doubt"]
     meta.doubt()
     meta.end()
     disk.power_cut()
     meta = MetaBench(disk)
-    meta.begin(HERE, True)
-    assert meta.state["doubt"], "a clean stop does not end it"
+    meta.begin(OLD_BOOT, True)
+    assert meta.state["doubt"], "a clean shutdown must not clear the flag"
 
 
-def test_the_first_save_of_a_start_is_whole_at_every_crash() -> None:
-    """Doubt, boot id and strategy are one save: no crash leaves the new boot id without doubt."""
+def test_first_save_at_startup_is_atomic() -> None:
+    """No crash may persist the new boot id and strategy without the recovering flag."""
     for seed in SEEDS:
         for nth, call in [(n, c) for c in ("write", "sync") for n in (1, 2)]:
             disk = Disk(seed, 2 * PAGE)
@@ -328,33 +328,33 @@ def test_the_first_save_of_a_start_is_whole_at_every_crash() -> None:
             meta = MetaBench(disk)
             disk.fail(call, nth, errno.EIO)
             with pytest.raises(StorageError):
-                meta.begin(THERE, False)
+                meta.begin(NEW_BOOT, False)
             disk.power_cut()
             meta = MetaBench(disk)
-            meta.begin(THERE, False)
+            meta.begin(NEW_BOOT, False)
             assert meta.state["doubt"]
 
 
-def test_a_failed_sync_is_known_at_the_next_start() -> None:
-    disk, meta = made()
+def test_failed_sync_sets_recovering_at_the_next_start() -> None:
+    disk, meta = create_meta()
     meta.save(3, 2)
     meta.run(), meta.run()
     meta.lie()
     assert vote_of(disk) == (3, 2)
     meta = MetaBench(disk)
-    meta.begin(HERE, False)
+    meta.begin(OLD_BOOT, False)
     assert meta.state["doubt"]
 
 
 @pytest.mark.parametrize("call", ["write", "sync"])
-def test_a_failed_sync_that_cannot_be_saved_is_noted_elsewhere(call: str) -> None:
-    disk, meta = made()
+def test_failed_sync_is_recorded_in_shared_memory_if_the_save_fails(call: str) -> None:
+    disk, meta = create_meta()
     disk.fail(call, 1, errno.EIO)
     meta.lie()
     disk.kill()
     for _ in range(2):
         meta = MetaBench(disk)
-        meta.begin(HERE, False)
+        meta.begin(OLD_BOOT, False)
         assert meta.state["doubt"]
-        assert disk.names("/dev/shm") == [], "saved now"
+        assert disk.names("/dev/shm") == [], "the flag is now saved in `meta`"
         disk.kill()

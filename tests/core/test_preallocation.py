@@ -1,4 +1,4 @@
-"""A roll waits for no disk, and what that leaves undone is done before anything counts on it."""
+"""Segment rollover never blocks on the disk, and deferred work completes before it is relied on."""
 import errno
 import os
 
@@ -10,7 +10,7 @@ from tests.core.small_logs import KB, MB, add, opened, write_all
 from tests.sim.bench_log import LogBench, discard, found
 
 STRATEGIES = pytest.mark.parametrize("strategy", [DISK_FIRST, MEM_FIRST])
-SEEDS = range(20)               # a power cut keeps a name that is not synced by chance
+SEEDS = range(20)               # an unsynced file name survives a power failure at random
 
 
 def syncs(disk):
@@ -30,7 +30,7 @@ def after_power_cut(disk):
 
 @STRATEGIES
 @pytest.mark.parametrize("jobs", range(3))
-def test_a_roll_makes_no_sync_however_far_the_workers_are(strategy, jobs):
+def test_rollover_never_syncs_inline(strategy, jobs):
     for seed in SEEDS:
         disk, log = opened(seed=seed, strategy=strategy)
         add(log, 3000)
@@ -42,12 +42,12 @@ def test_a_roll_makes_no_sync_however_far_the_workers_are(strategy, jobs):
         log.write()
         assert (len(log.segments), syncs(disk)) == (4, before)
         log.settle()
-        while log.run_preparer():               # zeros that were ordered before the roll
+        while log.run_preparer():               # zeroing that was queued before the rollover
             log.reap()
         assert log.records() == after_power_cut(disk)
 
 
-def test_a_write_that_can_wait_leaves_the_file_to_the_maker():
+def test_deferrable_write_waits_for_background_allocation():
     disk, log = opened()
     add(log, 3000)
     opens = disk.calls("open")
@@ -61,7 +61,7 @@ def test_a_write_that_can_wait_leaves_the_file_to_the_maker():
     assert (disk.calls("open"), log.stalls) == (opens + 1, 1)
 
 
-def test_no_record_is_written_while_zeros_are_on_their_way():
+def test_no_record_is_written_while_zeroing_is_in_flight():
     _, log = opened(strategy=MEM_FIRST)
     add(log, 3000)
     write_all(log)
@@ -70,14 +70,14 @@ def test_no_record_is_written_while_zeros_are_on_their_way():
     add(log, 3000)
     log.write()
     assert log.written == 1
-    prepare(log)                                # the maker's next file changes nothing
+    prepare(log)                                # allocating the next file does not unblock it
     assert log.written == 1
     log.write_zeros(False)
     prepare(log)
     assert log.written == 2
 
 
-def test_a_file_that_is_called_the_reserve_has_only_zeros():
+def test_reserve_file_never_contains_records():
     for seed in SEEDS:
         disk, log = opened(seed=seed, strategy=MEM_FIRST, capacity=4 * MB)
         log.keep_reserve()
@@ -92,14 +92,14 @@ def test_a_file_that_is_called_the_reserve_has_only_zeros():
         assert "reserve" not in disk.names("log")
 
 
-def test_a_file_system_that_allocates_nothing_gets_zeros():
+def test_file_system_without_fallocate_gets_zeros():
     disk, log = opened()
     disk.fail("write", 1, errno.EOPNOTSUPP)
     add(log, 3000)
     assert disk.durable(f"log/{1:016x}.seg") == bytes(16 * KB)
 
 
-def test_a_start_makes_the_names_durable_that_it_believes():
+def test_startup_makes_recovered_file_names_durable():
     for seed in SEEDS:
         disk, log = opened(seed=seed, strategy=MEM_FIRST)
         add(log, 3000, 3000)
@@ -111,13 +111,13 @@ def test_a_start_makes_the_names_durable_that_it_believes():
 
 
 @pytest.mark.parametrize(("call", "error"), [("write", errno.ENOSPC), ("sync_dir", errno.EMFILE)])
-def test_a_sync_that_could_not_begin_is_made_before_a_later_one_counts(call, error):
+def test_sync_that_could_not_start_is_retried_before_a_later_one_counts(call, error):
     for seed in SEEDS:
         disk, log = opened(seed=seed, strategy=MEM_FIRST)
         add(log, 100)
         log.settle()
         add(log, 100)
-        write_all(log)                          # the next sync begins with a mark
+        write_all(log)                          # the next sync starts by writing a watermark
         add(log, 3000, 3000, 3000)
         log.write()
         disk.fail(call, 1, error)
@@ -131,13 +131,13 @@ def test_a_sync_that_could_not_begin_is_made_before_a_later_one_counts(call, err
 
 @STRATEGIES
 @pytest.mark.parametrize("error", [errno.EIO, errno.ENOSPC])
-def test_no_name_counts_as_durable_after_a_failure_that_another_worker_was_told(strategy, error):
+def test_directory_sync_failure_in_another_worker_is_fatal(strategy, error):
     disk, log = opened(strategy=strategy)
     add(log, 3000)
     log.settle()
     prepare(log)
     disk.fail("sync_dir", 1, error)
-    assert log.run_preparer()                   # the turn has not heard of it yet
+    assert log.run_preparer()                   # the failure is not reaped yet
     add(log, 3000)
     log.write()
     with pytest.raises(StorageError, match="could not be synced"):
@@ -145,13 +145,13 @@ def test_no_name_counts_as_durable_after_a_failure_that_another_worker_was_told(
     assert (len(log.segments), log.synced) == (2, 1)
 
 
-def test_a_first_batch_that_found_no_room_follows_a_sync_again():
+def test_first_batch_retried_after_enospc_is_still_ordered_after_a_sync():
     for seed in SEEDS:
         disk, log = opened(seed=seed, strategy=MEM_FIRST)
         add(log, 3000)
         log.write()
         add(log, 3000)
-        disk.fail("write", 2, errno.ENOSPC)     # behind the header
+        disk.fail("write", 2, errno.ENOSPC)     # the write after the header
         log.write()
         log.finish_jobs()
         disk.advance(1_000_000)
@@ -160,8 +160,8 @@ def test_a_first_batch_that_found_no_room_follows_a_sync_again():
         assert log.records() == after_power_cut(disk)
 
 
-def test_a_roll_into_a_prepared_file_costs_the_flusher_one_sync_more():
-    """Beside a busy disk each takes a second, and writes wait for all of them."""
+def test_rollover_into_a_preallocated_file_costs_one_extra_sync():
+    """On a busy disk each sync can take a second, and writes wait for all of them."""
     disk, log = opened(strategy=MEM_FIRST)
     add(log, 100)
     write_all(log)
@@ -184,23 +184,23 @@ def large(tmp_path):
     return path
 
 
-def test_a_large_file_is_freed_in_steps(large):
-    seer = os.open(large, os.O_PATH)            # which cannot read
+def test_large_file_is_freed_in_steps(large):
+    fd = os.open(large, os.O_PATH)              # does not count as a reader
     assert discard(bytes(large)) == 0
-    left = os.fstat(seer).st_size
-    os.close(seer)
+    left = os.fstat(fd).st_size
+    os.close(fd)
     assert not large.exists()
     assert left < 20 * MB
 
 
-def test_a_file_that_somebody_reads_stays_whole(large):
+def test_file_open_for_reading_is_not_truncated(large):
     with large.open("rb") as backup:
         discard(bytes(large), os.open(large, os.O_RDWR))
         assert not large.exists()
         assert len(backup.read()) == 20 * MB
 
 
-def test_a_file_with_another_name_stays_whole(large):
+def test_hard_linked_file_is_not_truncated(large):
     large.with_name("copy").hardlink_to(large)
     discard(bytes(large))
     assert not large.exists()

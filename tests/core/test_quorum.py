@@ -1,4 +1,4 @@
-"""Quorums against their definition: every subset is looked at."""
+"""Quorum calculation, compared with a brute-force search over all subsets."""
 import random
 from itertools import combinations
 
@@ -13,14 +13,14 @@ def majorities(half: int) -> list[set[int]]:
 
 
 def highest(voters: int, outgoing: int, values: list[int]) -> int:
-    """The largest value that some majority of each half has reached."""
+    """Return the largest value that a majority of both voter sets has reached."""
     reached = [max(min(values[i] for i in m) for m in majorities(half))
                for half in (voters, outgoing) if half]
     return min(reached)
 
 
 @pytest.mark.parametrize("count", [1, 2, 3, 4, 5, 6, 7])
-def test_a_quorum_is_a_majority(count: int) -> None:
+def test_quorum_is_a_majority(count: int) -> None:
     r = random.Random(count)
     for _ in range(300):
         values = [r.randrange(6) for _ in range(count)]
@@ -29,7 +29,7 @@ def test_a_quorum_is_a_majority(count: int) -> None:
 
 
 @pytest.mark.parametrize("count", [2, 3, 5, 7, 9])
-def test_a_joint_quorum_has_a_majority_of_both_halves(count: int) -> None:
+def test_joint_quorum_needs_both_majorities(count: int) -> None:
     r = random.Random(count)
     for _ in range(300):
         values = [r.randrange(6) for _ in range(count)]
@@ -37,7 +37,7 @@ def test_a_joint_quorum_has_a_majority_of_both_halves(count: int) -> None:
         assert quorum_of(voters, outgoing, values) == (highest(voters, outgoing, values), True)
 
 
-def test_who_does_not_vote_does_not_count() -> None:
+def test_non_voters_do_not_count() -> None:
     assert quorum_of(0b0111, 0, [5, 5, 0, 9])[0] == 5
     assert quorum_of(0b0111, 0, [5, 0, 0, 9])[0] == 0
     assert quorum_of(0b0011, 0b1100, [9, 9, 1, 1])[0] == 1

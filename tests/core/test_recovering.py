@@ -1,4 +1,5 @@
-"""A node that may have forgotten what it acknowledged: how its votes count, and until when."""
+"""Recovering nodes, which may have lost acknowledged entries: their votes, and when recovery
+ends."""
 from __future__ import annotations
 
 import pytest
@@ -7,20 +8,20 @@ from tests.core.bare_rafts import APPEND, GRANTED, MARKED, PRE, VOTE, VOTED, onl
 from tests.sim.bare import BareRaft
 
 
-def doubtful(log=(1, 1, 1), term=1, **options) -> BareRaft:
+def recovering_node(log=(1, 1, 1), term=1, **options) -> BareRaft:
     return BareRaft(log=log, term=term, doubt=True, **options)
 
 
-def hears(raft: BareRaft, term: int, index: int, index_term: int, entries=(), **fields) -> None:
-    """An append that matches; what it appends is durable at once."""
+def replicate(raft: BareRaft, term: int, index: int, index_term: int, entries=(), **fields) -> None:
+    """Deliver a matching append, and make its entries durable."""
     raft.step(APPEND, 2, term, index=index, index_term=index_term, entries=entries, **fields)
     if raft.save:
         raft.saved()
     raft.durable(raft.last)
 
 
-def stands(raft: BareRaft, votes: dict[int, int]) -> str:
-    """The role of a candidate that got these flags from these nodes, in pre-vote and vote."""
+def campaign(raft: BareRaft, votes: dict[int, int]) -> str:
+    """Campaign, deliver pre-votes and votes with these flags by peer, and return the final role."""
     raft.campaigns()
     term = raft.term + 1
     for peer, flags in votes.items():
@@ -33,37 +34,37 @@ def stands(raft: BareRaft, votes: dict[int, int]) -> str:
 
 
 @pytest.mark.parametrize("pre", [0, PRE])
-def test_each_vote_of_a_node_in_doubt_is_marked(pre):
-    raft = doubtful()
+def test_votes_of_a_recovering_node_are_marked(pre):
+    raft = recovering_node()
     replies = raft.step(VOTE, 2, 2, index=9, index_term=1, flags=pre)
     replies += raft.saved() if raft.save else []
     assert only(replies, "voted")[0].flags == pre | GRANTED | MARKED
 
 
-@pytest.mark.parametrize(("doubt", "votes", "role"), [
-    (False, {2: 0}, "leader"),                          # two of three without a mark
+@pytest.mark.parametrize(("recovering", "votes", "role"), [
+    (False, {2: 0}, "leader"),                          # two unmarked votes of three
     (False, {2: MARKED}, "precandidate"),
-    (True, {2: 0}, "precandidate"),                     # its own is marked too
-    (True, {2: 0, 3: 0}, "leader"),                     # two of three again
-    (False, {2: MARKED, 3: MARKED}, "leader"),          # all of three
+    (True, {2: 0}, "precandidate"),                     # its own vote is marked too
+    (True, {2: 0, 3: 0}, "leader"),                     # two unmarked votes of three
+    (False, {2: MARKED, 3: MARKED}, "leader"),          # unanimous
     (True, {2: MARKED, 3: MARKED}, "leader")])
-def test_a_majority_without_marks_or_all_elect(doubt, votes, role):
-    raft = BareRaft(log=[1], term=1, doubt=doubt)
-    assert stands(raft, votes) == role
+def test_election_needs_an_unmarked_majority_or_all_votes(recovering, votes, role):
+    raft = BareRaft(log=[1], term=1, doubt=recovering)
+    assert campaign(raft, votes) == role
     assert raft.elected_by_all == (role == "leader" and sum(
-        flags == 0 for flags in votes.values()) + (not doubt) < 2)
+        flags == 0 for flags in votes.values()) + (not recovering) < 2)
 
 
-def test_a_vote_again_without_its_mark_counts():
+def test_vote_repeated_without_the_mark_counts():
     raft = BareRaft(log=[1], term=1)
-    assert stands(raft, {2: MARKED}) == "precandidate"
+    assert campaign(raft, {2: MARKED}) == "precandidate"
     raft.step(VOTED, 2, raft.term + 1, flags=PRE | GRANTED)
     raft.saved()
     raft.step(VOTED, 2, raft.term, flags=GRANTED)
     assert raft.role == "leader"
 
 
-def test_a_lone_voter_elects_itself_and_says_that_it_may_have_lost_entries():
+def test_recovering_sole_voter_elects_itself_and_reports_possible_loss():
     raft = BareRaft(nodes=1, log=[1], term=1, doubt=True)
     raft.tick(1)
     raft.saved()
@@ -71,60 +72,60 @@ def test_a_lone_voter_elects_itself_and_says_that_it_may_have_lost_entries():
     assert raft.elected_by_all
 
 
-def test_who_wins_is_in_doubt_until_its_no_op_is_durable():
-    """With the no-op the jump of the revision would be lost, and nobody would make it again."""
-    raft = doubtful()
-    assert stands(raft, {2: 0, 3: 0}) == "leader"
+def test_winner_is_recovering_until_its_no_op_is_durable():
+    """Losing the no-op would lose the revision jump, and no other node would repeat it."""
+    raft = recovering_node()
+    assert campaign(raft, {2: 0, 3: 0}) == "leader"
     raft.saved()
     assert raft.recovering
     raft.durable(4)
     assert not raft.recovering
-    assert raft.save, "and will know it after another start"
+    assert raft.save, "the change must be persisted"
 
 
-def test_the_no_op_of_a_later_term_ends_doubt():
-    raft = doubtful()
-    hears(raft, 2, 3, 1, last=9)
-    assert raft.recovering, "what it held at the start proves nothing"
-    hears(raft, 2, 3, 1, [2], last=9)
+def test_no_op_of_a_later_term_ends_recovery():
+    raft = recovering_node()
+    replicate(raft, 2, 3, 1, last=9)
+    assert raft.recovering, "entries that it had at startup prove nothing"
+    replicate(raft, 2, 3, 1, [2], last=9)
     assert not raft.recovering
     assert raft.save
 
 
-def test_the_no_op_of_the_term_of_the_start_does_not():
-    raft = doubtful(log=(1, 1))
-    hears(raft, 1, 2, 1, [1], last=9)
+def test_no_op_of_the_startup_term_does_not_end_recovery():
+    raft = recovering_node(log=(1, 1))
+    replicate(raft, 1, 2, 1, [1], last=9)
     assert raft.recovering
 
 
-def test_what_the_leader_had_at_the_first_contact_ends_it():
-    raft = doubtful(log=(1, 1))
-    hears(raft, 1, 2, 1, [1, 1], last=5)
+def test_reaching_the_leaders_last_index_at_first_contact_ends_recovery():
+    raft = recovering_node(log=(1, 1))
+    replicate(raft, 1, 2, 1, [1, 1], last=5)
     assert raft.recovering
-    hears(raft, 1, 4, 1, [1], last=9)           # 5 of 9: what came later was never forgotten
+    replicate(raft, 1, 4, 1, [1], last=9)       # 5 of 9; later entries cannot have been lost
     assert not raft.recovering
 
 
-def test_the_length_of_the_log_does_not():
-    """It holds five entries, but of those only two are known to be the leader's."""
-    raft = doubtful(log=(1, 1, 1, 1, 1), term=2)
-    hears(raft, 2, 2, 1, last=5)
+def test_log_length_alone_does_not_end_recovery():
+    """The node has five entries, but only two are known to match the leader's."""
+    raft = recovering_node(log=(1, 1, 1, 1, 1), term=2)
+    replicate(raft, 2, 2, 1, last=5)
     assert raft.recovering
 
 
-def test_a_new_term_forgets_the_first_contact():
-    raft = doubtful(log=(1, 1), term=2)
+def test_new_term_resets_the_first_contact():
+    raft = recovering_node(log=(1, 1), term=2)
     raft.step(APPEND, 2, 2, index=2, index_term=1, entries=[2], last=4)
     raft.saved() if raft.save else None
     raft.step(APPEND, 2, 3, index=2, index_term=1, last=7)
     raft.saved()
-    hears(raft, 3, 2, 1, last=9)
+    replicate(raft, 3, 2, 1, last=9)
     assert raft.recovering
 
 
-def test_what_is_not_durable_does_not():
-    """Power may be lost again before it is: then it would have forgotten, and not know."""
-    raft = doubtful()
+def test_recovery_ends_only_once_the_entries_are_durable():
+    """Otherwise a second power failure could lose them without the node knowing."""
+    raft = recovering_node()
     raft.step(APPEND, 2, 2, index=3, index_term=1, entries=[2])
     raft.saved()
     assert raft.recovering

@@ -1,4 +1,4 @@
-"""Recovery of the log: random histories through crashes, every small damage to a small log."""
+"""Log recovery: random crash histories, and exhaustive corruption of a small log."""
 import errno
 import struct
 from itertools import pairwise
@@ -35,22 +35,22 @@ def test_no_history_loses_or_invents_an_entry(batch: int) -> None:
         history = History(seed)
         for _ in range(6):
             try:
-                history.live(history.random.choice([5, 20, 60]))
+                history.run_until_crash(history.random.choice([5, 20, 60]))
             except Exception as error:
                 raise AssertionError(f"seed {seed}") from error
 
 
-def test_a_seed_is_a_history() -> None:
+def test_histories_are_deterministic() -> None:
     def run() -> list[object]:
         history = History(11)
         for _ in range(4):
-            history.live(40)
+            history.run_until_crash(40)
         return [history.disk.files(), history.model, history.disk.now_us]
     assert run() == run()
 
 
-def test_recovery_reads_the_files_and_changes_none() -> None:
-    """What a start finds is the same however often it looks: only what follows changes files."""
+def test_recovery_scan_is_read_only() -> None:
+    """Repeated scans give the same result. Only the repair after the scan modifies files."""
     disk = Disk(5, 2 * SEGMENT)
     log = LogBench(disk, segment_bytes=SEGMENT, strategy=MEM_FIRST)
     log.append(1, NOOP, b"")
@@ -67,9 +67,9 @@ def test_recovery_reads_the_files_and_changes_none() -> None:
         assert disk.files() == before
 
 
-# ------------------------------------------------------------------------ a small directory
+# ------------------------------------------------------------------------------------- a small log
 def small(segments: int = 2) -> tuple[dict[str, bytes], list[bytes]]:
-    """The files and records of a log that was closed cleanly, so that a mark proves all of it."""
+    """Return the files and records of a cleanly closed log, all covered by a sync watermark."""
     disk = Disk(5, 2 * SEGMENT)
     log = LogBench(disk, segment_bytes=SEGMENT)
     log.append(1, NOOP, b"")
@@ -85,7 +85,7 @@ def small(segments: int = 2) -> tuple[dict[str, bytes], list[bytes]]:
     return {path: data for path, data in disk.files().items() if path.endswith(".seg")}, records
 
 
-def loaded(files: dict[str, bytes]) -> Disk:
+def disk_with(files: dict[str, bytes]) -> Disk:
     disk = Disk(1, 2 * SEGMENT)
     for path, data in files.items():
         disk.put(path, data)
@@ -93,7 +93,7 @@ def loaded(files: dict[str, bytes]) -> Disk:
 
 
 def recovered(disk: Disk) -> list[bytes] | None:
-    """What a start finds; None: it refused, and changed nothing."""
+    """Return the recovered records, or None if recovery failed without modifying any file."""
     before = disk.files()
     try:
         return LogBench(disk, segment_bytes=SEGMENT).records()
@@ -109,33 +109,33 @@ def name(epoch: int) -> str:
 
 
 @pytest.mark.parametrize("damage", [b"\xff", bytes(PAGE)], ids=["byte", "page"])
-def test_a_damaged_header_is_made_again_from_the_first_record(damage: bytes) -> None:
+def test_corrupt_header_is_rebuilt_from_the_first_record(damage: bytes) -> None:
     files, records = small(3)
     for path, data in files.items():
-        disk = loaded({**files, path: damage + data[len(damage):]})
+        disk = disk_with({**files, path: damage + data[len(damage):]})
         assert recovered(disk) == records
         assert disk.read(path)[:PAGE] == data[:PAGE]
 
 
 @pytest.mark.parametrize("cut", [1, 512, PAGE, 5000])
-def test_a_file_that_was_cut_short_gets_its_length_again(cut: int) -> None:
+def test_shortened_file_is_extended_again(cut: int) -> None:
     files, records = small(3)
     for path, data in files.items():
-        disk = loaded({**files, path: data[:-cut]})
+        disk = disk_with({**files, path: data[:-cut]})
         assert recovered(disk) == (records if not any(data[-cut:]) else None)
         if not any(data[-cut:]):
             assert disk.read(path) == data
 
 
-def test_a_small_directory_is_found_as_it_was_left() -> None:
+def test_intact_log_is_recovered() -> None:
     files, records = small()
     assert sorted(files) == [name(1), name(2)]
-    assert recovered(loaded(files)) == records
+    assert recovered(disk_with(files)) == records
 
 
 @pytest.mark.long
 def test_every_flipped_bit_is_refused_or_changes_nothing() -> None:
-    """Of headers, marks, records and what is behind them. A record's padding is in no checksum."""
+    """Covers headers, watermarks, records and the bytes after them. Padding is not checksummed."""
     files, records = small()
     for path, data in files.items():
         used = len(data.rstrip(b"\0"))
@@ -143,7 +143,7 @@ def test_every_flipped_bit_is_refused_or_changes_nothing() -> None:
                   (DATA, min(used + 64, len(data)))]
         for start, end in ranges:
             for bit in range(8 * start, 8 * end):
-                disk = loaded(files)
+                disk = disk_with(files)
                 disk.flip(path, bit)
                 found = recovered(disk)
                 if found is not None and found != records:
@@ -160,35 +160,36 @@ def test_every_zeroed_block_is_refused_or_changes_nothing() -> None:
     files, records = small()
     for path, data in files.items():
         for block in range(0, len(data), 512):
-            disk = loaded(files)
+            disk = disk_with(files)
             disk.write(path, block, bytes(512))
             assert recovered(disk) in (None, records), f"{path}, block {block}"
 
 
 @pytest.mark.long
 def test_every_truncation_is_refused_or_changes_nothing() -> None:
-    """But of the newest file below its marks: then nothing is left that proves it (see below)."""
+    """Excludes truncating the newest file within its watermarks, which leaves no evidence of
+    loss."""
     files, records = small()
     for path, data in files.items():
         for size in range(len(data)):
             if path == name(2) and size < 2 * PAGE + 80:
                 continue
-            disk = loaded(files)
+            disk = disk_with(files)
             disk.truncate(path, size)
             assert recovered(disk) in (None, records), f"{path}, {size} bytes"
 
 
 @pytest.mark.parametrize("segments", [2, 3])
-def test_a_missing_segment_is_refused(segments: int) -> None:
+def test_missing_segment_is_refused(segments: int) -> None:
     files, _ = small(segments)
     for path in sorted(files)[:-1]:
-        disk = loaded(files)
+        disk = disk_with(files)
         disk.remove(path)
         assert recovered(disk) is None
 
 
 def synced_once(segments: int) -> Disk:
-    """Killed after the first sync of the newest of so many segments."""
+    """Return the disk of a log killed after the first sync of its newest segment."""
     disk = Disk(5, 2 * SEGMENT)
     log = LogBench(disk, segment_bytes=SEGMENT)
     while len(log.segments) < segments:
@@ -200,7 +201,7 @@ def synced_once(segments: int) -> Disk:
     return disk
 
 
-def test_a_missing_segment_that_only_a_mark_names_is_refused() -> None:
+def test_missing_segment_known_only_from_a_watermark_is_refused() -> None:
     disk = synced_once(3)
     assert marks(disk.read(name(3)))[0][1] == 2
     disk.remove(name(2))
@@ -208,7 +209,7 @@ def test_a_missing_segment_that_only_a_mark_names_is_refused() -> None:
         LogBench(disk, segment_bytes=SEGMENT)
 
 
-def test_a_new_segment_that_was_synced_once_is_named_by_the_one_before() -> None:
+def test_previous_segment_records_a_new_segment_after_its_first_sync() -> None:
     disk = synced_once(2)
     disk.remove(name(2))
     with pytest.raises(CorruptionError, match=r"0002\.seg is missing"):
@@ -217,64 +218,64 @@ def test_a_new_segment_that_was_synced_once_is_named_by_the_one_before() -> None
     while len(log.segments) < 2:
         log.append(1, COMMAND, b"z" * 1500)
         log.settle()
-    assert log.segments[-1][0] == 3             # no name is used twice
+    assert log.segments[-1][0] == 3             # file names are never reused
 
 
-def test_without_its_marks_a_log_is_what_the_disk_returns() -> None:
-    """Both marks damaged: nothing is proven, all that continues the chain is taken."""
+def test_log_without_watermarks_is_recovered_from_the_crc_chain() -> None:
+    """With both watermarks corrupt, every record that continues the chain is accepted."""
     files, records = small()
-    disk = loaded(files)
+    disk = disk_with(files)
     for path in files:
         for page in (1, 2):
             disk.write(path, page * PAGE, b"\xff" * 64)
     assert recovered(disk) == records
 
 
-def test_a_segment_of_another_node_is_refused() -> None:
+def test_segment_of_another_node_is_refused() -> None:
     files, _ = small()
     for wrong in ({"cluster": 8}, {"incarnation": 8}):
         with pytest.raises(FormatError, match="another node, cluster or log position"):
-            LogBench(loaded(files), segment_bytes=SEGMENT, **wrong)
-    disk = loaded(files)
+            LogBench(disk_with(files), segment_bytes=SEGMENT, **wrong)
+    disk = disk_with(files)
     disk.put(name(3), files[name(2)])           # a copy under another name
     assert recovered(disk) is None
 
 
-def test_a_newer_format_is_refused() -> None:
+def test_newer_format_is_refused() -> None:
     files, _ = small()
     newer = {**files, name(2): of_format(files[name(2)], 2)}
     with pytest.raises(FormatError, match="newer format"):
-        LogBench(loaded(newer), segment_bytes=SEGMENT)
+        LogBench(disk_with(newer), segment_bytes=SEGMENT)
 
 
-def test_an_unknown_kind_is_refused_never_skipped() -> None:
+def test_unknown_record_type_is_refused_and_not_skipped() -> None:
     files, records = small()
     record = encode_record(2, len(records) + 1, 99, b"from the future", crc_of(records[-1]))
-    used = LogBench(loaded(files), segment_bytes=SEGMENT).segments[-1][4]
-    disk = loaded(files)
+    used = LogBench(disk_with(files), segment_bytes=SEGMENT).segments[-1][4]
+    disk = disk_with(files)
     disk.write(name(2), used, record)
     with pytest.raises(FormatError, match="a type unknown to this version"):
         LogBench(disk, segment_bytes=SEGMENT)
 
 
-def test_leftovers_of_a_preparation_are_removed() -> None:
+def test_leftovers_of_preallocation_are_removed() -> None:
     files, records = small()
-    disk = loaded({**files, "log/0000000000000003.seg.new": b"half"})
+    disk = disk_with({**files, "log/0000000000000003.seg.new": b"half"})
     log = LogBench(disk, segment_bytes=SEGMENT)
     assert log.records() == records
     assert disk.names("log") == ["0000000000000001.seg", "0000000000000002.seg"]
 
 
 # --------------------------------------------------------------------------------- torn tails
-def test_a_torn_tail_is_cut_by_a_new_segment() -> None:
-    """What is readable behind the first bad record is dead, and is not overwritten."""
+def test_torn_tail_is_discarded_by_starting_a_new_segment() -> None:
+    """Readable records after the first bad one are discarded, but not overwritten."""
     files, records = small(1)
     end = DATA + sum(map(len, records))
     good = encode_record(2, len(records) + 1, COMMAND, b"lost", crc_of(records[-1]))
     bad = bytearray(encode_record(2, len(records) + 2, COMMAND, b"torn" * 200, crc_of(good)))
     bad[300] ^= 1
     after = encode_record(2, len(records) + 3, COMMAND, b"readable", crc_of(bytes(bad)))
-    disk = loaded(files)
+    disk = disk_with(files)
     disk.write(name(1), end, good + bad + after)
     log = LogBench(disk, segment_bytes=SEGMENT)
     assert log.records() == [*records, good]
@@ -287,10 +288,10 @@ def test_a_torn_tail_is_cut_by_a_new_segment() -> None:
     assert recovered(disk) == now == [*records, good, now[-1]]
 
 
-def test_a_lost_block_before_readable_ones_is_a_torn_tail() -> None:
+def test_zeroed_block_before_readable_data_is_a_torn_tail() -> None:
     files, records = small(1)
     end = DATA + sum(map(len, records))
-    disk = loaded(files)
+    disk = disk_with(files)
     disk.write(name(1), end + 512, b"readable, but behind a block of zeros")
     log = LogBench(disk, segment_bytes=SEGMENT)
     log.append(3, COMMAND, b"z" * 900)
@@ -299,9 +300,9 @@ def test_a_lost_block_before_readable_ones_is_a_torn_tail() -> None:
     assert disk.read(name(1))[end:end + 512] == bytes(512)
 
 
-def test_a_clean_tail_goes_on_in_place() -> None:
+def test_clean_tail_is_appended_to_in_place() -> None:
     files, records = small(1)
-    disk = loaded(files)
+    disk = disk_with(files)
     log = LogBench(disk, segment_bytes=SEGMENT)
     log.append(3, COMMAND, b"new")
     log.settle()
@@ -309,13 +310,13 @@ def test_a_clean_tail_goes_on_in_place() -> None:
     assert log.records()[:-1] == records
 
 
-def test_a_lost_header_does_not_bring_old_records_back() -> None:
-    """The power cut kept the records of a new segment, but not its header: it is not used again."""
+def test_lost_header_does_not_resurrect_old_records() -> None:
+    """A segment whose records survived a power failure without its header must not be reused."""
     files, records = small(1)
     new = encode_record(2, len(records) + 1, COMMAND, b"a" * 100, crc_of(records[-1]))
-    behind = encode_record(2, len(records) + 2, COMMAND, b"b", crc_of(new))
-    disk = loaded(files)
-    disk.put(name(2), (bytes(DATA) + new + behind).ljust(SEGMENT, b"\0"))
+    following = encode_record(2, len(records) + 2, COMMAND, b"b", crc_of(new))
+    disk = disk_with(files)
+    disk.put(name(2), (bytes(DATA) + new + following).ljust(SEGMENT, b"\0"))
     log = LogBench(disk, segment_bytes=SEGMENT)
     assert log.records() == records
     log.cut(log.last)                           # the next record opens a segment
@@ -325,18 +326,18 @@ def test_a_lost_header_does_not_bring_old_records_back() -> None:
     assert recovered(disk) == [*records, new]
 
 
-def test_records_in_a_proven_segment_must_be_there() -> None:
-    """A bad record below the mark is corruption and names file, offset and entry."""
+def test_bad_record_below_the_watermark_is_corruption() -> None:
+    """The error names the file, the offset and the entry."""
     files, records = small(1)
-    disk = loaded(files)
+    disk = disk_with(files)
     disk.flip(name(1), 8 * (DATA + len(records[0]) + 40))
     with pytest.raises(CorruptionError, match=r"0001\.seg, offset 12320: entry 2 does not match"):
         LogBench(disk, segment_bytes=SEGMENT)
 
 
-# --------------------------------------------------------------------------- cuts and anchors
+# -------------------------------------------------------------------------- truncation and anchors
 def conflict(disk: Disk, strategy: int = DISK_FIRST) -> LogBench:
-    """A log whose entries 4 to 6 were cut and replaced."""
+    """Return a log whose entries 4 to 6 were truncated and replaced."""
     log = LogBench(disk, strategy=strategy, segment_bytes=SEGMENT)
     for i in range(6):
         log.append(1, COMMAND, b"old %d" % i)
@@ -346,7 +347,7 @@ def conflict(disk: Disk, strategy: int = DISK_FIRST) -> LogBench:
     return log
 
 
-def test_a_cut_suffix_stays_dead() -> None:
+def test_truncated_suffix_stays_discarded() -> None:
     disk = Disk(1, 2 * SEGMENT)
     log = conflict(disk)
     log.settle()
@@ -359,8 +360,8 @@ def test_a_cut_suffix_stays_dead() -> None:
         disk.power_cut()
 
 
-def test_an_anchor_must_be_the_chains_entry() -> None:
-    """Index and term are not enough: the crc must agree too."""
+def test_anchor_must_match_the_previous_entry() -> None:
+    """The CRC must match as well as the index and term."""
     disk = Disk(1, 2 * SEGMENT)
     conflict(disk).settle()
     disk.kill()
@@ -370,25 +371,26 @@ def test_an_anchor_must_be_the_chains_entry() -> None:
         data[offset] ^= 1
         struct.pack_into("<I", data, 12, checksum(bytes(data[16:HEADER.size])))
         assert size
-        assert recovered(loaded({**files, name(2): bytes(data)})) is None
+        assert recovered(disk_with({**files, name(2): bytes(data)})) is None
 
 
-def test_an_anchor_of_another_log_cuts_nothing() -> None:
-    """Equal index and term, other crc: the segment was never synced, so it is left out."""
+def test_anchor_from_another_log_truncates_nothing() -> None:
+    """The index and term match but the CRC differs. The segment was never synced, so it is
+    ignored."""
     files, records = small(1)
     used = HEADER.unpack_from(files[name(1)])
     for crc, expected in [(crc_of(records[0]), 1), (crc_of(records[0]) ^ 1, len(records))]:
         record = encode_record(2, 2, COMMAND, b"of another log", crc)
         header = bytearray(HEADER.pack(*used[:6], 2, 1, 1, crc, 0))
         struct.pack_into("<I", header, 12, checksum(bytes(header[16:])))
-        disk = loaded(files)
+        disk = disk_with(files)
         disk.put(name(2), (bytes(header).ljust(DATA, b"\0") + record).ljust(used[3], b"\0"))
         log = LogBench(disk, segment_bytes=SEGMENT)
         assert log.records()[:expected] == records[:expected]
         assert (log.records()[1] == record) == (expected == 1)
 
 
-def test_a_cut_of_the_first_configuration_is_no_corruption() -> None:
+def test_truncating_the_first_configuration_is_not_corruption() -> None:
     disk = Disk(1, 2 * SEGMENT)
     log = LogBench(disk, segment_bytes=SEGMENT)
     log.append(1, 3, b"first configuration")
@@ -409,18 +411,18 @@ def test_a_cut_of_the_first_configuration_is_no_corruption() -> None:
     assert LogBench(disk, segment_bytes=SEGMENT).found.configs == []
 
 
-def test_a_second_start_finds_what_the_first_one_left_of_a_cut() -> None:
-    """The newest mark names a segment that is dead: removing it must not look like a loss."""
+def test_second_restart_after_a_truncation_finds_the_same_log() -> None:
+    """The newest watermark refers to a dead segment. Deleting it must not look like data loss."""
     disk = Disk(1, 2 * SEGMENT)
     log = LogBench(disk, segment_bytes=SEGMENT)
     for i in range(3):
         log.append(1, COMMAND, b"%d" % i * 1500)
-        log.settle()                            # entry 3 lies in the second segment
+        log.settle()                            # entry 3 is in the second segment
     assert len(log.segments) == 2
     log.cut(1)
     log.append(2, COMMAND, b"new")
     log.write()
-    log.run()                                   # its sync puts the mark of the dead one beside it
+    log.run()                                   # this sync writes the dead segment's watermark
     disk.kill()
     for _ in range(2):
         log = LogBench(disk, segment_bytes=SEGMENT)
@@ -428,7 +430,7 @@ def test_a_second_start_finds_what_the_first_one_left_of_a_cut() -> None:
         disk.kill()
 
 
-def test_each_crash_of_a_start_that_removes_dead_segments() -> None:
+def test_crash_while_startup_deletes_dead_segments() -> None:
     for seed in range(200):
         disk = Disk(seed, 2 * SEGMENT)
         log = LogBench(disk, segment_bytes=SEGMENT)
@@ -448,9 +450,10 @@ def test_each_crash_of_a_start_that_removes_dead_segments() -> None:
         assert LogBench(disk, segment_bytes=SEGMENT).records() == records
 
 
-# --------------------------------------------------------------------------- what counts as synced
-def test_what_is_accepted_is_what_the_disk_returns() -> None:
-    """After a kill the page cache is synced first: a power cut takes nothing that was found."""
+# ----------------------------------------------------------------------- durability after recovery
+def test_recovered_records_are_durable() -> None:
+    """After a kill, recovery syncs the page cache first, so a power failure loses nothing it
+    found."""
     for seed in range(100):
         disk = Disk(seed, 2 * SEGMENT)
         log = LogBench(disk, strategy=MEM_FIRST, segment_bytes=SEGMENT)
@@ -464,8 +467,8 @@ def test_what_is_accepted_is_what_the_disk_returns() -> None:
         assert LogBench(disk, segment_bytes=SEGMENT).records() == records
 
 
-def test_a_page_cache_that_lies_is_not_believed() -> None:
-    """A sync failed, the kernel calls the pages clean: the start reads them from the disk."""
+def test_page_cache_is_not_trusted_after_a_failed_sync() -> None:
+    """The kernel marks the pages clean despite the failure, so recovery must read from the disk."""
     for seed in range(100):
         disk = Disk(seed, 2 * SEGMENT)
         log = LogBench(disk, segment_bytes=SEGMENT)
@@ -483,17 +486,17 @@ def test_a_page_cache_that_lies_is_not_believed() -> None:
         assert LogBench(disk, segment_bytes=SEGMENT).records() == records
 
 
-def test_a_failed_sync_refuses_the_start() -> None:
+def test_failed_sync_prevents_startup() -> None:
     files, _ = small()
-    disk = loaded(files)
+    disk = disk_with(files)
     disk.fail("sync", 1, errno.EIO)
     with pytest.raises(StorageError, match="could not be synced"):
         LogBench(disk, segment_bytes=SEGMENT)
     assert disk.files() == files
 
 
-def test_a_name_that_was_not_synced_is_synced_at_the_start() -> None:
-    """A run was killed between the rename of a prepared segment and the sync of its directory."""
+def test_unsynced_file_name_is_synced_at_startup() -> None:
+    """The node was killed between renaming a preallocated segment and syncing the directory."""
     for seed in range(50):
         disk = Disk(seed, 2 * SEGMENT)
         log = LogBench(disk, segment_bytes=SEGMENT)
@@ -513,9 +516,9 @@ def test_a_name_that_was_not_synced_is_synced_at_the_start() -> None:
         assert LogBench(disk, segment_bytes=SEGMENT).records() == records
 
 
-def test_marks_go_on_counting_after_a_start() -> None:
+def test_watermark_sequence_continues_after_a_restart() -> None:
     files, _ = small(1)
-    disk = loaded(files)
+    disk = disk_with(files)
     sequences = []
     for _ in range(4):
         log = LogBench(disk, segment_bytes=SEGMENT)

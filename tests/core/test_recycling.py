@@ -1,4 +1,4 @@
-"""The file of a segment that nothing needs becomes the next one."""
+"""The file of an obsolete segment is reused for the next segment."""
 from __future__ import annotations
 
 from tests.core.small_logs import KB, add, opened, write_all
@@ -6,7 +6,8 @@ from tests.sim.bench_log import LogBench
 
 
 def with_a_dead_segment():
-    """Of three the second was cut off, and the third was synced once."""
+    """Return a log of three segments. The second is truncated away, and the third was synced
+    once."""
     disk, log = opened(segment=256 * KB, first=256 * KB)
     add(log, 100, 200 * KB, 100 * KB)
     write_all(log)
@@ -21,7 +22,7 @@ def prepare_all(log):
         log.reap()
 
 
-def test_nothing_of_the_old_one_is_left():
+def test_recycled_segment_is_zeroed():
     disk, log = with_a_dead_segment()
     add(log, 100, term=2)
     write_all(log)
@@ -36,7 +37,7 @@ def test_nothing_of_the_old_one_is_left():
     assert LogBench(disk, segment_bytes=256 * KB).records() == records
 
 
-def test_a_dead_one_leaves_a_full_disk_without_another_write():
+def test_dead_segment_is_deleted_from_a_full_disk_without_a_further_write():
     disk, log = with_a_dead_segment()
     disk.fill(0)
     log.keep_reserve()

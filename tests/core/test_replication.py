@@ -1,7 +1,6 @@
-"""Replication, commitment and divergence, sentence by sentence.
+"""Replication, commitment and divergence, tested on a single Raft state machine.
 
-The Raft paper is R, Ongaro's dissertation D, the rest is docs/internals/decisions.md. One node at a
-time, alone.
+"R" cites the Raft paper. For the other rules, see docs/internals/decisions.md.
 """
 from __future__ import annotations
 
@@ -29,7 +28,7 @@ from tests.sim.bare import BareRaft, Msg
 FULL, PACKED = 32, 64         # flags of HEARD
 
 
-def test_the_first_sending_of_a_leader_probes_at_its_last_entry():
+def test_new_leader_probes_at_its_last_entry():
     raft = BareRaft(log=[1, 1], term=1)
     raft.campaigns()
     raft.step(VOTED, 2, 2, flags=PRE | GRANTED)
@@ -39,14 +38,14 @@ def test_the_first_sending_of_a_leader_probes_at_its_last_entry():
         (2, 2, 1, 1, 1), (3, 2, 1, 1, 1)]
 
 
-def test_a_conflicting_suffix_is_cut():
+def test_conflicting_suffix_is_truncated():
     """R 5.3."""
     raft = BareRaft(2, log=[1, 1, 2, 2], term=3)
     raft.step(APPEND, 1, 3, index=2, index_term=1, entries=[3], round=1)
     assert (raft.cut_to, raft.append_from, raft.log) == (2, 3, [1, 1, 3])
 
 
-def test_a_sync_of_what_was_cut_counts_for_nothing():
+def test_sync_of_truncated_entries_is_ignored():
     raft = BareRaft(2, log=[1, 1], term=1)
     raft.step(APPEND, 1, 3, index=1, index_term=1, entries=[3], round=1)
     raft.saved()
@@ -54,28 +53,28 @@ def test_a_sync_of_what_was_cut_counts_for_nothing():
     assert [(m.kind, m.index) for m in raft.durable(2)] == [("durable", 2)]
 
 
-def test_an_old_append_cuts_nothing():
-    """R 5.3: only a conflict cuts; an append that was overtaken does not."""
+def test_stale_append_truncates_nothing():
+    """R 5.3: only a conflict truncates the log. A reordered append does not."""
     raft = BareRaft(2, log=[1, 1, 1], term=1)
     raft.step(APPEND, 1, 1, index=0, entries=[1], round=1)
     assert (raft.cut_to, raft.append_from, raft.log) == (None, 0, [1, 1, 1])
 
 
-def test_nothing_committed_is_ever_cut():
+def test_committed_entries_are_never_truncated():
     raft = BareRaft(2, log=[1, 1], term=1, commit=2)
     with pytest.raises(InvariantError, match="committed"):
         raft.step(APPEND, 1, 3, index=1, index_term=1, entries=[3], round=1)
 
 
-def test_a_gap_is_rejected_with_where_to_go_on():
+def test_gap_is_rejected_with_a_hint():
     raft = BareRaft(2, log=[1, 1], term=1)
     reply = raft.step(APPEND, 1, 1, index=7, index_term=1, round=4)[0]
     assert (reply.kind, reply.flags, reply.index, reply.index_term, reply.round) == (
         "heard", REJECTED, 2, 1, 4)
 
 
-def test_back_off_goes_by_term():
-    """R 5.3: one rejection per term in conflict, not per entry."""
+def test_backtracking_skips_whole_terms():
+    """R 5.3: one rejection per conflicting term, not per entry."""
     follower = BareRaft(2, log=[1] * 10 + [2] * 500 + [3] * 500, term=3)
     raft = leader(log=[1] * 10 + [4] * 600, term=4)
     term, rejections = raft.term, 0
@@ -94,15 +93,15 @@ def test_back_off_goes_by_term():
                             round=reply.round, flags=reply.flags)
 
 
-def test_a_stale_rejection_moves_nothing_back():
+def test_stale_rejection_is_ignored():
     raft = serving(log=[1, 1], term=1)
     raft.propose(3)
     sent = raft.step(HEARD, 2, 2, index=1, index_term=1, round=1, flags=REJECTED)
-    assert all(m.index >= 3 for m in only(sent, "append")), "what matches is not sent again"
+    assert all(m.index >= 3 for m in only(sent, "append")), "matched entries must not be resent"
 
 
 def test_entries_of_an_older_term_are_not_committed_by_counting():
-    """R 5.4.2 and figure 8: only with an entry of the leader's own term."""
+    """R 5.4.2 and figure 8: they commit only together with an entry of the leader's term."""
     raft = leader(log=[1, 2], term=3)
     raft.durable(2)
     raft.step(DURABLE, 2, 4, index=2)
@@ -113,7 +112,7 @@ def test_entries_of_an_older_term_are_not_committed_by_counting():
     assert raft.commit == 3
 
 
-def test_a_leader_counts_itself_only_once_its_own_log_is_durable():
+def test_leader_counts_itself_only_once_its_log_is_durable():
     raft = leader(nodes=3)
     raft.step(DURABLE, 2, 1, index=1)
     assert raft.commit == 0
@@ -121,8 +120,8 @@ def test_a_leader_counts_itself_only_once_its_own_log_is_durable():
     assert raft.commit == 1
 
 
-def test_answers_of_an_older_term_do_not_count():
-    """R 5.1: what was acknowledged to a leader of before may be cut by now."""
+def test_acknowledgements_from_an_older_term_do_not_count():
+    """R 5.1: entries acknowledged to an earlier leader may have been truncated since."""
     raft = serving(log=[1], term=1)
     raft.propose(1)
     raft.durable(3)
@@ -132,7 +131,7 @@ def test_answers_of_an_older_term_do_not_count():
     assert raft.commit == 3
 
 
-def test_two_of_four_are_no_majority():
+def test_two_of_four_are_not_a_majority():
     raft = leader(nodes=4)
     raft.durable(1)
     raft.step(DURABLE, 2, 1, index=1)
@@ -141,8 +140,8 @@ def test_two_of_four_are_no_majority():
     assert raft.commit == 1
 
 
-def test_a_follower_commits_only_what_this_message_verified():
-    """R figure 2: min(leaderCommit, index of last new entry); what lies behind may be another's."""
+def test_follower_commits_only_entries_verified_by_the_append():
+    """R figure 2: min(leaderCommit, index of last new entry). Later entries may not match."""
     raft = BareRaft(2, log=[1, 2, 2, 2], term=3)
     raft.step(APPEND, 1, 3, index=1, index_term=1, commit=4, round=1)
     assert raft.commit == 1
@@ -150,36 +149,36 @@ def test_a_follower_commits_only_what_this_message_verified():
     assert raft.commit == 2
 
 
-def test_heard_at_once_durable_later():
+def test_receipt_is_acknowledged_before_durability():
     raft = BareRaft(2, log=[1], term=1)
     sent = raft.step(APPEND, 1, 1, index=1, index_term=1, entries=[1, 1], round=5)
     assert [(m.kind, m.index, m.round) for m in sent] == [("heard", 3, 5), ("durable", 1, 0)]
     assert [(m.kind, m.index) for m in raft.durable(3)] == [("durable", 3)]
 
 
-def test_only_what_matches_the_leader_is_acknowledged():
-    """The own durable log may end in entries that the leader has not."""
+def test_only_entries_matching_the_leader_are_acknowledged():
+    """The follower's durable log may end in entries that the leader does not have."""
     raft = BareRaft(2, log=[1, 1, 1], term=1)
     sent = raft.step(APPEND, 3, 2, index=1, index_term=1, round=1)
     assert only(sent, "durable") == [], "the term is not saved yet"
     assert [(m.kind, m.index) for m in raft.saved()] == [("heard", 1), ("durable", 1)]
 
 
-def test_what_matched_in_an_older_term_is_not_known_to_match_in_this_one():
-    """The same leader, elected again: it may have other entries behind this prev."""
+def test_match_index_is_reset_in_a_new_term():
+    """Even the same leader may have different entries after its re-election."""
     raft = BareRaft(2, log=[1, 1, 1], term=1)
     raft.step(APPEND, 1, 1, index=3, index_term=1, round=1)
     raft.step(APPEND, 1, 3, index=1, index_term=1, round=1)
     assert only(raft.saved(), "durable")[0].index == 1
 
 
-def test_a_term_is_saved_before_it_is_echoed():
+def test_term_is_persisted_before_the_reply():
     raft = BareRaft(2, log=[1], term=1)
     assert raft.step(APPEND, 1, 4, index=1, index_term=1, round=1) == []
     assert [m.kind for m in raft.saved()] == ["heard", "durable"]
 
 
-def test_an_append_of_an_older_term_is_answered_with_the_higher():
+def test_append_from_an_older_term_is_rejected_with_the_current_term():
     raft = BareRaft(2, log=[1], term=5)
     reply = raft.step(APPEND, 1, 4, index=1, index_term=1, round=1)[0]
     assert (reply.kind, reply.term, reply.flags) == ("heard", 5, REJECTED)
@@ -189,7 +188,7 @@ def test_an_append_of_an_older_term_is_answered_with_the_higher():
     assert (old.role, old.term) == ("follower", 5)
 
 
-def test_a_window_is_bounded_in_frames():
+def test_window_is_bounded_in_frames():
     raft = serving()
     frames = 0
     for _ in range(40):
@@ -197,14 +196,14 @@ def test_a_window_is_bounded_in_frames():
     assert frames == 16
 
 
-def test_a_window_is_bounded_in_bytes():
+def test_window_is_bounded_in_bytes():
     raft = serving()
     raft.entry_bytes = 1 << 20
     sent = [m for m in raft.propose(40) if m.to == 2]
     assert [m.count for m in sent] == [1, 1, 1, 1]
 
 
-def test_a_full_window_still_sends_heartbeats():
+def test_heartbeats_are_sent_despite_a_full_window():
     raft = serving()
     for _ in range(40):
         raft.propose()
@@ -212,7 +211,7 @@ def test_a_full_window_still_sends_heartbeats():
     assert [(m.count, m.round) for m in beat] == [(0, raft.round)]
 
 
-def test_an_acknowledgement_opens_the_window():
+def test_acknowledgement_opens_the_window():
     raft = serving()
     for _ in range(40):
         raft.propose()
@@ -220,23 +219,23 @@ def test_an_acknowledgement_opens_the_window():
     assert [(m.index, m.count) for m in only(sent, "append")] == [(17, 24)]
 
 
-def test_while_probing_one_append_is_under_way():
+def test_only_one_append_is_in_flight_while_probing():
     raft = leader()
     assert [m for m in raft.propose(3) if m.count] == []
     sent = raft.step(HEARD, 2, 1, index=1, round=raft.round)
     assert [(m.to, m.index, m.count) for m in sent if m.count] == [(2, 1, 3)]
 
 
-def test_a_new_connection_starts_from_what_is_known_to_match():
+def test_leader_probes_again_after_a_reconnect():
     raft = serving()
     raft.propose(5)
     raft.link_down(2)
     assert raft.propose(2) is not None
     sent = [m for m in raft.link_up(2) if m.to == 2]
-    assert [(m.index, m.count) for m in sent] == [(8, 0)], "a restarted peer may have less"
+    assert [(m.index, m.count) for m in sent] == [(8, 0)], "a restarted peer may have lost entries"
 
 
-def test_an_append_has_no_more_runs_of_terms_than_a_frame_may():
+def test_term_changes_per_append_are_limited():
     raft = leader(log=range(1, 101), term=100)
     raft.step(HEARD, 2, 101, index=101, round=raft.round)
     sent = raft.step(HEARD, 2, 101, index=0, round=raft.round, flags=REJECTED)
@@ -244,7 +243,7 @@ def test_an_append_has_no_more_runs_of_terms_than_a_frame_may():
 
 
 # ------------------------------------------------------------------------------------- divergence
-def test_a_diverged_log_acknowledges_and_votes_for_nothing():
+def test_diverged_node_neither_acknowledges_nor_votes():
     raft = BareRaft(2, log=[1, 1], term=1)
     reply = raft.step(APPEND, 1, 1, index=2, index_term=1, round=3, flags=DIVERGED)
     assert [(m.kind, m.flags, m.round) for m in reply] == [("heard", REJECTED | DIVERGED, 3)]
@@ -253,7 +252,7 @@ def test_a_diverged_log_acknowledges_and_votes_for_nothing():
     assert raft.campaigns() == []
 
 
-def test_a_leader_told_so_by_a_majority_steps_down_for_good():
+def test_leader_steps_down_for_good_if_a_majority_reports_divergence():
     raft = serving()
     raft.step(HEARD, 2, 1, round=raft.round, flags=REJECTED | DIVERGED)
     assert raft.role == "leader"
@@ -262,8 +261,8 @@ def test_a_leader_told_so_by_a_majority_steps_down_for_good():
     assert raft.campaigns() == []
 
 
-def test_nothing_below_the_base_is_sent_to_a_follower_whose_disk_is_full():
-    """What it lacks went behind the snapshots while it was on its way."""
+def test_compacted_entries_are_not_sent_to_a_follower_with_a_full_disk():
+    """The entries that it lacks were compacted while they were in flight."""
     raft = serving()
     raft.propose(5)
     raft.durable(raft.last)
@@ -274,9 +273,9 @@ def test_nothing_below_the_base_is_sent_to_a_follower_whose_disk_is_full():
     assert sorted((m.to, m.index) for m in sent) == [(2, raft.last), (3, raft.last)]
 
 
-def test_a_follower_that_has_room_again_gets_entries_again():
-    """What it answered to rounds before the leader heard of its full disk proves nothing, and must
-    not be taken for the last word either."""
+def test_replication_resumes_when_a_follower_has_space_again():
+    """Replies to rounds sent before the leader learned of the full disk prove nothing. They must
+    not be treated as final either."""
     raft = serving()
     for _ in range(3):                          # rounds in flight
         raft.tick(HEARTBEAT_MS)
@@ -289,7 +288,7 @@ def test_a_follower_that_has_room_again_gets_entries_again():
     assert [m.count for m in sent if m.to == 2] == [1]
 
 
-def test_a_connection_that_comes_and_goes_holds_up_no_heartbeat_of_others():
+def test_flapping_connection_does_not_delay_other_heartbeats():
     raft = serving()
     raft.take()
     heard = 0

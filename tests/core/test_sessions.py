@@ -1,23 +1,23 @@
-"""Exactly once: whatever dies, a write that a live node took is applied once, and answered."""
+"""Sessions: a write accepted by a surviving node is applied exactly once and gets a response."""
 from __future__ import annotations
 
 import struct
 
 import pytest
 
-from tests.core.clusters import agreed, done, followers
+from tests.core.clusters import converge, followers, wait_for
 from tests.sim.views import build_frame, decode_command
 
 MS, SECOND = 1000, 1_000_000
 OK, MISSING, NOT_PROPOSED, UNKNOWN = 0, 1, 3, 4
 FORWARD, REFUSED = 7, 8
-STAMP = 1           # offset in a command of session, sequence and floor
+STAMP = 1           # offset of session, sequence and floor within a command
 STRATEGIES = pytest.mark.parametrize("strategy", [0, 1], ids=["DiskFirst", "MemFirst"])
 
 
 @STRATEGIES
-def test_a_leader_s_death_is_invisible(make, strategy):
-    """It is killed at each moment of a write that a follower took."""
+def test_leader_crash_is_transparent(make, strategy):
+    """The leader is killed at every point of a write that a follower forwarded."""
     copies = 0
     for at_us in range(0, 12 * MS, 400):
         c = make(strategy=strategy, seed=at_us + 1)
@@ -25,14 +25,14 @@ def test_a_leader_s_death_is_invisible(make, strategy):
         writes = [c.put(node, b"k%d" % n, b"v%d.%d" % (at_us, n), 5 * SECOND) for n in range(3)]
         c.run_for(at_us)
         c.kill(leader)
-        assert done(c, *writes) == [OK] * 3
+        assert wait_for(c, *writes) == [OK] * 3
         c.boot(leader)
-        copies += agreed(c).copies
-    assert copies                               # some had been committed before
+        copies += converge(c).copies
+    assert copies                               # some writes committed before the kill
 
 
 @STRATEGIES
-def test_a_deposed_leader_s_own_writes_go_to_the_next(make, strategy):
+def test_deposed_leader_forwards_its_pending_writes(make, strategy):
     c = make(strategy=strategy)
     old = c.leader()
     c.cut(old, (old + 1) % 3)
@@ -42,11 +42,11 @@ def test_a_deposed_leader_s_own_writes_go_to_the_next(make, strategy):
     assert write.status < 0
     assert c.leader() != old
     c.heal()
-    assert done(c, write) == [OK]
-    agreed(c)
+    assert wait_for(c, write) == [OK]
+    converge(c)
 
 
-def test_a_broken_connection_is_invisible(make):
+def test_broken_connection_is_transparent(make):
     c = make()
     leader, node = c.leader(), followers(c)[0]
     writes = []
@@ -55,12 +55,12 @@ def test_a_broken_connection_is_invisible(make):
         c.run_for(300)
         if i % 3 == 0:
             c.disconnect(leader, node)
-    assert set(done(c, *writes)) == {OK}
-    assert agreed(c).copies
+    assert set(wait_for(c, *writes)) == {OK}
+    assert converge(c).copies
 
 
-def test_whoever_waits_is_answered_from_a_snapshot(make):
-    """A follower that the leader reaches no more gets its own write as part of a snapshot."""
+def test_pending_write_is_completed_from_a_snapshot(make):
+    """A partitioned follower learns the result of its own write from a snapshot."""
     c = make(snapshot_entries=5, snapshot_keep_bytes=0, segment_bytes=16 << 10)
     leader, node = c.leader(), followers(c)[0]
     c.cut(leader, node, both=False)
@@ -71,17 +71,17 @@ def test_whoever_waits_is_answered_from_a_snapshot(make):
         c.cut(i, node)
     assert write.status < 0
     for i in range(60):
-        done(c, c.put(leader, b"more", b"%d" % i * 1000))
-    c.disconnect(leader, node)                  # what was on its way is lost
+        wait_for(c, c.put(leader, b"more", b"%d" % i * 1000))
+    c.disconnect(leader, node)                  # drops the frames in flight
     before = c.counts.get("snapshot installed", 0)
     c.heal()
-    assert done(c, write) == [OK]
+    assert wait_for(c, write) == [OK]
     assert c.counts["snapshot installed"] > before
-    agreed(c)
+    converge(c)
 
 
 def forwarded(c, node, sequence, floor):
-    """Somebody sends the last write of this node's session to the leader, numbered anew."""
+    """Forward the last session write to the leader again, with a new sequence number and floor."""
     payload = next(p for _, p in reversed(c.commands()) if decode_command(p)[1])
     session = struct.unpack_from("<Q", payload, STAMP)[0]
     command = (payload[:STAMP] + struct.pack("<QQQ", session, sequence, floor)
@@ -91,60 +91,60 @@ def forwarded(c, node, sequence, floor):
                                                    body))
 
 
-def test_a_copy_changes_nothing(make):
+def test_duplicate_write_changes_nothing(make):
     c = make()
     node = followers(c)[0]
-    assert done(c, *[c.put(node, b"k", b"v%d" % i) for i in range(5)]) == [OK] * 5
+    assert wait_for(c, *[c.put(node, b"k", b"v%d" % i) for i in range(5)]) == [OK] * 5
     revision = c.states()[0]["revision"]
     sequence, floor = decode_command(c.commands()[-1][1])[2:4]
     for copy in ((sequence, floor), (sequence - 1, floor)):
         assert forwarded(c, node, *copy) is None
     assert c.run_until(c.settled, SECOND)
     assert {s["revision"] for s in c.states()} == {revision}
-    assert forwarded(c, node, sequence + 1, sequence + 1) is None       # the next one counts
+    assert forwarded(c, node, sequence + 1, sequence + 1) is None       # a new write is applied
     assert c.run_until(c.settled, SECOND)
     assert {s["revision"] for s in c.states()} == {revision + 1}
-    assert forwarded(c, node, sequence + 9, sequence + 9) is None       # given up: all before
+    assert forwarded(c, node, sequence + 9, sequence + 9) is None       # abandons all earlier ones
     assert c.run_until(c.settled, SECOND)
     assert forwarded(c, node, sequence + 5, floor) is None
     assert c.run_until(c.settled, SECOND)
     assert {s["revision"] for s in c.states()} == {revision + 2}
 
 
-def test_numbers_that_no_node_gives(make):
+def test_invalid_sequence_numbers_are_rejected(make):
     c = make()
     node = followers(c)[0]
-    done(c, c.put(node, b"k", b"v"))
+    wait_for(c, c.put(node, b"k", b"v"))
     c.strict = False
     for sequence, floor in ((1, 2), (5000, 1), (0, 1)):
         assert "not a valid command" in forwarded(c, node, sequence, floor)
 
 
 def test_not_proposed_and_unknown(make):
-    """No leader had it: not proposed. One had it, and none is left to ask: unknown."""
+    """A write that reached no leader is not proposed. One that may have has an unknown outcome."""
     c = make()
     leader = c.leader()
     one, two = followers(c)
     sent = c.put(one, b"k", b"sent", 2 * SECOND)
-    c.run_for(200)                              # on its way
+    c.run_for(200)                              # the write is in flight
     c.kill(leader)
     c.kill(two)
     c.run_for(MS)
     never = c.put(one, b"k", b"never", 2 * SECOND)
-    assert done(c, sent, never) == [UNKNOWN, NOT_PROPOSED]
+    assert wait_for(c, sent, never) == [UNKNOWN, NOT_PROPOSED]
     c.boot(leader)
     c.boot(two)
-    agreed(c)
+    converge(c)
 
 
-def test_only_what_was_refused_is_sent_again(make):
+def test_only_rejected_writes_are_resent(make):
     c = make()
     node = followers(c)[0]
     leader = c.leader()
-    c.cut(leader, node, False)                  # it hears of no commit: all stay pending
+    c.cut(leader, node, False)                  # it sees no commit, so all writes stay pending
     writes = [c.put(node, b"k", b"v%d" % i) for i in range(20)]
     c.run_for(100 * MS)
-    sequence = decode_command(c.commands()[-20][1])[2]      # of the first
+    sequence = decode_command(c.commands()[-20][1])[2]      # of the first write
     refusal = struct.pack("<IQ", 1, sequence)
     assert c.receive(node, leader, build_frame(REFUSED, 0, c.states()[leader]["term"],
                                                refusal)) is None
@@ -153,15 +153,15 @@ def test_only_what_was_refused_is_sent_again(make):
     assert len(copies) == 21
     assert copies.count(sequence) == 2
     c.heal()
-    assert done(c, *writes) == [OK] * 20
+    assert wait_for(c, *writes) == [OK] * 20
 
 
-def test_a_node_whose_writes_wait_for_others_does_nothing_meanwhile(make):
+def test_node_with_blocked_writes_does_not_busy_loop(make):
     c = make()
     leader = c.leader()
     for node in followers(c):
         c.cut(leader, node)
-    for i in range(5000):                       # more than a session has under way
+    for i in range(5000):                       # more than a session allows in flight
         c.put(leader, b"k%d" % i, b"v")
     c.run_for(50 * MS)
     before = c.states()[leader]["counters"]["turns"]
@@ -169,7 +169,7 @@ def test_a_node_whose_writes_wait_for_others_does_nothing_meanwhile(make):
     assert c.states()[leader]["counters"]["turns"] - before < 100
 
 
-def test_reads_that_wait_for_a_leader_are_asked_for_together(make):
+def test_reads_waiting_for_a_leader_are_batched(make):
     c = make()
     nodes = followers(c)
     c.kill(c.leader())
@@ -177,5 +177,5 @@ def test_reads_that_wait_for_a_leader_are_asked_for_together(make):
     for _ in range(100):
         reads += [c.get(node, b"k", 0) for node in nodes]
         c.run_for(MS)
-    assert done(c, *reads) == [MISSING] * 200
+    assert wait_for(c, *reads) == [MISSING] * 200
     assert 0 < c.cover()["frame: read"] < 10

@@ -1,4 +1,4 @@
-"""The runner of simulations: what it makes of a seed that fails, what it keeps of a campaign."""
+"""The simulation runner: shrinking and reporting failing seeds, and recording campaigns."""
 from __future__ import annotations
 
 import json
@@ -14,7 +14,7 @@ from tests.sim.shrink import fails, kind, shrink
 
 @pytest.fixture(scope="module")
 def failing():
-    """A plan that must fail: its clocks drift far beyond what leases allow."""
+    """Return a failing plan and its error. The clock drift is far beyond what leases tolerate."""
     for seed in range(200):
         p = plan(seed, nodes=3, load_ms=4000)
         p.drift_ppm = 900_000
@@ -25,12 +25,12 @@ def failing():
     pytest.fail("no seed fails: a check is missing")
 
 
-def test_a_plan_is_a_text():
+def test_plan_round_trips_through_text():
     p = plan(7)
     assert Plan.loads(p.dumps()) == p
 
 
-def test_a_plan_that_fails_is_made_shorter(failing):
+def test_failing_plan_is_shrunk(failing):
     p, error = failing
     short, again = shrink(p, error, seconds=20)
     assert kind(again) == kind(error)
@@ -39,7 +39,7 @@ def test_a_plan_that_fails_is_made_shorter(failing):
     assert kind(fails(Plan.loads(short.dumps()))) == kind(error)
 
 
-def test_what_failed_is_told(failing):
+def test_replay_prints_the_failure(failing):
     p, error = failing
     lines = []
     assert kind(replay(p, lines.append)) == kind(error)
@@ -49,7 +49,7 @@ def test_what_failed_is_told(failing):
 
 
 @pytest.mark.long
-def test_a_seed_that_fails_leaves_its_plan(failing, tmp_path, monkeypatch, capsys):
+def test_failing_seed_saves_its_plan(failing, tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     assert runner.failed(failing[0], trace=False) == 1
     assert "primary" in capsys.readouterr().out
@@ -59,7 +59,7 @@ def test_a_seed_that_fails_leaves_its_plan(failing, tmp_path, monkeypatch, capsy
 
 
 @pytest.mark.long
-def test_campaigns_add_up_and_miss_nothing(tmp_path):
+def test_campaigns_accumulate_and_report_missing_coverage(tmp_path):
     file = tmp_path / "sim.json"
     for first in (1, 3):
         done = runner.campaign(first, 2, 2, None)
@@ -73,13 +73,13 @@ def test_campaigns_add_up_and_miss_nothing(tmp_path):
     assert runner.never_met(done) == ["kill"]
 
 
-def test_a_campaign_counts_a_seed_that_fails(monkeypatch):
+def test_campaign_records_a_failing_seed(monkeypatch):
     monkeypatch.setattr(runner, "run", lambda seed: 1 / 0)
     assert "ZeroDivisionError" in runner.one(5)["wrong"]
 
 
 @pytest.mark.long
-def test_two_runs_of_a_seed_that_differ_are_a_failure(monkeypatch):
-    real, seeds = runner.run, iter([1, 2])      # as if the second run were another seed's
+def test_nondeterministic_seed_is_a_failure(monkeypatch):
+    real, seeds = runner.run, iter([1, 2])      # the second run uses a different seed
     monkeypatch.setattr(runner, "run", lambda _: real(next(seeds)))
     assert "two runs differ" in runner.one(runner.TWICE)["wrong"]

@@ -1,4 +1,4 @@
-"""What the simulator says of locks that do not keep their promises."""
+"""The simulator's lock checker detects violated lock guarantees."""
 from __future__ import annotations
 
 from copy import copy
@@ -11,8 +11,8 @@ from tests.sim.run import run
 
 
 @pytest.fixture(scope="module")
-def ended():
-    """Of a run: the log, and a lock that went through many hands; no change was lost."""
+def finished_run():
+    """Return the replayed log of a run without data loss, and a lock that had many holders."""
     for seed in range(1, 50):
         current = run(seed, nodes=3, strategy=0)
         for lock in current.locks:
@@ -21,11 +21,11 @@ def ended():
                 replay = history.check(c.commands(), c.clients, c.configs())
                 if not replay.gaps:
                     return replay, lock
-    pytest.fail("no lock was handed over")
+    pytest.fail("no lock changed holders often enough")
 
 
-def test_tokens_that_do_not_grow_are_found(ended):
-    replay, lock = ended
+def test_non_increasing_fencing_token_is_detected(finished_run):
+    replay, lock = finished_run
     lock.check(replay)
     other = copy(lock)
     other.taken = [*lock.taken[:5], (lock.taken[3][0], lock.taken[5][1]), *lock.taken[6:]]
@@ -33,8 +33,8 @@ def test_tokens_that_do_not_grow_are_found(ended):
         other.check(replay)
 
 
-def test_two_holders_at_once_are_found(ended):
-    replay, lock = ended
+def test_two_simultaneous_holders_are_detected(finished_run):
+    replay, lock = finished_run
     other = copy(lock)
     (one, since), (two, then) = lock.taken[3:5]
     other.doubled = [(one, since, two, then)]
@@ -42,9 +42,9 @@ def test_two_holders_at_once_are_found(ended):
         other.check(replay)
 
 
-def test_a_write_of_an_earlier_holder_is_found(ended):
-    """As if each holder had the lock since the one before had it."""
-    replay, lock = ended
+def test_write_by_a_previous_holder_is_detected(finished_run):
+    """Shifts each acquisition time back to that of the previous holder."""
+    replay, lock = finished_run
     other = copy(lock)
     other.taken = [(token, since) for (token, _), (_, since) in zip(
         lock.taken[1:], lock.taken, strict=False)]

@@ -1,4 +1,4 @@
-"""What the simulator says of watches that are not told what they should be."""
+"""The simulator's watch checker detects missing, duplicate and wrong events."""
 from __future__ import annotations
 
 from copy import deepcopy
@@ -13,8 +13,8 @@ from tests.sim.watching import Changes, Program, fits
 
 
 @pytest.fixture(scope="module")
-def ended():
-    """Of a run: the log, its changes, and the stretches of the program that was told most."""
+def finished_run():
+    """Return the replayed log of a run, its changes, and the watcher with the most events."""
     for seed in range(1, 50):
         current = run(seed, nodes=3)
         program = max(current.watchers, key=Program.told)
@@ -22,11 +22,11 @@ def ended():
             c = current.cluster
             replay = history.check(c.commands(), c.clients, c.configs())
             return replay, Changes(replay), program
-    pytest.fail("nobody was told anything")
+    pytest.fail("no watcher received enough events")
 
 
-def spoiled(program, change):
-    """Likewise, with other events in its longest stretch."""
+def tampered(program, change):
+    """Return a copy of the watcher with `change` applied to its longest sequence of events."""
     other = Program.__new__(Program)
     other.bounds, other.previous = program.bounds, program.previous
     other.stretches = deepcopy(program.stretches)
@@ -35,7 +35,7 @@ def spoiled(program, change):
     return other
 
 
-def of_another_past(event):
+def with_wrong_previous(event):
     return Event(event.revision, tuple(c._replace(previous=b"never") for c in event.changes))
 
 
@@ -45,18 +45,18 @@ def of_another_past(event):
     lambda e: [*e[:5], e[4], *e[5:]],
     lambda e: [*e[:4], e[5], e[4], *e[6:]],
     lambda e: [*e[:5], Event(e[5].revision, ()), *e[6:]],
-    lambda e: [*e[:5], of_another_past(e[5]), *e[6:]],
-], ids=["one is missing", "the last is missing", "one comes twice", "two are swapped",
-        "a part is missing", "another value before"])
-def test_a_watch_that_is_told_something_else_is_found(ended, change):
-    replay, changes, program = ended
-    spoiled(program, lambda events: events).check(replay, changes)
+    lambda e: [*e[:5], with_wrong_previous(e[5]), *e[6:]],
+], ids=["missing event", "missing last event", "duplicate event", "swapped events",
+        "missing changes", "wrong previous value"])
+def test_wrong_events_are_detected(finished_run, change):
+    replay, changes, program = finished_run
+    tampered(program, lambda events: events).check(replay, changes)
     with pytest.raises(Violation, match="the log has"):
-        spoiled(program, change).check(replay, changes)
+        tampered(program, change).check(replay, changes)
 
 
-def test_a_watch_that_is_not_told_of_a_loss_is_found(ended):
-    replay, changes, program = ended
+def test_unreported_data_loss_is_detected(finished_run):
+    replay, changes, program = finished_run
     jumped = deepcopy(replay)
     middle = max(program.stretches, key=lambda s: len(s.events)).events[5].revision
     jumped.gaps = [(middle - 1, middle)]
@@ -64,7 +64,7 @@ def test_a_watch_that_is_not_told_of_a_loss_is_found(ended):
         program.check(jumped, changes)
 
 
-def test_which_keys_a_watch_is_for():
+def test_key_filter():
     assert fits({}, b"a")
     assert fits({"key": b"a"}, b"a")
     assert not fits({"key": b"a"}, b"ab")

@@ -1,15 +1,14 @@
-"""The only voter there is: a founder, whoever is left when the others are gone, and what each may
-still believe."""
+"""Transitions between a single-node cluster and a larger one."""
 from __future__ import annotations
 
-from tests.core.clusters import SECOND, done, write
+from tests.core.clusters import SECOND, wait_for, write
 from tests.sim.nodes import PATH
 
 MS = 1000
 
 
-def grown(c):
-    """Nodes 1 and 2 become voters beside the founder."""
+def grow(c):
+    """Add nodes 1 and 2 as voters."""
     for new in (1, 2):
         c.boot(new)
         assert c.run_until(lambda new=new: c.change(c.leader(), "add", new), 5 * SECOND)
@@ -17,8 +16,8 @@ def grown(c):
                            20 * SECOND)
 
 
-def replaced(c):
-    """The founder comes back with an empty directory."""
+def replace_founder(c):
+    """Wipe the founding node and replace it."""
     c.kill(0)
     c.wipe(0)
     c.boot(0)
@@ -26,8 +25,8 @@ def replaced(c):
     assert c.run_until(lambda: c.seats(0) and c.settled(), 20 * SECOND), c.states()
 
 
-def test_who_leaves_itself_out_has_no_lease(stage):
-    """The only voter that stays asks nobody when it starts, and waits for nobody's lease."""
+def test_leader_that_removes_itself_has_no_lease(stage):
+    """The remaining sole voter elects itself at startup without waiting for any lease to expire."""
     c = stage(2)
     c.ask_change(0, "remove", 1)
     assert c.run_until(lambda: c.members(1).get(1) == "leaving", SECOND)
@@ -41,10 +40,10 @@ def test_who_leaves_itself_out_has_no_lease(stage):
     c.run_for(5 * MS)
     c.kill(0)
     c.boot(0)
-    assert c.run_until(lambda: c.primary(0), 100 * MS), "and the simulator looks at both"
+    assert c.run_until(lambda: c.primary(0), 100 * MS), "the sole voter should get a lease"
 
 
-def test_reads_do_not_wait_for_an_echo_of_who_is_out(stage):
+def test_reads_do_not_wait_for_a_removed_voter(stage):
     c = stage(2)
     write(c, 5)
     c.ask_change(0, "remove", 1)
@@ -53,19 +52,19 @@ def test_reads_do_not_wait_for_an_echo_of_who_is_out(stage):
         reads.append(c.get(0, b"k1", 0))
         c.run_for(MS // 10)
     c.hold(1, 0)
-    assert done(c, *reads, within_us=10 * MS) == [0] * len(reads)
+    assert wait_for(c, *reads, within_us=10 * MS) == [0] * len(reads)
 
 
-def test_a_replaced_founder_does_not_take_itself_for_alone(stage):
-    """The first configuration in its log names its id, but its old directory."""
+def test_replaced_founder_does_not_restart_as_a_single_node(stage):
+    """The first configuration in its log has its id, but with the old incarnation."""
     c = stage(1, spare=2)
     write(c, 40, size=200_000)
-    grown(c)
+    grow(c)
     c.kill(0)
     c.wipe(0)
     c.boot(0)
     assert c.run_until(lambda: c.leader() > 0 and c.change(c.leader(), "replace", 0), 10 * SECOND)
-    for _ in range(12):                         # at some of them it has the first entries only
+    for _ in range(12):                         # sometimes it has only the first entries
         c.run_for(20 * MS)
         c.kill(0)
         c.boot(0)
@@ -73,11 +72,11 @@ def test_a_replaced_founder_does_not_take_itself_for_alone(stage):
     assert c.items(0) == c.items(1)
 
 
-def test_a_damaged_log_of_a_replaced_founder_heals(stage):
+def test_replaced_founder_recovers_from_a_corrupt_log(stage):
     c = stage(1, spare=2)
     write(c, 30)
-    grown(c)
-    replaced(c)
+    grow(c)
+    replace_founder(c)
     write(c, 5, node=1)
     assert c.run_until(c.settled, 10 * SECOND)
     c.stop(0)

@@ -1,4 +1,4 @@
-"""The memory of the store: nothing leaks, and what is dropped goes back to the kernel."""
+"""The store's allocator does not leak, and returns freed memory to the kernel."""
 import os
 import subprocess
 import sys
@@ -60,7 +60,7 @@ def test_nothing_leaks() -> None:
         pytest.skip("no mallinfo2 in this libc")
     assert done.returncode == 0, done.stderr
     malloced, blocks = map(int, done.stdout.split())
-    assert malloced < 4_096                     # one item in a hundred changes would be 60 KB
+    assert malloced < 4_096                     # leaking 1% of the items would be 60 KB
     assert blocks == 0
 
 
@@ -84,17 +84,17 @@ print(full - before, resident() - before, held, blocks())
 """
 
 
-def test_the_memory_of_a_dropped_store_goes_back() -> None:
+def test_memory_of_a_dropped_store_is_released() -> None:
     done = subprocess.run([sys.executable, "-c", DROPPED], capture_output=True, text=True,
                           check=True)
     full, left, held, blocks = map(int, done.stdout.split())
     assert full > 25                            # MiB
-    assert held == 0 or held > 200_000          # 0: this build has malloc, which keeps pages
-    assert held == 0 or left < 8                # an arena or two, and what Python kept
+    assert held == 0 or held > 200_000          # 0: this build uses malloc, which keeps pages
+    assert held == 0 or left < 8                # an arena or two, plus Python's own memory
     assert blocks == 0
 
 
-CHANGED = """
+GROWING = """
 import os, random
 from pathlib import Path
 from dengine._core.store.kv import KV
@@ -105,7 +105,7 @@ def resident():
 rng, kv, before = random.Random(1), KV(), resident()
 values = [bytes(64 + 64 * step) for step in range(20)]
 last = [rng.randrange(20) for _ in range(40_000)]
-for step in range(20):                          # each grows, to a size of its own
+for step in range(20):                          # each value grows to a random size
     for n in rng.sample(range(40_000), 40_000):
         if step <= last[n]:
             kv.store(b"%08d" % n, values[step])
@@ -114,19 +114,19 @@ print(resident() - before, sum(128 + 64 * step for step in last) >> 20)
 
 
 @pytest.mark.long
-def test_values_that_grow_leave_no_more_behind_than_they_need() -> None:
-    done = subprocess.run([sys.executable, "-c", CHANGED], capture_output=True, text=True,
+def test_growing_values_cause_bounded_fragmentation() -> None:
+    done = subprocess.run([sys.executable, "-c", GROWING], capture_output=True, text=True,
                           check=True)
     took, live = map(int, done.stdout.split())
     assert took < 3 * live + 16
 
 
-BORDER = """
+THRASHING = """
 from resource import RUSAGE_SELF, getrusage
 from dengine._core.store.kv import KV
 
 kv, most = KV(), 0
-for n in range(200):                            # at each of them another part of an arena is full
+for n in range(200):                            # each round has a different arena fill level
     before = getrusage(RUSAGE_SELF).ru_minflt
     for _ in range(100):
         kv.store(b"x", bytes(2000))
@@ -139,8 +139,9 @@ print(most)
 """
 
 
-def test_no_border_is_crossed_to_and_fro() -> None:
-    """Memory that is given back to the kernel and asked for again is a hundred times as slow."""
-    done = subprocess.run([sys.executable, "-c", BORDER], capture_output=True, text=True,
+def test_no_thrashing_at_arena_boundaries() -> None:
+    """Repeatedly releasing memory to the kernel and requesting it again is a hundred times
+    slower."""
+    done = subprocess.run([sys.executable, "-c", THRASHING], capture_output=True, text=True,
                           check=True)
     assert int(done.stdout) < 50

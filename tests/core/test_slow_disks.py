@@ -1,10 +1,10 @@
-"""A disk that hangs while it keeps votes and terms."""
+"""A disk that hangs while the term and vote are being saved."""
 from __future__ import annotations
 
 from tests.core.clusters import SECOND
 
 
-def test_who_cannot_save_its_vote_does_not_campaign_on(stage):
+def test_node_that_cannot_save_its_vote_stops_campaigning(stage):
     c = stage(3)
     c.stall(1, 60 * SECOND)
     c.kill(0)
@@ -16,7 +16,7 @@ def test_who_cannot_save_its_vote_does_not_campaign_on(stage):
     assert c.run_until(lambda: c.leader() in (0, 2), 10 * SECOND), c.states()
 
 
-def test_answers_that_wait_for_a_term_to_be_saved_are_few(stage):
+def test_replies_waiting_for_a_term_save_are_bounded(stage):
     c = stage(3)
     c.stall(1, 20 * SECOND)
     c.ask_hand_over(0, 3)

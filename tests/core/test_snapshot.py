@@ -1,4 +1,4 @@
-"""Snapshots: exact while the store goes on, and refused when anything in the file is damaged."""
+"""Snapshot files: consistent despite concurrent writes, and refused if corrupt in any way."""
 import random
 import struct
 import threading
@@ -36,8 +36,8 @@ def unlimited_memory() -> Iterator[None]:
     limit_allocations()
 
 
-def refused(disk: Disk, *errors: type[StorageError], match: str | None = None) -> None:
-    """Both by who verifies and who loads."""
+def assert_refused(disk: Disk, *errors: type[StorageError], match: str | None = None) -> None:
+    """Assert that both verifying and loading the snapshot fail."""
     for into in (None, KV()):
         with pytest.raises(errors, match=match) as caught:
             ReaderBench(disk, NAME, into).run()
@@ -48,7 +48,7 @@ def refused(disk: Disk, *errors: type[StorageError], match: str | None = None) -
 
 # -------------------------------------------------------------------------------------- round trip
 @pytest.mark.parametrize("seed", range(6))
-def test_what_is_loaded_is_what_was_written(seed: int, tmp_path: Path) -> None:
+def test_round_trip(seed: int, tmp_path: Path) -> None:
     kv, model = store_of(seed, 3000, 700)
     engine = random.Random(seed).randbytes([0, 1, LIMITS["frame"], LIMITS["frame"] + 1][seed % 4])
     disk = Disk(seed, 4 << 20)
@@ -58,7 +58,7 @@ def test_what_is_loaded_is_what_was_written(seed: int, tmp_path: Path) -> None:
         assert entries(twin) == model
         assert found == engine
         assert (twin.revision, twin.digest()) == (kv.revision, kv.digest())
-    for n in range(500):                        # and it goes on as the other does
+    for n in range(500):                        # the loaded store behaves like the original
         for each in (kv, twin):
             each.store(b"%05d" % (n * 7), b"after")
             each.remove(b"%05d" % (n * 11))
@@ -66,28 +66,28 @@ def test_what_is_loaded_is_what_was_written(seed: int, tmp_path: Path) -> None:
     assert twin.digest() == kv.digest()
 
 
-def test_the_smallest_and_the_largest() -> None:
-    disk, kv, chance = Disk(1, 64 << 20), KV(), random.Random(1)
+def test_smallest_and_largest_keys_and_values() -> None:
+    disk, kv, rng = Disk(1, 64 << 20), KV(), random.Random(1)
     for key in (b"k" * LIMITS["key"], b"\0", b"\0\0", b"\xff" * LIMITS["key"]):
         kv.store(key, b"")
     for n in range(3):
-        kv.store(b"large%d" % n, chance.randbytes(LIMITS["value"]))
+        kv.store(b"large%d" % n, rng.randbytes(LIMITS["value"]))
         kv.store(b"larger%d" % n, bytes(LIMITS["value"]))
     WriterBench(disk, "snapshot", kv).run()
     twin, engine = loaded(disk)
     assert entries(twin) == entries(kv)
     assert engine == b""
-    assert len(disk.read(NAME)) < 3 * LIMITS["value"] + (256 << 10)     # incompressible as it is
+    assert len(disk.read(NAME)) < 3 * LIMITS["value"] + (256 << 10)     # random values stay raw
 
 
-def test_an_empty_store() -> None:
+def test_empty_store() -> None:
     disk = Disk()
-    assert WriterBench(disk, "snapshot", KV()).run() == 4   # created, the footer, verified, renamed
+    assert WriterBench(disk, "snapshot", KV()).run() == 4   # create, footer, verify, rename
     twin, engine = loaded(disk)
     assert (len(twin), twin.revision, engine) == (0, 0, b"")
 
 
-def test_the_header_says_what_is_in_it() -> None:
+def test_header_describes_the_contents() -> None:
     disk, kv, _ = small()
     WriterBench(disk, "snapshot", kv, b"engine", index=2**64 - 1, term=11, crc=12, cluster=13,
                 incarnation=14).run()
@@ -98,20 +98,20 @@ def test_the_header_says_what_is_in_it() -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_a_snapshot_is_of_the_moment_when_it_began(seed: int) -> None:
-    """Puts, also in place, and deletes between its steps."""
+def test_snapshot_reflects_the_state_at_its_start(seed: int) -> None:
+    """Puts, in-place overwrites and deletes happen between the writer's steps."""
     kv, model = store_of(seed, 4000, 600)
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     disk = Disk(seed, 4 << 20)
     digest, revision = kv.digest(), kv.revision
     writer = WriterBench(disk, "snapshot", kv)
     while writer.step():
         for _ in range(400):
-            key = b"%05d" % chance.randrange(8000)
-            if chance.random() < 0.3:
+            key = b"%05d" % rng.randrange(8000)
+            if rng.random() < 0.3:
                 kv.remove(key)
             else:
-                kv.store(key, chance.randbytes(chance.randrange(600)))
+                kv.store(key, rng.randbytes(rng.randrange(600)))
     twin, _ = loaded(disk)
     assert entries(twin) == model
     assert (twin.digest(), twin.revision) == (digest, revision)
@@ -119,7 +119,7 @@ def test_a_snapshot_is_of_the_moment_when_it_began(seed: int) -> None:
     check(kv)
 
 
-def test_a_thread_writes_while_the_store_goes_on(tmp_path: Path) -> None:
+def test_thread_writes_a_snapshot_while_the_store_changes(tmp_path: Path) -> None:
     kv, model = store_of(9, 4000, 600)
     writer = WriterBench(None, str(tmp_path), kv)
     thread = threading.Thread(target=writer.run)
@@ -134,7 +134,7 @@ def test_a_thread_writes_while_the_store_goes_on(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_a_step_is_bounded_and_so_is_memory() -> None:
+def test_work_per_step_and_memory_are_bounded() -> None:
     kv, disk = KV(), Disk(1, 24 << 20)
     for n in range(160):
         kv.store(b"%d" % n, random.Random(n).randbytes(100 << 10))
@@ -153,7 +153,7 @@ def test_a_step_is_bounded_and_so_is_memory() -> None:
     assert disk.calls("sync") - syncs == 2
 
 
-def test_the_turn_only_pins() -> None:
+def test_creating_a_writer_does_no_io() -> None:
     disk, kv, _ = small()
     before = [disk.calls(call) for call in CALL_NAMES]
     writer = WriterBench(disk, "snapshot", kv, index=6)
@@ -162,8 +162,8 @@ def test_the_turn_only_pins() -> None:
     assert [disk.calls(call) for call in CALL_NAMES] == before
 
 
-# ------------------------------------------------------------------------------------------ damage
-def test_every_flipped_bit_is_noticed() -> None:
+# -------------------------------------------------------------------------------------- corruption
+def test_every_flipped_bit_is_detected() -> None:
     disk, _, good = small()
     for bit in range(8 * len(good)):
         disk.flip(NAME, bit)
@@ -173,14 +173,14 @@ def test_every_flipped_bit_is_noticed() -> None:
     assert disk.read(NAME) == good
 
 
-def test_every_truncation_is_noticed() -> None:
+def test_every_truncation_is_detected() -> None:
     disk, _, good = small()
     for size in range(len(good)):
         disk.put(NAME, good[:size])
-        refused(disk, CorruptionError)
+        assert_refused(disk, CorruptionError)
 
 
-def test_what_another_program_added_is_no_part_of_it() -> None:
+def test_trailing_bytes_are_ignored() -> None:
     disk, kv, good = small()
     for more in (b"\0", b"\n", good):
         disk.put(NAME, good + more)
@@ -191,12 +191,12 @@ def test_what_another_program_added_is_no_part_of_it() -> None:
 
 
 @pytest.mark.parametrize("make", [small, several])
-def test_every_lost_sector_is_noticed(make: Callable[[], tuple[Disk, KV, bytes]]) -> None:
+def test_every_zeroed_sector_is_detected(make: Callable[[], tuple[Disk, KV, bytes]]) -> None:
     disk, _, good = make()
     for at in range(0, len(good), 512):
         if any(good[at:at + 512]):
             disk.put(NAME, good[:at] + bytes(len(good[at:at + 512])) + good[at + 512:])
-            refused(disk, CorruptionError, FormatError)
+            assert_refused(disk, CorruptionError, FormatError)
 
 
 def frames_of(data: bytes) -> list[bytes]:
@@ -208,7 +208,7 @@ def frames_of(data: bytes) -> list[bytes]:
     return found
 
 
-def test_frames_out_of_place_are_noticed() -> None:
+def test_missing_duplicate_or_reordered_frames_are_detected() -> None:
     disk, _, good = several()
     frames = frames_of(good)
     assert len(frames) > 6
@@ -221,7 +221,7 @@ def test_frames_out_of_place_are_noticed() -> None:
     changed += [frames_of(other), [*frames[:-1], frames_of(other)[-1]]]
     for each in changed:
         disk.put(NAME, good[:PAGE] + b"".join(each))
-        refused(disk, CorruptionError)
+        assert_refused(disk, CorruptionError)
 
 
 def item(key: bytes, value: bytes = b"", create: int = 1, mod: int = 1, version: int = 1) -> bytes:
@@ -232,7 +232,7 @@ def forged(frames: list[tuple[int, bytes]] | None = None, *, keys: int = 1, engi
            footer: tuple[int, int, int] | None = None, flags: int = 0, zero: int = 0,
            raw: int | None = None, format: int = 1, page_end: bytes = b"\0",
            header_zero: int = 0) -> bytes:
-    """A file whose checksums are good; the options are the lies in it."""
+    """Return a snapshot with valid checksums. The options set inconsistent or invalid fields."""
     frames = [(MACHINE, item(b"key"))] if frames is None else frames
     header = struct.pack("<QQQQIIQQQ", 7, 9, 5, 2, 3, header_zero, 10, keys, engine)
     page = (header + bytes(PAGE - 16 - len(header)))[:-1] + page_end
@@ -248,7 +248,7 @@ def forged(frames: list[tuple[int, bytes]] | None = None, *, keys: int = 1, engi
     return out
 
 
-LIES = {
+INVALID = {
     "frames": forged(footer=(2, 43, 1)),
     "bytes": forged(footer=(1, 44, 1)),
     "keys": forged(footer=(1, 43, 2)),
@@ -263,19 +263,19 @@ LIES = {
     "a long value": forged([(MACHINE, item(b"a", bytes((16 << 20) + 1)))]),
     "an item that is cut": forged([(MACHINE, item(b"abc")[:-1])]),
     "half an item": forged([(MACHINE, item(b"abc") + bytes(20))]),
-    "changed before it was made": forged([(MACHINE, item(b"a", create=2, mod=1))]),
-    "changed after the store": forged([(MACHINE, item(b"a", mod=11))]),
-    "made at 0": forged([(MACHINE, item(b"a", create=0))]),
+    "modified before creation": forged([(MACHINE, item(b"a", create=2, mod=1))]),
+    "modified after the store revision": forged([(MACHINE, item(b"a", mod=11))]),
+    "created at revision 0": forged([(MACHINE, item(b"a", create=0))]),
     "version 0": forged([(MACHINE, item(b"a", version=0))]),
-    "the engine behind the store": forged([(MACHINE, item(b"a")), (ENGINE, b"x")], engine=1),
+    "engine frame after the store": forged([(MACHINE, item(b"a")), (ENGINE, b"x")], engine=1),
     "results of another length": forged([(ANSWERS, bytes(49)), (MACHINE, item(b"a"))]),
-    "results behind the store": forged([(MACHINE, item(b"a")), (ANSWERS, bytes(48))]),
+    "results after the store": forged([(MACHINE, item(b"a")), (ANSWERS, bytes(48))]),
     "an empty frame": forged([(ENGINE, b"")], keys=0),
     "two lengths": forged(raw=44),
     "a length above the limit": forged(raw=LIMITS["frame_max"] + 1),
     "a huge length": forged(raw=2**32 - 1, flags=LZ4),
-    "a large length of little": forged([(MACHINE, lz4.block.compress(b"x" * 99, store_size=False))],
-                                       raw=LIMITS["frame_max"], flags=LZ4),
+    "overstated raw length": forged([(MACHINE, lz4.block.compress(b"x" * 99, store_size=False))],
+                                    raw=LIMITS["frame_max"], flags=LZ4),
     "no lz4": forged([(MACHINE, b"\xff" * 20)], raw=99, flags=LZ4),
     "a short footer": forged([(FOOTER, bytes(8))]),
     "format 0": forged(format=0),
@@ -292,32 +292,32 @@ NEWER = {
 }
 
 
-def test_a_forged_file_is_as_good_as_any() -> None:
+def test_forged_file_without_defects_loads() -> None:
     disk = Disk()
     disk.put(NAME, forged())
     assert entries(loaded(disk)[0]) == [(b"key", b"", 1, 1, 1, 0)]
 
 
-@pytest.mark.parametrize("lie", LIES)
-def test_lies_are_refused_and_allocate_nothing(lie: str) -> None:
-    disk = Disk(1, max(1 << 21, 2 * len(LIES[lie]) >> 20 << 20))
-    disk.put(NAME, LIES[lie])
+@pytest.mark.parametrize("defect", INVALID)
+def test_invalid_contents_are_refused_with_bounded_memory(defect: str) -> None:
+    disk = Disk(1, max(1 << 21, 2 * len(INVALID[defect]) >> 20 << 20))
+    disk.put(NAME, INVALID[defect])
     tracemalloc.start()
-    refused(disk, CorruptionError)
+    assert_refused(disk, CorruptionError)
     peak = tracemalloc.get_traced_memory()[1]
     tracemalloc.stop()
-    assert peak < 2 * LIMITS["frame_max"] + len(LIES[lie])
+    assert peak < 2 * LIMITS["frame_max"] + len(INVALID[defect])
 
 
 @pytest.mark.parametrize("what", NEWER)
-def test_a_newer_format_is_refused_by_name(what: str) -> None:
+def test_newer_format_is_recognized(what: str) -> None:
     disk = Disk()
     disk.put(NAME, NEWER[what])
-    refused(disk, FormatError, match="newer format")
+    assert_refused(disk, FormatError, match="newer format")
 
 
 # ---------------------------------------------------------------------------------- files, limits
-def test_memory_that_runs_out_while_loading() -> None:
+def test_out_of_memory_while_loading() -> None:
     disk, _, _ = several()
     for n in range(40):
         reader = ReaderBench(disk, NAME, KV())
@@ -342,14 +342,14 @@ def test_modes_and_symbolic_links(tmp_path: Path) -> None:
     assert (tmp_path / NAME).lstat().st_mode == 0o100600
 
 
-def test_a_missing_directory_or_file() -> None:
+def test_missing_directory_or_file() -> None:
     with pytest.raises(StorageError, match=r"created: No such file or directory"):
         WriterBench(None, "/nowhere", KV()).run()
     with pytest.raises(StorageError, match=r"opened: No such file or directory"):
         ReaderBench(None, "/nowhere.snap")
 
 
-def test_names() -> None:
+def test_sort_names() -> None:
     names = ["0000000000000010.snap", "000000000000000f.snap", "0000000000000100.snap",
              "0000000000000009.snap.new", "0000000000000001.snap", "notes", "1.snap", "x.new",
              "000000000000000F.snap", "0000000000000001.snap.old"]
@@ -360,7 +360,7 @@ def test_names() -> None:
     assert sort_names([]) == ([], [])
 
 
-def test_limits_of_our_own() -> None:
+def test_internal_limits() -> None:
     disk, kv, _ = small()
     with pytest.raises(InvariantError, match="the limit is"):
         WriterBench(disk, "snapshot", KV(), bytes(LIMITS["engine"] + 1))

@@ -1,4 +1,4 @@
-"""Snapshots through every crash and every failed call: afterwards all of it or nothing."""
+"""Writing a snapshot is atomic under every crash and every failed system call."""
 import errno
 import os
 import random
@@ -8,7 +8,7 @@ import pytest
 from dengine._core.node import control
 from dengine._core.snapshot.file import sort_names
 from dengine.errors import CorruptionError, InvariantError, StorageError
-from tests.core.clusters import SECOND, done, followers, write
+from tests.core.clusters import SECOND, followers, wait_for, write
 from tests.core.small_snapshots import FRAME_HEADER, NAME, NEW, PAGE, loaded, store_of
 from tests.sim.bench_snapshot import WriterBench, remove_names
 from tests.sim.cluster import Cluster
@@ -18,26 +18,26 @@ CALLS = ("open", "write", "sync", "drop", "size", "read", "rename", "sync_dir")
 STATE = store_of(4, 1000, 1200)[0]      # several frames
 
 
-def taken(disk: Disk) -> WriterBench:
-    """A writer of STATE beside an older snapshot."""
+def new_writer(disk: Disk) -> WriterBench:
+    """Return a writer for STATE, on a disk that already has an older snapshot."""
     if "0000000000000003.snap" not in disk.names("snapshot"):
         WriterBench(disk, "snapshot", STATE, b"older", index=3).run()
     return WriterBench(disk, "snapshot", STATE, b"newer")
 
 
-def moments() -> list[tuple[str, int]]:
-    """Every call of a whole writing: what it is, and its number."""
+def list_calls() -> list[tuple[str, int]]:
+    """Return (call, ordinal) for every system call made while writing a snapshot."""
     disk = Disk(0, 2 << 20)
-    taken(disk).close()
+    new_writer(disk).close()
     before = {call: disk.calls(call) for call in CALLS}
-    taken(disk).run()
+    new_writer(disk).run()
     return [(call, n + 1) for call in CALLS for n in range(disk.calls(call) - before[call])]
 
 
-MOMENTS = moments()
+FAULT_POINTS = list_calls()
 
 
-def after_a_crash(disk: Disk, complete: bool | None = None) -> None:
+def check_recovery(disk: Disk, complete: bool | None = None) -> None:
     names, stale = sort_names(disk.names("snapshot"))
     assert complete is None or (len(names) == 2) == complete
     expected = {"0000000000000005.snap": b"newer", "0000000000000003.snap": b"older"}
@@ -50,16 +50,16 @@ def after_a_crash(disk: Disk, complete: bool | None = None) -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_power_cut_after_each_step(seed: int) -> None:
+def test_power_failure_after_each_step(seed: int) -> None:
     steps = 0
     while True:
         disk = Disk(seed, 2 << 20)
-        writer = taken(disk)
+        writer = new_writer(disk)
         more = True
         for _ in range(steps):
             more = writer.step()
         disk.power_cut()
-        after_a_crash(disk, complete=not more)
+        check_recovery(disk, complete=not more)
         writer.close()
         if not more:
             break
@@ -68,83 +68,83 @@ def test_a_power_cut_after_each_step(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_power_cut_at_each_call(seed: int) -> None:
-    for call, nth in MOMENTS:
+def test_power_failure_at_each_call(seed: int) -> None:
+    for call, nth in FAULT_POINTS:
         for keep in (None, 0, 8, 20):
             disk = Disk(seed, 2 << 20)
-            taken(disk).close()
+            new_writer(disk).close()
             if keep is None or call != "write":
                 disk.fail(call, nth, errno.EIO)
-            else:                               # some of it was written
+            else:                               # a partial write
                 disk.shorten(nth, keep)
                 disk.fail("write", nth + 1, errno.EIO)
-            disk.fail("unlink", 2, errno.EIO)   # what comes after does not happen
+            disk.fail("unlink", 2, errno.EIO)   # suppresses the cleanup
             with pytest.raises(StorageError):
-                taken(disk).run()
+                new_writer(disk).run()
             disk.power_cut()
-            after_a_crash(disk)
+            check_recovery(disk)
 
 
-def finished(disk: Disk, begun: list[WriterBench]) -> None:
-    begun.append(taken(disk))
-    begun[0].run()
+def run_writer(disk: Disk, writers: list[WriterBench]) -> None:
+    writers.append(new_writer(disk))
+    writers[0].run()
 
 
 @pytest.mark.parametrize("error", [errno.EIO, errno.ENOSPC])
-def test_a_failed_call_leaves_nothing_behind(error: int) -> None:
-    for call, nth in MOMENTS:
+def test_failed_call_leaves_no_partial_file(error: int) -> None:
+    for call, nth in FAULT_POINTS:
         disk = Disk(nth, 2 << 20)
-        taken(disk).close()
+        new_writer(disk).close()
         disk.fail(call, nth, error)
-        begun: list[WriterBench] = []
+        writers: list[WriterBench] = []
         with pytest.raises(StorageError, match=os.strerror(error)):
-            finished(disk, begun)
+            run_writer(disk, writers)
         assert disk.open_files == 0
         after = ["0000000000000003.snap"]
-        if call == "sync_dir":                  # it has its name, until a power cut at least
+        if call == "sync_dir":                  # already renamed, though not durably
             after.append("0000000000000005.snap")
         assert disk.names("snapshot") == after
-        for writer in begun:
+        for writer in writers:
             writer.close()
             with pytest.raises(InvariantError):
                 writer.step()
-        writer = taken(disk)                # the next one is not harmed by it
+        writer = new_writer(disk)           # the next snapshot is unaffected
         writer.run()
-        after_a_crash(disk, complete=True)
+        check_recovery(disk, complete=True)
 
 
-def test_calls_that_only_tidy_up_may_fail() -> None:
+def test_cleanup_calls_may_fail() -> None:
     for call, nth in [("close", 1), ("close", 2), ("unlink", 1)]:
         disk = Disk(1, 2 << 20)
-        taken(disk).close()
+        new_writer(disk).close()
         disk.fail(call, nth, errno.EIO)
-        writer = taken(disk)
+        writer = new_writer(disk)
         writer.run()
-        after_a_crash(disk, complete=True)
+        check_recovery(disk, complete=True)
 
 
-def test_a_full_disk_at_any_size() -> None:
+def test_full_disk_at_any_offset() -> None:
     disk = Disk(1, 2 << 20)
-    taken(disk).run()
+    new_writer(disk).run()
     size = len(disk.read(NAME))
     for left in (0, 1, PAGE, PAGE + 8, PAGE + FRAME_HEADER, size // 2, size - 1):
         disk = Disk(1, 2 << 20)
-        taken(disk).close()
+        new_writer(disk).close()
         disk.fill(left)
         with pytest.raises(StorageError, match="No space left on device"):
-            finished(disk, [])
+            run_writer(disk, [])
         assert disk.names("snapshot") == ["0000000000000003.snap"]
         disk.free()
-        writer = taken(disk)
+        writer = new_writer(disk)
         writer.run()
-        after_a_crash(disk, complete=True)
+        check_recovery(disk, complete=True)
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_what_the_disk_did_not_keep_gets_no_name(seed: int) -> None:
-    """A bit changes after the sync; whatever is damaged then is found when it is read back."""
+def test_file_corrupted_on_disk_is_not_renamed(seed: int) -> None:
+    """A bit flips after the sync. Reading the file back must detect it."""
     disk = Disk(seed, 2 << 20)
-    writer = taken(disk)
+    writer = new_writer(disk)
     before = disk.calls("sync")
     while disk.calls("sync") == before:
         writer.step()
@@ -155,11 +155,11 @@ def test_what_the_disk_did_not_keep_gets_no_name(seed: int) -> None:
     assert disk.open_files == 0
 
 
-def test_closing_at_any_step_leaves_nothing_behind() -> None:
+def test_closing_at_any_step_leaves_no_partial_file() -> None:
     steps, more = 0, True
     while more:
         disk = Disk(1, 2 << 20)
-        writer = taken(disk)
+        writer = new_writer(disk)
         for _ in range(steps):
             more = writer.step()
         writer.close()
@@ -170,9 +170,9 @@ def test_closing_at_any_step_leaves_nothing_behind() -> None:
 
 
 @pytest.mark.parametrize("seed", range(1, 9))
-def test_a_log_goes_only_behind_a_snapshot_whose_name_is_durable(seed: int) -> None:
-    """An installed one got its name, and the node was killed before that was synced. It starts from
-    it, acknowledges, and loses power: then the older one and the log must still be there."""
+def test_log_is_deleted_only_after_the_snapshot_name_is_durable(seed: int) -> None:
+    """The node is killed after renaming an installed snapshot, but before syncing the directory. It
+    restarts from that snapshot, acknowledges a write and loses power. The write must survive."""
     c = Cluster(seed, nodes=3, segment_bytes=16 << 10, snapshot_entries=1 << 30,
                 snapshot_keep_bytes=0)
     try:
@@ -190,7 +190,7 @@ def test_a_log_goes_only_behind_a_snapshot_whose_name_is_durable(seed: int) -> N
             control.request_snapshot(c.nodes[leader].driver)
             c.run_for(SECOND)
         before = c.snapshots(node)
-        for nth in range(1, 9):                 # other syncs of directories may come first
+        for nth in range(1, 9):                 # other directory syncs may come first
             c.boot(node)
             c.fail(node, "sync_dir", nth)
             c.run_until(lambda: not c.nodes[node].alive or c.snapshots(node) != before, SECOND)
@@ -205,7 +205,7 @@ def test_a_log_goes_only_behind_a_snapshot_whose_name_is_durable(seed: int) -> N
         c.kill(other)
         late = c.put(leader, b"late", b"v", 60 * SECOND)
         c.boot(node)
-        assert done(c, late, within_us=60 * SECOND) == [0]
+        assert wait_for(c, late, within_us=60 * SECOND) == [0]
         c.kill(node, power=True)
         c.boot(node)
         c.run_for(SECOND)

@@ -1,4 +1,4 @@
-"""When a node takes a snapshot: by entries, by bytes, because somebody asks."""
+"""Snapshot triggers: number of entries, bytes written and explicit requests."""
 from __future__ import annotations
 
 import pytest
@@ -11,18 +11,19 @@ MS, SECOND = 1000, 1_000_000
 
 @pytest.fixture
 def make(make):
-    """Likewise, with snapshots by entries."""
+    """Cluster factory that takes a snapshot every 30 entries."""
     def build(nodes=3, **options):
         return make(nodes, **{"segment_bytes": 16 << 10, "snapshot_entries": 30, **options})
 
     return build
 
 
-def test_what_was_written_before_a_start_counts(make):
-    """Else a store that is opened often never takes a snapshot, and its log grows."""
+def test_bytes_written_before_a_restart_count(make):
+    """Otherwise a store that is reopened often would never take a snapshot, and its log would
+    grow."""
     c = make(1, snapshot_entries=1 << 30, snapshot_bytes=64 << 10)
     for _ in range(3):
-        write(c, 60)                        # some 32 KiB
+        write(c, 60)                        # about 32 KiB
         c.stop(0)
         c.boot(0)
     write(c, 1)
@@ -30,8 +31,8 @@ def test_what_was_written_before_a_start_counts(make):
     assert len(c.snapshots(0)) == 1
 
 
-def test_the_last_of_three_saves_what_it_knows(make):
-    """At once where somebody asks: its log may end in what no other node ever had."""
+def test_requested_snapshot_is_taken_without_a_quorum(make):
+    """It must not wait for the tail of the log, which may never be committed."""
     c = make(snapshot_entries=1 << 30)
     write(c, 10)
     last = c.leader()
@@ -49,8 +50,8 @@ def test_the_last_of_three_saves_what_it_knows(make):
     assert len(c.snapshots(last)) == 1
 
 
-def test_what_was_cut_holds_no_snapshot_back(make):
-    """A node waits for the entries that its log had at the start, but not for those of nobody."""
+def test_truncated_entries_do_not_delay_a_snapshot(make):
+    """A node first applies the entries that it had at startup, unless they were truncated."""
     c = make()
     write(c, 1)
     old = c.leader()
@@ -69,12 +70,12 @@ def test_what_was_cut_holds_no_snapshot_back(make):
     assert c.snapshots(old)
 
 
-def test_nodes_do_not_write_their_snapshots_at_once(make):
-    """All have the same log; what one of them writes takes disk and processor from its users."""
+def test_nodes_stagger_their_snapshots(make):
+    """All nodes have the same log, but should not spend disk and CPU time on snapshots together."""
     c = make(snapshot_entries=100)
     write(c, 500)
     c.run_for(SECOND)
     taken = [[int(n[:16], 16) for n in c.snapshots(i)] for i in range(3)]
     assert all(len(own) == 2 for own in taken)
-    places = sorted(own[-1] % 100 for own in taken)
-    assert min(places[1] - places[0], places[2] - places[1], places[0] + 100 - places[2]) > 10
+    phases = sorted(own[-1] % 100 for own in taken)
+    assert min(phases[1] - phases[0], phases[2] - phases[1], phases[0] + 100 - phases[2]) > 10

@@ -1,4 +1,4 @@
-"""The term map against a list with one term per index."""
+"""The term map, compared with a list that has one term per index."""
 import random
 
 import pytest
@@ -15,7 +15,7 @@ def agreement(model: list[int], index: int, term: int) -> int:
 
 
 @pytest.mark.parametrize("seed", range(200))
-def test_any_history_is_that_of_a_list(seed: int) -> None:
+def test_random_histories_match_a_list(seed: int) -> None:
     r = random.Random(seed)
     terms, model = TermMap(), []
     for _ in range(60):
@@ -35,7 +35,7 @@ def test_any_history_is_that_of_a_list(seed: int) -> None:
         assert terms.agreement(index, term) == agreement(model, index, term)
 
 
-def test_terms_never_fall() -> None:
+def test_terms_never_decrease() -> None:
     terms = TermMap()
     terms.extend(3)
     with pytest.raises(InvariantError, match="term 2 after term 3"):
@@ -45,7 +45,7 @@ def test_terms_never_fall() -> None:
     assert terms[1] == 2
 
 
-def test_a_compacted_log_knows_its_base() -> None:
+def test_compacted_log_keeps_its_base_term() -> None:
     terms = TermMap(10, 4)
     assert (terms.last, terms[10], terms[9], terms[11]) == (10, 4, 0, 0)
     with pytest.raises(InvariantError):
@@ -59,7 +59,7 @@ def test_a_compacted_log_knows_its_base() -> None:
         terms.truncate(9)
 
 
-def test_nothing_appended_changes_nothing() -> None:
+def test_appending_zero_entries_changes_nothing() -> None:
     terms = TermMap()
     terms.extend(7, 0)
     assert (terms.last, terms[1]) == (0, 0)

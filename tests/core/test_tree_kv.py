@@ -1,4 +1,4 @@
-"""The store against a dict, the tree against a sorted list, pins against what they were."""
+"""The key-value store, its B-tree and its pinned views, compared with dicts and sorted lists."""
 import gc
 import random
 import threading
@@ -18,7 +18,7 @@ from tests.sim.store import bytes_used, check, limit_allocations
 FANOUT = 32
 BUCKET_KEYS = 384
 
-# Keys that meet: prefixes of each other, zero bytes where a prefix is padded, equal first 8 bytes.
+# Tricky keys: prefixes of each other, zero bytes that look like padding, equal first 8 bytes.
 keys = st.one_of(
     st.binary(max_size=3),
     st.sampled_from([b"", b"\0", b"\0\0", b"a", b"a\0", b"a\0\0\0\0\0\0\0", b"a\0\0\0\0\0\0\0\0"]),
@@ -37,7 +37,7 @@ def number(n: int) -> bytes:
 
 
 class Store(RuleBasedStateMachine):
-    """Any history of changes and pins, beside a dict of (value, create, mod, version)."""
+    """Arbitrary changes and pins, checked against a dict of (value, create, mod, version)."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -60,9 +60,9 @@ class Store(RuleBasedStateMachine):
 
     @rule(key=keys)
     def remove(self, key: bytes) -> None:
-        there = self.model.pop(key, None) is not None
-        self.revision += there
-        assert self.kv.remove(key) is there
+        existed = self.model.pop(key, None) is not None
+        self.revision += existed
+        assert self.kv.remove(key) is existed
         self.twin.remove(key)
         assert self.kv.lookup(key) is None
 
@@ -95,7 +95,7 @@ class Store(RuleBasedStateMachine):
           first=st.integers(0, 40))
     def scan_between(self, start: bytes, end: bytes, reverse: bool, limit: int | None,
                      first: int) -> None:
-        """In two pieces: `bound` parts them, and each can be read or counted alone."""
+        """Scan in two parts, split at `bound`. Each part can be read or counted separately."""
         expected = [i for i in self.sorted_items() if start <= i[0] and (not end or i[0] < end)]
         pin = self.kv.pin()
         scan = pin.scan(b"", start, end, reverse=reverse)
@@ -112,7 +112,7 @@ class Store(RuleBasedStateMachine):
         assert limited.count() == len(expected[:limit])
 
     @invariant()
-    def all_is_as_it_must_be(self) -> None:
+    def matches_model(self) -> None:
         check(self.kv)
         assert len(self.kv) == len(self.model)
         assert self.kv.revision == self.revision
@@ -162,7 +162,7 @@ def test_empty() -> None:
     check(kv)
 
 
-def test_only_a_change_takes_a_revision() -> None:
+def test_only_changes_increment_the_revision() -> None:
     kv = KV()
     assert kv.store(b"a", b"1") == 1
     assert kv.store(b"a", b"1") == 2
@@ -171,10 +171,10 @@ def test_only_a_change_takes_a_revision() -> None:
     assert kv.remove(b"a") is True
     assert kv.revision == 3
     assert kv.store(b"a", b"2") == 4
-    assert kv.lookup(b"a") == (b"2", 4, 4, 1)      # a new life, a new create_revision
+    assert kv.lookup(b"a") == (b"2", 4, 4, 1)      # a recreated key has a new create_revision
 
 
-def test_limits_are_refused_and_change_nothing() -> None:
+def test_oversized_keys_and_values_are_rejected() -> None:
     kv = KV()
     assert kv.store(b"k" * 4096, b"v" * (16 << 20)) == 1
     for key, value in ((b"k" * 4097, b""), (b"", b"v" * ((16 << 20) + 1))):
@@ -185,7 +185,7 @@ def test_limits_are_refused_and_change_nothing() -> None:
 
 @pytest.mark.parametrize("size", [0, 1, 63, 64, 65, 72, 73, 200])
 @pytest.mark.parametrize("pinned", [False, True])
-def test_a_value_of_another_size(size: int, pinned: bool) -> None:
+def test_overwrite_with_a_different_size(size: int, pinned: bool) -> None:
     kv = KV()
     kv.store(b"0123456789abcdef", b"o" * 64)
     pins = [kv.pin()] if pinned else []
@@ -221,7 +221,7 @@ def test_random_churn_keeps_memory_bounded(seed: int) -> None:
                 assert kv.remove(key) is (oracle.pop(key, None) is not None)
         check(kv)
         assert contents(kv.pin()) == sorted(oracle.items())
-        # An item, its share of a node a third full, its share of a table that does not shrink.
+        # Per key: the item, its share of a node a third full, and of a table that never shrinks.
         assert bytes_used(kv) < target * (48 + 16 + 20 + 16 + 3 * 20) + 6_000 * 36 + 8_192
 
 
@@ -242,7 +242,7 @@ def test_removing_everything_leaves_nothing(order: str) -> None:
 
 
 @pytest.mark.parametrize("step", [1, -1])
-def test_leaves_that_shrink_merge_with_the_neighbour_that_shrank_before(step: int) -> None:
+def test_sparse_leaves_merge_with_either_neighbour(step: int) -> None:
     n = 200 * FANOUT
     kv = filled(list(range(n)))
     for key in range(n)[::step]:
@@ -256,7 +256,7 @@ def test_leaves_that_shrink_merge_with_the_neighbour_that_shrank_before(step: in
     assert nodes < 200 / 10 * (8 + 16 * FANOUT + 72)        # ten items in a leaf, not one
 
 
-def test_pins_stay_as_they_were_and_go_in_any_order() -> None:
+def test_pins_are_stable_and_can_be_released_in_any_order() -> None:
     rng = random.Random(7)
     kv = KV()
     oracle: dict[bytes, bytes] = {}
@@ -279,7 +279,7 @@ def test_pins_stay_as_they_were_and_go_in_any_order() -> None:
         assert contents(pin) == expected
 
 
-def test_a_scan_keeps_its_generation() -> None:
+def test_scan_keeps_its_pinned_view() -> None:
     kv = filled(list(range(1_000)))
     scan = kv.pin().scan(start=number(500))
     for n in range(1_000):
@@ -290,7 +290,7 @@ def test_a_scan_keeps_its_generation() -> None:
     assert list(scan) == []
 
 
-def test_a_pin_is_walked_on_another_thread_while_the_store_changes() -> None:
+def test_pin_is_readable_on_another_thread_while_the_store_changes() -> None:
     kv = filled(shuffled(20_000), b"x" * 20)
     expected = kv.digest()
     found: list[int] = []
@@ -299,7 +299,7 @@ def test_a_pin_is_walked_on_another_thread_while_the_store_changes() -> None:
     def walk() -> None:
         while pins:
             found.append(pins[-1].digest())
-            pins.pop()                          # the last reference may go on this thread
+            pins.pop()                          # may drop the last reference on this thread
 
     thread = threading.Thread(target=walk)
     thread.start()
@@ -313,7 +313,7 @@ def test_a_pin_is_walked_on_another_thread_while_the_store_changes() -> None:
     check(kv)
 
 
-def test_equal_histories_have_equal_digests_and_others_have_not() -> None:
+def test_digest_depends_only_on_the_history() -> None:
     def history(last: bytes = b"v", extra: bool = False) -> int:
         kv = filled(list(range(100)))
         if extra:
@@ -354,7 +354,7 @@ def siphash_1_3(k0: int, k1: int, data: bytes) -> int:
     return v[0] ^ v[1] ^ v[2] ^ v[3]
 
 
-def test_the_digest_is_a_chain_of_siphash_1_3() -> None:
+def test_digest_is_a_chain_of_siphash_1_3() -> None:
     kv = KV()
     for n in range(60):
         kv.store(b"k" * (n % 31), b"v" * n)
@@ -366,7 +366,7 @@ def test_the_digest_is_a_chain_of_siphash_1_3() -> None:
     assert kv.digest() == digest
 
 
-def test_a_shifted_border_of_key_and_value_changes_the_digest() -> None:
+def test_digest_depends_on_the_key_value_boundary() -> None:
     one, other = KV(), KV()
     one.store(b"ab", b"c")
     other.store(b"a", b"bc")
@@ -374,8 +374,8 @@ def test_a_shifted_border_of_key_and_value_changes_the_digest() -> None:
 
 
 def test_chosen_keys_do_not_collide() -> None:
-    def crowded(kv: KV) -> int:
-        """Bytes of table and nodes: buckets split until no bucket is too full."""
+    def overhead(kv: KV) -> int:
+        """Return the size of the table and nodes, which grows as overfull buckets are split."""
         return bytes_used(kv) - sum(len(key) + 120 for key, _ in kv.pin().scan())
 
     families = [
@@ -389,11 +389,11 @@ def test_chosen_keys_do_not_collide() -> None:
         for key in family:
             kv.store(key, b"")
         check(kv)
-        assert crowded(kv) < 4_000 * 48
+        assert overhead(kv) < 4_000 * 48
 
 
 def failures_until_done(kv: KV, change: Callable[[], object]) -> int:
-    """Makes the change with 0, 1, 2, ... allocations allowed, until they are enough."""
+    """Retry the change with 0, 1, 2, ... allocations allowed. Return the number of failures."""
     before = kv.revision, kv.digest(), contents(kv.pin())
     for allowed in range(100):
         limit_allocations(allowed)
@@ -407,13 +407,13 @@ def failures_until_done(kv: KV, change: Callable[[], object]) -> int:
             limit_allocations()
             check(kv)
             return allowed
-    raise AssertionError("no change needs so many allocations")
+    raise AssertionError("the change needs too many allocations")
 
 
 @pytest.mark.parametrize("pinned", [False, True])
 @pytest.mark.parametrize("size", [0, 1, FANOUT, BUCKET_KEYS, FANOUT * FANOUT + FANOUT, 1_500])
-def test_a_failed_allocation_changes_nothing(size: int, pinned: bool) -> None:
-    # Nodes full along the right edge, a table about to grow: many allocations in one change.
+def test_failed_allocation_changes_nothing(size: int, pinned: bool) -> None:
+    # Full nodes along the right edge and a table about to grow force many allocations per change.
     rng = random.Random(size)
     kv = filled(list(range(0, 2 * size, 2)))
     failures = 0
@@ -425,14 +425,14 @@ def test_a_failed_allocation_changes_nothing(size: int, pinned: bool) -> None:
     assert failures >= 7
 
 
-def test_a_new_store_without_memory() -> None:
+def test_out_of_memory_in_the_constructor() -> None:
     for allowed in range(2):
         limit_allocations(allowed)
         with pytest.raises(MemoryError):
             KV()
 
 
-def test_refuses_what_is_not_bytes() -> None:
+def test_rejects_non_bytes() -> None:
     kv = KV()
     wrong: Any
     for wrong in (None, "text", 1, bytearray(b"key")):

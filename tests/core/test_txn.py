@@ -1,5 +1,4 @@
-"""Transactions in the core: their bytes, what is refused before and while they are applied, limits.
-"""
+"""Transactions in the core: encoding, validation before and during apply, and limits."""
 from __future__ import annotations
 
 import random
@@ -24,16 +23,16 @@ SET, REMOVE, READ, LIST, CLEAR, ADD, NEST = range(1, 8)
 TTL, REVERSE, ONLY_KEYS, ONLY_COUNT = 1, 2, 4, 8
 
 
-# --------------------------------------------------------------------------------------- bytes
-def against(what: int, relation: int = 0, ranged: int = 0, key: bytes = b"", end: bytes = b"",
-            value: bytes = b"", number: int = 0, zero: int = 0) -> bytes:
+# ---------------------------------------------------------------------------------------- encoding
+def cond(what: int, relation: int = 0, ranged: int = 0, key: bytes = b"", end: bytes = b"",
+         value: bytes = b"", number: int = 0, zero: int = 0) -> bytes:
     return struct.pack("<BBBBHHIQ", what, relation, ranged, zero, len(key), len(end), len(value),
                        number) + key + end + value
 
 
-def move(deed: int, flags: int = 0, key: bytes = b"", end: bytes = b"", value: bytes = b"",
-         number: int = 0, zero: int = 0) -> bytes:
-    return struct.pack("<BBHHHIQ", deed, flags, len(key), len(end), zero, len(value),
+def op(kind: int, flags: int = 0, key: bytes = b"", end: bytes = b"", value: bytes = b"",
+       number: int = 0, zero: int = 0) -> bytes:
+    return struct.pack("<BBHHHIQ", kind, flags, len(key), len(end), zero, len(value),
                        number) + key + end + value
 
 
@@ -56,17 +55,17 @@ ALL = build_txn(
     [{"txn": {"compare": [{"key": "a", "version": {"<": 2}}], "then": [{"keys": {"end": "e"}}]}}])
 
 
-def test_a_transaction_is_what_the_format_says() -> None:
-    nested = branches([against(VERSION, 3, key=b"a", number=2)],
-                      [move(LIST, ONLY_KEYS, end=b"e")], [])
+def test_transaction_matches_the_reference_encoding() -> None:
+    nested = branches([cond(VERSION, 3, key=b"a", number=2)],
+                      [op(LIST, ONLY_KEYS, end=b"e")], [])
     assert command(branches(
-        [against(VALUE, 2, key=b"a", value=b"v"),
-         against(NEWEST, 1, 1, b"p", b"q", number=3), against(VERSION, 0, 1, b"b", b"c")],
-        [move(SET, key=b"k", value=b"v"), move(REMOVE, key=b"k"), move(READ, key=b"k"),
-         move(LIST, REVERSE, "\xff".encode(), "\xff".encode()[:1] + b"\xc0", number=2),
-         move(LIST, ONLY_COUNT), move(CLEAR, key=b"x", number=7),
-         move(ADD, key=b"n", value=struct.pack("<q", -2))],
-        [move(NEST, value=nested)])) == ALL
+        [cond(VALUE, 2, key=b"a", value=b"v"),
+         cond(NEWEST, 1, 1, b"p", b"q", number=3), cond(VERSION, 0, 1, b"b", b"c")],
+        [op(SET, key=b"k", value=b"v"), op(REMOVE, key=b"k"), op(READ, key=b"k"),
+         op(LIST, REVERSE, "\xff".encode(), "\xff".encode()[:1] + b"\xc0", number=2),
+         op(LIST, ONLY_COUNT), op(CLEAR, key=b"x", number=7),
+         op(ADD, key=b"n", value=struct.pack("<q", -2))],
+        [op(NEST, value=nested)])) == ALL
     applied(ALL)
 
 
@@ -77,63 +76,63 @@ def applied(data: bytes) -> Slices:
     return slices
 
 
-STEP = move(SET, key=b"k", value=b"v")
+STEP = op(SET, key=b"k", value=b"v")
 BAD = {
-    "no key": branches([], [move(SET, value=b"v")], []),
-    "a key that is too long": branches([], [move(REMOVE, key=b"k" * (MAX_KEY + 1))], []),
-    "a value that is too long": branches([], [move(SET, key=b"k", value=bytes(MAX_VALUE + 1))], []),
-    "an end of a key": branches([], [move(SET, key=b"k", end=b"l")], []),
-    "a value that is deleted": branches([], [move(REMOVE, key=b"k", value=b"v")], []),
-    "a number that is deleted": branches([], [move(REMOVE, key=b"k", number=1)], []),
-    "a TTL of 0": branches([], [move(SET, TTL, key=b"k")], []),
-    "a TTL without its mark": branches([], [move(SET, TTL, key=b"k", number=5)], []),
-    "a mark without a TTL": branches([], [move(SET, key=b"k")], [], flags=2),
-    "a number of 7 bytes": branches([], [move(ADD, key=b"k", value=bytes(7))], []),
-    "a lease of a number": branches([], [move(ADD, key=b"k", value=bytes(8), number=1)], []),
-    "a range that ends before it begins": branches([], [move(LIST, key=b"b", end=b"a")], []),
-    "a range of nothing": branches([], [move(CLEAR, key=b"b", end=b"b")], []),
-    "a range that ends with its beginning": branches([], [move(LIST, key=b"bb", end=b"b")], []),
-    "a count of a key": branches([against(COUNT, key=b"k")], [], []),
-    "no key to compare": branches([against(VERSION)], [], []),
-    "a value and a number": branches([against(VALUE, key=b"k", number=1)], [], []),
-    "a value of a number": branches([against(VERSION, key=b"k", value=b"v")], [], []),
-    "a compared range of nothing": branches([against(COUNT, 0, 1, b"b", b"a")], [], []),
-    "nested twice": branches([], [move(NEST, value=branches(
-        [], [move(NEST, value=branches([], [], []))], []))], []),
-    "nested with a key": branches([], [move(NEST, key=b"k", value=branches([], [], []))], []),
-    "nested and too short": branches([], [move(NEST, value=branches([], [STEP], [])[:-1])], []),
-    "nested and too long": branches([], [move(NEST, value=branches([], [], []) + b"x")], []),
-    "more steps than there may be": branches([], [move(REMOVE, key=b"k")] * 10_001, []),
-    "more comparisons than there may be": branches(
-        [against(VERSION, key=b"k")] * 10_000, [STEP], []),
-    "something behind": branches([], [], []) + b"x",
+    "no key": branches([], [op(SET, value=b"v")], []),
+    "a key that is too long": branches([], [op(REMOVE, key=b"k" * (MAX_KEY + 1))], []),
+    "a value that is too long": branches([], [op(SET, key=b"k", value=bytes(MAX_VALUE + 1))], []),
+    "a put with a range end": branches([], [op(SET, key=b"k", end=b"l")], []),
+    "a delete with a value": branches([], [op(REMOVE, key=b"k", value=b"v")], []),
+    "a delete with a number": branches([], [op(REMOVE, key=b"k", number=1)], []),
+    "a TTL of 0": branches([], [op(SET, TTL, key=b"k")], []),
+    "a TTL without the transaction flag": branches([], [op(SET, TTL, key=b"k", number=5)], []),
+    "the transaction flag without a TTL": branches([], [op(SET, key=b"k")], [], flags=2),
+    "a number of 7 bytes": branches([], [op(ADD, key=b"k", value=bytes(7))], []),
+    "an add with a lease": branches([], [op(ADD, key=b"k", value=bytes(8), number=1)], []),
+    "a range that ends before it begins": branches([], [op(LIST, key=b"b", end=b"a")], []),
+    "an empty range": branches([], [op(CLEAR, key=b"b", end=b"b")], []),
+    "an end that is a prefix of the start": branches([], [op(LIST, key=b"bb", end=b"b")], []),
+    "a count of a key": branches([cond(COUNT, key=b"k")], [], []),
+    "no key to compare": branches([cond(VERSION)], [], []),
+    "a value and a number": branches([cond(VALUE, key=b"k", number=1)], [], []),
+    "a version comparison with a value": branches([cond(VERSION, key=b"k", value=b"v")], [], []),
+    "a comparison of an empty range": branches([cond(COUNT, 0, 1, b"b", b"a")], [], []),
+    "nested twice": branches([], [op(NEST, value=branches(
+        [], [op(NEST, value=branches([], [], []))], []))], []),
+    "nested with a key": branches([], [op(NEST, key=b"k", value=branches([], [], []))], []),
+    "nested and too short": branches([], [op(NEST, value=branches([], [STEP], [])[:-1])], []),
+    "nested and too long": branches([], [op(NEST, value=branches([], [], []) + b"x")], []),
+    "too many operations": branches([], [op(REMOVE, key=b"k")] * 10_001, []),
+    "too many comparisons": branches(
+        [cond(VERSION, key=b"k")] * 10_000, [STEP], []),
+    "trailing bytes": branches([], [], []) + b"x",
     "nothing": b"",
 }
 NEWER = {
     "a flag": branches([], [], [], flags=4),
     "a field": branches([], [], [], zero=1),
     "another field": branches([], [], [], zeros=1),
-    "a step": branches([], [move(NEST + 1, key=b"k")], []),
-    "no step": branches([], [move(0, key=b"k")], []),
-    "a flag of a step": branches([], [move(READ, 1, key=b"k")], []),
-    "a flag of a put": branches([], [move(SET, 2, key=b"k")], []),
-    "a field of a step": branches([], [move(REMOVE, key=b"k", zero=1)], []),
-    "a comparison": branches([against(OLDEST + 1, 0, 1)], [], []),
-    "a relation": branches([against(VERSION, 4, key=b"k")], [], []),
-    "a kind of range": branches([against(VERSION, 0, 2, key=b"k")], [], []),
-    "a field of a comparison": branches([against(VERSION, key=b"k", zero=1)], [], []),
-    "something nested": branches([], [move(NEST, value=branches([], [], [], flags=4))], []),
+    "an operation": branches([], [op(NEST + 1, key=b"k")], []),
+    "operation 0": branches([], [op(0, key=b"k")], []),
+    "a flag of an operation": branches([], [op(READ, 1, key=b"k")], []),
+    "a flag of a put": branches([], [op(SET, 2, key=b"k")], []),
+    "a field of an operation": branches([], [op(REMOVE, key=b"k", zero=1)], []),
+    "a comparison": branches([cond(OLDEST + 1, 0, 1)], [], []),
+    "a relation": branches([cond(VERSION, 4, key=b"k")], [], []),
+    "a kind of range": branches([cond(VERSION, 0, 2, key=b"k")], [], []),
+    "a field of a comparison": branches([cond(VERSION, key=b"k", zero=1)], [], []),
+    "something nested": branches([], [op(NEST, value=branches([], [], [], flags=4))], []),
 }
 
 
 @pytest.mark.parametrize("name", BAD)
-def test_what_is_no_transaction_is_refused(name: str) -> None:
+def test_malformed_transaction_is_refused(name: str) -> None:
     with pytest.raises(InvariantError, match="entry 2 contains a malformed command"):
         applied(command(BAD[name]))
 
 
 @pytest.mark.parametrize("name", NEWER)
-def test_what_a_newer_version_knows_is_named_so(name: str) -> None:
+def test_transaction_from_a_newer_version_is_recognized(name: str) -> None:
     with pytest.raises(FormatError, match="from a newer version"):
         applied(command(NEWER[name]))
 
@@ -144,10 +143,10 @@ def test_every_truncated_or_longer_transaction_is_refused() -> None:
             applied(data)
 
 
-def test_rubbish_is_refused_or_harmless() -> None:
-    """Whatever is let in can be applied: the store is whole afterwards."""
+def test_fuzzed_transaction_is_refused_or_harmless() -> None:
+    """Any transaction that passes validation must leave the store consistent."""
     rng = random.Random(1)
-    taken = 0
+    accepted = 0
     for _ in range(6000):
         data = bytearray(ALL)
         for _ in range(rng.choice([1, 1, 2, 5])):
@@ -155,28 +154,28 @@ def test_rubbish_is_refused_or_harmless() -> None:
             data[at] = rng.choice([0, 1, 255, data[at] ^ 1 << rng.randrange(8)])
         try:
             applied(bytes(data))
-            taken += 1
+            accepted += 1
         except (FormatError, InvariantError):
             pass
-    assert 500 < taken < 5500
+    assert 500 < accepted < 5500
 
 
 # -------------------------------------------------------------------------------------- limits
 @pytest.fixture
 def many(tmp_path: Path) -> Iterator[Store]:
-    """Of 10,001 keys that begin with m, and 17 of 2,100,000 bytes."""
+    """A store with 10,001 keys that start with "m", and 17 values of 2,100,000 bytes."""
     with dengine.open(tmp_path / "s", strategy="MemFirst") as store:
         store.update({f"m{i:05}": "1" for i in range(10_001)})
         store.update({f"large{i:02}": bytes(2_100_000) for i in range(17)})
         yield store
 
 
-def told(store: Store, data: bytes) -> TxnResult:
-    return store.commit(Write(data, lambda told: told))
+def commit(store: Store, data: bytes) -> TxnResult:
+    return store.commit(Write(data, lambda result: result))
 
 
 def refused(store: Store, kind: type[Exception], then: list[Any], **more: Any) -> None:
-    """Whole: nothing was changed, not even by the steps before."""
+    """Assert that the transaction fails atomically, without applying its earlier operations."""
     before = store.pin().digest(), store.revision
     with pytest.raises(kind) as raised:
         store.txn(then=[{"put": {"key": "before", "value": "x"}}, *then], **more)
@@ -184,7 +183,7 @@ def refused(store: Store, kind: type[Exception], then: list[Any], **more: Any) -
     assert (store.pin().digest(), store.revision) == before
 
 
-def test_how_many_keys_change(many: Store) -> None:
+def test_limit_on_changed_keys(many: Store) -> None:
     clear = {"delete_range": {"prefix": "m"}}
     refused(many, TooLargeError, [clear])
     refused(many, TooLargeError, [{"delete_range": {"prefix": "m", "limit": 9999}},
@@ -200,7 +199,7 @@ def test_how_many_keys_change(many: Store) -> None:
     assert many.txn(then=[{"delete": {"key": f"none{i}"}} for i in range(10_000)]).succeeded
 
 
-def test_how_many_keys_are_walked(many: Store) -> None:
+def test_limit_on_scanned_keys(many: Store) -> None:
     some: dict[str, Any] = {"prefix": "m", "limit": 10_000}
     ten = [{"items": some}, {"keys": some}, *[{"keys": {**some, "reverse": True}}] * 8]
     results = many.txn(then=ten).results
@@ -211,19 +210,19 @@ def test_how_many_keys_are_walked(many: Store) -> None:
     assert many.txn([counted] * 9).succeeded
     refused(many, TooLargeError, [], compare=[counted] * 10)
     refused(many, TooLargeError, [{"txn": {"compare": [counted] * 5}}], compare=[counted] * 5)
-    assert not many.txn([{"prefix": "m", "value": "2"}] * 9000).succeeded, "the first key says no"
+    assert not many.txn([{"prefix": "m", "value": "2"}] * 9000).succeeded, "stops at the first key"
 
 
-def test_steps_cannot_make_ranges_longer_than_they_may_be(many: Store) -> None:
+def test_keys_put_earlier_count_towards_the_scan_limit(many: Store) -> None:
     """Otherwise 5,000 counts of 5,000 new keys would take a second."""
-    steps = [{"put": {"key": f"new{i}", "value": ""}} for i in range(1000)]
+    ops = [{"put": {"key": f"new{i}", "value": ""}} for i in range(1000)]
     count = {"count": {"prefix": "new"}}
-    refused(many, TooLargeError, [*steps, *[count] * 101])
-    assert many.txn(then=[*steps, *[count] * 100]).results[-1] == 1000    # type: ignore[index]
+    refused(many, TooLargeError, [*ops, *[count] * 101])
+    assert many.txn(then=[*ops, *[count] * 100]).results[-1] == 1000      # type: ignore[index]
     many.delete_range("new")
 
 
-def test_how_much_is_given(many: Store) -> None:
+def test_limit_on_result_size(many: Store) -> None:
     sixteen = {"items": {"prefix": "large", "limit": 16}}
     assert len(many.txn(then=[sixteen]).results[0]) == 16       # type: ignore[index]
     refused(many, TooLargeError, [{"items": {"prefix": "large"}}])
@@ -231,20 +230,20 @@ def test_how_much_is_given(many: Store) -> None:
     assert many.txn(then=[{"keys": {"prefix": "large"}}]).succeeded
 
 
-def test_how_many_steps_there_are(many: Store) -> None:
-    steps: list[Any] = [{"delete": {"key": "none"}}] * 9999
-    assert many.txn([{"key": "none", "exists": False}], steps).succeeded
+def test_limit_on_operations(many: Store) -> None:
+    ops: list[Any] = [{"delete": {"key": "none"}}] * 9999
+    assert many.txn([{"key": "none", "exists": False}], ops).succeeded
     for more in ([{"key": "none", "version": 0}] * 2, [{"key": "none", "version": 1}] * 2):
         with pytest.raises(TooLargeError, match="more than 10000 comparisons and operations"):
-            many.txn(more, steps)
+            many.txn(more, ops)
     with pytest.raises(TooLargeError, match="split it up"):
-        many.txn(then=[{"txn": {"then": steps}}, *steps[:1]])
+        many.txn(then=[{"txn": {"then": ops}}, *ops[:1]])
     with pytest.raises(TooLargeError, match="bytes"):
         many.txn(then=[{"put": {"key": "k", "value": bytes(9_000_000)}}] * 2)
 
 
-# ------------------------------------------------------------------------------------- numbers
-def test_a_number_is_what_the_steps_before_made_of_it(many: Store) -> None:
+# --------------------------------------------------------------------------------------------- add
+def test_add_sees_earlier_operations(many: Store) -> None:
     many["text"], many["n"] = "x", "5"
     add = {"add": {"key": "n"}}
     refused(many, RequestError, [{"add": {"key": "text"}}])
@@ -261,41 +260,42 @@ def test_a_number_is_what_the_steps_before_made_of_it(many: Store) -> None:
     del many["text"], many["n"]
 
 
-# -------------------------------------------------------------------------------------- copies
-def test_which_comparison_failed_is_told(many: Store) -> None:
-    """Also where a nested one failed later, and steps counted something."""
+# ----------------------------------------------------------------------------- results and retries
+def test_result_identifies_the_failed_comparison(many: Store) -> None:
+    """This holds even if a nested comparison fails later, or an operation returns a count."""
     holds, fails = {"key": "none", "exists": False}, {"key": "none", "exists": True}
     data = build_txn([holds, holds, fails], [], [
         {"txn": {"compare": [fails]}}, {"delete_range": {"prefix": "none"}}])
-    assert told(many, data)[:3] == (False, many.revision, 2)
+    assert commit(many, data)[:3] == (False, many.revision, 2)
     data = build_txn([holds], [{"delete_range": {"prefix": "m", "limit": 3}}, {"txn": {
         "compare": [holds, fails]}}, {"get": {"key": "none"}}], [])
-    assert told(many, data)[:3] == (True, many.revision, 3)
+    assert commit(many, data)[:3] == (True, many.revision, 3)
 
 
 @pytest.mark.parametrize("saved", [False, True])
-def test_a_copy_is_told_the_same_and_changes_nothing(tmp_path: Path, saved: bool) -> None:
-    """Also after a restart, by the log or by a snapshot."""
+def test_retry_gets_the_same_result_and_changes_nothing(tmp_path: Path, saved: bool) -> None:
+    """This also holds after a restart, from either the log or a snapshot."""
     add = with_idempotency_key(build_txn([], [{"add": {"key": "n", "n": -7}}], []), b"one")
     assert add == with_idempotency_key(build_txn([], [{"add": {"key": "n", "n": -7}}], []), b"one")
-    fails = with_idempotency_key(build_txn([{"key": "a", "version": 0}, {"key": "a", "exists": True}], [], [
-        {"add": {"key": "n"}}]), b"two")
+    fails = with_idempotency_key(build_txn(
+        [{"key": "a", "version": 0}, {"key": "a", "exists": True}], [],
+        [{"add": {"key": "n"}}]), b"two")
     with dengine.open(tmp_path / "s") as store:
-        first = told(store, add), told(store, fails)
+        first = commit(store, add), commit(store, fails)
         assert first == ((True, 1, 2**64 - 7, [-7]), (False, 2, 1, [-6]))
         expected = [one._replace(results=None) for one in first]
         store["later"] = "x"
-        assert [told(store, bytes(bytearray(data))) for data in (add, fails)] == expected
+        assert [commit(store, bytes(bytearray(data))) for data in (add, fails)] == expected
         if saved:
             store.snapshot()
     with dengine.open(tmp_path / "s") as store:
-        assert [told(store, bytes(bytearray(data))) for data in (add, fails)] == expected
+        assert [commit(store, bytes(bytearray(data))) for data in (add, fails)] == expected
         assert (store["n"], store.revision) == (b"-6", 3)
         with pytest.raises(RequestError, match="different request"):
-            told(store, with_idempotency_key(build_txn([], [{"add": {"key": "n"}}], []), b"one"))
+            commit(store, with_idempotency_key(build_txn([], [{"add": {"key": "n"}}], []), b"one"))
 
 
-def test_a_condition_names_what_it_found(many: Store) -> None:
+def test_conflict_reports_the_current_revision(many: Store) -> None:
     revision = many.put("c", "1")
     for call in (lambda: many.put("c", "2", if_revision=revision + 1, ttl=None),
                  lambda: many.delete("c", if_revision=0)):

@@ -1,4 +1,4 @@
-"""Watchers of simulated nodes: nodes die, take snapshots and lag, and nobody misses a change."""
+"""Watches on simulated nodes miss no change despite crashes, snapshots and lag."""
 from __future__ import annotations
 
 import random
@@ -6,7 +6,7 @@ import random
 import pytest
 
 from dengine.errors import CompactedError
-from tests.core.clusters import SECOND, agreed, write
+from tests.core.clusters import SECOND, converge, write
 from tests.sim.seer import Seer
 
 MS = 1000
@@ -14,67 +14,67 @@ MS = 1000
 
 @pytest.fixture
 def make(make):
-    """Likewise, with a history."""
+    """Cluster factory that retains a change history."""
     return lambda nodes, **options: make(nodes, **{"history_bytes": 1 << 20, **options})
 
 
-class Follower:
-    """Keeps a copy of some keys by what a watcher is given, at one node after the other. Each event
-    has the values before, which the copy has to have: else one was lost, or came twice."""
+class Mirror:
+    """Mirrors a key range from watch events, switching between nodes. Each event's previous values
+    must match the mirror, which detects lost and duplicate events."""
 
-    def __init__(self, cluster, **asked):
-        self.cluster, self.asked = cluster, asked
+    def __init__(self, cluster, **spec):
+        self.cluster, self.spec = cluster, spec
         self.copy, self.last, self.begun, self.gaps = {}, 0, 0, 0
-        self.seer, self.at = None, (0, 0)
+        self.watch, self.at = None, (0, 0)
 
-    def fits(self, key):
-        return (key == self.asked["key"] if "key" in self.asked else key.startswith(
-            self.asked.get("prefix", b"")) and key >= self.asked.get("start", b""))
+    def matches(self, key):
+        return (key == self.spec["key"] if "key" in self.spec else key.startswith(
+            self.spec.get("prefix", b"")) and key >= self.spec.get("start", b""))
 
     def follow(self, node):
-        """All that there is at this node now."""
+        """Consume all events that the node currently has."""
         here = self.cluster.nodes[node]
         if not here.alive:
             return
-        if self.seer is None or self.at != (node, here.life):
-            since = self.seer.revision if self.seer is not None else 0
-            self.seer, self.at = Seer(here.driver, since=since, **self.asked), (node, here.life)
-        if self.seer.early:                             # this node lags
+        if self.watch is None or self.at != (node, here.life):
+            since = self.watch.revision if self.watch is not None else 0
+            self.watch, self.at = Seer(here.driver, since=since, **self.spec), (node, here.life)
+        if self.watch.early:                            # this node lags
             return
         try:
-            while (event := self.seer.look()) is not None:
+            while (event := self.watch.look()) is not None:
                 assert event.revision > self.last
                 self.last = event.revision
                 for change in event.changes:
-                    assert self.fits(change.key)
+                    assert self.matches(change.key)
                     assert change.previous == self.copy.get(change.key), event
                     self.copy[change.key] = change.value
         except CompactedError as error:
             pin = here.driver.core.kv.pin()
             self.gaps += error.revision <= pin.revision
-            self.copy = {key: value for key, value in pin.scan() if self.fits(key)}
+            self.copy = {key: value for key, value in pin.scan() if self.matches(key)}
             self.last = pin.revision
-            self.seer = Seer(here.driver, since=pin.revision, **self.asked)
+            self.watch = Seer(here.driver, since=pin.revision, **self.spec)
 
     def check(self):
-        """At the end, when all nodes agree."""
+        """Compare the mirror with every node. Call this once the cluster has converged."""
         for node in range(len(self.cluster.nodes)):
             self.follow(node)
             found = {key: value for key, value in self.copy.items() if value is not None}
             assert found == {key: value for key, value in self.cluster.items(node).items()
-                             if self.fits(key)}
+                             if self.matches(key)}
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(6))
-def test_nobody_misses_a_change_while_nodes_die(make, seed):
+def test_no_change_is_missed_while_nodes_crash(make, seed):
     rng = random.Random(seed)
     c = make(3, seed=seed, strategy=seed % 2, snapshot_entries=60, snapshot_keep_bytes=0,
              segment_bytes=16 << 10, history_bytes=(1 << 20) if seed % 3 else 16 << 10)
     c.until_us = c.now_us + 12 * SECOND
     c.load(6)
-    asked = [{}, {"prefix": b"k"}, {"start": b"k3"}, {"key": b"k1"}, {"key": b"k2"}]
-    watchers = [Follower(c, **asked[i % len(asked)]) for i in range(10)]
+    spec = [{}, {"prefix": b"k"}, {"start": b"k3"}, {"key": b"k1"}, {"key": b"k2"}]
+    watchers = [Mirror(c, **spec[i % len(spec)]) for i in range(10)]
     while c.now_us < c.until_us:
         c.run_for(rng.randrange(200 * MS))
         for i, watcher in enumerate(watchers):
@@ -88,51 +88,52 @@ def test_nobody_misses_a_change_while_nodes_die(make, seed):
     for node in range(3):
         if not c.nodes[node].alive:
             c.boot(node)
-    agreed(c)
+    converge(c)
     for watcher in watchers:
         watcher.check()
     assert sum(len(w.copy) for w in watchers) > 20
 
 
-def test_a_jump_of_the_revision_ends_all_watches(make):
-    """Also those that wait, and those that have seen all: acknowledged changes may be lost."""
+def test_revision_jump_ends_all_watches(make):
+    """This includes waiting and up-to-date watches, since acknowledged changes may have been
+    lost."""
     c = make(3, strategy=1)
     write(c, 5)
     assert c.run_until(c.settled, 5 * SECOND)
-    seers = [Seer(c.nodes[0].driver, prefix=prefix) for prefix in (b"k", b"other")]
-    for seer in seers:
-        assert seer.look() is None
-    assert seers[0].stand_by()
-    assert seers[1].stand_by()
-    assert not seers[0].woken
+    watches = [Seer(c.nodes[0].driver, prefix=prefix) for prefix in (b"k", b"other")]
+    for watch in watches:
+        assert watch.look() is None
+    assert watches[0].stand_by()
+    assert watches[1].stand_by()
+    assert not watches[0].woken
     for node in (1, 2):
         c.kill(node, power=True)
-    c.run_for(5 * SECOND)                               # node 0 leads no more
+    c.run_for(5 * SECOND)                               # node 0 steps down
     for node in (1, 2):
         c.boot(node)
-    assert c.run_until(lambda: c.settled() and seers[0].woken, 60 * SECOND)
-    for seer in seers:
-        assert seer.woken == 1
-        with pytest.raises(CompactedError) as told:
-            seer.look()
-        assert told.value.revision > 10**9
+    assert c.run_until(lambda: c.settled() and watches[0].woken, 60 * SECOND)
+    for watch in watches:
+        assert watch.woken == 1
+        with pytest.raises(CompactedError) as raised:
+            watch.look()
+        assert raised.value.revision > 10**9
 
 
-def test_an_installed_snapshot_begins_the_history_anew(make):
+def test_installed_snapshot_resets_the_history(make):
     c = make(3, snapshot_entries=30, snapshot_keep_bytes=0, segment_bytes=16 << 10)
     write(c, 5)
     node = next(i for i in range(3) if i != c.leader())
     c.kill(node)
     write(c, 200, node=c.leader())
     c.boot(node)
-    seer = Seer(c.nodes[node].driver)
-    assert seer.look() is None
-    assert seer.stand_by()
+    watch = Seer(c.nodes[node].driver)
+    assert watch.look() is None
+    assert watch.stand_by()
     assert c.run_until(lambda: c.counts.get("snapshot installed") and c.settled(), 15 * SECOND)
-    assert seer.woken == 1
-    with pytest.raises(CompactedError) as told:
-        seer.look()
-    later = Seer(c.nodes[node].driver, since=told.value.revision)
+    assert watch.woken == 1
+    with pytest.raises(CompactedError) as raised:
+        watch.look()
+    later = Seer(c.nodes[node].driver, since=raised.value.revision)
     write(c, 1, node=c.leader())
     assert c.run_until(c.settled, 5 * SECOND)
     while (event := later.look()) is not None:
@@ -140,28 +141,28 @@ def test_an_installed_snapshot_begins_the_history_anew(make):
     assert last == 206
 
 
-def test_only_those_are_woken_whom_a_change_concerns(make):
+def test_change_wakes_only_matching_watchers(make):
     c = make(1)
     driver = c.nodes[0].driver
     long = b"k0" * 700
-    asked = [{"key": b"k0"}, {"key": b"k1"}, {"prefix": b"k"}, {"prefix": b"k0"}, {"prefix": b"x"},
-             {"start": b"k1"}, {"end": b"k1"}, {"start": b"k0", "end": b"k00"}, {"prefix": long},
-             {"prefix": long[:-2] + b"xx"}, {}]
-    seers = [Seer(driver, **each) for each in asked]
+    spec = [{"key": b"k0"}, {"key": b"k1"}, {"prefix": b"k"}, {"prefix": b"k0"}, {"prefix": b"x"},
+            {"start": b"k1"}, {"end": b"k1"}, {"start": b"k0", "end": b"k00"}, {"prefix": long},
+            {"prefix": long[:-2] + b"xx"}, {}]
+    watches = [Seer(driver, **each) for each in spec]
 
     def woken():
-        for seer in seers:
-            while seer.look() is not None:
+        for watch in watches:
+            while watch.look() is not None:
                 pass
-            assert seer.stand_by()
-        before = [seer.woken for seer in seers]
+            assert watch.stand_by()
+        before = [watch.woken for watch in watches]
         yield
-        yield [i for i, seer in enumerate(seers) if seer.woken > before[i]]
+        yield [i for i, watch in enumerate(watches) if watch.woken > before[i]]
 
-    for key, whom in ((b"k0", [0, 2, 3, 6, 7, 10]), (b"k1", [1, 2, 5, 10]), (b"a", [6, 10]),
-                      (long + b"!", [2, 3, 6, 8, 10])):
-        told = woken()
-        next(told)
+    for key, expected in ((b"k0", [0, 2, 3, 6, 7, 10]), (b"k1", [1, 2, 5, 10]), (b"a", [6, 10]),
+                          (long + b"!", [2, 3, 6, 8, 10])):
+        probe = woken()
+        next(probe)
         put = c.put(0, key, b"v")
         assert c.run_until(lambda put=put: put.status >= 0, SECOND)
-        assert next(told) == whom, key
+        assert next(probe) == expected, key

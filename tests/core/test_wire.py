@@ -1,4 +1,4 @@
-"""Frames: every kind, and whatever a broken or hostile peer makes of them."""
+"""Peer frames: encoding of every type, and malformed or malicious input."""
 import struct
 
 import pytest
@@ -43,15 +43,15 @@ def frame(kind: int, flags: int, term: int, body: bytes, zero: int = 0) -> bytes
 
 @given(st.sampled_from(KINDS), st.integers(0, 255), st.integers(0, 2**64 - 1),
        st.binary(max_size=300), st.binary(max_size=40))
-def test_a_frame_is_what_the_format_says(
-        kind: int, flags: int, term: int, body: bytes, behind: bytes) -> None:
+def test_frame_matches_the_reference_encoding(
+        kind: int, flags: int, term: int, body: bytes, trailing: bytes) -> None:
     data = frame(kind, flags, term, body)
     assert views.build_frame(kind, flags, term, body) == data
-    assert views.check_frame(data + behind) == (OK, kind, flags, term, body, len(data))
+    assert views.check_frame(data + trailing) == (OK, kind, flags, term, body, len(data))
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_truncated_frame_needs_more_bytes(kind: int) -> None:
+def test_truncated_frame_needs_more_bytes(kind: int) -> None:
     data = frame(kind, 0, 5, BODIES.get(kind, b"body"))
     for n in range(len(data)):
         fault, *_, used = views.check_frame(data[:n])
@@ -79,7 +79,7 @@ def test_lengths_are_limited() -> None:
     assert views.check_frame(frame(FORWARD, 0, 1, body))[0] == OK
 
 
-def test_what_another_version_sends_is_named_as_such() -> None:
+def test_frame_from_another_version_is_recognized() -> None:
     for kind in set(range(256)) - set(KINDS):
         assert views.check_frame(frame(kind, 0, 1, b""))[0] == UNKNOWN
     assert views.check_frame(frame(PING, 0, 1, b"", zero=1))[0] == UNKNOWN
@@ -90,7 +90,7 @@ def test_fields_are_read_back(kind: int) -> None:
     assert views.decode_fields(frame(kind, 0, 5, BODIES[kind])) == FIELDS[kind]
 
 
-def test_the_released_version_says_no_level() -> None:
+def test_handshake_without_a_cluster_version_means_version_1() -> None:
     fields = views.decode_fields(frame(HELLO, 0, 0, BODIES[HELLO]))
     assert fields == (*FIELDS[HELLO][:-1], 1)
 
@@ -101,12 +101,12 @@ def test_every_shorter_or_longer_body_is_refused(kind: int) -> None:
     fixed = 40 if kind == APPEND else len(body)
     for n in range(fixed):
         assert views.decode_fields(frame(kind, 0, 5, body[:n])) is None
-    if kind != APPEND:                          # which ends with records; the turn counts them
+    if kind != APPEND:                          # an append ends with records, counted later
         assert views.decode_fields(frame(kind, 0, 5, body + b"\0")) is None
 
 
-def test_a_handshake_of_another_version_may_be_longer() -> None:
-    """So that the answer can name both versions."""
+def test_handshake_of_another_protocol_version_may_be_longer() -> None:
+    """This allows the error to name both versions."""
     body = struct.pack("<H", 2) + BODIES[HELLO][2:] + b"more"
     assert views.decode_fields(frame(HELLO, 0, 0, body)) == (2, *FIELDS[HELLO][1:-1], 1)
     assert views.decode_fields(frame(HELLO, 0, 0, BODIES[HELLO][:-1])) is None
@@ -118,17 +118,17 @@ def test_term_0_is_refused(kind: int) -> None:
 
 
 @pytest.mark.parametrize(("prev_term", "last", "count", "records"), [
-    (6, 41, 1, b"record"),                      # prev of a later term than the leader's
-    (3, 41, 0, b"record"), (3, 41, 1, b""),     # a count that does not fit
+    (6, 41, 1, b"record"),                      # previous term above the leader's term
+    (3, 41, 0, b"record"), (3, 41, 1, b""),     # count does not match the records
     (3, 39, 0, b""), (3, 40, 1, b"record"),     # beyond the leader's last entry
 ])
-def test_an_impossible_append_is_refused(
+def test_impossible_append_is_refused(
         prev_term: int, last: int, count: int, records: bytes) -> None:
     body = struct.pack("<QQIQQQI", 40, prev_term, 99, 38, 5, last, count) + records
     assert views.decode_fields(frame(APPEND, 0, 5, body)) is None
 
 
-def test_an_append_without_entries_is_a_heartbeat() -> None:
+def test_append_without_entries_is_a_heartbeat() -> None:
     body = struct.pack("<QQIQQQI", 40, 3, 99, 38, 5, 40, 0)
     assert views.decode_fields(frame(APPEND, 0, 5, body)) == (40, 3, 99, 38, 5, 40, 0, b"")
 
@@ -141,6 +141,6 @@ def test_no_body_crashes_a_decoder(kind: int, flags: int, term: int, body: bytes
 
 
 @given(st.binary(max_size=80))
-def test_noise_is_no_frame(noise: bytes) -> None:
+def test_random_bytes_are_not_a_frame(noise: bytes) -> None:
     assert views.check_frame(noise)[0] != OK
     assert views.decode_fields(noise) is None

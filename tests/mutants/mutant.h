@@ -1,5 +1,5 @@
-/* MUTANT(n): does this process run with planted bug n? DENGINE_MUTANT says so, read once when a
- * module is loaded. What each n means is in tests/mutants/table.py. */
+/* MUTANT(n) is true if this process runs with mutant n. Each module reads DENGINE_MUTANT once, when
+ * it is loaded. The mutants are listed in tests/mutants/table.py. */
 #pragma once
 
 #include <stdlib.h>

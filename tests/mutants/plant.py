@@ -32,11 +32,11 @@ COMMENT = re.compile(r"(?:^\s*|  +)#(?: .*)?$")
 
 
 class DoesNotFit(Exception):
-    """What a patch looks for is not in its module, or more than once."""
+    """A hunk matches its module zero times or more than once."""
 
 
 def patch_of(module: Path) -> Path | None:
-    """The patch for a file, named as in a checkout; None: it stays as it is."""
+    """Return the patch for a module, given relative to the checkout, or None if it has none."""
     if module.suffix == ".pyx" and module.is_relative_to(CORE):
         patch = PATCHES / module.relative_to(CORE).with_suffix(".diff")
     elif module.suffix == ".py" and module.is_relative_to(CORE.parent):
@@ -47,7 +47,7 @@ def patch_of(module: Path) -> Path | None:
 
 
 def module_of(patch: Path) -> Path:
-    """The file that it is for, as in a checkout."""
+    """Return the path of the module that a patch applies to, relative to the checkout."""
     if is_python(patch):
         return CORE.parent / patch.relative_to(PATCHES).with_suffix(".py")
     return CORE / patch.relative_to(PATCHES).with_suffix(".pyx")
@@ -64,7 +64,8 @@ def code(lines: list[str], marker: int = 0) -> list[str]:
 
 
 def planted(text: str, patch: Path) -> str:
-    """The text of a module with all of its bugs. Raises DoesNotFit."""
+    """Return the source of a module with all its mutants applied. Raise DoesNotFit on
+    failure."""
     clean = code(text.splitlines())
     changes = [change(clean, hunk, patch) for hunk in hunks(patch)]
     for start, end, new in sorted(changes, key=lambda c: c[:2], reverse=True):
@@ -78,12 +79,12 @@ def hunks(patch: Path) -> list[list[str]]:
 
 
 def change(clean: list[str], hunk: list[str], patch: Path) -> tuple[int, int, list[str]]:
-    """Which lines of the module a hunk replaces, and by what."""
+    """Return the range of lines that a hunk replaces, and their replacement."""
     old = [line[1:] for line in hunk if line[0] in " -"]
     found = [i for i in range(len(clean)) if clean[i:i + len(old)] == old]
     if len(found) != 1:
-        raise DoesNotFit(f"{patch.parent.name}/{patch.name}: this stands {len(found)} times in the "
-                         "module, not once; write the patch for what the module says now:\n"
+        raise DoesNotFit(f"{patch.parent.name}/{patch.name}: this hunk matches {len(found)} "
+                         "times instead of once; update it for the current source:\n"
                          + "\n".join(hunk))
     before = next(i for i, line in enumerate(hunk) if line[0] != " ")
     after = next(i for i, line in enumerate(reversed(hunk)) if line[0] != " ")
@@ -92,7 +93,7 @@ def change(clean: list[str], hunk: list[str], patch: Path) -> tuple[int, int, li
 
 
 def plant(tree: Path) -> None:
-    """Plants all bugs in the core of this tree, which has none."""
+    """Apply all mutant patches to an unpatched source tree, in place."""
     for patch in sorted(PATCHES.rglob("*.diff")):
         module = tree / module_of(patch)
         module.write_text(planted(module.read_text(), patch))

@@ -1,4 +1,5 @@
-"""Runs seeds until one fails; prints which, after how many steps, and what its check said."""
+"""Runs simulator seeds until one fails, and prints the seed, the step count and the error as
+JSON."""
 import json
 import re
 import sys
@@ -12,13 +13,13 @@ def main() -> None:
         try:
             steps += run(seed).cluster.steps
         except Exception as error:
-            ended = getattr(error, "run", None)
-            steps += ended.cluster.steps if ended is not None else 0
-            said = f"{type(error).__name__}: {error}"
-            broken = re.search(r"AssertionError\((['\"])(.*?)\1\)", said)  # why a node stopped
-            said = f"AssertionError: {broken[2]}" if broken else said.split("[")[0].split("(")[0]
-            said = re.sub(r"<[^>]*>|b'[^']*'", "it", said)
-            print(json.dumps({"seeds": seed, "steps": steps, "check": re.sub(r"\d+", "N", said)}))
+            failed = getattr(error, "run", None)
+            steps += failed.cluster.steps if failed is not None else 0
+            text = f"{type(error).__name__}: {error}"
+            inner = re.search(r"AssertionError\((['\"])(.*?)\1\)", text)  # why a node crashed
+            text = f"AssertionError: {inner[2]}" if inner else text.split("[")[0].split("(")[0]
+            text = re.sub(r"<[^>]*>|b'[^']*'", "it", text)
+            print(json.dumps({"seeds": seed, "steps": steps, "check": re.sub(r"\d+", "N", text)}))
             return
     print(json.dumps({"seeds": None, "steps": steps, "check": ""}))
 
