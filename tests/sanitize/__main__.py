@@ -22,7 +22,7 @@ TREE = ROOT / "build" / "sanitize"
 # What reads bytes that others wrote, and everything of _core that runs without processes.
 ASAN_TESTS = ["tests/core", "tests/http", "tests/node/test_peer.py", "tests/store/test_store.py",
               "tests/store/test_directory.py", "--numprocesses", "2", "--dist", "worksteal",
-              "-k", "not leave_no_more_behind and not no_border"]   # they would measure ASan
+              "-k", "not fragmentation and not no_thrashing"]   # they would measure ASan
 ASAN_SHORT = [*(f"tests/core/test_{name}.py" for name in
                 ("codec", "frames", "meta", "recovery", "snapshot", "wire")),
               "tests/http/test_fuzz.py", "tests/http/test_vectors.py", "tests/node/test_peer.py",
