@@ -1,4 +1,4 @@
-"""Backup and restore, as a user does them."""
+"""`dengine backup`, `dengine restore` and `dengine snapshot`."""
 from __future__ import annotations
 
 import asyncio
@@ -39,11 +39,11 @@ def directory(tmp_path: Path) -> Path:
     return tmp_path / "data"
 
 
-def test_a_store_comes_back_as_it_was(directory: Path, tmp_path: Path) -> None:
+def test_backup_and_restore_round_trip(directory: Path, tmp_path: Path) -> None:
     assert "499 keys, revision 501" in run("backup", directory, tmp_path / "file").output
     done = run("restore", tmp_path / "file", tmp_path / "new")
     assert done.exit_code == 0, done.output
-    for revision in (JUMP + 501, JUMP + 502):  # also at the second start
+    for revision in (JUMP + 501, JUMP + 502):  # also after a restart
         with dengine.open(tmp_path / "new") as store:
             assert store.revision == revision
             assert len(store) == 499
@@ -53,7 +53,8 @@ def test_a_store_comes_back_as_it_was(directory: Path, tmp_path: Path) -> None:
         assert (store.revision, store["k1"]) == (501, b"v1")
 
 
-def test_a_store_that_is_open_gives_a_snapshot(directory: Path, tmp_path: Path) -> None:
+def test_open_store_can_be_snapshotted_but_not_backed_up_by_path(directory: Path,
+                                                                 tmp_path: Path) -> None:
     with dengine.open(directory) as store:
         first = store.snapshot()
         assert store.snapshot() == first
@@ -67,14 +68,14 @@ def test_a_store_that_is_open_gives_a_snapshot(directory: Path, tmp_path: Path) 
         assert store["k1"] == b"more"
 
 
-def test_a_running_cluster(tmp_path: Path) -> None:
+def test_backup_of_a_running_cluster(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         leader = cluster.wait_leader()
         for n in range(200):
             assert cluster.put(leader, f"k{n}", f"v{n}" * 50).status == 200
         health = f"127.0.0.1:{cluster.nodes[leader].health}"
-        said = run("snapshot", "--health", health)
-        assert said.exit_code == 0, said.output
+        result = run("snapshot", "--health", health)
+        assert result.exit_code == 0, result.output
         done = run("backup", health, tmp_path / "file")
         assert done.exit_code == 0, done.output
         assert cluster.put(leader, "k0", "later").status == 200
@@ -84,7 +85,7 @@ def test_a_running_cluster(tmp_path: Path) -> None:
         assert store["k0"] == b"v0" * 50
 
 
-def test_what_is_not_a_backup_is_refused(directory: Path, tmp_path: Path) -> None:
+def test_invalid_sources_and_targets_are_refused(directory: Path, tmp_path: Path) -> None:
     assert run("backup", directory, tmp_path / "file").exit_code == 0
     data = bytearray((tmp_path / "file").read_bytes())
     data[5000] ^= 1
@@ -94,43 +95,43 @@ def test_what_is_not_a_backup_is_refused(directory: Path, tmp_path: Path) -> Non
     assert "checksum" in refused.output
     assert not (tmp_path / "new" / "meta").exists()
     assert run("restore", tmp_path / "file", tmp_path / "new").exit_code == 0
-    for says, *words in (("exists; choose another", "backup", directory, tmp_path / "file"),
-                         ("does not exist", "backup", tmp_path / "no", "x"),
-                         ("is not a data directory", "backup", tmp_path, tmp_path / "y"),
-                         ("does not exist", "restore", tmp_path / "no", tmp_path / "z"),
-                         ("is not empty", "restore", tmp_path / "file", directory),
-                         ("no response from", "snapshot", "--health", ":1")):
+    for message, *words in (("exists; choose another", "backup", directory, tmp_path / "file"),
+                            ("does not exist", "backup", tmp_path / "no", "x"),
+                            ("is not a data directory", "backup", tmp_path, tmp_path / "y"),
+                            ("does not exist", "restore", tmp_path / "no", tmp_path / "z"),
+                            ("is not empty", "restore", tmp_path / "file", directory),
+                            ("no response from", "snapshot", "--health", ":1")):
         refused = run(*words)
         assert refused.exit_code in (1, 3), words
-        assert says in refused.output, words
+        assert message in refused.output, words
     assert not (tmp_path / "y").exists()
 
 
-def program(*words: object, **streams: Any) -> subprocess.CompletedProcess[bytes]:
+def run_process(*words: object, **streams: Any) -> subprocess.CompletedProcess[bytes]:
     return subprocess.run([sys.executable, "-m", "dengine", *map(str, words)], cwd=ROOT, timeout=60,
                           **{"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, **streams})
 
 
 @pytest.mark.long
-def test_a_backup_through_a_pipe(directory: Path, tmp_path: Path) -> None:
-    """`-` is standard output, and standard input of a restore; no file of that name is made."""
-    saved = program("backup", directory, "-")
+def test_backup_and_restore_through_a_pipe(directory: Path, tmp_path: Path) -> None:
+    """`-` means stdout for backup and stdin for restore, not a file name."""
+    saved = run_process("backup", directory, "-")
     assert (saved.returncode, b" bytes" in saved.stderr) == (0, True)
-    made = program("restore", "-", tmp_path / "new", input=saved.stdout)
-    assert (made.returncode, b"499 keys" in made.stdout) == (0, True), made.stderr
+    restored = run_process("restore", "-", tmp_path / "new", input=saved.stdout)
+    assert (restored.returncode, b"499 keys" in restored.stdout) == (0, True), restored.stderr
     with dengine.open(tmp_path / "new") as store:
         assert store["k499"] == b"v499"
-    cut = program("restore", "-", tmp_path / "cut", input=saved.stdout[:-100])
+    cut = run_process("restore", "-", tmp_path / "cut", input=saved.stdout[:-100])
     assert cut.returncode == 1
     with open("/dev/full", "wb") as full:
-        lost = program("backup", directory, "-", stdout=full)
+        lost = run_process("backup", directory, "-", stdout=full)
     assert (lost.returncode, b"is incomplete" in lost.stderr) == (1, True)
     assert sorted(p.name for p in tmp_path.iterdir() if p.name != "cut") == ["data", "new"]
 
 
-def node_with(peer: Peer, snapshot: bytes, size: int) -> str:
-    """The health port of one that has that snapshot, and says that it has so many bytes."""
-    def answer(handler: Handler) -> bool:
+def serve_snapshot(peer: Peer, snapshot: bytes, size: int) -> str:
+    """Make `peer` serve `snapshot` with a Content-Length of `size`, and return its URL."""
+    def respond(handler: Handler) -> bool:
         if handler.command == "POST":
             handler.answer(200, b'{"node_id": 1, "snapshot": 2, "revision": 3}')
             return True
@@ -140,30 +141,31 @@ def node_with(peer: Peer, snapshot: bytes, size: int) -> str:
         handler.wfile.write(snapshot)
         return drop(handler)
 
-    peer.fail = answer
+    peer.fail = respond
     return peer.url
 
 
-def test_a_backup_of_a_node_through_a_pipe(peer: Peer) -> None:
-    saved = program("backup", node_with(peer, b"all of it", 9), "-")
+def test_backup_of_a_node_to_stdout_detects_truncation(peer: Peer) -> None:
+    saved = run_process("backup", serve_snapshot(peer, b"all of it", 9), "-")
     assert (saved.returncode, saved.stdout) == (0, b"all of it")
-    cut = program("backup", node_with(peer, b"all of it", 10), "-")
+    cut = run_process("backup", serve_snapshot(peer, b"all of it", 10), "-")
     assert cut.returncode == 3
     assert b"1 of 10 bytes missing; the backup failed" in cut.stderr
 
 
-def test_a_source_that_is_mistyped(directory: Path, tmp_path: Path) -> None:
-    """Is a folder that does not exist, and no machine of that name."""
+def test_mistyped_paths_are_explained(directory: Path, tmp_path: Path) -> None:
+    """A bare name is treated as a missing directory, not as a host name."""
     (tmp_path / "a file").touch()
-    for source, says in ((tmp_path / "dtaa", "does not exist"),
-                         ("localhost", "does not exist"),
-                         (tmp_path / "a file", "is a file"), (tmp_path, "specify one of")):
+    for source, message in ((tmp_path / "dtaa", "does not exist"),
+                            ("localhost", "does not exist"),
+                            (tmp_path / "a file", "is a file"), (tmp_path, "specify one of")):
         refused = run("backup", source, tmp_path / "b")
-        assert (refused.exit_code, says in refused.output) == (1, True), refused.output
+        assert (refused.exit_code, message in refused.output) == (1, True), refused.output
         assert not (tmp_path / "b").exists()
     assert "is a directory; specify a new file" in run("backup", directory, tmp_path).output
     assert "does not exist" in run("restore", tmp_path / "b", tmp_path / "new").output
-    assert f"no such directory: {tmp_path / 'no'}" in run("backup", directory, tmp_path / "no" / "b").output
+    refused = run("backup", directory, tmp_path / "no" / "b")
+    assert f"no such directory: {tmp_path / 'no'}" in refused.output
     assert "is not a dengine backup" in run("restore", directory / "meta", tmp_path / "new").output
     for command in (("recover",), ("rejoin", "--config-path", "a", "--health", "b")):
         refused = run(*command, tmp_path / "dtaa")
@@ -171,8 +173,8 @@ def test_a_source_that_is_mistyped(directory: Path, tmp_path: Path) -> None:
     assert not (tmp_path / "b").exists()
 
 
-def test_a_file_that_appears_meanwhile_stays(directory: Path, tmp_path: Path,
-                                             monkeypatch: pytest.MonkeyPatch) -> None:
+def test_backup_keeps_a_target_created_meanwhile_and_cleans_up_on_sigterm(
+        directory: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def write_and_save(source: str, new: str) -> None:
         (tmp_path / "file").write_text("precious")
         from_directory(source, new)
@@ -186,8 +188,8 @@ def test_a_file_that_appears_meanwhile_stays(directory: Path, tmp_path: Path,
     assert sorted(p.name for p in tmp_path.iterdir()) == ["data", "file"]
 
 
-def test_a_disk_without_links(directory: Path, tmp_path: Path,
-                              monkeypatch: pytest.MonkeyPatch) -> None:
+def test_backup_and_restore_work_without_hard_links(directory: Path, tmp_path: Path,
+                                                    monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: object) -> None:
         raise PermissionError(errno.EPERM, os.strerror(errno.EPERM))
 
@@ -196,8 +198,8 @@ def test_a_disk_without_links(directory: Path, tmp_path: Path,
     assert run("restore", tmp_path / "file", tmp_path / "new").exit_code == 0
 
 
-def test_links(directory: Path, tmp_path: Path) -> None:
-    """A backup may be named by one, and a log that lies elsewhere is one."""
+def test_restore_follows_symlinks(directory: Path, tmp_path: Path) -> None:
+    """The backup may be a symlink, and a symlinked `log` makes the target non-empty."""
     assert run("backup", directory, tmp_path / "file").exit_code == 0
     (tmp_path / "latest").symlink_to("file")
     assert run("restore", tmp_path / "latest", tmp_path / "new").exit_code == 0
@@ -206,10 +208,12 @@ def test_links(directory: Path, tmp_path: Path) -> None:
     assert "is not empty" in run("restore", tmp_path / "file", tmp_path / "linked").output
 
 
-def test_the_promise_of_the_new_cluster(directory: Path, tmp_path: Path) -> None:
+def test_restore_and_recover_set_the_minimum_election_timeout(directory: Path,
+                                                              tmp_path: Path) -> None:
     assert run("backup", directory, tmp_path / "file").exit_code == 0
-    made = run("restore", tmp_path / "file", tmp_path / "new", "--election-timeout-min-ms", "2000")
-    assert made.exit_code == 0, made.output
+    restored = run("restore", tmp_path / "file", tmp_path / "new", "--election-timeout-min-ms",
+                   "2000")
+    assert restored.exit_code == 0, restored.output
     assert run("recover", directory, tmp_path / "second", "--yes", "--election-timeout-min-ms",
                "2000").exit_code == 0
     for name in ("new", "second"):
@@ -230,8 +234,8 @@ async def value(config: Path, key: str) -> bytes | None:
         return await engine.get(key)
 
 
-def test_a_restored_directory_that_lost_its_snapshot_is_refused(
-        directory: Path, tmp_path: Path) -> None:
+def test_restored_directory_without_its_snapshot_is_refused(directory: Path,
+                                                            tmp_path: Path) -> None:
     assert run("backup", directory, tmp_path / "file").exit_code == 0
     assert run("restore", tmp_path / "file", tmp_path / "new").exit_code == 0
     for file in (tmp_path / "new" / "snapshot").iterdir():
@@ -240,9 +244,9 @@ def test_a_restored_directory_that_lost_its_snapshot_is_refused(
         dengine.open(tmp_path / "new")
 
 
-def test_a_snapshot_is_taken_where_less_is_free_than_log_and_snapshots_take(
+def test_snapshot_needs_less_free_space_than_the_directory_uses(
         directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Else the log is never compacted again, and fills what is left."""
+    """Otherwise the log would never be compacted again and would fill the disk."""
     with dengine.open(directory) as store:
         free = status.log_headroom(store.driver) + store._directory._total_bytes() // 2
         monkeypatch.setattr(datadir, "free_bytes", lambda _: free)
@@ -250,31 +254,31 @@ def test_a_snapshot_is_taken_where_less_is_free_than_log_and_snapshots_take(
         assert store.snapshot()
 
 
-def test_a_snapshot_does_not_take_the_room_of_the_log(
-        directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The store goes on; what has arrived already is loaded all the same."""
-    class Arrived(Work):
+def test_snapshot_leaves_free_space_for_the_log(directory: Path,
+                                                monkeypatch: pytest.MonkeyPatch) -> None:
+    """Writes continue, and a snapshot that was already received is still loaded."""
+    class Received(Work):
         def step(self) -> bool:
             stepped.append(self)
             return False
 
         def close(self) -> None: ...
 
-    stepped: list[Arrived] = []
+    stepped: list[Received] = []
     with dengine.open(directory) as store:
         monkeypatch.setattr(datadir, "free_bytes", lambda _: 0)
         store["k1"] = "more"
         with pytest.raises(StorageError, match="free disk space"):
             store.snapshot()
         store["k2"] = "more"
-        store._directory._run_work(store.driver, Arrived())
+        store._directory._run_work(store.driver, Received())
         assert len(stepped) == 1
         monkeypatch.undo()
         assert store.snapshot()
 
 
-def test_a_store_with_a_state_machine(tmp_path: Path) -> None:
-    """The commands do not have its class. One part of its state was saved, the other was not."""
+def test_backup_and_restore_keep_state_machines(tmp_path: Path) -> None:
+    """The CLI lacks the machine's class. The state is partly saved and partly still commands."""
     names = [str(n) * 900_000 for n in range(7)]
     with dengine.open(tmp_path / "data", machines={"ledger": Ledger()}) as store:
         for name in (*names, "ann", "ann"):
@@ -287,8 +291,8 @@ def test_a_store_with_a_state_machine(tmp_path: Path) -> None:
             assert [*map(store.machine("ledger").balance, (*names, "ann"))] == [2] * 7 + [4]
 
 
-def test_a_refused_command_leaves_nothing(directory: Path, tmp_path: Path,
-                                          monkeypatch: pytest.MonkeyPatch) -> None:
+def test_refused_commands_leave_no_files_behind(directory: Path, tmp_path: Path,
+                                                monkeypatch: pytest.MonkeyPatch) -> None:
     assert run("backup", directory, tmp_path / "file").exit_code == 0
     (tmp_path / "cut").write_bytes((tmp_path / "file").read_bytes()[:-9])
     (here := tmp_path / "here").mkdir()
@@ -302,22 +306,21 @@ def test_a_refused_command_leaves_nothing(directory: Path, tmp_path: Path,
     assert sorted(path.name for path in tmp_path.iterdir()) == ["cut", "data", "file", "here"]
 
 
-def test_a_restore_from_a_pipe_writes_only_in_its_directory(directory: Path,
-                                                            tmp_path: Path) -> None:
+def test_restore_from_stdin_writes_only_inside_the_target(directory: Path, tmp_path: Path) -> None:
     assert run("backup", directory, tmp_path / "file").exit_code == 0
     (volume := tmp_path / "root" / "volume").mkdir(parents=True)
-    (volume / backup.COPY).write_text("of an attempt that was killed")
+    (volume / backup.COPY).write_text("left by a killed restore")
     os.utime(volume.parent, (0, 0))
     done = CliRunner().invoke(root, ["restore", "-", str(volume)], (tmp_path / "file").read_bytes())
     assert (done.exit_code, volume.parent.stat().st_mtime) == (0, 0), done.output
     assert not (volume / backup.COPY).exists()
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
-def test_what_root_writes_belongs_to_the_user_of_the_directory(directory: Path,
-                                                               tmp_path: Path) -> None:
-    def owners(folder: Path) -> set[tuple[int, int]]:
-        return {(path.lstat().st_uid, path.lstat().st_gid) for path in (folder, *folder.rglob("*"))}
+@pytest.mark.skipif(os.geteuid() != 0, reason="chown requires root")
+def test_files_written_by_root_get_the_owner_of_the_directory(directory: Path,
+                                                              tmp_path: Path) -> None:
+    def owners(top: Path) -> set[tuple[int, int]]:
+        return {(path.lstat().st_uid, path.lstat().st_gid) for path in (top, *top.rglob("*"))}
 
     (directory / "lock").unlink()
     (state := tmp_path / "state").mkdir()

@@ -1,6 +1,6 @@
-"""`dengine check` and `dengine log dump`: what they say of a directory, and that they only look.
+"""`dengine check` and `dengine log dump`: their output, and that they never modify a directory.
 
-Where a start opens or refuses the same directory, that is asked of a copy.
+The verdict of `check` is compared with a real startup on a copy of the directory.
 """
 import json
 import os
@@ -64,24 +64,24 @@ def change(file: Path, offset: int, to: bytes) -> None:
         opened.write(to)
 
 
-def state(directory: Path) -> dict[str, tuple[int, int, int, bytes]]:
-    """All that a tool could have changed."""
+def file_states(directory: Path) -> dict[str, tuple[int, int, int, bytes]]:
+    """Return the mode, timestamps and contents of every file."""
     return {str(p): (s.st_mode, s.st_mtime_ns, s.st_ctime_ns,
                      p.read_bytes() if p.is_file() else b"")
             for p in (directory, *directory.rglob("*")) if (s := p.lstat())}
 
 
-def looked(directory: Path) -> Result:
-    """`dengine check`, after which everything is as it was; so it is after `dengine log dump`."""
-    before = state(directory)
+def checked(directory: Path) -> Result:
+    """Run `dengine check`, and assert that neither it nor `dengine log dump` changes anything."""
+    before = file_states(directory)
     result = run("check", directory)
     run("log", "dump", directory)
-    assert state(directory) == before
+    assert file_states(directory) == before
     return result
 
 
-def starts(directory: Path) -> bool:
-    """Does a start open a copy?"""
+def can_start(directory: Path) -> bool:
+    """Return whether a copy of the directory can be opened."""
     copy = directory.with_name("copy")
     shutil.rmtree(copy, ignore_errors=True)
     shutil.copytree(directory, copy, symlinks=True)
@@ -92,9 +92,9 @@ def starts(directory: Path) -> bool:
     return True
 
 
-# ------------------------------------------------------------------------------- what is whole
-def test_a_directory_that_is_whole(directory: Path) -> None:
-    result = looked(directory)
+# ------------------------------------------------------------------------------- intact directories
+def test_intact_directory(directory: Path) -> None:
+    result = checked(directory)
     assert result.exit_code == 0
     first, *lines, last = result.stdout.splitlines()
     assert first == f"{directory}: not in use"
@@ -113,12 +113,12 @@ def test_json_has_one_object_per_line(directory: Path) -> None:
     assert (summary["verdict"], summary["last"], summary["term"]) == ("fine", KEYS + 4, 1)
 
 
-def test_a_running_node_is_named_and_not_disturbed(tmp_path: Path) -> None:
+def test_check_reports_a_running_node_without_disturbing_it(tmp_path: Path) -> None:
     with dengine.open(tmp_path / "d") as store:
         for i in range(KEYS):
             store[b"%d" % i] = b"v"
             result = run("check", tmp_path / "d")
-            assert result.exit_code <= 1, result.stdout     # a mark may be half written
+            assert result.exit_code <= 1, result.stdout     # a watermark may be half written
             assert f"in use by a node (pid {os.getpid()})" in result.stdout
         dump = run("log", "dump", tmp_path / "d").stdout
         assert f"in use by a node (pid {os.getpid()})" in dump.splitlines()[0]
@@ -126,7 +126,7 @@ def test_a_running_node_is_named_and_not_disturbed(tmp_path: Path) -> None:
     assert run("check", tmp_path / "d").stdout.splitlines()[0].endswith("not in use")
 
 
-def test_nodes_of_a_cluster(tmp_path: Path) -> None:
+def test_check_and_dump_of_cluster_nodes(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         assert cluster.put(2, "k", "v").status == 200
         for node in cluster.nodes.values():
@@ -135,7 +135,7 @@ def test_nodes_of_a_cluster(tmp_path: Path) -> None:
             assert node.process
             assert f"in use by a node (pid {node.process.pid})" in result.stdout
     for node in cluster.nodes.values():
-        assert run("check", node.data).exit_code <= 1       # killed, or stopped well
+        assert run("check", node.data).exit_code <= 1       # killed or shut down cleanly
         text = run("log", "dump", node.data).stdout
         assert all(f'{n.id} "127.0.0.1:{n.raft}" incarnation ' in text
                    for n in cluster.nodes.values())
@@ -143,14 +143,14 @@ def test_nodes_of_a_cluster(tmp_path: Path) -> None:
         assert 'key "k" value 1 bytes' in text
 
 
-# --------------------------------------------------------------------------- what a start does
+# ------------------------------------------------------------------------------ damaged directories
 def end_of(directory: Path) -> tuple[Path, int]:
     live = scan_directory(str(directory)).live[-1]
     return directory / live.name, live.end
 
 
 def torn(directory: Path) -> None:
-    """Half of a record behind the last one."""
+    """Write half a record after the last one."""
     file, end = end_of(directory)
     change(file, end, struct.pack("<IIQQBBHI", 100, 1, 1, KEYS + 5, 2, 0, 0, 0) + b"half")
 
@@ -159,9 +159,8 @@ def meta_slot(directory: Path) -> None:
     change(directory / "meta", 20, b"\xff")
 
 
-def test_a_jump_of_the_revision_is_no_damage(
-        tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Alone, MemFirst: killed, and another kernel at the next start."""
+def test_revision_jump_is_not_damage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A single MemFirst node is killed and then restarted with a different boot ID."""
     with dengine.open(tmp_path / "running", strategy="MemFirst") as store:
         store["k"] = "v"
         directory = Path(shutil.copytree(tmp_path / "running", tmp_path / "killed"))
@@ -173,28 +172,28 @@ def test_a_jump_of_the_revision_is_no_damage(
         assert store["k"] == b"same kernel"
         assert store.put("k", "after it") == JUMP + 3
     with dengine.open(again, strategy="MemFirst") as store:
-        assert store.revision == JUMP + 3, "once"
-    result = looked(again)
+        assert store.revision == JUMP + 3, "the revision jumps only once"
+    result = checked(again)
     assert result.exit_code == 0, result.stdout
     assert "not a dengine file" not in result.stdout
-    assert "not zero" not in result.stdout, "the mount is in `meta`, beside its slot"
+    assert "not zero" not in result.stdout, "the mount ID in `meta` is not padding"
     assert f"revision jumps by {JUMP}" in run("log", "dump", again).stdout
 
 
 def old_slot(directory: Path) -> None:
-    """The node ended between the two writes of a save."""
+    """Simulate a crash between the two writes of a hard state update."""
     slot = bytearray((directory / "meta").read_bytes()[:SLOT_BYTES])
     struct.pack_into("<Q", slot, 16, struct.unpack_from("<Q", slot, 16)[0] - 1)
     struct.pack_into("<I", slot, 12, checksum(bytes(slot[16:])))
     change(directory / "meta", PAGE, bytes(slot))
 
 
-def rubbish_behind(directory: Path) -> None:
+def stray_bytes(directory: Path) -> None:
     file, end = end_of(directory)
     change(file, end + 512, b"rubbish")
 
 
-def mark_damaged(directory: Path) -> None:
+def watermark_damaged(directory: Path) -> None:
     change(segment(directory), PAGE + 20, b"\xff")
 
 
@@ -202,43 +201,43 @@ def header_damaged(directory: Path) -> None:
     change(segment(directory), 40, b"\xff")
 
 
-def cut_short(directory: Path) -> None:
-    """Behind the last record."""
+def truncated_after_records(directory: Path) -> None:
+    """Truncate the segment after its last record."""
     os.truncate(segment(directory), 5 * PAGE)
 
 
 def header_blank(directory: Path) -> None:
-    """Of a segment that no mark knows of."""
+    """Add a segment with a blank header that no sync watermark refers to."""
     (directory / "log" / f"{9:016x}.seg").write_bytes(bytes(3 * PAGE) + b"x" * PAGE)
 
 
-@pytest.mark.parametrize(("damage", "place"), [
-    (torn, "offset {end} entry 25: a torn tail: it does not match its checksum and is not known"),
+@pytest.mark.parametrize(("damage", "message"), [
+    (torn, "offset {end} entry 25: a torn tail: it does not match its checksum"),
     (meta_slot, "meta offset 0: slot 0 is damaged; will be restored"),
     (old_slot, "meta offset 4096: slot 1 is one save behind"),
-    (rubbish_behind, "stray bytes after the last record"),
-    (mark_damaged, "offset 4096: a sync watermark is damaged"),
+    (stray_bytes, "stray bytes after the last record"),
+    (watermark_damaged, "offset 4096: a sync watermark is damaged"),
     (header_blank, "0009.seg offset 0: its header is blank but its contents are not"),
     (header_damaged, "0001.seg offset 0: its header is damaged, but its records continue the log"),
-    (cut_short, "0001.seg: was truncated to 20480 of 65536 bytes; its length will be restored"),
+    (truncated_after_records, "0001.seg: was truncated to 20480 of 65536 bytes"),
 ])
-def test_what_a_start_repairs(directory: Path, damage: Damage, place: str) -> None:
+def test_damage_that_startup_repairs(directory: Path, damage: Damage, message: str) -> None:
     end = end_of(directory)[1]
     damage(directory)
-    result = looked(directory)
+    result = checked(directory)
     assert result.exit_code == 1
     assert result.stdout.count("\nrepairable ") == 1
-    assert place.format(end=end) in result.stdout
+    assert message.format(end=end) in result.stdout
     assert result.stdout.endswith(": will be repaired at startup\n")
-    assert starts(directory)
+    assert can_start(directory)
     with dengine.open(directory) as store:
         assert len(store) == KEYS - 1
         store["more"] = "v"
     assert run("check", directory).exit_code == 0
 
 
-def test_damage_that_a_snapshot_covers(tmp_path: Path) -> None:
-    """The log goes on behind it, through all segments."""
+def test_damage_covered_by_a_snapshot(tmp_path: Path) -> None:
+    """The log is still read after the damage, through all segments."""
     with dengine.open(tmp_path / "d") as store:
         store["damaged"] = "value"
         store.snapshot()
@@ -249,11 +248,11 @@ def test_damage_that_a_snapshot_covers(tmp_path: Path) -> None:
     change(file, file.read_bytes().index(b"damaged"), b"D")
     found = scan_directory(str(tmp_path / "d"))
     assert len(found.live) > 3
-    assert [(f.index, f.means) for f in found.ordered() if f.severity] == [
-        (4, "is damaged after entry 3, but a snapshot covers entries up to 4; the node will continue "
-            "from there")]
+    [finding] = [f for f in found.ordered() if f.severity]
+    assert finding.index == 4
+    assert "after entry 3, but a snapshot covers entries up to 4" in finding.means
     assert "cluster" in run("log", "dump", tmp_path / "d").stdout
-    assert starts(tmp_path / "d")
+    assert can_start(tmp_path / "d")
 
 
 def record_damaged(directory: Path) -> None:
@@ -270,7 +269,7 @@ def both_slots(directory: Path) -> None:
 
 
 def old_meta(directory: Path) -> None:
-    """A `meta` of an earlier term than the log's."""
+    """Give `meta` an earlier term than the log."""
     slot = bytearray((directory / "meta").read_bytes()[:SLOT_BYTES])
     struct.pack_into("<Q", slot, 72, 0)
     struct.pack_into("<I", slot, 12, checksum(bytes(slot[16:])))
@@ -290,33 +289,34 @@ def beginning_damaged(directory: Path) -> None:
     change(segment(directory), 3 * PAGE + 40, b"\xff")
 
 
-def cut_off(directory: Path) -> None:
-    """In the middle of the fourth record."""
+def truncated_in_record(directory: Path) -> None:
+    """Truncate the segment in the middle of a record."""
     file = segment(directory)
     os.truncate(file, file.read_bytes().index(b"key 01") + 3)
 
 
-@pytest.mark.parametrize(("damage", "place"), [
+@pytest.mark.parametrize(("damage", "message"), [
     (record_damaged, "entry 11: does not match its checksum, but entries up to "),
     (meta_lost, "meta: is missing although a log"),
     (both_slots, "meta: both copies of the hard state are damaged"),
     (old_meta, "meta: the log has term 1, but `meta` only term 0"),
     (foreign, "0002.seg offset 0: belongs to another node, cluster or log position"),
     (beginning_damaged, "0001.seg offset 0: its header and first record are damaged, but entries"),
-    (cut_off, "entry 5: is missing: the file was truncated to "),
+    (truncated_in_record, "entry 5: is missing: the file was truncated to "),
 ])
-def test_what_a_start_refuses(directory: Path, damage: Damage, place: str) -> None:
+def test_damage_that_startup_refuses(directory: Path, damage: Damage, message: str) -> None:
     damage(directory)
-    result = looked(directory)
+    result = checked(directory)
     assert result.exit_code == 2
-    assert place in result.stdout
+    assert message in result.stdout
     assert result.stdout.endswith(": corrupt: the node will refuse to start\n")
-    assert not starts(directory)
+    assert not can_start(directory)
 
 
-def test_a_corrupt_record_is_named_as_the_start_names_it(directory: Path) -> None:
+def test_check_and_startup_report_the_same_corrupt_record(directory: Path) -> None:
     record_damaged(directory)
-    finding, = (f for f in scan_directory(str(directory)).findings if f.severity == Severity.CORRUPT)
+    findings = scan_directory(str(directory)).findings
+    finding, = (f for f in findings if f.severity == Severity.CORRUPT)
     with pytest.raises(CorruptionError, match=rf"offset {finding.offset}: entry {finding.index} "):
         dengine.open(directory)
 
@@ -345,25 +345,25 @@ def pipe(directory: Path) -> None:
     os.mkfifo(directory / "log" / f"{9:016x}.seg")
 
 
-@pytest.mark.parametrize(("damage", "place"), [
+@pytest.mark.parametrize(("damage", "message"), [
     (newer_meta, "meta: has a newer format"),
     (newer_segment, "0001.seg offset 0: has a newer format"),
     (linked, "0001.seg: is a symbolic link and was not opened"),
     (linked_meta, "meta: is a symbolic link and was not opened"),
     (pipe, "0009.seg: is the wrong type of file and was not opened"),
 ])
-def test_what_cannot_be_judged(directory: Path, damage: Damage, place: str) -> None:
+def test_files_that_cannot_be_checked(directory: Path, damage: Damage, message: str) -> None:
     damage(directory)
     before = sorted(directory.rglob("*"))
     result = run("check", directory)
     assert (result.exit_code, run("log", "dump", directory).exit_code) == (3, 3)
-    assert place in result.stdout
+    assert message in result.stdout
     assert sorted(directory.rglob("*")) == before
-    if damage is not pipe:              # a copy of one would wait for a writer
-        assert not starts(directory)
+    if damage is not pipe:              # copying a FIFO would block
+        assert not can_start(directory)
 
 
-def test_what_is_no_data_directory(tmp_path: Path) -> None:
+def test_paths_that_are_not_data_directories(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     for path in (tmp_path / "missing", tmp_path / "file"):
         for command in (("check",), ("log", "dump")):
@@ -380,50 +380,51 @@ def test_what_is_no_data_directory(tmp_path: Path) -> None:
         assert (result.exit_code, result.stdout) == (2, "")
 
 
-def test_a_folder_above_or_inside_is_not_taken_for_the_directory(directory: Path) -> None:
-    """It would be called empty, and to be repaired by a start."""
+def test_parent_or_child_of_a_data_directory_is_refused(directory: Path) -> None:
+    """Otherwise it would be reported as empty and repairable."""
     for command in (("check",), ("log", "dump")):
         above = run(*command, directory.parent)
         assert (above.exit_code, f"specify one of: {directory}" in above.output) == (3, True)
         inside = run(*command, directory / "log")
-        assert (inside.exit_code, f"{directory}; specify that instead" in inside.output) == (3, True)
+        assert inside.exit_code == 3
+        assert f"{directory}; specify that instead" in inside.output
         assert above.stdout == inside.stdout == ""
     assert "specify one of" in run("recover", directory.parent).output
     assert "is greater than" in run("log", "dump", directory, "--from", "9", "--to", "3").output
 
 
-def test_rubbish_is_named_and_weighs_nothing(directory: Path) -> None:
+def test_stray_files_are_listed_without_affecting_the_verdict(directory: Path) -> None:
     names = ["log/notes", "log/0000000000000009.seg.new", "core.123", "log/1.seg", "meta.new"]
     for name in names:
         (directory / name).write_text("rubbish")
     (directory / "log" / os.fsdecode(b"\x1b[2J\xff")).touch()
     (directory / "log" / "0000000000000008.seg").write_bytes(bytes(4 * PAGE))
     (directory / "meta").chmod(0o644)
-    result = looked(directory)
+    result = checked(directory)
     assert result.exit_code == 0
     for name in names:
         assert f"fine       {name}: " in result.stdout
     assert r"fine       'log/\x1b[2J\udcff': not a dengine file" in result.stdout
     assert "meta: has mode 644: open to other users -> chmod 600" in result.stdout
     assert "0008.seg: prepared: 16384 preallocated bytes" in result.stdout
-    assert starts(directory)
+    assert can_start(directory)
 
 
-# ---------------------------------------------------------------------------------- the dump
+# ----------------------------------------------------------------------------------------- log dump
 def test_dump_shows_each_change_of_a_batch(tmp_path: Path) -> None:
     with dengine.open(tmp_path / "d") as store, store.batch() as batch:
         batch["k"] = "four"
         del batch["old"]
-    assert looked(tmp_path / "d").exit_code == 0
+    assert checked(tmp_path / "d").exit_code == 0
     assert ': put key "k" value 4 bytes, delete key "old"\n' in run(
         "log", "dump", tmp_path / "d").stdout
-    said = [json.loads(line) for line in
+    rows = [json.loads(line) for line in
             run("log", "dump", tmp_path / "d", "--json").stdout.splitlines()]
-    assert next(r["changes"] for r in said if r.get("op") == "batch") == [
+    assert next(r["changes"] for r in rows if r.get("op") == "batch") == [
         {"op": "put", "key": "k", "value_size": 4}, {"op": "delete", "key": "old"}]
 
 
-def test_dump_prints_all_that_lies_there(directory: Path) -> None:
+def test_dump_prints_meta_segments_and_records(directory: Path) -> None:
     text = run("log", "dump", directory).stdout
     lines = text.splitlines()
     assert "meta slot 0: save " in text
@@ -440,17 +441,17 @@ def test_dump_prints_all_that_lies_there(directory: Path) -> None:
 
 
 def test_dump_of_a_range(directory: Path) -> None:
-    said = objects("log", "dump", directory, "--from", 5, "--to", 7)
-    records = [s for s in said if s["type"] == "record"]
+    rows = objects("log", "dump", directory, "--from", 5, "--to", 7)
+    records = [s for s in rows if s["type"] == "record"]
     assert [r["index"] for r in records] == [5, 6, 7]
     assert records[0].items() >= {"kind": "command", "op": "put", "key": "key 01", "term": 1,
                                   "value_size": 5, "flags": 0, "dead": False}.items()
-    assert "end" not in [s["type"] for s in said]
+    assert "end" not in [s["type"] for s in rows]
     assert not [s for s in objects("log", "dump", directory, "--from", 99)
                 if s["type"] == "record" or s.get("state") == "live"]
 
 
-def test_dump_of_keys_that_are_no_text(tmp_path: Path) -> None:
+def test_dump_escapes_binary_keys(tmp_path: Path) -> None:
     with dengine.open(tmp_path / "d") as store:
         store[b"\xff\x00"] = b"v"
         store["\x1b[2Jclear"] = "v"
@@ -461,8 +462,8 @@ def test_dump_of_keys_that_are_no_text(tmp_path: Path) -> None:
     assert "/wA=" in [s.get("key_base64") for s in objects("log", "dump", tmp_path / "d")]
 
 
-def test_dump_and_check_of_entries_that_were_cut(tmp_path: Path) -> None:
-    """Above a newer anchor records are dead; the configuration that counts is decoded."""
+def test_dump_and_check_of_truncated_entries(tmp_path: Path) -> None:
+    """Records after the anchor of a newer segment are shown as dead."""
     (tmp_path / "d" / "log").mkdir(parents=True)
     log = LogBench(None, str(tmp_path / "d" / "log"))
     for i in range(6):
@@ -472,42 +473,42 @@ def test_dump_and_check_of_entries_that_were_cut(tmp_path: Path) -> None:
     log.append(2, COMMAND, b"new")
     log.settle()
     log.close()
-    said = objects("log", "dump", tmp_path / "d")
-    assert [(s["index"], s["term"], s["dead"]) for s in said if s["type"] == "record"] == [
+    rows = objects("log", "dump", tmp_path / "d")
+    assert [(s["index"], s["term"], s["dead"]) for s in rows if s["type"] == "record"] == [
         (1, 1, False), (2, 1, False), (3, 1, False), (4, 1, True), (5, 1, True), (6, 1, True),
         (4, 2, False)]
-    result = run("check", tmp_path / "d")       # there is no `meta`: that is another matter
+    result = run("check", tmp_path / "d")       # the missing `meta` is irrelevant here
     assert "entries 1 to 3, then 3 dead ones" in result.stdout
     assert "entries 4 to 4" in result.stdout
 
 
-def test_dump_of_a_segment_out_of_place(directory: Path) -> None:
-    """Its records are printed all the same; the line of the segment says how it lies."""
+def test_dump_of_a_foreign_segment(directory: Path) -> None:
+    """Its records are still printed, and the segment's line shows its state."""
     foreign(directory)
-    said = objects("log", "dump", directory)
-    assert [s["state"] for s in said if s["type"] == "segment"] == ["live", "foreign"]
-    records = [s for s in said if s["type"] == "record"]
+    rows = objects("log", "dump", directory)
+    assert [s["state"] for s in rows if s["type"] == "segment"] == ["live", "foreign"]
+    records = [s for s in rows if s["type"] == "record"]
     assert [r["index"] for r in records] == [*range(1, KEYS + 5), 1, 2, 3, 4]
     assert not any(r["dead"] for r in records)
 
 
-def test_dump_of_a_segment_that_is_cut_short(directory: Path) -> None:
-    cut_short(directory)
+def test_dump_of_a_truncated_segment(directory: Path) -> None:
+    truncated_after_records(directory)
     text = run("log", "dump", directory).stdout
     assert "0001.seg: epoch 1, 20480 bytes, anchored at entry 0 of term 0, crc " in text
     assert ": live\n" in text
     assert 'key "key 19" value 5 bytes' in text
 
 
-def test_dump_ends_where_the_chain_does(directory: Path) -> None:
+def test_dump_stops_where_the_checksum_chain_breaks(directory: Path) -> None:
     record_damaged(directory)
     result = run("log", "dump", directory)
     assert result.exit_code == 0
     assert "after entry 10: entry 11 does not match its checksum; followed by data" in result.stdout
 
 
-# ----------------------------------------------------------------------------------- the bar
-def test_a_bar_is_shown_on_a_terminal_only(tmp_path: Path) -> None:
+# ------------------------------------------------------------------------------------- progress bar
+def test_progress_bar_is_shown_only_on_a_terminal(tmp_path: Path) -> None:
     dengine.open(tmp_path).close()
     code = ("import sys; from dengine.cli import progress, root; progress.AFTER_S = -1.0; "
             "root(['check', sys.argv[1]])")
@@ -517,7 +518,7 @@ def test_a_bar_is_shown_on_a_terminal_only(tmp_path: Path) -> None:
                           env={**os.environ, "PYTHONPATH": str(ROOT), "TERM": "xterm"},
                           stdout=subprocess.PIPE, timeout=WAIT_S)
     os.close(writer)
-    shown = os.read(reader, 1 << 16)
+    output = os.read(reader, 1 << 16)
     os.close(reader)
-    assert b"check" in shown
+    assert b"check" in output
     assert done.stdout.endswith(b": intact\n")

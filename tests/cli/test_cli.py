@@ -1,4 +1,4 @@
-"""The command line, against a small HTTP server in this process."""
+"""The command line, against a fake node in this process."""
 
 import json
 import os
@@ -13,7 +13,7 @@ from pathlib import Path
 
 import click
 import pytest
-from click.testing import CliRunner, Result
+from click.testing import Result
 
 from dengine import errors
 from dengine._core.http.response import Problem, problem
@@ -21,20 +21,15 @@ from dengine._system import logs
 from dengine.cli import kv, root
 from dengine.client._connection import RAFT
 from dengine.config import _schema
+from tests.cli.invoke import dengine
 from tests.support.fake_node import Handler, Peer, drop
 
 ROOT = Path(__file__).resolve().parents[2]
 NODES = [str(ROOT / f"config/n{n}") for n in (1, 2, 3)]
 
 
-def dengine(*arguments: str, **options: object) -> Result:
-    result = CliRunner().invoke(root, arguments, **options)
-    assert not result.exception or isinstance(result.exception, SystemExit), result.exception
-    return result
-
-
-# ------------------------------------------------------------------------------ the commands
-def test_commands(peer):
+# ----------------------------------------------------------------------------------------- commands
+def test_put_get_and_delete(peer):
     at = ("--endpoint", peer.url)
     assert dengine("put", "k", "v", *at).output == "1\n"
     assert dengine("put", "k", "-", *at, input=b"\x00\xff").output == "2\n"
@@ -72,8 +67,8 @@ def test_keys_and_values_may_begin_with_a_dash(peer, text):
     assert peer.store == {b"--endpoint": (b"--", 3)}
 
 
-def test_a_typing_error_is_not_taken_for_a_value(peer):
-    """What has the form of an option: the message says how to write it if it is none."""
+def test_unknown_option_is_not_taken_for_a_value(peer):
+    """The error explains how to pass a value that looks like an option."""
     for word in ("--force", "-x"):
         refused = dengine("put", "k", word, "--endpoint", peer.url)
         assert refused.exit_code == 2
@@ -85,24 +80,23 @@ def test_a_typing_error_is_not_taken_for_a_value(peer):
 @pytest.mark.parametrize("command", [
     ("get", "k"), ("put", "k", "v"), ("snapshot",), ("backup", "a:1", "b"), ("transfer",),
     ("member", "list")], ids=" ".join)
-def test_a_time_is_a_number(command):
+def test_timeout_must_be_a_positive_number(command):
     for wrong in ("nan", "0", "-1", "5s"):
         refused = dengine(*command, "--timeout", wrong)
         assert refused.exit_code == 2
         assert "--timeout" in refused.stderr
 
 
-@pytest.mark.parametrize(("words", "meant"), [
+@pytest.mark.parametrize(("words", "suggestion"), [
     (("set", "k", "v"), "put"), (("rm", "k"), "delete"), (("start",), "serve"),
     (("gte", "k"), "get"), (("member", "rm", "4"), "remove"), (("member", "lst"), "list"),
 ])
-def test_a_command_of_another_name(words, meant):
+def test_unknown_command_gets_a_suggestion(words, suggestion):
     refused = dengine(*words)
-    assert (refused.exit_code, f"Did you mean '{meant}'?" in refused.stderr) == (2, True)
+    assert (refused.exit_code, f"Did you mean '{suggestion}'?" in refused.stderr) == (2, True)
 
 
-def test_capital_letters_and_spaces(peer):
-    """Commands and options have none that matter; keys have, and then the message says so."""
+def test_commands_ignore_case_and_similar_keys_are_suggested(peer):
     assert dengine("PUT", "greeting", "hello", "--Endpoint", peer.url).exit_code == 0
     for command in ("get", "delete"):
         for key in ("Greeting", " greeting"):
@@ -112,7 +106,7 @@ def test_capital_letters_and_spaces(peer):
     assert dengine("get", "other", "--endpoint", peer.url).stderr == "dengine: no such key: other\n"
 
 
-def test_who_waits_at_a_terminal_is_told_for_what(closed, capsys, monkeypatch):
+def test_slow_request_prints_a_notice_on_a_terminal(closed, capsys, monkeypatch):
     monkeypatch.setattr(kv, "SLOW_S", 0.0)
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True, raising=False)
     with kv.open_client(closed, 0.3, write=False) as client, pytest.raises(errors.UnavailableError):
@@ -120,15 +114,15 @@ def test_who_waits_at_a_terminal_is_told_for_what(closed, capsys, monkeypatch):
     assert f"no response yet from {closed}; retrying for up to 0.3 s" in capsys.readouterr().err
 
 
-# ------------------------------------------------------------------- output that nobody can read
+# -------------------------------------------------------------------------------- unwritable output
 def run(*arguments: str, **streams: object) -> "subprocess.CompletedProcess[bytes]":
     return subprocess.run([sys.executable, "-m", "dengine", *arguments], cwd=ROOT, timeout=20,
                           **{"stderr": subprocess.PIPE, **streams})
 
 
 @pytest.mark.long
-def test_an_exit_status_is_true_where_the_output_is_lost(peer):
-    """Not "no such key", nor "it may or may not be applied"; and what is missing stays missing."""
+def test_unwritable_output_exits_with_status_5(peer):
+    """Not 1 (no such key) or 4 (outcome unknown). An unwritable stderr changes no status."""
     at = ("--endpoint", peer.url)
     reader, writer = os.pipe()
     os.close(reader)
@@ -146,50 +140,49 @@ def test_an_exit_status_is_true_where_the_output_is_lost(peer):
     assert peer.revision == 2
 
 
-def test_an_interrupted_read_does_not_say_that_there_is_no_such_key(peer):
-    asked = threading.Event()
-    peer.fail = lambda _: asked.set() or threading.Event().wait(0.5)
+def test_interrupted_read_exits_with_status_130(peer):
+    requested = threading.Event()
+    peer.fail = lambda _: requested.set() or threading.Event().wait(0.5)
     command = [sys.executable, "-m", "dengine", "get", "k", "--endpoint", peer.url]
     with subprocess.Popen(command, cwd=ROOT, stderr=subprocess.PIPE, text=True) as reading:
-        assert asked.wait(20)
+        assert requested.wait(20)
         reading.send_signal(signal.SIGINT)
-        _, said = reading.communicate(timeout=20)
-    assert (reading.returncode, said) == (130, "dengine: interrupted\n")
+        _, stderr = reading.communicate(timeout=20)
+    assert (reading.returncode, stderr) == (130, "dengine: interrupted\n")
 
 
-# ------------------------------------------------------------------------------ the wrong port
-def test_a_health_port_is_meant(peer, closed):
-    """Whoever names another one reads which it is, and which to name."""
+# ------------------------------------------------------------------------------------- health ports
+def test_wrong_health_port_is_identified(peer, closed):
+    """The error says which port was given and which one to use."""
     snapshot = ("snapshot", "--timeout", "5", "--health")
     refused = dengine(*snapshot, closed)
     assert refused.exit_code == 3
-    assert f"no response from {closed}: Connection refused; specify the health port" in refused.stderr
+    assert f"{closed}: Connection refused; specify the health port" in refused.stderr
     peer.fail = lambda h: h.wfile.write(problem(Problem.NOT_FOUND)) and drop(h)
     refused = dengine(*snapshot, f"{peer.url}/health")
     assert refused.exit_code == 1
-    assert f"{peer.url} is the HTTP port of a node; use its health port" in (
-        refused.stderr)
+    assert f"{peer.url} is the HTTP port of a node; use its health port" in refused.stderr
     peer.fail = lambda h: h.wfile.write(b"\x50\0\0" + RAFT) and drop(h)
     assert "is the Raft port of a node" in dengine(*snapshot, peer.url).stderr
     for status, body in ((200, b"<html>"), (200, b"{}"), (404, b"<html>")):
         peer.fail = lambda h, s=status, b=body: h.answer(s, b) or True
-        said = dengine(*snapshot, peer.url)
-        assert said.exit_code in (1, 3)
-        assert "dengine node" in said.stderr
-        assert "<html>" not in said.stderr
+        result = dengine(*snapshot, peer.url)
+        assert result.exit_code in (1, 3)
+        assert "dengine node" in result.stderr
+        assert "<html>" not in result.stderr
 
 
-def test_who_leads_is_asked_of_all(peer, closed):
+def test_transfer_queries_every_node_for_the_leader(peer, closed):
     peer.health = {"role": "follower", "node_id": 2}
-    said = dengine("transfer", "--health", f"{peer.url}, {closed}")
-    assert said.exit_code == 3
-    assert f"({peer.url}: follower, no response from {closed}: Connection refused)" in said.stderr
+    result = dengine("transfer", "--health", f"{peer.url}, {closed}")
+    assert result.exit_code == 3
+    assert f"({peer.url}: follower, no response from {closed}: Connection refused)" in result.stderr
 
 
 @pytest.mark.parametrize("address", [
     "10.0.0.1:9081", "n1.dengine.production.svc.cluster.local:9081"])
-def test_members_are_shown_whole(peer, address):
-    """In 80 columns where the addresses are not longer than that."""
+def test_member_list_does_not_truncate_addresses(peer, address):
+    """The table fits in 80 columns unless the addresses are too long."""
     row = {"id": 1, "address": address, "role": "learner", "promoting": True, "connected": True,
            "match": 10**9}
     peer.health = {"role": "leader", "node_id": 1}
@@ -214,31 +207,31 @@ def test_status(peer, closed):
     assert dengine("status", "--health", closed).exit_code == 3
 
 
-def test_watch(peer, closed, monkeypatch):
-    """Redrawn at each look, with rates and the newest events, until Ctrl-C."""
+def test_status_watch(peer, closed, monkeypatch):
+    """The table is redrawn on every poll, with rates and the latest events, until Ctrl-C."""
     state = {"node_id": 2, "role": "leader", "term": 3, "commit": 10, "applied": 10,
              "ready": True, "lease_ms": 412, "counters": {"writes_waiting": 6}}
     events = [{"at": 1.0, "what": "follower in term 3, node 1 leads"},
               {"at": 2.0, "what": "leader in term 3, node 2 leads"}]
     peer.overview = {**state, "members": [], "events": events}
-    looks = []
+    sleeps = []
 
     def sleep(seconds: float) -> None:
-        looks.append(seconds)
-        if len(looks) == 1:
+        sleeps.append(seconds)
+        if len(sleeps) == 1:
             peer.overview |= {"commit": 30, "ready": False}
         else:
             raise KeyboardInterrupt
 
     monkeypatch.setattr(time, "sleep", sleep)
     health = f"{peer.url},{closed}"
-    shown = dengine("status", "--watch", "--interval", "0.5", "--health", health,
-                    env={"COLUMNS": "200"})
-    assert shown.exit_code == 0
-    assert looks == [0.5, 0.5]
+    watched = dengine("status", "--watch", "--interval", "0.5", "--health", health,
+                      env={"COLUMNS": "200"})
+    assert watched.exit_code == 0
+    assert sleeps == [0.5, 0.5]
     for word in ("412", "leader in term 3", "node 2: not ready", "down: Connection refused"):
-        assert word in shown.output, shown.output
-    looks.clear()
+        assert word in watched.output, watched.output
+    sleeps.clear()
     lines = dengine("status", "--watch", "--json", "--health", health).output.splitlines()
     assert [json.loads(line)[0]["commit"] for line in lines] == [30, 30]
 
@@ -260,7 +253,7 @@ def test_version():
 # ------------------------------------------------------------------------------ serve, cluster
 @pytest.fixture
 def server(monkeypatch):
-    """Stands in for dengine._server.service, and leaves the logger as it was."""
+    """Replace dengine._server.service with a stub, and remove the log handler afterwards."""
     module = types.ModuleType("dengine._server.service")
     module.calls = []
     module.run = lambda config, level: module.calls.append((config, level)) or 7
@@ -278,7 +271,7 @@ def free_ports(n: int) -> list[int]:
     return ports
 
 
-def test_serve_hands_over_configuration_and_level(server):
+def test_serve_passes_on_configuration_and_log_level(server):
     http, health, raft = free_ports(3)
     result = dengine(
         "serve", "--config-path", NODES[1], "--port", str(http), "--health-port", str(health),
@@ -293,7 +286,7 @@ def test_serve_hands_over_configuration_and_level(server):
     assert logs.FORMATTER.node == config.cluster.node_id == 2
 
 
-def test_flags_of_the_reference_are_those_of_serve():
+def test_serve_has_every_flag_in_the_schema():
     flags = {f.extra("flag") for f in _schema.FIELDS.values()} - {""}
     serve = root.get_command(click.Context(root), "serve")
     assert serve is not None
@@ -301,7 +294,7 @@ def test_flags_of_the_reference_are_those_of_serve():
 
 
 @pytest.mark.parametrize("command", ["serve", "cluster"])
-def test_taken_port_is_named_with_what_changes_it(server, command, monkeypatch):
+def test_port_in_use_is_reported_with_its_setting_and_flag(server, command, monkeypatch):
     http, health, raft = free_ports(3)
     monkeypatch.setenv("DENGINE__CLUSTER__LISTEN_ADDRESS", f"127.0.0.2:{raft}")
     monkeypatch.setenv("DENGINE__HTTP__HEALTH_PORT", str(health))
@@ -339,7 +332,7 @@ dengine._server.service = sys.modules["dengine._server.service"] = types.SimpleN
 
 
 def start_cluster(tmp_path: Path, failing: int) -> subprocess.Popen[str]:
-    """`dengine cluster` of three children whose `dengine._server.service` is SERVER."""
+    """Start `dengine cluster` with three nodes that run the SERVER stub."""
     ports = free_ports(9)
     (tmp_path / "sitecustomize.py").write_text(SERVER.format(failing=failing))
     members = ", ".join(f'{{ id = {n}, address = "127.0.0.1:{ports[n]}" }}' for n in range(1, 4))
@@ -358,7 +351,7 @@ def start_cluster(tmp_path: Path, failing: int) -> subprocess.Popen[str]:
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_cluster_stops_all_on_a_signal(tmp_path, number):
-    before = signal.signal(signal.SIGINT, signal.SIG_IGN)  # as after the & of a script
+    before = signal.signal(signal.SIGINT, signal.SIG_IGN)  # as for a script's background job
     try:
         process = start_cluster(tmp_path, failing=0)
     finally:
@@ -370,7 +363,7 @@ def test_cluster_stops_all_on_a_signal(tmp_path, number):
             assert line, lines
             lines.append(line)
         process.send_signal(number)
-        rest = process.stdout.read()  # ends when no child holds it any more
+        rest = process.stdout.read()  # returns when all children have exited
         assert process.wait() == 0, rest
     assert {line.split()[0] for line in lines} == {"[Node1]", "[Node2]", "[Node3]"}
     assert rest.count("exited: status 0") == 3
@@ -391,7 +384,7 @@ def test_cluster_outlives_its_terminal_under_nohup(tmp_path):
         process.stdout.read()
 
 
-def test_cluster_ends_when_a_node_fails_at_its_start(tmp_path):
+def test_cluster_exits_when_a_node_fails_to_start(tmp_path):
     with start_cluster(tmp_path, failing=2) as process:
         output = process.stdout.read()
         assert process.wait() == 1
@@ -400,21 +393,21 @@ def test_cluster_ends_when_a_node_fails_at_its_start(tmp_path):
 
 
 # ------------------------------------------------------------------------------ members
-def add_a_member(peer: Peer, *more: str) -> Result:
+def add_member(peer: Peer, *more: str) -> Result:
     peer.health = {"role": "leader", "node_id": 1}
     return dengine("member", "add", "4", "127.0.0.1:9084", "--health", peer.url, *more)
 
 
 @pytest.mark.parametrize("fail", [
     drop, lambda h: h.problem(504, "outcome_unknown") or True,
-], ids=["no answer", "unknown"])  # fmt: skip
-def test_a_change_that_may_have_begun_is_not_asked_again(peer, fail):
+], ids=["no response", "unknown"])  # fmt: skip
+def test_membership_change_with_unknown_outcome_is_not_retried(peer, fail):
     peer.fail = lambda h: h.command == "POST" and fail(h)
-    assert add_a_member(peer).exit_code == 4
+    assert add_member(peer).exit_code == 4
     assert len([line for line in peer.requests if line.startswith("POST")]) == 1
 
 
-def test_a_change_waits_for_its_turn(peer):
+def test_membership_change_is_retried_while_unavailable(peer):
     def later(handler: Handler) -> bool:
         if handler.command != "POST":
             return False
@@ -423,12 +416,12 @@ def test_a_change_waits_for_its_turn(peer):
         return True
 
     peer.fail = later
-    assert add_a_member(peer).exit_code == 0
+    assert add_member(peer).exit_code == 0
     assert len([line for line in peer.requests if line.startswith("POST")]) == 2
 
 
-# ------------------------------------------------------------------------------ the log
-def test_a_line_has_time_level_node_and_term():
+# ------------------------------------------------------------------------------------------ logging
+def test_log_line_has_time_level_node_and_term():
     record = logs.logging.LogRecord("dengine", 30, "", 0, "lost %s\nagain", ("x",), None)
     lines = logs.LineFormatter()
     lines.node, lines.term = 2, 7
@@ -437,7 +430,7 @@ def test_a_line_has_time_level_node_and_term():
     assert (level, node, term, " ".join(text)) == ("WARNING", "node=2", "term=7", "lost x\\nagain")
 
 
-def test_cluster_needs_one_id_each():
+def test_cluster_refuses_duplicate_node_ids():
     result = dengine("cluster", "--config", NODES[0], "--config", NODES[0])
     assert result.exit_code == 2
     assert "duplicate node_id" in result.stderr

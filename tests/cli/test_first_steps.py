@@ -1,4 +1,4 @@
-"""What a newcomer tries first, and what a tired operator gets wrong: each is told the way."""
+"""Common mistakes of new users and operators get an error that explains what to do."""
 from __future__ import annotations
 
 import gzip
@@ -15,15 +15,15 @@ from dengine.errors import ConfigError, RequestError
 from tests.support.cluster import Cluster, free_ports
 
 
-def said(*arguments: object, status: int = 0) -> str:
-    """What a command prints, in one line."""
+def output(*arguments: object, status: int = 0) -> str:
+    """Run a command, assert its exit status, and return its output as one line."""
     result = CliRunner().invoke(root, [*map(str, arguments)])
     assert result.exit_code == status, result.output
     return " ".join(result.output.split())
 
 
-def test_the_wrong_class_names_the_right_one(tmp_path: Path,
-                                             monkeypatch: pytest.MonkeyPatch) -> None:
+def test_using_the_wrong_class_suggests_the_right_one(tmp_path: Path,
+                                                      monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     for opens in (dengine.open, dengine.Engine.open):
         with pytest.raises(ConfigError, match=r"use dengine\.Client"):
@@ -36,7 +36,7 @@ def test_the_wrong_class_names_the_right_one(tmp_path: Path,
     assert not [*tmp_path.iterdir()]
 
 
-def test_a_store_and_an_engine_say_what_they_are(tmp_path: Path) -> None:
+def test_repr_of_store_and_engine(tmp_path: Path) -> None:
     with dengine.open(tmp_path) as store:
         store.update(a="1", b="2")
         assert repr(store) == f"<dengine.Store '{tmp_path}': 2 keys at revision 1>"
@@ -45,7 +45,7 @@ def test_a_store_and_an_engine_say_what_they_are(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("revision", [-1, 2**64])
-def test_a_client_refuses_a_revision_that_cannot_be(revision: int) -> None:
+def test_client_refuses_an_out_of_range_revision(revision: int) -> None:
     with dengine.Client(f"127.0.0.1:{free_ports(1)[0]}") as client:
         with pytest.raises(RequestError, match="is out of range"):
             client.put("k", "v", if_revision=revision)
@@ -53,34 +53,35 @@ def test_a_client_refuses_a_revision_that_cannot_be(revision: int) -> None:
             client.delete("k", if_revision=revision)
 
 
-def test_serve_takes_its_file_as_cluster_does(tmp_path: Path) -> None:
-    assert "`dengine init`" in said("serve", status=2)
-    assert "one FILE" in said("serve", "a", "--config-path", "b", status=2)
-    assert "n7.toml" in said("serve", tmp_path / "n7.toml", status=2)
+def test_serve_takes_one_configuration_file(tmp_path: Path) -> None:
+    assert "`dengine init`" in output("serve", status=2)
+    assert "one FILE" in output("serve", "a", "--config-path", "b", status=2)
+    assert "n7.toml" in output("serve", tmp_path / "n7.toml", status=2)
 
 
-def test_habits_of_etcdctl_and_wrong_ports(tmp_path: Path) -> None:
+def test_etcdctl_style_options_and_wrong_ports(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1) as cluster:
         url = f"127.0.0.1:{cluster.nodes[1].http}"
-        there = ("--endpoint", url)
+        endpoint = ("--endpoint", url)
         for key in ("a/1", "a/2", "b"):
-            said("put", key, "v", *there)
-        assert "`dengine list" in said("get", "a/", "--prefix", *there, status=2)
-        assert said("list", "--prefix", "a/", "--keys", *there) == "a/1 a/2"
-        assert said("watch", "--prefix", "b", "--since", 1, "--limit", 1, *there) == "3 put b v"
-        assert "non-empty" in said("delete", "", "--prefix", *there, status=2)
-        assert said("delete", "a/", "--prefix", *there) == "2"
-        assert said("list", "--keys", *there) == "b"
-        assert "is not a health port" in said("status", "--health", url, status=3)
+            output("put", key, "v", *endpoint)
+        assert "`dengine list" in output("get", "a/", "--prefix", *endpoint, status=2)
+        assert output("list", "--prefix", "a/", "--keys", *endpoint) == "a/1 a/2"
+        event = output("watch", "--prefix", "b", "--since", 1, "--limit", 1, *endpoint)
+        assert event == "3 put b v"
+        assert "non-empty" in output("delete", "", "--prefix", *endpoint, status=2)
+        assert output("delete", "a/", "--prefix", *endpoint) == "2"
+        assert output("list", "--keys", *endpoint) == "b"
+        assert "is not a health port" in output("status", "--health", url, status=3)
 
 
-def test_status_tells_clusters_apart() -> None:
+def test_status_detects_nodes_of_different_clusters() -> None:
     nodes = [{"url": url, "node": 1, "term": 1, "formed": True, "cluster_id": url} for url in "ab"]
     assert [*advice(nodes)] == ["these nodes belong to different clusters: a is in a, b is in b"]
     assert not [*advice(nodes[:1])]
 
 
-def test_a_backup_becomes_a_cluster_as_the_page_says(tmp_path: Path) -> None:
+def test_documented_steps_restore_a_backup_into_a_cluster(tmp_path: Path) -> None:
     with dengine.open(tmp_path / "old") as store:
         store["k"] = "v"
         backup = Path(shutil.copy(store.snapshot(), tmp_path / "b"))
@@ -88,21 +89,21 @@ def test_a_backup_becomes_a_cluster_as_the_page_says(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
     first, *others = nodes = [cluster.join(i) for i in (1, 2, 3)]
     health = ("--health", ",".join(f"127.0.0.1:{node.health}" for node in nodes))
-    assert "gunzip" in said("restore", tmp_path / "b.gz", first.data, status=1)
-    assert "the backup first" in said("restore", first.data, backup, status=1)
-    said("restore", backup, first.data)
+    assert "gunzip" in output("restore", tmp_path / "b.gz", first.data, status=1)
+    assert "the backup first" in output("restore", first.data, backup, status=1)
+    output("restore", backup, first.data)
     try:
         for node in nodes:
             node.process = cluster.spawn(node.id)
         for node in others:
-            said("member", "add", node.id, f"127.0.0.1:{node.raft}", "--promote", *health)
-        assert f"127.0.0.1:{first.raft}" in said("member", "list", *health)
+            output("member", "add", node.id, f"127.0.0.1:{node.raft}", "--promote", *health)
+        assert f"127.0.0.1:{first.raft}" in output("member", "list", *health)
         assert cluster.get(3, "k").json == {"value": "v"}
-        assert "not queried: node 2, 3" in said("status", "--health", f"127.0.0.1:{first.health}")
-        assert "Raft port" in said("status", "--health", f"127.0.0.1:{first.raft}", status=3)
+        assert "not queried: node 2, 3" in output("status", "--health", f"127.0.0.1:{first.health}")
+        assert "Raft port" in output("status", "--health", f"127.0.0.1:{first.raft}", status=3)
         cluster.kill(3)
         shutil.rmtree(cluster.nodes[3].data)
         cluster.start(3)
-        assert "`dengine member replace 3`" in said("status", *health)
+        assert "`dengine member replace 3`" in output("status", *health)
     finally:
         cluster.stop()

@@ -1,4 +1,4 @@
-"""`dengine list`: what a line looks like, what is asked, and answers that break off."""
+"""`dengine list`: output format, requests, and truncated responses."""
 import ast
 import json
 import subprocess
@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dengine.cli import listing
-from tests.cli.test_cli import dengine
+from tests.cli.invoke import dengine
 from tests.client.test_ranges import ITEM, stream
 from tests.support.cluster import ROOT
 from tests.support.fake_node import Handler, Peer
@@ -20,12 +20,12 @@ STORE = {b"a": b"one", b"b/1": b"", b"b/2": b"two\n", b"b/\xff": b"\x1b[2J", b"c
 
 @pytest.fixture
 def at(peer: Peer) -> tuple[str, str]:
-    """The options that name a server which has STORE."""
+    """Fill the fake node with STORE, and return the options that point to it."""
     peer.store = {key: (value, 1) for key, value in STORE.items()}
     return "--endpoint", peer.url
 
 
-def test_what_is_printed(at: tuple[str, str]) -> None:
+def test_output_format(at: tuple[str, str]) -> None:
     assert dengine("list", *at).stdout_bytes.splitlines() == [
         b"a\tone", b"b/1\t", b"b/2\tb'two\\n'", b"b'b/\\xff'\tb'\\x1b[2J'", b"c\tb\"b'x'\""]
     assert dengine("list", "b/", "--keys", *at).output == "b/1\nb/2\nb'b/\\xff'\n"
@@ -35,7 +35,7 @@ def test_what_is_printed(at: tuple[str, str]) -> None:
         assert (empty.exit_code, empty.output) == (0, "")
 
 
-def test_what_is_asked(at: tuple[str, str], peer: Peer) -> None:
+def test_options_become_query_parameters(at: tuple[str, str], peer: Peer) -> None:
     options = ("--start", "b/1", "--end=b/\udcff", "--limit", "3", "--reverse")
     assert dengine("list", "b/", *options, "--keys", *at).output == "b/2\nb/1\n"
     assert dengine("list", "b/", *options, "--count", "--consistency", "lease", *at).output == "2\n"
@@ -44,27 +44,27 @@ def test_what_is_asked(at: tuple[str, str], peer: Peer) -> None:
 
 
 @given(st.binary() | st.text().map(str.encode))
-def test_what_is_shown_has_one_meaning(data: bytes) -> None:
+def test_escaping_is_reversible(data: bytes) -> None:
     text = listing.escape(data).decode()
-    assert text.isprintable(), "so there is no tab and no line end in it"
+    assert text.isprintable(), "it must not contain tabs or newlines"
     assert (ast.literal_eval(text) if text.startswith(listing.LITERALS) else text.encode()) == data
 
 
-@pytest.mark.parametrize(("options", "says"), [
+@pytest.mark.parametrize(("options", "message"), [
     (("--keys", "--count"), "are mutually exclusive"),
     (("b/", "--start", "c"), "The range is empty"),
     (("--start", "b", "--end", "a", "--reverse"), "--start is the lower bound"),
     (("--limit", "-1"), "--limit"),
-], ids=["two questions", "prefix", "bounds", "limit"])
-def test_a_mistake_is_explained(at: tuple[str, str], peer: Peer, options: tuple[str, ...],
-                                says: str) -> None:
+], ids=["keys and count", "prefix", "bounds", "limit"])
+def test_invalid_options_are_explained(at: tuple[str, str], peer: Peer, options: tuple[str, ...],
+                                       message: str) -> None:
     refused = dengine("list", *options, *at)
     assert (refused.exit_code, refused.stdout) == (2, "")
-    assert says in " ".join(refused.stderr.split())
+    assert message in " ".join(refused.stderr.split())
     assert not peer.requests
 
 
-def test_a_refusal(peer: Peer, closed: str) -> None:
+def test_unreachable_node_and_rejected_request(peer: Peer, closed: str) -> None:
     assert dengine("list", "--endpoint", closed, "--timeout", "0.2").exit_code == 3
     peer.fail = lambda h: h.problem(400, "bad_query") or True
     refused = dengine("list", "--endpoint", peer.url)
@@ -75,31 +75,32 @@ def test_a_refusal(peer: Peer, closed: str) -> None:
 LATE = {"revision": 1, "next": "k2", "code": "too_slow", "detail": "The time is over. Go on."}
 
 
-@pytest.mark.parametrize(("lines", "options", "printed", "says"), [
+@pytest.mark.parametrize(("lines", "options", "printed", "message"), [
     ([ITEM], (), "k\tv\n", "the last key received was k: pass it as --start to resume"),
     ([ITEM], ("--reverse",), "k\tv\n", "the last key received was k: pass it as --end to resume"),
     ([ITEM, LATE], ("--keys",), "k\n", "The time is over; the last key received was k"),
     ([], (), "", "nothing was printed, retry the command"),
 ], ids=["forward", "reverse", "too slow", "nothing"])
-def test_a_list_that_breaks_off_says_so(
-        peer: Peer, lines: list[object], options: tuple[str, ...], printed: str, says: str) -> None:
+def test_truncated_response_explains_how_to_resume(peer: Peer, lines: list[object],
+                                                   options: tuple[str, ...], printed: str,
+                                                   message: str) -> None:
     peer.fail = lambda h: stream(h, *lines)
     cut = dengine("list", *options, "--endpoint", peer.url)
     assert (cut.exit_code, cut.stdout, cut.stderr.count("\n")) == (3, printed, 1)
-    assert says in cut.stderr
+    assert message in cut.stderr
     assert "scan()" not in cut.stderr
 
 
 def endless(handler: Handler) -> bool:
-    """Lines until the client has gone, which raises a ConnectionError."""
+    """Stream lines until the client disconnects, which raises ConnectionError."""
     stream(handler)
     text = json.dumps({"key": "k", "value": "v" * 50_000, "revision": 1}).encode() + b"\n"
     while True:
         handler.wfile.write(b"%x\r\n%b\r\n" % (len(text), text))
 
 
-def test_a_reader_who_has_enough_ends_it(peer: Peer) -> None:
-    """As `head` does. Until then lines come while the answer goes on, in bounded memory."""
+def test_output_is_streamed_until_the_reader_closes_the_pipe(peer: Peer) -> None:
+    """Lines are printed as they arrive, in bounded memory, until a reader such as `head` exits."""
     peer.fail = endless
     command = [sys.executable, "-m", "dengine", "list", "--endpoint", peer.url]
     with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE,
@@ -110,13 +111,13 @@ def test_a_reader_who_has_enough_ends_it(peer: Peer) -> None:
         for _ in range(2):
             for _ in range(600):                    # 30 MB
                 assert listing.stdout.readline().startswith(b"k\tvvv")
-            sizes.append(most_memory(listing.pid))
+            sizes.append(peak_memory(listing.pid))
         listing.stdout.close()
-        said = listing.stderr.read()
-        assert (listing.wait(20), said) == (5, b"")
+        stderr = listing.stderr.read()
+        assert (listing.wait(20), stderr) == (5, b"")
     assert sizes[1] - sizes[0] < 4 << 10
 
 
-def most_memory(pid: int) -> int:
-    """In KiB, since the process began."""
+def peak_memory(pid: int) -> int:
+    """Return the peak resident memory of a process in KiB."""
     return int(Path(f"/proc/{pid}/status").read_text().partition("VmHWM:")[2].split()[0])

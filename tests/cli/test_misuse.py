@@ -1,5 +1,4 @@
-"""What a hurried or hostile user does to the commands: each time one clear message, the right exit
-status, and nothing lost."""
+"""Misuse of the commands gives one clear message and the right exit status, and loses no data."""
 from __future__ import annotations
 
 import os
@@ -36,7 +35,7 @@ def directory(tmp_path: Path) -> Path:
 
 
 # ------------------------------------------------------------------------------------ directories
-def test_a_backup_touches_no_file_but_its_own(directory: Path, tmp_path: Path) -> None:
+def test_backup_touches_no_other_files(directory: Path, tmp_path: Path) -> None:
     (tmp_path / "b.new").write_text("precious")
     assert run("backup", tmp_path, tmp_path / "b").exit_code == 1
     assert run("backup", directory, tmp_path / "b").exit_code == 0
@@ -44,8 +43,8 @@ def test_a_backup_touches_no_file_but_its_own(directory: Path, tmp_path: Path) -
     assert (tmp_path / "b.new").read_text() == "precious"
 
 
-def test_a_directory_that_is_filled_during_the_question(directory: Path, tmp_path: Path,
-                                                        monkeypatch: pytest.MonkeyPatch) -> None:
+def test_recover_refuses_a_target_filled_during_the_prompt(directory: Path, tmp_path: Path,
+                                                           monkeypatch: pytest.MonkeyPatch) -> None:
     new = tmp_path / "new"
     monkeypatch.setattr("click.confirm", lambda *_, **__: filled(new))
     refused = run("recover", directory, new)
@@ -54,18 +53,18 @@ def test_a_directory_that_is_filled_during_the_question(directory: Path, tmp_pat
         assert len(store) == 100
 
 
-def test_a_restore_that_was_killed(directory: Path, tmp_path: Path) -> None:
-    """A check says of it what a start does."""
+def test_interrupted_restore_is_detected(directory: Path, tmp_path: Path) -> None:
+    """`dengine check` and startup agree."""
     (directory / "meta").unlink()
     shutil.rmtree(directory / "log")
     (directory / "snapshot" / f"{9:016x}.snap.new").write_text("")
-    said = run("check", directory)
-    assert (said.exit_code, "after an interrupted restore" in said.output) == (2, True)
+    result = run("check", directory)
+    assert (result.exit_code, "after an interrupted restore" in result.output) == (2, True)
     with pytest.raises(CorruptionError):
         dengine.open(directory)
 
 
-def test_a_log_on_another_disk(directory: Path, tmp_path: Path) -> None:
+def test_log_directory_may_be_a_symlink(directory: Path, tmp_path: Path) -> None:
     (directory / "log").rename(tmp_path / "elsewhere")
     (directory / "log").symlink_to(tmp_path / "elsewhere")
     assert run("check", directory).exit_code == 0
@@ -73,15 +72,15 @@ def test_a_log_on_another_disk(directory: Path, tmp_path: Path) -> None:
         assert len(store) == 100
 
 
-def test_what_is_looked_at_is_not_mended(directory: Path) -> None:
+def test_recover_without_a_target_does_not_repair_meta(directory: Path) -> None:
     change(directory / "meta", PAGE + 20, b"\xff")
     before = (directory / "meta").read_bytes()
     assert run("recover", directory).exit_code == 0
     assert (directory / "meta").read_bytes() == before
 
 
-def test_a_repair_keeps_what_it_gives_up(directory: Path) -> None:
-    """Also what stands behind the damage in the same file, which the log goes on using."""
+def test_repair_keeps_a_copy_of_the_damaged_segment(directory: Path) -> None:
+    """The copy includes the records after the damage, which the log will overwrite."""
     segment = directory / "log" / f"{1:016x}.seg"
     change(segment, 3 * PAGE + 500, b"\xff")
     damaged = segment.read_bytes()
@@ -89,7 +88,7 @@ def test_a_repair_keeps_what_it_gives_up(directory: Path) -> None:
     assert segment.with_suffix(".seg.corrupt").read_bytes() == damaged
 
 
-def test_a_hard_state_of_a_newer_format_is_not_replaced(directory: Path, tmp_path: Path) -> None:
+def test_rejoin_keeps_a_hard_state_of_a_newer_format(directory: Path, tmp_path: Path) -> None:
     for slot in (0, PAGE):
         change(directory / "meta", slot + 8, b"\x63")
     before = (directory / "meta").read_bytes()
@@ -102,28 +101,28 @@ def test_a_hard_state_of_a_newer_format_is_not_replaced(directory: Path, tmp_pat
 
 
 # ----------------------------------------------------------------------------------- configuration
-def test_text_in_the_environment_may_be_quoted(tmp_path: Path) -> None:
+def test_environment_values_may_be_quoted(tmp_path: Path) -> None:
     file = tmp_path / "n1.toml"
     file.write_text('[cluster]\nnode_id = 1\ndb_root_dir = "here"\n'
                     'initial_cluster = [{ id = 1, address = "127.0.0.1:9081" }]\n')
-    for said in ("/there", '"/there"', "'/there'"):
-        got = config.load(file, environ={"DENGINE__CLUSTER__DB_ROOT_DIR": said})
+    for value in ("/there", '"/there"', "'/there'"):
+        got = config.load(file, environ={"DENGINE__CLUSTER__DB_ROOT_DIR": value})
         assert str(got.cluster.db_root_dir) == "/there"
 
 
 @pytest.mark.parametrize("text", ["a = " + "[" * 5000, "a = " + "9" * 5000])
-def test_a_file_that_the_parser_cannot_take(text: str) -> None:
+def test_toml_beyond_the_limits_of_the_parser_is_refused(text: str) -> None:
     with pytest.raises(ConfigError, match=r"n1.toml: invalid TOML"):
         config.loads(text, "n1.toml")
 
 
-def test_a_path_that_is_too_long() -> None:
+def test_overlong_configuration_path_is_refused() -> None:
     with pytest.raises(ConfigError, match="too long"):
         config.load("n" * 300, environ={})
 
 
-# ------------------------------------------------------------------------------------- over a wire
-def test_ctrl_c_during_a_write_does_not_say_that_nothing_was_changed() -> None:
+# ------------------------------------------------------------------------------------------ network
+def test_ctrl_c_during_a_write_reports_an_unknown_outcome() -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         silent.settimeout(WAIT_S)
         command = [sys.executable, "-m", "dengine", "put", "k", "v", "--timeout", "60",
@@ -133,11 +132,11 @@ def test_ctrl_c_during_a_write_does_not_say_that_nothing_was_changed() -> None:
             with connection:
                 connection.recv(1)
                 put.send_signal(signal.SIGINT)
-                _, said = put.communicate(timeout=WAIT_S)
-    assert (put.returncode, "may or may not be applied" in said) == (4, True)
+                _, stderr = put.communicate(timeout=WAIT_S)
+    assert (put.returncode, "may or may not be applied" in stderr) == (4, True)
 
 
-def test_a_health_port_that_speaks_no_http() -> None:
+def test_status_reports_a_non_http_port_as_down() -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         command = [sys.executable, "-m", "dengine", "status", "--health",
                    f"127.0.0.1:{other.getsockname()[1]}"]
@@ -151,18 +150,18 @@ def test_a_health_port_that_speaks_no_http() -> None:
     assert "down" in out
 
 
-def test_a_host_that_no_resolver_takes() -> None:
+def test_invalid_host_name_is_reported_as_unavailable() -> None:
     assert run("get", "k", "--endpoint", "http://a..b:1", "--timeout", "0.2").exit_code == 3
 
 
 @pytest.mark.parametrize("value", [None, 7, [b"a", b"b"], {"a": 1}])
-def test_a_value_that_is_none(value: Any) -> None:
+def test_value_of_the_wrong_type_is_refused(value: Any) -> None:
     with Client("127.0.0.1:1") as client, pytest.raises(TypeError):
         client.put(b"k", value)
 
 
-def test_output_that_is_lost(directory: Path) -> None:
-    """Status 1 of `check` would mean that a start repairs it."""
+def test_check_with_unwritable_output_exits_with_status_5(directory: Path) -> None:
+    """Status 1 would mean that the directory is repairable."""
     with open("/dev/full", "w") as full:
         done = subprocess.run([sys.executable, "-m", "dengine", "check", str(directory)],
                               stdout=full, stderr=subprocess.PIPE, text=True, timeout=WAIT_S)

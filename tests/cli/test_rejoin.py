@@ -1,4 +1,4 @@
-"""`dengine rejoin`: a node that lost its vote, with real processes."""
+"""`dengine rejoin`: bring back a node that lost its hard state. Uses real processes."""
 
 import shutil
 from collections.abc import Callable, Iterator
@@ -12,7 +12,7 @@ from dengine.cli import root
 from tests.support.cluster import Cluster, eventually
 
 SETTLE_S = 5.0
-ELECTION_S = 3.0        # more than two of the longest election time-outs
+ELECTION_S = 3.0        # more than twice the maximum election timeout
 PAGE = 4096
 
 
@@ -50,14 +50,14 @@ def put(cluster: Cluster, node: int, key: str) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("damage", [missing, damaged, older], ids=lambda f: f.__name__)
-def test_a_node_without_its_vote_comes_back(
-        cluster: Cluster, damage: Callable[[Path, bytes], None]) -> None:
+def test_node_that_lost_its_hard_state_can_rejoin(cluster: Cluster,
+                                                  damage: Callable[[Path, bytes], None]) -> None:
     leader = cluster.wait_leader()
     victim = next(i for i in (1, 2, 3) if i != leader)
     meta = cluster.nodes[victim].data / "meta"
     before = meta.read_bytes()
     put(cluster, leader, "a")
-    cluster.kill(leader)                        # a later term, in every log
+    cluster.kill(leader)                        # puts a later term into every log
     now = cluster.wait_leader(other_than=[leader])
     put(cluster, now, "b")
     cluster.start(leader)
@@ -71,7 +71,7 @@ def test_a_node_without_its_vote_comes_back(
     others = [i for i in (1, 2, 3) if i != victim]
     term = cluster.health(cluster.wait_leader())["term"]  # type: ignore[index]
 
-    cluster.terminate(others[0])                # not all others can answer
+    cluster.terminate(others[0])                # rejoin needs all other nodes
     lost = meta.read_bytes() if meta.exists() else None
     assert rejoin(cluster, victim, *others).exit_code == 3
     assert rejoin(cluster, victim, others[1]).exit_code == 3
@@ -81,10 +81,10 @@ def test_a_node_without_its_vote_comes_back(
 
     done = rejoin(cluster, victim, *others)
     assert done.exit_code == 0, done.output
-    said = scan_directory(str(cluster.nodes[victim].data)).meta
-    assert said is not None
-    assert (said["vote"], said["doubt"]) == (victim, 1)     # so it votes for nobody else in it
-    assert said["term"] >= term
+    state = scan_directory(str(cluster.nodes[victim].data)).meta
+    assert state is not None
+    assert (state["vote"], state["doubt"]) == (victim, 1)     # it cannot vote again in this term
+    assert state["term"] >= term
     cluster.start(victim)
     cluster.wait_caught_up(victim)
     eventually("it recovers", lambda: (cluster.health(victim) or {}).get("recovering") is False,
@@ -96,15 +96,16 @@ def test_a_node_without_its_vote_comes_back(
         assert cluster.get(victim, key, "eventual").status == 200
     leader = cluster.wait_leader()
     gone = next(i for i in others if i != leader) if leader == victim else leader
-    cluster.kill(gone)                          # it counts again: two of three go on
+    cluster.kill(gone)                          # its vote counts again towards the quorum
     put(cluster, cluster.wait_leader(other_than=[gone]), "c")
     again = rejoin(cluster, gone, victim, next(i for i in others if i != gone))
     assert (again.exit_code, "has a valid hard state" in again.output) == (0, True)
 
 
 @pytest.mark.long
-def test_an_older_copy_of_a_directory(cluster: Cluster, tmp_path: Path) -> None:
-    """Put back beside nodes that know of a later start, it stops by itself: it forgot votes."""
+def test_node_restored_from_an_old_copy_stops_until_it_rejoins(cluster: Cluster,
+                                                               tmp_path: Path) -> None:
+    """It may have forgotten votes, so it stops when its peers know of a later start."""
     leader = cluster.wait_leader()
     victim, third = (i for i in (1, 2, 3) if i != leader)
     put(cluster, leader, "a")
@@ -120,9 +121,9 @@ def test_an_older_copy_of_a_directory(cluster: Cluster, tmp_path: Path) -> None:
     shutil.copytree(older, data)
     process = cluster.nodes[victim].process = cluster.spawn(victim)
     assert process.wait(10) == 1
-    told = cluster.nodes[victim].log.read_text()
-    assert "knows of a later start" in told
-    assert "dengine rejoin" in told
+    log = cluster.nodes[victim].log.read_text()
+    assert "knows of a later start" in log
+    assert "dengine rejoin" in log
     (data / "meta").rename(data / "meta.older")
     assert rejoin(cluster, victim, leader, third).exit_code == 0
     cluster.start(victim)
@@ -131,7 +132,7 @@ def test_an_older_copy_of_a_directory(cluster: Cluster, tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_until_it_has_caught_up_its_vote_helps_nobody(cluster: Cluster) -> None:
+def test_vote_of_a_rejoined_node_counts_only_after_it_catches_up(cluster: Cluster) -> None:
     leader = cluster.wait_leader()
     victim, third = (i for i in (1, 2, 3) if i != leader)
     put(cluster, leader, "a")
@@ -147,7 +148,7 @@ def test_until_it_has_caught_up_its_vote_helps_nobody(cluster: Cluster) -> None:
     put(cluster, cluster.wait_leader(), "b")
 
 
-def test_a_node_that_forgot_its_terms_is_no_witness(cluster: Cluster) -> None:
+def test_rejoin_refuses_to_rely_on_a_wiped_node(cluster: Cluster) -> None:
     leader = cluster.wait_leader()
     victim, wiped = (i for i in (1, 2, 3) if i != leader)
     put(cluster, leader, "a")
@@ -164,7 +165,7 @@ def test_a_node_that_forgot_its_terms_is_no_witness(cluster: Cluster) -> None:
 
 
 @pytest.mark.long
-def test_of_another_cluster(cluster: Cluster, tmp_path: Path) -> None:
+def test_rejoin_refuses_nodes_of_another_cluster(cluster: Cluster, tmp_path: Path) -> None:
     leader = cluster.wait_leader()
     victim = next(i for i in (1, 2, 3) if i != leader)
     put(cluster, leader, "a")

@@ -1,4 +1,4 @@
-"""`dengine repair`: what is left of a damaged directory, what that costs, what is left alone."""
+"""`dengine repair`: what it keeps, what it discards, and which directories it leaves alone."""
 
 import shutil
 from collections.abc import Callable
@@ -22,7 +22,7 @@ def run(*words: str | Path, typed: str = "") -> Result:
 
 
 def segments(directory: Path) -> list[Path]:
-    """Those that hold records."""
+    """Return the segments that contain records."""
     return [f for f in sorted((directory / "log").glob("*.seg")) if any(f.read_bytes())]
 
 
@@ -42,7 +42,7 @@ def flip_last_record(directory: Path) -> None:
 
 
 def flip_beginning(directory: Path, number: int = 2) -> None:
-    """Header and first record: without the one, the other says whose segment it is."""
+    """Damage the header and the first record, since either one identifies the segment."""
     flip(segments(directory)[number], 40)
     flip(segments(directory)[number], 3 * 4096 + 40)
 
@@ -65,7 +65,7 @@ def directory(tmp_path: Path) -> Path:
     return tmp_path / "db"
 
 
-def test_what_an_earlier_repair_kept_stays(directory: Path) -> None:
+def test_repair_keeps_files_set_aside_by_an_earlier_repair(directory: Path) -> None:
     flip_beginning(directory)
     assert run("repair", directory, "--yes").exit_code == 0
     kept = {f.read_bytes() for f in (directory / "log").glob("*.corrupt")}
@@ -81,9 +81,9 @@ def test_what_an_earlier_repair_kept_stays(directory: Path) -> None:
 
 
 @pytest.mark.parametrize("damage", DAMAGE, ids=lambda f: f.__name__)
-def test_what_is_left_goes_on(directory: Path, damage: Callable[[Path], None]) -> None:
+def test_store_is_usable_after_repair(directory: Path, damage: Callable[[Path], None]) -> None:
     with dengine.open(directory) as store:
-        whole, revision = dict(store.items()), store.revision
+        original, revision = dict(store.items()), store.revision
     damage(directory)
     with pytest.raises(CorruptionError, match="dengine repair"):
         dengine.open(directory)
@@ -101,14 +101,14 @@ def test_what_is_left_goes_on(directory: Path, damage: Callable[[Path], None]) -
         with dengine.open(directory) as store:
             kept = dict(store.items())
             assert kept.keys() - {b"new"}
-            assert kept.keys() <= whole.keys() | {b"new"}
+            assert kept.keys() <= original.keys() | {b"new"}
             assert JUMP < store.revision < JUMP + revision + 5 * (again + 1)
             store[b"new"] = b"%d" % again
     assert run("check", directory).exit_code < 2
 
 
-def test_a_prefix_is_left(directory: Path) -> None:
-    """All that was written before the damage, and nothing of what came after."""
+def test_repair_keeps_a_prefix_of_the_log(directory: Path) -> None:
+    """Everything written before the damage is kept, and nothing written after it."""
     damaged = segments(directory)[1]
     flip(damaged, len(damaged.read_bytes().rstrip(b"\0")) - 20)     # its last record
     assert run("repair", directory, "--yes").exit_code == 0
@@ -121,11 +121,11 @@ def test_a_prefix_is_left(directory: Path) -> None:
     assert list((directory / "log").glob("*.seg.corrupt"))
 
 
-def test_an_older_meta(directory: Path, tmp_path: Path) -> None:
+def test_repair_of_an_outdated_meta(directory: Path, tmp_path: Path) -> None:
     old = (directory / "meta").read_bytes()
     with small_store(directory, "DiskFirst") as store:      # another term
         fill(store, PUTS, 1)
-        whole = dict(store.items())
+        original = dict(store.items())
     (directory / "meta").write_bytes(old)
     with pytest.raises(CorruptionError, match="vote is lost"):
         dengine.open(directory)
@@ -133,10 +133,10 @@ def test_an_older_meta(directory: Path, tmp_path: Path) -> None:
     assert done.exit_code == 0, done.output
     assert "the node's vote is lost" in done.output
     with dengine.open(directory) as store:
-        assert dict(store.items()) == whole
+        assert dict(store.items()) == original
 
 
-def test_a_snapshot_that_is_damaged_with_the_log_gone(directory: Path) -> None:
+def test_repair_falls_back_to_the_older_snapshot_when_the_log_is_gone(directory: Path) -> None:
     with dengine.open(directory) as store:
         store.snapshot()
         before = dict(store.items())
@@ -153,14 +153,14 @@ def test_a_snapshot_that_is_damaged_with_the_log_gone(directory: Path) -> None:
         assert dict(store.items()) == before
 
 
-def test_what_needs_none_is_left_alone(directory: Path) -> None:
+def test_intact_directory_is_left_alone(directory: Path) -> None:
     before = contents(directory)
     done = run("repair", directory, "--yes")
     assert (done.exit_code, "needs no repair" in done.output) == (0, True)
     assert contents(directory) == before
 
 
-def test_one_that_is_open_is_left_alone(directory: Path) -> None:
+def test_open_directory_is_left_alone(directory: Path) -> None:
     with dengine.open(directory):
         done = run("repair", directory, "--yes")
     assert done.exit_code == 1
@@ -177,8 +177,8 @@ def zeros_for_meta(directory: Path) -> None:
 
 @pytest.mark.parametrize("saved", [False, True])
 @pytest.mark.parametrize("damage", [no_meta, zeros_for_meta], ids=lambda f: f.__name__)
-def test_without_meta(directory: Path, damage: Callable[[Path], None], saved: bool) -> None:
-    """Log and snapshots say whose they are; who votes may stand in a snapshot only."""
+def test_repair_rebuilds_meta(directory: Path, damage: Callable[[Path], None], saved: bool) -> None:
+    """The log and snapshots identify the node. The voters may be recorded only in a snapshot."""
     if saved:
         with small_store(directory, "DiskFirst") as store:
             for _ in range(2):
@@ -188,7 +188,7 @@ def test_without_meta(directory: Path, damage: Callable[[Path], None], saved: bo
             pass
         assert not (directory / "log" / f"{1:016x}.seg").exists()
     with dengine.open(directory) as store:
-        whole, revision = dict(store.items()), store.revision
+        original, revision = dict(store.items()), store.revision
     damage(directory)
     with pytest.raises(CorruptionError, match="vote is lost"):
         dengine.open(directory)
@@ -200,13 +200,13 @@ def test_without_meta(directory: Path, damage: Callable[[Path], None], saved: bo
     assert done.exit_code == 0, done.output
     for _ in range(2):
         with dengine.open(directory) as store:
-            assert dict(store.items()) == whole
+            assert dict(store.items()) == original
             assert store.revision == JUMP + revision
     assert run("check", directory).exit_code == 0
 
 
-def test_without_meta_in_a_cluster(tmp_path: Path) -> None:
-    """It may have voted: only the others know."""
+def test_meta_of_a_cluster_member_is_not_rebuilt(tmp_path: Path) -> None:
+    """The node may have voted, and only its peers would know."""
     shutil.unpack_archive(archive("e12d8fd"), tmp_path)
     (tmp_path / "n1" / "meta").unlink()
     done = run("repair", tmp_path / "n1", "--yes")
@@ -215,7 +215,7 @@ def test_without_meta_in_a_cluster(tmp_path: Path) -> None:
     assert not (tmp_path / "n1" / "meta").exists()
 
 
-def test_without_anything(directory: Path) -> None:
+def test_repair_fails_when_nothing_is_usable(directory: Path) -> None:
     kept = directory.with_name("kept")
     shutil.copytree(directory, kept)
     (directory / "meta").unlink()

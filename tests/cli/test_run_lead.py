@@ -1,5 +1,7 @@
-"""`dengine run --lead` as real processes, which are stopped and killed: what one of them has
-started never runs beside what the next one has."""
+"""`dengine run --lead`, with real processes that are paused and killed.
+
+The commands of two successive leaders must never run at the same time.
+"""
 from __future__ import annotations
 
 import os
@@ -21,7 +23,7 @@ from tests.support.cluster import ROOT, Cluster, eventually
 from tests.support.processes import finish
 
 SOON_S = 15.0
-# It writes its token again and again, here and in a session of its own, and obeys no SIGTERM.
+# Ignores SIGTERM and keeps logging its fencing token, also from a child in a separate session.
 STUBBORN = """
 trap '' TERM
 loop='while :; do echo "$DENGINE_TOKEN" >> "$LOG"; sleep 0.01; done'
@@ -44,7 +46,7 @@ def start(url: str, name: str, *command: str, **more: Any) -> subprocess.Popen[b
                              *command], env=environment, **more)
 
 
-def test_it_ends_as_its_command_does(url: str) -> None:
+def test_exit_status_is_that_of_the_command(url: str) -> None:
     wanted: list[tuple[tuple[str, ...], int, str]] = [
         (("--", "sh", "-c", 'echo "$DENGINE_LOCK" $((DENGINE_TOKEN > 0)); exit 7'), 7, "n0 1\n"),
         (("echo", "--All", "-x"), 0, "--All -x\n"),
@@ -52,11 +54,11 @@ def test_it_ends_as_its_command_does(url: str) -> None:
         (("no-such-command",), 127, ""),
         (("/etc/passwd",), 126, "")]
     running = [start(url, f"n{n}", *command) for n, (command, _, _) in enumerate(wanted)]
-    assert [finish(run)[:2] for run in running] == [(status, said) for _, status, said in wanted]
+    assert [finish(run)[:2] for run in running] == [(status, out) for _, status, out in wanted]
 
 
-def test_signals_are_for_the_command(url: str, tmp_path: Path) -> None:
-    """And what it leaves behind ends with it."""
+def test_signals_are_forwarded_to_the_command(url: str, tmp_path: Path) -> None:
+    """Processes that the command leaves behind are killed when it exits."""
     left = tmp_path / "left"
     run = start(url, "signals", "--", "sh", "-c", f"""
         setsid sh -c 'echo $$ > {left}; exec sleep 100' &
@@ -80,12 +82,12 @@ def test_signals_are_for_the_command(url: str, tmp_path: Path) -> None:
         eventually("another one waits", lambda: client.count("signals/") == 2, SOON_S)
         other.terminate()
         assert finish(other)[0] == 128 + signal.SIGTERM
-        assert client.count("signals/") == 1, "it has no place any more"
+        assert client.count("signals/") == 1, "the waiter must have left the queue"
     assert finish(waiting)[0] == 0
 
 
-def test_nothing_goes_on_beside_the_next_leader(url: str, tmp_path: Path) -> None:
-    """`dengine run` stands still; it is killed; its lease is ended; its keeper is killed."""
+def test_commands_of_successive_leaders_never_overlap(url: str, tmp_path: Path) -> None:
+    """`dengine run` is paused, is killed, has its lease revoked, and loses its watchdog."""
     log = tmp_path / "log"
     log.touch()
 
@@ -111,48 +113,48 @@ def test_nothing_goes_on_beside_the_next_leader(url: str, tmp_path: Path) -> Non
         eventually("the first leads again", lambda: next_leads(3), SOON_S)
         client._revoke(int(next(client.keys("only/"))[-16:], 16), None)
         eventually("the first leads once more", lambda: next_leads(4), SOON_S)
-        keepers = subprocess.run(["pgrep", "-P", str(first.pid)], capture_output=True, text=True,
-                                 check=True).stdout.split()
-        assert len(keepers) == 1
-        os.kill(int(keepers[0]), signal.SIGKILL)
-        status, _, said = finish(first)
-        assert (status, "because its watchdog" in said) == (137, True)
+        watchdogs = subprocess.run(["pgrep", "-P", str(first.pid)], capture_output=True, text=True,
+                                   check=True).stdout.split()
+        assert len(watchdogs) == 1
+        os.kill(int(watchdogs[0]), signal.SIGKILL)
+        status, _, output = finish(first)
+        assert (status, "because its watchdog" in output) == (137, True)
         finish(second)
         before = log.stat().st_size
-        assert tokens() == sorted(tokens()), "none wrote after the next one had begun"
+        assert tokens() == sorted(tokens()), "an old leader wrote after its successor"
         with client.lock("only", timeout=SOON_S):
             assert log.stat().st_size == before
 
 
-def test_ctrl_c_is_for_the_command(url: str) -> None:
-    """Once, although all processes of a terminal hear it."""
+def test_ctrl_c_reaches_the_command_once(url: str) -> None:
+    """The terminal already signals the whole process group, so it must not be forwarded."""
     ours, child_end = pty.openpty()
     run = start(url, "terminal", "--", "sh", "-c",
                 "trap 'echo int; exit 5' INT; echo ready; while :; do sleep 0.02; done",
                 stdin=child_end, stdout=child_end, stderr=child_end, start_new_session=True,
                 preexec_fn=lambda: os.close(os.open(os.ttyname(child_end), os.O_RDWR)))
     os.close(child_end)
-    said = b""
+    output = b""
     try:
-        while b"ready" not in said:
-            said += os.read(ours, 1024)
+        while b"ready" not in output:
+            output += os.read(ours, 1024)
         os.write(ours, b"\x03")
         assert run.wait(SOON_S) == 5
-        with suppress(OSError):                 # it has no other end any more
+        with suppress(OSError):                 # the other end is closed
             while more := os.read(ours, 1024):
-                said += more
-        assert said.count(b"int\r\n") == 1
-        assert b"Traceback" not in said
+                output += more
+        assert output.count(b"int\r\n") == 1
+        assert b"Traceback" not in output
     finally:
         run.kill()
         os.close(ours)
 
 
-def test_a_keeper_may_end_while_it_is_told_of_a_renewal() -> None:
-    kept = Supervisor(None, 1.0, ("true",))
+def test_watchdog_may_exit_with_a_renewal_unread() -> None:
+    supervisor = Supervisor(None, 1.0, ("true",))
     ended = watchdog.ENDED.pack(watchdog.EXITED, 7)
-    with kept.channel:
-        with kept.child_end:
-            kept.send(watchdog.UNTIL.pack(0, 1.0))
-            kept.child_end.send(ended)
-        assert kept.read_report() == ended
+    with supervisor.channel:
+        with supervisor.child_end:
+            supervisor.send(watchdog.UNTIL.pack(0, 1.0))
+            supervisor.child_end.send(ended)
+        assert supervisor.read_report() == ended

@@ -1,7 +1,7 @@
-"""Every command of the CLI, against three nodes that `dengine init --secure` made.
+"""Every CLI command, against three nodes created by `dengine init --secure`.
 
-The cluster has TLS and tokens, and holds a lease, a lock and a state machine. The test goes through
-the life of such a cluster, and fails at its end if a command was left out.
+The cluster uses TLS and tokens, and holds a lease, a lock and a state machine. The test follows its
+whole life cycle, and fails at the end if any command was not exercised.
 """
 from __future__ import annotations
 
@@ -27,47 +27,47 @@ from tests.support.cluster import CONTEXTS, ROOT, START_S, Cluster, eventually
 TTL_S = 600
 
 
-def commands(group: click.Group = root, above: str = "") -> Iterator[str]:
+def commands(group: click.Group = root, prefix: str = "") -> Iterator[str]:
     context = click.Context(group)
     for name in group.list_commands(context):
         command = group.get_command(context, name)
         if isinstance(command, click.Group):
-            yield from commands(command, f"{above}{name} ")
+            yield from commands(command, f"{prefix}{name} ")
         else:
-            yield above + name
+            yield prefix + name
 
 
 class Secured(Cluster):
-    """The nodes, and their operator, who notes each command that he has used."""
+    """A secured cluster that records which CLI commands were run against it."""
 
     lease = ""
 
-    def __init__(self, folder: Path, environment: pytest.MonkeyPatch) -> None:
-        super().__init__(folder / "logs")
-        self.folder, self.environment = folder, environment
+    def __init__(self, directory: Path, environment: pytest.MonkeyPatch) -> None:
+        super().__init__(directory / "logs")
+        self.directory, self.environment = directory, environment
         self.used: set[str] = set()
         flags = three_ports()
-        self.do("init", folder, "--secure", "--yes", *flags)
+        self.do("init", directory, "--secure", "--yes", *flags)
         for i, node in self.nodes.items():
             node.http, node.health, node.raft = (int(str(port)) + i - 1 for port in flags[1::2])
             with self.file(i).open("a") as file:
                 file.write('\n[machines]\nledger = "examples.ledger:Ledger"\n')
-        environment.setenv("DENGINE_CA", str(folder / "ca.crt"))
-        self.name_nodes()
+        environment.setenv("DENGINE_CA", str(directory / "ca.crt"))
+        self.export_addresses()
 
-    def name_nodes(self) -> None:
+    def export_addresses(self) -> None:
         for variable, port in (("DENGINE_ENDPOINT", "http"), ("DENGINE_HEALTH", "health")):
             ports = [getattr(node, port) for node in self.nodes.values()]
             self.environment.setenv(variable, ",".join(f"https://127.0.0.1:{p}" for p in ports))
             for each in ports:
                 self.environment.setitem(
-                    CONTEXTS, each, ssl.create_default_context(cafile=self.folder / "ca.crt"))
+                    CONTEXTS, each, ssl.create_default_context(cafile=self.directory / "ca.crt"))
 
     def file(self, i: int) -> Path:
-        return self.folder / f"n{i}.toml"
+        return self.directory / f"n{i}.toml"
 
     def data(self, i: int) -> Path:
-        return self.folder / "db" / f"n{i}"
+        return self.directory / "db" / f"n{i}"
 
     def url(self, i: int) -> str:
         return f"https://127.0.0.1:{self.nodes[i].health}"
@@ -99,7 +99,7 @@ def test_every_command(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in [name for name in os.environ if name.startswith("DENGINE_")]:
         monkeypatch.delenv(name)
     with Secured(tmp_path, monkeypatch) as nodes:
-        make_tokens(nodes)
+        create_tokens(nodes)
         with nodes.client() as client, client.lock("app/lock", TTL_S):
             client.machine("ledger").pay_in("ann", 7)
             use_keys(nodes)
@@ -110,11 +110,11 @@ def test_every_command(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         nodes.stop()
         work_on_directories(nodes)
         start_all_at_once(nodes)
-    assert nodes.used == {*commands()}, "a command has no place in this test"
+    assert nodes.used == {*commands()}, "a command is not covered by this test"
 
 
-def make_tokens(nodes: Secured) -> None:
-    own = (nodes.data(2) / "admin.token").read_text().strip()       # the first node refuses it
+def create_tokens(nodes: Secured) -> None:
+    own = (nodes.data(2) / "admin.token").read_text().strip()       # not valid on node 1
     admin = nodes.do("token new", "admin", "--admin", token=own)
     nodes.environment.setenv("DENGINE_ACCESS_TOKEN", admin)
     assert "only on its own node" in nodes.do("snapshot", token=own, status=1)
@@ -127,8 +127,8 @@ def make_tokens(nodes: Secured) -> None:
                   ("status", "--health", f"https://admin:{admin}@127.0.0.1:1"),
                   ("transfer", "--health", f"https://admin:{admin}@127.0.0.1:1"),
                   ("get", "k", "--endpoint", f"https://admin:{admin}@127.0.0.1:99999")):
-        said = nodes.do(*words, status=1 if words[0] == "token revoke" else 2)
-        assert admin.partition(".")[2] not in said
+        output = nodes.do(*words, status=1 if words[0] == "token revoke" else 2)
+        assert admin.partition(".")[2] not in output
 
 
 def use_keys(nodes: Secured) -> None:
@@ -142,7 +142,7 @@ def use_keys(nodes: Secured) -> None:
     nodes.do("delete", "app/b", token=web)
     assert "lacks 'write' on 'b'" in nodes.do("put", "b", "1", token=web, status=1)
     assert "lacks 'admin'" in nodes.do("transfer", token=web, status=1)
-    log = nodes.folder / "run.log"
+    log = nodes.directory / "run.log"
     with nodes.process(log, "run", "--lead", "app/job", "--", "sh", "-c",
                        "echo $DENGINE_LOCK; exit 9") as job:
         assert (job.wait(START_S), "app/job" in log.read_text().splitlines()) == (9, True)
@@ -166,18 +166,18 @@ def operate(nodes: Secured) -> None:
         ("dengine", False)] * 3
     assert "only its public status" in nodes.do("status", token="a.b")
     assert "has level" in nodes.do("upgrade")
-    heir = nodes.wait_leader() % 3 + 1
-    assert nodes.do("transfer", "--to", heir) == f"node {heir} leads"
-    nodes.do("certificates", "--out", nodes.folder, "--client", "shop", "--days", 1)
+    target = nodes.wait_leader() % 3 + 1
+    assert nodes.do("transfer", "--to", target) == f"node {target} leads"
+    nodes.do("certificates", "--out", nodes.directory, "--client", "shop", "--days", 1)
     nodes.do("token new", "shop", "--read", "--for-certificate", "shop")
     with pytest.MonkeyPatch.context() as environment:
         environment.delenv("DENGINE_ACCESS_TOKEN")
-        environment.setenv("DENGINE_CERTIFICATE", str(nodes.folder / "shop.crt"))
-        environment.setenv("DENGINE_KEY", str(nodes.folder / "shop.key"))
+        environment.setenv("DENGINE_CERTIFICATE", str(nodes.directory / "shop.crt"))
+        environment.setenv("DENGINE_KEY", str(nodes.directory / "shop.key"))
         assert nodes.do("get", "app/a") == "1"
 
 
-def assert_whole(nodes: Secured, directory: Path) -> None:
+def assert_intact(nodes: Secured, directory: Path) -> None:
     with dengine.open(directory, machines={"ledger": Ledger()}) as store:
         item = store.item("leased")
         assert item is not None
@@ -187,31 +187,31 @@ def assert_whole(nodes: Secured, directory: Path) -> None:
 
 def back_up(nodes: Secured) -> None:
     nightly = nodes.do("token new", "nightly", "--backup")
-    leader, folder = nodes.url(nodes.wait_leader()), nodes.folder
+    leader, directory = nodes.url(nodes.wait_leader()), nodes.directory
     assert "revision" in nodes.do("snapshot", "--health", leader, token=nightly)
-    nodes.do("backup", leader, folder / "first", token=nightly)
+    nodes.do("backup", leader, directory / "first", token=nightly)
     assert "lacks 'read'" in nodes.do("get", "app/a", token=nightly, status=1)
-    nodes.do("restore", folder / "first", folder / "alone")
-    assert "has level" in nodes.do("upgrade", folder / "alone")
-    nodes.do("backup", folder / "alone", folder / "second")
-    nodes.do("restore", folder / "second", folder / "again")
-    assert_whole(nodes, folder / "again")
-    (folder / "alone" / "meta").unlink()
-    nodes.do("repair", folder / "alone", "--yes")
-    assert_whole(nodes, folder / "alone")
-    with dengine.open(folder / "again", machines={"ledger": Ledger()}) as store:
+    nodes.do("restore", directory / "first", directory / "alone")
+    assert "has level" in nodes.do("upgrade", directory / "alone")
+    nodes.do("backup", directory / "alone", directory / "second")
+    nodes.do("restore", directory / "second", directory / "again")
+    assert_intact(nodes, directory / "again")
+    (directory / "alone" / "meta").unlink()
+    nodes.do("repair", directory / "alone", "--yes")
+    assert_intact(nodes, directory / "alone")
+    with dengine.open(directory / "again", machines={"ledger": Ledger()}) as store:
         assert store.count("app/lock/") == 1
 
 
 def change_members(nodes: Secured) -> None:
-    """A follower loses its vote; then a fourth node comes, loses its directory, and goes."""
+    """A follower rejoins. Then a fourth node is added, wiped, replaced and removed."""
     lost = nodes.wait_leader() % 3 + 1
     nodes.terminate(lost)
     (nodes.data(lost) / "meta").unlink()
     nodes.do("rejoin", nodes.data(lost), "--config-path", nodes.file(lost), "--health",
              ",".join(nodes.url(i) for i in nodes.alive()))
     nodes.start(lost)
-    nodes.do("certificates", "--out", nodes.folder, "n4=127.0.0.1")
+    nodes.do("certificates", "--out", nodes.directory, "n4=127.0.0.1")
     first, new = nodes.nodes[1], nodes.join(4)
     text = nodes.file(1).read_text()
     for old, changed in (
@@ -221,7 +221,7 @@ def change_members(nodes: Secured) -> None:
             ("},\n]", f'}},\n{{ id = 4, address = "127.0.0.1:{new.raft}", role = 4 }}]')):
         text = text.replace(old, changed)
     nodes.file(4).write_text(text)
-    nodes.name_nodes()
+    nodes.export_addresses()
     nodes.start(4)
     nodes.do("member add", 4, f"127.0.0.1:{new.raft}")
     assert nodes.do("member promote", 4) == "node 4 votes"
@@ -238,15 +238,15 @@ def work_on_directories(nodes: Secured) -> None:
     dump = nodes.do("log dump", nodes.data(1))
     assert "app/a" in dump
     assert os.environ["DENGINE_ACCESS_TOKEN"] not in dump
-    nodes.do("recover", nodes.data(1), nodes.folder / "recovered", "--yes")
-    assert_whole(nodes, nodes.folder / "recovered")
+    nodes.do("recover", nodes.data(1), nodes.directory / "recovered", "--yes")
+    assert_intact(nodes, nodes.directory / "recovered")
 
 
 def start_all_at_once(nodes: Secured) -> None:
-    log = nodes.folder / "cluster.log"
+    log = nodes.directory / "cluster.log"
     with nodes.process(log, "cluster", *map(nodes.file, (1, 2, 3))) as all_nodes:
         try:
-            eventually("it says how to use it", lambda: "https://" in "".join(
+            eventually("the usage hint is printed", lambda: "https://" in "".join(
                 line for line in log.read_text().splitlines() if "[Node" not in line), START_S)
             with nodes.client() as client:
                 assert client.machine("ledger").balance("ann") == 7

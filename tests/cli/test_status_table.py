@@ -1,4 +1,4 @@
-"""`dengine status` fits a terminal of 80 columns, and a file, whatever the nodes are called."""
+"""The table of `dengine status` fits in 80 columns, however long the host names are."""
 from __future__ import annotations
 
 import io
@@ -20,7 +20,7 @@ NODES: list[dict[str, Any]] = [
 
 
 @pytest.mark.parametrize("columns", [COLUMNS, WATCHED])
-def test_nothing_is_cut_off(columns: tuple[str, ...]) -> None:
+def test_nothing_is_truncated(columns: tuple[str, ...]) -> None:
     console = Console(width=80, record=True, file=io.StringIO())
     console.print(table(NODES, columns))
     text = console.export_text()
@@ -32,7 +32,7 @@ def test_nothing_is_cut_off(columns: tuple[str, ...]) -> None:
         assert word in words, text
 
 
-def test_the_events_stand_below() -> None:
+def test_events_are_shown_below_the_table() -> None:
     console = Console(width=80, record=True, file=io.StringIO())
     console.print(History().render([{**NODES[1], "events": [{"at": 1.0, "what": "it began"}]}]))
     assert console.export_text().rstrip().endswith("node 14: it began")

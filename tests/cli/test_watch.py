@@ -1,12 +1,12 @@
-"""`dengine watch`: what a line looks like, what is asked, and how it ends."""
+"""`dengine watch`: output format, requests, and exit statuses."""
 import pytest
 
-from tests.cli.test_cli import dengine
+from tests.cli.invoke import dengine
 from tests.client.test_watches import at, compacted, one, says
 from tests.support.fake_node import Peer
 
 
-def test_what_is_printed(peer: Peer) -> None:
+def test_output_format(peer: Peer) -> None:
     batch = (b'id: 7\ndata: [{"key":"a\\n","value":"","revision":7},'
              b'{"key_base64":"/w==","value":null,"revision":7}]\n\n')
     peer.fail = says(at(3), one(5, "k", "v"), one(6, "k", None), batch)
@@ -18,7 +18,7 @@ def test_what_is_printed(peer: Peer) -> None:
     assert peer.requests == ["GET /watch?prefix=%C3%BC&end=%C3%BC9&since=3"]
 
 
-def test_it_says_where_to_go_on(peer: Peer) -> None:
+def test_failed_watch_reports_where_to_resume(peer: Peer) -> None:
     def once(handler: object) -> bool:
         peer.fail = lambda h: h.problem(503, "unavailable") is None
         return says(at(3), one(5))(handler)     # type: ignore[arg-type]
@@ -35,6 +35,6 @@ def test_it_says_where_to_go_on(peer: Peer) -> None:
 
 @pytest.mark.parametrize("options", [("a", "--key", "b"), ("--start", "b", "--end", "a"),
                                      ("--since", "-1"), ("--limit", "0")])
-def test_a_mistake_is_explained(options: tuple[str, ...], peer: Peer) -> None:
+def test_invalid_options_are_refused(options: tuple[str, ...], peer: Peer) -> None:
     assert dengine("watch", *options, "--endpoint", peer.url).exit_code == 2
     assert not peer.requests

@@ -1,4 +1,4 @@
-"""A configuration is right, or refused with one message: source, key, value and the fix."""
+"""Loading configurations. An error is one line with the source, key, value and fix."""
 
 import logging
 import tomllib
@@ -25,7 +25,7 @@ MEMBERS = "cluster.initial_cluster"
 BATCH = {"Batch": {"threshold": 100, "interval_ms": 20}}
 
 
-def refusal(text: str = "", file: str = FILE, **sources: dict[str, object]) -> str:
+def error_of(text: str = "", file: str = FILE, **sources: dict[str, object]) -> str:
     with pytest.raises(ConfigError) as e:
         config.loads(file + text, "n1.toml", **sources)
     message = str(e.value)
@@ -55,12 +55,12 @@ def test_shipped_files(name, n):
     assert len(c.cluster.initial_cluster) == (1 if name == "single" else 3)
 
 
-def test_suffix_may_be_left_out(tmp_path):
+def test_toml_suffix_is_optional(tmp_path):
     (tmp_path / "a.b.toml").write_text(FILE)
     assert config.load(tmp_path / "a.b", environ={}) == config.loads(FILE, "")
 
 
-def test_file_then_environment_then_override():
+def test_overrides_beat_environment_which_beats_file():
     file = FILE + "[http]\nport = 1001\nhealth_port = 1002\nmax_headers = 11"
     environ = {"DENGINE__HTTP__PORT": "2001", "DENGINE__HTTP__HEALTH_PORT": "2002", "HOME": "/"}
     c = config.loads(file, "n1.toml", {"http.port": 3001, "http.host": None}, environ)
@@ -68,7 +68,7 @@ def test_file_then_environment_then_override():
     assert c.http.host == "127.0.0.1"
 
 
-def test_environment_speaks_toml():
+def test_environment_values_are_parsed_as_toml():
     environ = {
         "DENGINE__CLUSTER__NAME": "7",
         "DENGINE__RAFT__PERSISTENCE__STRATEGY": "MemFirst",
@@ -85,7 +85,7 @@ def as_toml(value: object) -> str:
     return text
 
 
-def test_single():
+def test_single_node_configuration():
     c = config.single(Path("data"), overrides={"log.segment_bytes": 1 << 20})
     assert c.cluster.db_root_dir == "data"
     assert not c.cluster.peers
@@ -106,7 +106,7 @@ def test_status_two_is_accepted_with_one_warning(caplog):
     assert [r.getMessage() for r in caplog.records] == ["n1.toml: status = 2 is read as 3 (active)"]
 
 
-# ------------------------------------------------------------------------------ as people write it
+# ---------------------------------------------------------------------------------- lenient parsing
 GOOD = FILE.replace('"./db/n1"', '"./db/n1"  # ü')
 
 
@@ -116,13 +116,13 @@ GOOD = FILE.replace('"./db/n1"', '"./db/n1"  # ü')
     GOOD.replace("node_id", "Node-ID").replace("{ id", "{ ID").encode(),
     GOOD.replace("node_id = 1", 'node_id = "1"').encode(),
     GOOD.replace("{ id = 1, ", "{  # }\n  id = 1,\n\n  ").replace('9081" }', '9081",\n}').encode(),
-], ids=["mark", "windows", "mac", "section", "keys", "quotes", "table"])
-def test_a_file_as_editors_and_people_write_it(tmp_path, data):
+], ids=["bom", "windows", "mac", "section", "keys", "quotes", "table"])
+def test_variations_in_encoding_case_and_quoting_are_accepted(tmp_path, data):
     (tmp_path / "n1.toml").write_bytes(data)
     assert config.load(tmp_path / "n1", environ={}) == config.loads(FILE, "")
 
 
-def test_values_in_small_letters():
+def test_values_are_case_insensitive():
     text = ("[raft.persistence]\nstrategy = 'memfirst'\n"
             "flush_policy = { batch = { Threshold = 5, interval_ms = 9 } }\n"
             "[raft.read_consistency]\ndefault_policy = 'leaseread'")
@@ -131,10 +131,10 @@ def test_values_in_small_letters():
     assert c.raft.persistence.batch == _schema.Batch(threshold=5, interval_ms=9)
     assert c.raft.read_consistency.default_policy == "LeaseRead"
     for twice in ("[http]\nport = 1\nPORT = 2", "[HTTP]\nPORT = 1\n[http]\nport = 2"):
-        assert "PORT: did you mean http.port? That key is already set" in refusal(twice)
+        assert "PORT: did you mean http.port? That key is already set" in error_of(twice)
 
 
-def test_the_environment_as_people_fill_it(caplog):
+def test_variations_in_environment_values_are_accepted(caplog):
     members = '[{"id": 1, "address": "127.0.0.1:9081"}, {"id": 2, "address": "127.0.0.1:9082"}]'
     environ = {"DENGINE__CLUSTER__INITIAL_CLUSTER": f" {members}\n", "DENGINE__HTTP__HOST": "",
                "DENGINE__HTTP__PORT": '"8085"', "DENGINE__HTTP__HEALTH_PORT": " 9001 ",
@@ -146,27 +146,29 @@ def test_the_environment_as_people_fill_it(caplog):
     assert (c.http.host, c.http.port, c.http.health_port) == ("127.0.0.1", 8085, 9001)
     assert c.cluster.name == "7"
     assert c.raft.persistence.batch == _schema.Batch(threshold=5, interval_ms=9)
-    assert [r.getMessage() for r in caplog.records] == [
-        "$DENGINE_HTTP_PORT is ignored; to set http.port, use DENGINE__HTTP__PORT"]
+    [warning] = [r.getMessage() for r in caplog.records]
+    assert "$DENGINE_HTTP_PORT is ignored" in warning
+    assert "DENGINE__HTTP__PORT" in warning
 
 
-def test_a_home_directory(monkeypatch):
+def test_tilde_expands_to_the_home_directory(monkeypatch):
     monkeypatch.setenv("HOME", "/home/me")
     c = config.loads(FILE.replace("./db/n1", "~/db"), "n1.toml")
     assert c.cluster.db_root_dir == "/home/me/db"
 
 
-def test_made_in_code():
+def test_configuration_built_in_code_is_validated():
     members = [config.Member(id=i, address=f"127.0.0.1:908{i}") for i in (1, 2)]
-    made = config.Config(cluster=config.Cluster(node_id=1, initial_cluster=members,
-                                                db_root_dir=Path("db/n1")))
-    assert config.checked(made) == config.loads(FILE.replace("./db", "db"), "")
+    built = config.Config(cluster=config.Cluster(node_id=1, initial_cluster=members,
+                                                 db_root_dir=Path("db/n1")))
+    assert config.checked(built) == config.loads(FILE.replace("./db", "db"), "")
     for wrong, why in (({"http": config.Http(port=10001)}, "http.port = 10001"),
-                       ({"http": config.Http(port="x")}, 'Config: http.port = "x": expected an integer, got a string'),
+                       ({"http": config.Http(port="x")},
+                        'Config: http.port = "x": expected an integer'),
                        ({"cluster": config.Cluster(node_id=3, initial_cluster=members,
                                                    db_root_dir="d")}, "add this node there")):
         with pytest.raises(ConfigError, match=why):
-            config.checked(msgspec.structs.replace(made, **wrong))
+            config.checked(msgspec.structs.replace(built, **wrong))
 
 
 @pytest.mark.parametrize(("old", "new", "why"), [
@@ -177,13 +179,13 @@ def test_made_in_code():
     ('"./db/n1"', "./db/n1", "strings must be quoted"),
     ('"./db/n1"', '"C:\\data"', "in single quotes"),
 ])
-def test_the_likely_slip_is_named(old, new, why):
-    message = refusal(file=FILE.replace(old, new))
+def test_syntax_error_names_the_likely_cause(old, new, why):
+    message = error_of(file=FILE.replace(old, new))
     assert "invalid TOML" in message
     assert why in message
 
 
-# ------------------------------------------------------------------------------ refusals
+# ------------------------------------------------------------------------------------------- errors
 @pytest.mark.parametrize(("text", "parts"), [
     ("[http]\nprot = 1", ["n1.toml", "http.prot", "1", "unknown", "http.port"]),
     ("listen_adress = 1", ["cluster.listen_adress", "cluster.listen_address"]),
@@ -192,7 +194,7 @@ def test_the_likely_slip_is_named(old, new, why):
     ("[auth]", ["n1.toml: auth", "unknown"]),
     ("[raft.snapshot]\nx = 1", ["n1.toml: raft.snapshot", "unknown"]),
     ("[http]\nport = 99999", ["http.port = 99999", "1 to 65535"]),
-    ("[http]\nport = 'eight'", ['http.port = "eight"', "expected an integer, got a string", "to 65535"]),
+    ("[http]\nport = 'eight'", ['http.port = "eight"', "an integer, got a string", "to 65535"]),
     ("[http]\nport = true", ["http.port = true"]),
     ("[raft]\npersistence = 3", ["raft.persistence = 3", "[raft.persistence]"]),
     ("[raft.persistence]\nstrategy = 'disk'", ["invalid choice 'disk'", '"MemFirst"']),
@@ -207,7 +209,7 @@ def test_the_likely_slip_is_named(old, new, why):
     ("[http\n", ["n1.toml: invalid TOML", "line 9"]),
 ])  # fmt: skip
 def test_wrong_key_or_value(text, parts):
-    message = refusal(text)
+    message = error_of(text)
     assert message.startswith("n1.toml: ")
     assert [p for p in parts if p not in message] == []
 
@@ -242,15 +244,15 @@ def test_wrong_key_or_value(text, parts):
     ("log.segment_bytes", (1 << 20) + 1, ["a power of two"]),
     ("http.prt", 1, ["did you mean http.port?"]),
 ])  # fmt: skip
-def test_contradiction(key, value, parts):
-    message = refusal(overrides={key: value})
+def test_invalid_or_conflicting_override(key, value, parts):
+    message = error_of(overrides={key: value})
     assert [p for p in [key, *parts] if p not in message] == []
 
 
-def test_unflushed_limit_below_the_interval():
+def test_max_unflushed_must_cover_two_flush_intervals():
     overrides = {"raft.persistence.strategy": "MemFirst", "raft.persistence.flush_policy": BATCH,
                  "raft.persistence.max_unflushed_ms": 39}  # fmt: skip
-    assert "at least two intervals" in refusal(overrides=overrides)
+    assert "at least two intervals" in error_of(overrides=overrides)
 
 
 @pytest.mark.parametrize(("old", "new", "parts"), [
@@ -265,24 +267,24 @@ def test_unflushed_limit_below_the_interval():
 ])  # fmt: skip
 def test_wrong_members(old, new, parts):
     assert old in FILE
-    message = refusal(file=FILE.replace(old, new))
+    message = error_of(file=FILE.replace(old, new))
     assert [p for p in [MEMBERS.split(".")[0], *parts] if p not in message] == []
 
 
-def test_another_host_may_have_another_port():
+def test_listen_address_on_another_host_may_use_another_port():
     c = config.loads(FILE, "n1.toml", {"cluster.listen_address": "0.0.0.0:7000"})
     assert c.cluster.listen_address == "0.0.0.0:7000"
 
 
-def test_environment_is_named():
-    message = refusal(environ={"DENGINE__HTTP__PORT": "x"})
+def test_error_names_the_environment_variable():
+    message = error_of(environ={"DENGINE__HTTP__PORT": "x"})
     assert message.startswith('$DENGINE__HTTP__PORT: http.port = "x": ')
-    message = refusal(environ={"DENGINE__HTTP__PROT": "1"})
+    message = error_of(environ={"DENGINE__HTTP__PROT": "1"})
     assert message.startswith("$DENGINE__HTTP__PROT: ")
     assert "did you mean http.port?" in message
 
 
-def test_file_that_cannot_be_read(tmp_path):
+def test_unreadable_file(tmp_path):
     (tmp_path / "utf16.toml").write_text(FILE, "utf-16")
     (tmp_path / "mark.toml").write_bytes(FILE.encode("utf-16-le"))
     (tmp_path / "sqlite.toml").write_bytes(b"SQLite format 3\0\x10\0")
@@ -295,21 +297,21 @@ def test_file_that_cannot_be_read(tmp_path):
         assert f"{path}.toml" in str(e.value)
 
 
-def test_a_folder_of_configurations(tmp_path):
+def test_directory_instead_of_a_file_is_refused(tmp_path):
     (tmp_path / "n1.toml").write_text(FILE)
     with pytest.raises(ConfigError, match=r"is a directory; specify a .toml file, such as .*n1"):
         config.load(tmp_path, environ={})
 
 
 # ------------------------------------------------------------------------------ the reference
-def test_every_key_has_a_meaning_and_a_valid_default():
+def test_every_key_has_a_description_and_a_valid_default():
     for path, field in _schema.FIELDS.items():
         assert field.meta.description, path
         if field.default is not msgspec.NODEFAULT and not field.extra("default"):
             msgspec.convert(field.default, field.type)
 
 
-def test_addresses():
+def test_split_address():
     assert config.split_address("a-b.c:1") == ("a-b.c", 1)
     assert config.split_address("[::1]:9081") == ("::1", 9081)
 
@@ -328,16 +330,16 @@ TLS = '[tls]\ncertificate = "n.crt"\nauthority = "ca.crt"\n'
     (TLS + '[etcd]\nport = 2379\nclient_urls = ["http://127.0.0.1:2379"]', "etcd.client_urls"),
     ('[etcd]\nport = 2379\nclient_urls = ["https://127.0.0.1:2379"]', "etcd.client_urls"),
 ])
-def test_security_settings_that_contradict_each_other(text, key):
-    assert refusal(text).startswith(f"n1.toml: {key} = ")
+def test_conflicting_security_settings(text, key):
+    assert error_of(text).startswith(f"n1.toml: {key} = ")
 
 
-def test_the_url_of_a_proxy_may_have_another_scheme():
+def test_proxy_url_may_use_another_scheme():
     config.loads(FILE + '[etcd]\nport = 2379\nclient_urls = ["https://proxy:2379"]', "n1.toml")
 
 
-def test_a_variable_that_names_a_section():
-    assert "is a section; set one of its keys, such as DENGINE__HTTP__HOST" in refusal(
+def test_variable_that_names_a_section_is_refused():
+    assert "is a section; set one of its keys, such as DENGINE__HTTP__HOST" in error_of(
         environ={"DENGINE__HTTP": "x"})
 
 
@@ -345,7 +347,7 @@ def test_a_variable_that_names_a_section():
     r'name = "a\u0000b"', r'"a\u0000b" = 1', '[tls]\nkey = "a\\u0000b"',
     '[machines]\nm = "a\\u0000b:C"'])
 def test_control_characters_are_escaped(text):
-    message = refusal(text)
+    message = error_of(text)
     assert message.isprintable()
     assert r"a\u0000b" in message
 

@@ -1,4 +1,4 @@
-"""A state machine for the tests: accounts, between which money moves."""
+"""A state machine for tests: accounts and transfers between them."""
 from __future__ import annotations
 
 import threading
@@ -9,7 +9,7 @@ import dengine
 
 
 class Ledger(dengine.Machine):
-    """`moves` counts what was done: each transfer once."""
+    """`moves` counts the transfers, so that tests can check that each was applied once."""
 
     def __init__(self) -> None:
         self.accounts: dict[str, int] = {}
@@ -31,7 +31,7 @@ class Ledger(dengine.Machine):
 
     @dengine.command
     def fail(self, after: int) -> int:
-        """Has changed something when it fails."""
+        """Change the state, then raise if `after` is 0."""
         self.accounts["half"] = 1
         return 1 // after
 

@@ -1,11 +1,11 @@
-"""Five changes of one program, each rolled out node by node on a cluster that is in use."""
+"""Five changes to a program, each deployed by a rolling restart of a cluster under load."""
 import threading
 from collections import Counter
 
 import pytest
 
 from dengine import Client, errors
-from tests.machines.test_upgrade import WAIT_S, Programs
+from tests.machines.programs import WAIT_S, Programs
 from tests.support.cluster import eventually, request
 
 FIRST = """
@@ -47,7 +47,7 @@ CHANGES = {
 
 
 class Customer(threading.Thread):
-    """Tries every call that any version has, and adds up those that succeed."""
+    """Keeps calling the commands of all versions, and adds up the calls that succeed."""
 
     def __init__(self, urls, name):
         super().__init__()
@@ -79,13 +79,13 @@ class Customer(threading.Thread):
                 self.worked[what] += 1
         self.client.close()
 
-    def go_on(self):
+    def wait_for_progress(self):
         rounds = self.rounds
         eventually("two more rounds", lambda: self.rounds > rounds + 1, 4 * WAIT_S)
 
 
 @pytest.mark.long
-def test_every_balance_is_right_after_five_versions(tmp_path):
+def test_balances_are_correct_after_five_rolling_upgrades(tmp_path):
     cluster, program = Programs(tmp_path, 3, settings={"machines": {"bank": "program:Bank"}}), FIRST
     for i in cluster.nodes:
         cluster.install(i, program)
@@ -94,7 +94,7 @@ def test_every_balance_is_right_after_five_versions(tmp_path):
         customers = [Customer(urls, "bob"), Customer(urls[::-1], "eve")]
         try:
             for what, edits in CHANGES.items():
-                customers[0].go_on()
+                customers[0].wait_for_progress()
                 assert not customers[0].worked[what]
                 for old, new in zip(edits[::2], edits[1::2], strict=True):
                     assert program.count(old) == 1
@@ -103,9 +103,9 @@ def test_every_balance_is_right_after_five_versions(tmp_path):
                     cluster.terminate(i)
                     cluster.install(i, program)
                     cluster.restart(i)
-                    customers[i % 2].go_on()
+                    customers[i % 2].wait_for_progress()
             bonuses = customers[0].worked["bonus"]
-            customers[0].go_on()
+            customers[0].wait_for_progress()
         finally:
             for customer in customers:
                 customer.done = True
@@ -122,8 +122,8 @@ def test_every_balance_is_right_after_five_versions(tmp_path):
 
 
 @pytest.mark.long
-def test_a_node_replays_a_log_with_a_command_that_was_deleted_since(tmp_path):
-    """Node 3 misses the snapshot, as a new member does, and takes the state of the others."""
+def test_node_recovers_from_a_log_with_a_deleted_command(tmp_path):
+    """Node 3 has no snapshot, like a new member, so it fetches the state from its peers."""
     cluster = Programs(tmp_path, 3, settings={"machines": {"bank": "program:Bank"}})
     for i in cluster.nodes:
         cluster.install(i, FIRST)

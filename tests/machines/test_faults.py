@@ -1,9 +1,9 @@
-"""What programs do wrong, and what goes wrong around them: nothing is lost, and nobody waits for
-good."""
+"""Faulty state machines and failures around them lose no data and leave no caller hanging."""
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import signal
 from pathlib import Path
 from typing import Any
@@ -23,18 +23,18 @@ from tests.support.engines import run
 WAIT_S = 10.0
 CYCLE: list[Any] = []
 CYCLE.append(CYCLE)
-ODD = {"long": [2**70], "half": ["\ud800"], "deep": CYCLE, "object": object()}
+UNSERIALIZABLE = {"long": [2**70], "half": ["\ud800"], "deep": CYCLE, "object": object()}
 
 
-class Poor(dengine.Refused):
-    """A reason of the program's own."""
+class InsufficientFunds(dengine.Refused):
+    """An application-defined refusal."""
 
 
 class Notes(dengine.Machine):
-    """Notes what its commands drew, and can be told to be difficult."""
+    """Records the random numbers that its commands draw, and can be made to fail."""
 
-    other: Any = None               # another machine, as its callers have it
-    unsaved = interrupted = False
+    other: Any = None               # a proxy for another machine
+    save_fails = interrupted = False
 
     def __init__(self) -> None:
         self.lines: list[float] = []
@@ -46,7 +46,7 @@ class Notes(dengine.Machine):
 
     @dengine.command
     def stop(self) -> int:
-        """The first time somebody presses Ctrl+C."""
+        """Simulate Ctrl-C once if `interrupted` is set."""
         self.lines.append(0)
         if Notes.interrupted:
             Notes.interrupted = False
@@ -64,11 +64,11 @@ class Notes(dengine.Machine):
 
     @dengine.command
     def give(self, what: str) -> Any:
-        return ODD[what]
+        return UNSERIALIZABLE[what]
 
     @dengine.command
     def refuse(self) -> None:
-        raise Poor("no money")
+        raise InsufficientFunds("no money")
 
     @dengine.command
     def ask(self, name: str) -> Any:
@@ -83,8 +83,8 @@ class Notes(dengine.Machine):
         return self.lines
 
     def save(self) -> bytes:
-        if self.unsaved:
-            raise OSError("it is not to be saved")
+        if self.save_fails:
+            raise OSError("saving is disabled")
         return msgspec.msgpack.encode(self.lines)
 
     def load(self, data: bytes) -> None:
@@ -95,7 +95,7 @@ def opened(directory: Path, **machines: dengine.Machine) -> dengine.Store:
     return dengine.open(directory, strategy="MemFirst", machines=machines)
 
 
-def test_random_numbers_are_the_same_when_a_command_is_repeated(tmp_path: Path) -> None:
+def test_replay_draws_the_same_random_numbers(tmp_path: Path) -> None:
     with opened(tmp_path / "s", notes=Notes()) as store:
         notes = store.machine("notes")
         drawn = [notes.draw()]
@@ -108,22 +108,21 @@ def test_random_numbers_are_the_same_when_a_command_is_repeated(tmp_path: Path) 
 
 
 @pytest.mark.parametrize("what", ["long", "half", "deep", "object"])
-def test_a_result_that_is_no_data_is_told_to_its_caller_only(tmp_path: Path, what: str) -> None:
+def test_unserializable_result_fails_only_its_caller(tmp_path: Path, what: str) -> None:
     with opened(tmp_path / "s", notes=Notes()) as store:
         with pytest.raises(errors.RequestError, match="returned is no plain data"):
             store.machine("notes").give(what)
         assert store.machine("notes").count() == 0
 
 
-def test_a_reason_of_the_programs_own_is_a_refusal(tmp_path: Path,
-                                                   caplog: pytest.LogCaptureFixture) -> None:
+def test_subclass_of_refused_is_a_refusal(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     with (opened(tmp_path / "s", notes=Notes()) as store,
           pytest.raises(dengine.Refused, match=r"^no money$")):
         store.machine("notes").refuse()
     assert not caplog.records
 
 
-def test_a_command_may_look_at_another_machine_and_give_it_no_command(tmp_path: Path) -> None:
+def test_command_may_query_another_machine_but_not_submit_commands(tmp_path: Path) -> None:
     notes = Notes()
     with opened(tmp_path / "s", notes=notes, other=Notes()) as store:
         notes.other = store.machine("other")
@@ -134,7 +133,7 @@ def test_a_command_may_look_at_another_machine_and_give_it_no_command(tmp_path: 
         assert notes.other.count() == 1
 
 
-def test_an_object_begins_anew_with_each_store(tmp_path: Path) -> None:
+def test_machine_object_is_reset_for_each_store_and_never_shared(tmp_path: Path) -> None:
     ledger = Ledger()
     for i in range(1, 4):
         with opened(tmp_path / "s", ledger=ledger) as store:
@@ -145,7 +144,7 @@ def test_an_object_begins_anew_with_each_store(tmp_path: Path) -> None:
         opened(tmp_path / "other", one=ledger, two=ledger)
 
 
-def test_a_machine_that_a_saved_state_lacks(tmp_path: Path) -> None:
+def test_machine_missing_from_the_saved_state_can_be_added(tmp_path: Path) -> None:
     with opened(tmp_path / "s", notes=Notes()) as store:
         store.machine("notes").draw()
         store._runner.runner.save()
@@ -157,7 +156,7 @@ def test_a_machine_that_a_saved_state_lacks(tmp_path: Path) -> None:
         assert store.machine("ledger").balance("ann") == 3
 
 
-def test_more_orders_in_the_log_than_may_wait(tmp_path: Path) -> None:
+def test_replay_of_more_commands_than_the_queue_holds(tmp_path: Path) -> None:
     padding = "x" * 1_000_000
     with opened(tmp_path / "s", notes=Notes()) as store:
         for _ in range(70):
@@ -166,8 +165,8 @@ def test_more_orders_in_the_log_than_may_wait(tmp_path: Path) -> None:
         assert (store.machine("notes").count(), store.machine("notes").all()[-1]) == (70, last)
 
 
-def test_a_state_that_comes_while_a_command_fails(tmp_path: Path) -> None:
-    """Of a child: it takes its place between two orders, not in the middle of one."""
+def test_forked_save_finishes_while_a_command_fails(tmp_path: Path) -> None:
+    """The child's state is adopted between two commands, never in the middle of one."""
     with opened(tmp_path / "s", notes=Notes()) as store:
         notes, runner = store.machine("notes"), store._runner.runner
         runner.quick, runner.saved_bytes = False, 1
@@ -181,30 +180,30 @@ def test_a_state_that_comes_while_a_command_fails(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("quick", [True, False])
-def test_a_state_that_cannot_be_saved(tmp_path: Path, quick: bool,
-                                      caplog: pytest.LogCaptureFixture) -> None:
-    """By a child or here: it is said once in a while, and the machine goes on."""
+def test_failing_save_is_logged_rarely_and_commands_continue(
+        tmp_path: Path, quick: bool, caplog: pytest.LogCaptureFixture) -> None:
+    """Saving fails in this process or in a forked child."""
     notes = Notes()
     with opened(tmp_path / "s", notes=notes) as store:
         runner = store._runner.runner
-        runner.quick, runner.saved_bytes, notes.unsaved = quick, 1, True
+        runner.quick, runner.saved_bytes, notes.save_fails = quick, 1, True
         called = store.machine("notes")
         called.draw()
-        eventually("it was tried", lambda: runner.finished_saves or caplog.records, WAIT_S)
+        eventually("a save was attempted", lambda: runner.finished_saves or caplog.records, WAIT_S)
         for _ in range(50):
             called.draw()
         with pytest.raises(errors.RequestError, match="always"):
             called.fail()
         assert called.count() == 51
-    said = [each.message for each in caplog.records if "could not be saved" in each.message]
-    assert len(said) == 2                       # of 51 commands: the first, and the one that failed
-    assert all("it is not to be saved" in each for each in said)
+    lines = [each.message for each in caplog.records if "could not be saved" in each.message]
+    assert len(lines) == 2                       # after the first command and the failed one
+    assert all("saving is disabled" in each for each in lines)
     with opened(tmp_path / "s", notes=Notes()) as store:
         assert store.machine("notes").count() == 51
 
 
 def test_ctrl_c_in_a_command(tmp_path: Path) -> None:
-    """The order stands in the log: it is done once, whenever somebody calls next."""
+    """The command is already in the log, so the next call applies it exactly once."""
     with opened(tmp_path / "s", notes=Notes()) as store:
         notes = store.machine("notes")
         assert notes.stop() == 1
@@ -216,40 +215,41 @@ def test_ctrl_c_in_a_command(tmp_path: Path) -> None:
         assert notes.count() == 3
 
 
-def test_a_lost_result_is_no_promise_that_nothing_happened() -> None:
-    answer = error_response(outcome_unknown("was done"), "bad_call")
-    assert (answer.status, answer.code) == (504, "outcome_unknown")
+def test_lost_result_is_reported_as_an_unknown_outcome() -> None:
+    response = error_response(outcome_unknown("was done"), "bad_call")
+    assert (response.status, response.code) == (504, "outcome_unknown")
 
 
-def test_commands_behind_a_failure_get_their_results(tmp_path: Path) -> None:
-    async def ask() -> None:
+def test_commands_after_a_failed_one_get_their_results(tmp_path: Path) -> None:
+    async def main() -> None:
         async with Engine.open(tmp_path / "e", machines={"notes": Notes()}) as engine:
             await engine.wait_leader(timeout=WAIT_S)
             notes = engine.machine("notes")
             calls = [notes.draw(), notes.break_down(), notes.refuse(), notes.draw()]
             results = await asyncio.gather(*calls, return_exceptions=True)
-            assert [type(each) for each in results] == [float, errors.RequestError, Poor, float]
+            assert [type(each) for each in results] == [
+                float, errors.RequestError, InsufficientFunds, float]
             assert await notes.all() == [results[0], results[3]]
 
-    run(ask())
+    run(main())
 
 
-def test_who_waits_is_told_when_the_machines_stop_the_node(tmp_path: Path) -> None:
-    async def ask() -> None:
+def test_waiting_callers_fail_when_the_runner_stops_the_node(tmp_path: Path) -> None:
+    async def main() -> None:
         async with Engine.open(tmp_path / "e", machines={"notes": Notes()}) as engine:
             await engine.wait_leader(timeout=WAIT_S)
             notes = engine.machine("notes")
             del engine._runner.runner.handlers[b"notes.break_down/1"]
             calls = [notes.draw(), notes.break_down(), notes.draw(), notes.count()]
             async with asyncio.timeout(WAIT_S):
-                first, *outcome_unknown, _ = await asyncio.gather(*calls, return_exceptions=True)
+                first, *unknown, _ = await asyncio.gather(*calls, return_exceptions=True)
             assert isinstance(first, float)
-            assert [type(each) for each in outcome_unknown] == [errors.OutcomeUnknownError] * 2
+            assert [type(each) for each in unknown] == [errors.OutcomeUnknownError] * 2
             assert not engine.is_open
 
     logging.disable(logging.CRITICAL)
     try:
-        run(ask())
+        run(main())
     finally:
         logging.disable(logging.NOTSET)
 
@@ -257,35 +257,38 @@ def test_who_waits_is_told_when_the_machines_stop_the_node(tmp_path: Path) -> No
 def test_commands_are_refused_while_too_many_cannot_be_saved(tmp_path: Path,
                                                              monkeypatch: Any) -> None:
     monkeypatch.setattr("dengine._machines.runner.UNSAVED_BYTES", 10_000)
+    # Always save in this process. If the failed attempt were slow, the retry would fork, and the
+    # last command would race with the child.
+    monkeypatch.setattr("dengine._machines.runner.QUICK_S", math.inf)
     notes = Notes()
     with opened(tmp_path / "s", notes=notes) as store:
-        store._runner.runner.saved_bytes, notes.unsaved = 1, True
+        store._runner.runner.saved_bytes, notes.save_fails = 1, True
         for _ in range(10):
             store.machine("notes").draw("x" * 1000)
-        with pytest.raises(errors.RequestError, match=r"cannot be saved \(OSError: it is not"):
+        with pytest.raises(errors.RequestError, match=r"cannot be saved \(OSError: saving is"):
             store.machine("notes").draw()
-        notes.unsaved, store._runner.runner.next_save_at = False, 0
+        notes.save_fails, store._runner.runner.next_save_at = False, 0
         assert store.machine("notes").count() == 10
         store.machine("notes").draw()
 
 
-def test_the_order_in_which_machines_are_named_is_no_difference() -> None:
+def test_order_of_machines_does_not_affect_the_saved_state() -> None:
     assert (Runner({"a": Notes(), "b": Ledger()}).dump()
             == Runner({"b": Ledger(), "a": Notes()}).dump())
 
 
-def test_arguments_that_each_call_has_already() -> None:
+def test_reserved_parameter_names_are_refused() -> None:
     class Wrong(Ledger):
         @dengine.command
         def wait(self, timeout: int) -> None:
-            """It would never be given."""
+            """Callers could never pass this argument."""
 
     with pytest.raises(errors.ConfigError, match="a parameter timeout, which is reserved"):
         Runner({"wrong": Wrong()})
 
 
-def test_which_version_all_members_have() -> None:
-    """Node 1 runs this program; the others have told, or not."""
+def test_members_agree_on_the_newest_common_command_version() -> None:
+    """Node 1 runs this program, and the others announce their versions one by one."""
     class New(Ledger):
         @dengine.command(version=3)
         def draw(self) -> int:
@@ -297,7 +300,7 @@ def test_which_version_all_members_have() -> None:
 
         @dengine.command
         def extra(self) -> None:
-            """It is new."""
+            """Exists only in the new program."""
 
     runner = Runner({"new": New()})
     versions = runner.versions.announcement()
@@ -306,7 +309,7 @@ def test_which_version_all_members_have() -> None:
         found = runner.versions.agree(1, [1, 2, 3])
         return found["new.draw"], found["new.extra"], found["new.pay_in"]
 
-    assert agreed() == (2, 1, 1)                # nobody has told: the oldest of all
+    assert agreed() == (2, 1, 1)                # no announcements: the oldest versions
     runner.versions.record(2, versions)
     assert runner.versions.agreed == {}
     runner.versions.record(3, {"new.draw": [1, 2], "new.pay_in": [1]})

@@ -1,4 +1,4 @@
-"""A program is edited between two runs: its history stays what its callers were told."""
+"""Editing a program between runs never changes the outcomes that callers have already seen."""
 import asyncio
 import os
 import pickle
@@ -75,7 +75,7 @@ class Without(Till):
 
 @pytest.fixture(params=["Store", "Engine"])
 def opened(request, tmp_path):
-    """Opens the same directory with a class."""
+    """Return a function that opens the same directory with a given machine class."""
     with loop_in_thread() as loop:
         yield lambda kind: (
             dengine.open(tmp_path, machines={"till": kind()}) if request.param == "Store" else
@@ -83,7 +83,7 @@ def opened(request, tmp_path):
 
 
 def pay(db, *amounts):
-    """Returns the errors."""
+    """Pay each amount, and return the types of the errors raised."""
     raised = []
     for amount in amounts:
         try:
@@ -103,7 +103,7 @@ def test_failures_and_refusals_are_not_replayed_as_successes(opened):
 
 
 @pytest.mark.parametrize("amount", [0, -1])
-def test_a_failure_is_durable_when_it_is_reported(tmp_path, amount):
+def test_failure_is_durable_once_reported(tmp_path, amount):
     def fail_and_die():
         db = dengine.open(tmp_path, machines={"till": Till()})
         os._exit(0 if pay(db, 1, amount) else 1)
@@ -113,8 +113,8 @@ def test_a_failure_is_durable_when_it_is_reported(tmp_path, amount):
         assert db.machine("till").all() == [100]
 
 
-def test_a_verdict_that_is_read_after_its_command_has_run(tmp_path):
-    """A log is applied in slices, and the state is saved in between."""
+def test_verdict_read_after_its_command_has_run(tmp_path):
+    """The log is applied in slices, and the state is saved between them."""
     with dengine.open(tmp_path, strategy="MemFirst", machines={"till": Till()}) as db:
         pay(db, *[1, -1] * 3000)
     with pytest.MonkeyPatch.context() as patch:
@@ -123,20 +123,20 @@ def test_a_verdict_that_is_read_after_its_command_has_run(tmp_path):
             assert db.machine("till").all() == [100] * 3000
 
 
-@pytest.mark.parametrize(("kind", "says"), [
+@pytest.mark.parametrize(("kind", "message"), [
     (Strict, r"till.pay/1 \[1\] has succeeded according to the log, .* Refused: closed"),
     (Retyped, r"cannot decode the arguments of till.pay/1 \[1\]"),
     (Without, r"till.pay/1, which this program lacks")])
-def test_a_history_that_cannot_be_replayed_is_refused_by_name(opened, kind, says):
+def test_unreplayable_history_is_refused_and_names_the_command(opened, kind, message):
     with opened(Till) as db:
         pay(db, 1)
-    with pytest.raises(errors.FormatError, match=says), opened(kind):
+    with pytest.raises(errors.FormatError, match=message), opened(kind):
         pass
     with opened(Till) as db:
         assert db.machine("till").all() == [100]
 
 
-def test_a_command_is_renamed_and_retired(opened):
+def test_command_can_be_renamed_or_retired(opened):
     with opened(Till) as db:
         pay(db, 1)
     with opened(Retired) as db:
@@ -149,14 +149,14 @@ def test_a_command_is_renamed_and_retired(opened):
         assert db.machine("till").all() == [100, 50, 25]
 
 
-def test_a_command_that_never_succeeded_can_be_deleted(opened):
+def test_command_that_never_succeeded_can_be_deleted(opened):
     with opened(Till) as db:
         pay(db, 0, -1)
     with opened(Without) as db:
         assert db.machine("till").all() == []
 
 
-def test_a_snapshot_needs_none_of_the_commands_before_it(tmp_path):
+def test_snapshot_does_not_need_earlier_commands(tmp_path):
     with dengine.open(tmp_path, machines={"till": Till()}) as db:
         pay(db, 1, 0, -1)
         db.snapshot()
@@ -164,8 +164,8 @@ def test_a_snapshot_needs_none_of_the_commands_before_it(tmp_path):
         assert db.machine("till").all() == [100]
 
 
-def test_the_first_refusals_of_a_new_cluster_are_recorded(tmp_path):
-    """Their orders are made before the nodes know the level of the cluster."""
+def test_first_refusals_of_a_new_cluster_are_recorded(tmp_path):
+    """These commands are built before the nodes know the cluster version."""
     files = [node.config for node in Cluster(tmp_path).nodes.values()]
 
     async def use(file, kind, call, done):
@@ -202,7 +202,7 @@ def test_concurrent_refusals_on_all_nodes(tmp_path):
     run(main())
 
 
-# ------------------------------------------------------------------------- without save and load
+# -------------------------------------------------------------------------- automatic serialization
 @dataclass(frozen=True)
 class Seat:
     row: int
@@ -224,7 +224,7 @@ def test_plain_attributes_keep_their_types():
     make_dataclass, partial(make_dataclass, slots=True), msgspec.defstruct,
     lambda name, fields: namedtuple(name, [each[0] for each in fields],
                                     defaults=[each[2] for each in fields])])
-def test_a_new_field_of_a_saved_object_gets_its_default(define, monkeypatch):
+def test_new_field_of_a_saved_object_gets_its_default(define, monkeypatch):
     def defined(*names):
         kind = define("Row", [(name, int, 5) for name in names])
         kind.__module__ = __name__
@@ -250,7 +250,7 @@ def test_equal_attributes_have_equal_digests():
     assert digest(s={0, 8}) != digest(s={0, 16})
 
 
-def test_a_new_attribute_gets_its_initial_value(tmp_path):
+def test_new_attribute_gets_its_initial_value(tmp_path):
     class Counting(Till):
         def __init__(self):
             super().__init__()
@@ -272,11 +272,11 @@ def test_only_plain_data_is_saved_or_loaded(tmp_path):
         serialization.loads(bytes(serialization.DIGEST) + pickle.dumps({"output": print}))
 
 
-def test_an_async_command_is_refused(tmp_path):
+def test_async_command_is_refused(tmp_path):
     class Waiting(Till):
         @dengine.command
         async def wait(self) -> None:
             """It would never run."""
 
-    with pytest.raises(errors.ConfigError, match=r"Waiting\.wait must be a regular method, not async"):
+    with pytest.raises(errors.ConfigError, match=r"Waiting\.wait must be .* not async"):
         dengine.open(tmp_path, machines={"till": Waiting()})

@@ -1,4 +1,4 @@
-"""State machines over HTTP: arguments and results as JSON, and copies of a command."""
+"""State machines over HTTP: JSON arguments and results, and retries of a command."""
 from __future__ import annotations
 
 import json
@@ -20,13 +20,13 @@ def port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
         yield cluster.nodes[1].http
 
 
-def call(port: int, name: str, said: Any = None, **headers: str) -> Answer:
-    body = b"" if said is None else json.dumps(said).encode()
+def call(port: int, name: str, arguments: Any = None, **headers: str) -> Answer:
+    body = b"" if arguments is None else json.dumps(arguments).encode()
     return request(port, "POST", f"/machines/{name}", body, headers={
         name.replace("_", "-"): value for name, value in headers.items()})
 
 
-def test_arguments_by_name_and_by_place(port: int) -> None:
+def test_named_and_positional_arguments(port: int) -> None:
     assert call(port, "ledger/pay_in", {"account": "a", "amount": 5}).json == {"result": 5}
     assert call(port, "ledger/pay_in", ["a", 5]).json == {"result": 10}
     assert call(port, "ledger/pay_in", {"*": ["a"], "amount": 5}).json == {"result": 15}
@@ -36,7 +36,7 @@ def test_arguments_by_name_and_by_place(port: int) -> None:
     assert described["pay_in"] == {"takes": "account: str, amount: int", "changes": True}
 
 
-def test_a_copy_is_told_what_the_first_was_told(port: int) -> None:
+def test_retry_gets_the_original_response(port: int) -> None:
     call(port, "ledger/pay_in", ["from", 10])
     for _ in range(3):
         moved = call(port, "ledger/transfer", ["from", "to", 4], Idempotency_Key="one")
@@ -46,20 +46,20 @@ def test_a_copy_is_told_what_the_first_was_told(port: int) -> None:
         assert refused.json["detail"] == "not enough money"
     assert call(port, "ledger/balance", ["to"]).json == {"result": 4}
     assert call(port, "ledger/fail", [1], Idempotency_Key="three").json == {"result": 1}
-    for key, name, said in (("one", "transfer", ["from", "to", 5]), ("three", "sleep", [1])):
-        other = call(port, f"ledger/{name}", said, Idempotency_Key=key)
+    for key, name, arguments in (("one", "transfer", ["from", "to", 5]), ("three", "sleep", [1])):
+        other = call(port, f"ledger/{name}", arguments, Idempotency_Key=key)
         assert (other.status, other.json["code"]) == (422, "idempotency_key_reused")
     assert call(port, "ledger/balance", ["to"]).json == {"result": 4}
 
 
-def test_a_copy_of_a_command_that_is_still_running_waits_for_it(port: int) -> None:
+def test_retry_of_a_running_command_waits_for_it(port: int) -> None:
     with ThreadPoolExecutor(5) as pool:
-        answers = pool.map(lambda _: call(port, "ledger/sleep", [0.5], Idempotency_Key="slow"),
-                           range(5))
-    assert [answer.json for answer in answers] == [{"result": None}] * 5
+        responses = pool.map(lambda _: call(port, "ledger/sleep", [0.5], Idempotency_Key="slow"),
+                             range(5))
+    assert [response.json for response in responses] == [{"result": None}] * 5
 
 
-@pytest.mark.parametrize(("name", "said", "what"), [
+@pytest.mark.parametrize(("name", "arguments", "message"), [
     ("ledger/pay_in", "text", "neither an object nor a list"),
     ("ledger/pay_in", {"account": "a"}, "amount is missing"),
     ("ledger/pay_in", {"account": "a", "amount": "5"}, "Expected `int`"),
@@ -67,13 +67,13 @@ def test_a_copy_of_a_command_that_is_still_running_waits_for_it(port: int) -> No
     ("book/pay_in", ["a", 5], "'book' has no command"),
     ("ledger/balance?consistency=none", ["a"], "must be linearizable"),
 ])
-def test_a_wrong_request_is_refused(port: int, name: str, said: Any, what: str) -> None:
-    answer = call(port, name, said)
-    assert (answer.status, answer.json["code"]) == (400, "bad_call")
-    assert what in answer.json["detail"]
+def test_invalid_request_is_refused(port: int, name: str, arguments: Any, message: str) -> None:
+    response = call(port, name, arguments)
+    assert (response.status, response.json["code"]) == (400, "bad_call")
+    assert message in response.json["detail"]
 
 
-def test_a_client(port: int) -> None:
+def test_calls_through_the_client(port: int) -> None:
     with Client(f"http://127.0.0.1:{port}") as client:
         ledger = client.machine("ledger")
         assert ledger.pay_in("c", amount=5) == 5

@@ -1,4 +1,4 @@
-"""State machines on three nodes in one process: what all agree on, and what they notice."""
+"""State machines on several nodes in one process: agreement and divergence detection."""
 from __future__ import annotations
 
 import asyncio
@@ -22,8 +22,8 @@ from tests.support.engines import run, until
 WAIT_S = 10.0
 
 
-class Sloppy(Ledger):
-    """One of its commands looks at this machine's clock."""
+class Nondeterministic(Ledger):
+    """Has a non-deterministic command, which reads the local clock."""
 
     @dengine.command
     def stamp(self, account: str) -> None:
@@ -44,8 +44,8 @@ async def three(stack: AsyncExitStack, directory: Path, kind: type[Ledger] = Led
     return engines
 
 
-def test_all_nodes_take_commands_and_have_one_state(tmp_path: Path) -> None:
-    async def ask() -> None:
+def test_all_nodes_accept_commands_and_reach_the_same_state(tmp_path: Path) -> None:
+    async def main() -> None:
         async with AsyncExitStack() as stack:
             machines = [e.machine("ledger") for e in await three(stack, tmp_path)]
             await machines[0].pay_in("a", 300)
@@ -57,14 +57,14 @@ def test_all_nodes_take_commands_and_have_one_state(tmp_path: Path) -> None:
             drawn = await asyncio.gather(*(machine.draw() for machine in machines))
             assert len({number for number, _ in drawn}) == 3
 
-    run(ask())
+    run(main())
 
 
-def test_a_command_that_looks_at_a_clock_is_named(tmp_path: Path,
-                                                  caplog: pytest.LogCaptureFixture) -> None:
-    async def ask() -> None:
+def test_non_deterministic_command_is_reported(tmp_path: Path,
+                                               caplog: pytest.LogCaptureFixture) -> None:
+    async def main() -> None:
         async with AsyncExitStack() as stack:
-            engines = await three(stack, tmp_path, Sloppy)
+            engines = await three(stack, tmp_path, Nondeterministic)
             for engine in engines:
                 assert engine._runner is not None
                 engine._runner.runner.moment.every_bytes = 20_000
@@ -81,15 +81,15 @@ def test_a_command_that_looks_at_a_clock_is_named(tmp_path: Path,
                 "differ since" in each.message for each in caplog.records))
 
     with caplog.at_level(logging.ERROR, "dengine.machines"):
-        run(ask())
-    said = [each.message for each in caplog.records if "differ since" in each.message]
-    assert all("ledger.stamp/1 ['wall']" in each for each in said), said
+        run(main())
+    lines = [each.message for each in caplog.records if "differ since" in each.message]
+    assert all("ledger.stamp/1 ['wall']" in each for each in lines), lines
 
 
-def test_a_node_that_began_alone_compares_once_it_has_company(
+def test_single_node_starts_comparing_states_when_a_member_joins(
         tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     def opened(file: Path) -> Engine:
-        return Engine.open(file, machines={"ledger": Sloppy()})
+        return Engine.open(file, machines={"ledger": Nondeterministic()})
 
     def compare_at_each_command(engine: Engine) -> DivergenceDetector:
         assert engine._runner is not None
@@ -97,43 +97,44 @@ def test_a_node_that_began_alone_compares_once_it_has_company(
         engine._runner.runner.moment.every_bytes = 1000
         return engine._runner.detector
 
-    async def ask() -> None:
+    async def main() -> None:
         cluster = Cluster(tmp_path, 1)
         new, long = cluster.join(2), "a" * 1000
         async with opened(cluster.nodes[1].config) as first:
             await first.wait_leader(timeout=WAIT_S)
-            comparison, machine = compare_at_each_command(first), first.machine("ledger")
+            detector, machine = compare_at_each_command(first), first.machine("ledger")
             await machine.pay_in("a", 1)
-            assert not comparison.intervals
+            assert not detector.intervals
             await first.change_members("add", 2, f"127.0.0.1:{new.raft}")
             async with opened(new.config) as second:
                 compare_at_each_command(second)
-                await until("both have told their commands", lambda: 2 in comparison.runner.versions.known)
+                await until("both have announced their commands",
+                            lambda: 2 in detector.runner.versions.known)
                 await machine.pay_in(long, 1)
                 await machine.stamp(long)
                 await until("the command is named", lambda: "ledger.stamp" in caplog.text)
 
-    run(ask())
+    run(main())
 
 
-def test_states_that_differed_before_accuse_no_later_command() -> None:
-    runner, looks = Runner({"ledger": Ledger()}), []
-    comparison = DivergenceDetector(runner, 1, lambda *_: None, lambda *_: looks.append(1))
-    comparison.intervals.extend(Interval(first, b"state", [b"order"] * 10) for first in (10, 20))
-    for number, hashes, looked in ((10, b"aa", 0), (20, b"ab", 1), (30, b"cd", 1)):
+def test_earlier_divergence_is_not_blamed_on_later_commands() -> None:
+    runner, searches = Runner({"ledger": Ledger()}), []
+    detector = DivergenceDetector(runner, 1, lambda *_: None, lambda *_: searches.append(1))
+    detector.intervals.extend(Interval(first, b"state", [b"order"] * 10) for first in (10, 20))
+    for number, hashes, expected in ((10, b"aa", 0), (20, b"ab", 1), (30, b"cd", 1)):
         for node, hash in enumerate(hashes, 1):
-            comparison.compare(node, number, bytes([hash]))
-        assert len(looks) == looked, number
+            detector.compare(node, number, bytes([hash]))
+        assert len(searches) == expected, number
 
 
-def test_a_command_that_was_not_run_here_has_no_known_outcome(tmp_path: Path) -> None:
-    async def ask() -> None:
+def test_command_that_did_not_run_before_close_has_an_unknown_outcome(tmp_path: Path) -> None:
+    async def main() -> None:
         async with Engine.open(tmp_path / "e", machines={"ledger": Ledger()}) as engine:
             await engine.wait_leader(timeout=WAIT_S)
             ledger, runner = engine.machine("ledger"), engine._runner
             await ledger.pay_in("a", 1)
             assert runner is not None
-            runner.step = lambda: None          # as if the loop never came to it
+            runner.step = lambda: None          # as if it were never scheduled
             late = ledger.pay_in("a", 1)
             await until("it is in the log", lambda: runner.results)
         with pytest.raises(OutcomeUnknownError, match="exactly once on every node"):
@@ -142,4 +143,4 @@ def test_a_command_that_was_not_run_here_has_no_known_outcome(tmp_path: Path) ->
             await engine.wait_leader(timeout=WAIT_S)
             assert await engine.machine("ledger").balance("a") == 2
 
-    run(ask())
+    run(main())

@@ -1,4 +1,4 @@
-"""State machines of a Store: what a caller gets, what stays, and what is refused."""
+"""State machines in a Store: results, durability and invalid calls."""
 from __future__ import annotations
 
 import logging
@@ -26,11 +26,11 @@ def opened(directory: Path, machine: Any = None, **settings: Any) -> Store:
 
 @pytest.fixture
 def store(tmp_path: Path) -> Iterator[Store]:
-    with opened(tmp_path / "s") as made:
-        yield made
+    with opened(tmp_path / "s") as store:
+        yield store
 
 
-def test_a_command_gives_what_it_returned(store: Store) -> None:
+def test_command_returns_its_result(store: Store) -> None:
     ledger = store.machine("ledger")
     assert ledger.pay_in("ann", 10) == 10
     assert ledger.transfer(source="ann", target="bob", amount=4) == 6
@@ -38,10 +38,10 @@ def test_a_command_gives_what_it_returned(store: Store) -> None:
     with pytest.raises(dengine.Refused, match=r"^not enough money$"):
         ledger.transfer("ann", "bob", 7)
     assert ledger.total() == (10, 1)
-    assert store.revision == 0                  # the keys are another matter
+    assert store.revision == 0                  # commands do not change the revision
 
 
-def test_no_half_of_a_command_stays(store: Store, caplog: pytest.LogCaptureFixture) -> None:
+def test_failed_command_is_rolled_back(store: Store, caplog: pytest.LogCaptureFixture) -> None:
     ledger = store.machine("ledger")
     ledger.pay_in("ann", 10)
     with caplog.at_level(logging.ERROR), pytest.raises(errors.RequestError, match="ZeroDivision"):
@@ -52,7 +52,7 @@ def test_no_half_of_a_command_stays(store: Store, caplog: pytest.LogCaptureFixtu
     assert ledger.balance("half") == 1
 
 
-@pytest.mark.parametrize(("call", "said"), [
+@pytest.mark.parametrize(("call", "message"), [
     (lambda m: m.pay_in("ann", "10"), "Expected `int`, got `str`"),
     (lambda m: m.pay_in("ann"), "amount is missing"),
     (lambda m: m.pay_in("ann", 1, 2), "invalid arguments for"),
@@ -63,26 +63,27 @@ def test_no_half_of_a_command_stays(store: Store, caplog: pytest.LogCaptureFixtu
     (lambda m: m.pay_out("ann", 1), "has no command 'pay_out'"),
     (lambda m: m.pay_in("a" * 2**21, 1), "the limit is"),
 ])
-def test_a_wrong_call_is_refused_before_it_is_written(store: Store, call: Any, said: str) -> None:
-    with pytest.raises(errors.RequestError, match=said):
+def test_invalid_call_is_refused_before_it_is_logged(store: Store, call: Any, message: str) -> None:
+    with pytest.raises(errors.RequestError, match=message):
         call(store.machine("ledger"))
     assert store.machine("ledger").total() == (0, 0)
 
 
-def test_a_machine_that_is_none_is_refused(tmp_path: Path) -> None:
+def test_invalid_or_unknown_machine_is_refused(tmp_path: Path) -> None:
     class Forgetful(dengine.Machine):
         def load(self, data: bytes) -> None:
-            """It cannot be saved."""
+            """There is no matching `save`."""
 
-    for wrong, said in ((Forgetful(), "has no save"), (Ledger, "derived from dengine.Machine")):
-        with pytest.raises(errors.ConfigError, match=said):
+    for wrong, message in ((Forgetful(), "has no save"), (Ledger, "derived from dengine.Machine")):
+        with pytest.raises(errors.ConfigError, match=message):
             opened(tmp_path / "wrong", wrong)
-    with opened(tmp_path / "s") as store, pytest.raises(errors.RequestError, match="available: led"):
+    with (opened(tmp_path / "s") as store,
+          pytest.raises(errors.RequestError, match="available: ledger")):
         store.machine("book")
 
 
-def test_it_outlives_its_process(tmp_path: Path) -> None:
-    """By the log alone, and by a snapshot with orders behind it."""
+def test_state_survives_a_restart(tmp_path: Path) -> None:
+    """From the log alone, and from a snapshot followed by more commands."""
     for name, snapshots in (("log", False), ("snapshot", True)):
         with opened(tmp_path / name) as store:
             store["key"] = b"value"
@@ -96,7 +97,7 @@ def test_it_outlives_its_process(tmp_path: Path) -> None:
             assert store["key"] == b"value"
 
 
-def test_backup_and_recovery_have_it(tmp_path: Path) -> None:
+def test_restore_and_recover_keep_the_state(tmp_path: Path) -> None:
     with opened(tmp_path / "s") as store:
         store.machine("ledger").pay_in("ann", 10)
         file = store.snapshot()
@@ -110,7 +111,7 @@ def test_backup_and_recovery_have_it(tmp_path: Path) -> None:
             assert store.machine("ledger").balance("ann") == sum
 
 
-def test_a_program_without_the_machine_changes_nothing(tmp_path: Path) -> None:
+def test_program_without_the_machine_is_refused_and_changes_nothing(tmp_path: Path) -> None:
     with opened(tmp_path / "s") as store:
         store.machine("ledger").pay_in("ann", 10)
     for _ in range(2):
@@ -122,7 +123,7 @@ def test_a_program_without_the_machine_changes_nothing(tmp_path: Path) -> None:
         assert store.machine("ledger").balance("ann") == 10
 
 
-def test_many_threads(store: Store) -> None:
+def test_concurrent_commands_from_many_threads(store: Store) -> None:
     ledger = store.machine("ledger")
     ledger.pay_in("ann", 4000)
 
@@ -138,17 +139,17 @@ def test_many_threads(store: Store) -> None:
     assert (ledger.balance("ann"), ledger.balance("bob"), ledger.total()) == (0, 4000, (4000, 4000))
 
 
-def test_a_command_knows_no_other_clock_and_chance(store: Store) -> None:
+def test_commands_get_a_clock_and_random_numbers(store: Store) -> None:
     ledger = store.machine("ledger")
     (one, then), (two, later) = ledger.draw(), ledger.draw()
     assert one != two
     assert then <= later
-    alone = Ledger()                            # as in a test of the program's own
+    alone = Ledger()                            # as in an application's unit test
     assert 0 <= alone.draw()[0] < 1
     assert alone.pay_in("ann", 1) == 1
 
 
-def test_the_development_mode_notices_a_refusal_that_came_late(tmp_path: Path) -> None:
+def test_dev_mode_detects_a_state_change_before_a_refusal(tmp_path: Path) -> None:
     program = """
 import dengine, sys
 from tests.machines.ledger import Ledger

@@ -1,17 +1,15 @@
-"""A new version of a program, and of a command, on a cluster that goes on: one node after the other
-is started with it."""
+"""Rolling upgrades to a new version of a program and of its commands."""
 from __future__ import annotations
 
-import textwrap
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from dengine import Client, errors
-from tests.support.cluster import Cluster, eventually
+from tests.machines.programs import WAIT_S, Programs
+from tests.support.cluster import eventually
 
-WAIT_S = 15.0
 OLD = """
 import json
 import dengine
@@ -55,15 +53,8 @@ NEW = OLD.replace("""    @dengine.command
 """)
 
 
-class Programs(Cluster):
-    """Each node has a folder of its own, from which it imports its program."""
-
-    def install(self, i: int, program: str) -> None:
-        (self.nodes[i].directory / "program.py").write_text(textwrap.dedent(program))
-
-
-def takes(client: Client, line: str) -> int:
-    """A line with an argument that only the new program has; 0: not yet."""
+def try_new_write(client: Client, line: str) -> int:
+    """Write a line with an argument that only the new program has. Return 0 if it is refused."""
     try:
         return int(client.machine("book").write(line, by="ann"))
     except errors.RequestError:
@@ -71,7 +62,7 @@ def takes(client: Client, line: str) -> int:
 
 
 @pytest.mark.long
-def test_node_after_node(tmp_path: Path) -> None:
+def test_rolling_upgrade(tmp_path: Path) -> None:
     cluster = Programs(tmp_path, 3, settings={"machines": {"book": "program:Book"}})
     for i in cluster.nodes:
         cluster.install(i, OLD)
@@ -85,7 +76,7 @@ def test_node_after_node(tmp_path: Path) -> None:
             cluster.terminate(i)
             written.append(book.write(f"without {i}"))
             cluster.restart(i)
-            # From its first moment on:
+            # The node accepts commands as soon as it has restarted.
             with Client(f"http://127.0.0.1:{cluster.nodes[i].http}") as one:
                 written += [one.machine("book").write(f"node {i}, line {j}") for j in range(20)]
                 if i < 3:
@@ -95,7 +86,7 @@ def test_node_after_node(tmp_path: Path) -> None:
             written += [book.write(f"node {i} is new, line {j}") for j in range(4)]
 
         written.append(eventually(
-            "all nodes have told of their program", lambda: takes(client, "last"), WAIT_S))
+            "the new version is usable", lambda: try_new_write(client, "last"), WAIT_S))
         assert written == [*range(1, 78)]
         lines = book.read(consistency="linearizable")
         assert (len(lines), lines[-1]) == (77, "last, by ann")
@@ -106,13 +97,13 @@ def test_node_after_node(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_a_node_without_the_version_stops_and_says_so(tmp_path: Path) -> None:
-    """It comes back with the old program, after the new command was used."""
+def test_node_without_a_logged_command_version_stops_with_an_error(tmp_path: Path) -> None:
+    """The node restarts with the old program after the new command version was used."""
     cluster = Programs(tmp_path, 3, settings={"machines": {"book": "program:Book"}})
     for i in cluster.nodes:
         cluster.install(i, NEW)
     with cluster, Client([f"http://127.0.0.1:{n.http}" for n in cluster.nodes.values()]) as client:
-        eventually("all nodes have told of their program", lambda: takes(client, "a line"), WAIT_S)
+        eventually("the new version is usable", lambda: try_new_write(client, "a line"), WAIT_S)
         cluster.terminate(3)
         cluster.install(3, OLD)
         client.machine("book").write("one more", by="ann")

@@ -1,4 +1,4 @@
-"""Three real processes: what a user is promised, seen from outside, kill -9 included.
+"""Black-box tests of the guarantees of a three-process cluster, including under kill -9.
 
 DENGINE_CRASH_CYCLES (default 3) and DENGINE_SEED set how often and when all nodes are killed at
 once under load.
@@ -19,7 +19,7 @@ from tests.support.cluster import Answer, Cluster, eventually, put, request
 
 IDS = (1, 2, 3)
 FAILOVER_S = 2.0
-DEADLINE_MS = 1000                          # of requests, where a test waits for one to pass
+DEADLINE_MS = 1000                          # request timeout in tests that wait for it to expire
 CYCLES = int(os.environ.get("DENGINE_CRASH_CYCLES", "3"))
 SEED = int(os.environ.get("DENGINE_SEED", "1"))
 WRITERS = 6
@@ -32,21 +32,24 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         started.print_logs()                # captured: shown only if the test failed
 
 
-def code(answer: Answer) -> str:
-    assert answer.headers["Content-Type"] == "application/problem+json", answer
-    return str(answer.json["code"])
+def code(response: Answer) -> str:
+    assert response.headers["Content-Type"] == "application/problem+json", response
+    return str(response.json["code"])
 
 
 def put_until(cluster: Cluster, i: int, key: str, value: str, seconds: float) -> None:
-    """Repeats a put at node i until it is acknowledged. A write caught by the leader's death may
-    wait for its deadline, so each attempt is given up after half a second."""
+    """Retry a put at node i until it is acknowledged.
+
+    A write in flight when the leader dies may block until its deadline, so each attempt times out
+    after half a second.
+    """
     eventually(
         f"a write at node {i}", lambda: cluster.put(i, key, value, 0.5).status == 200, seconds
     )
 
 
 def settle(cluster: Cluster) -> int:
-    """Until one node is primary and all others are replicas; returns the primary."""
+    """Wait until one node is primary and all others are replicas, and return the primary."""
     leader = cluster.wait_leader()
     others = [i for i in IDS if i != leader]
 
@@ -57,7 +60,7 @@ def settle(cluster: Cluster) -> int:
     return leader
 
 
-def test_each_node_reads_ranges_as_it_reads_keys(cluster: Cluster) -> None:
+def test_range_reads_are_consistent_on_every_node(cluster: Cluster) -> None:
     settle(cluster)
     for number in range(30):
         assert cluster.put(number % 3 + 1, f"k/{number:02}", "v").status == 200
@@ -79,12 +82,12 @@ def test_one_primary_and_two_replicas(cluster: Cluster) -> None:
         assert health["leader"] == leader
 
 
-def test_every_node_takes_writes_and_reads_them_everywhere_at_once(cluster: Cluster) -> None:
+def test_write_to_any_node_is_immediately_visible_on_all(cluster: Cluster) -> None:
     revisions = []
     for i in IDS:
-        answer = cluster.put(i, f"key{i}", f"value{i}")
-        assert answer.status == 200
-        revisions.append(answer.json["revision"])
+        response = cluster.put(i, f"key{i}", f"value{i}")
+        assert response.status == 200
+        revisions.append(response.json["revision"])
         for j in IDS:
             for consistency in (None, "linearizable", "lease"):
                 read = cluster.get(j, f"key{i}", consistency)
@@ -99,7 +102,7 @@ def test_every_node_takes_writes_and_reads_them_everywhere_at_once(cluster: Clus
         assert {cluster.get(j, f"key{i}").status for j in IDS} == {404}
 
 
-def test_writes_go_on_after_the_leader_was_killed(cluster: Cluster) -> None:
+def test_writes_continue_after_the_leader_is_killed(cluster: Cluster) -> None:
     leader = settle(cluster)
     assert cluster.put(leader, "before", "1").status == 200
     cluster.kill(leader)
@@ -122,7 +125,7 @@ def test_writes_go_on_after_the_leader_was_killed(cluster: Cluster) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("role", ["leader", "follower"])
-def test_one_of_three_serves_only_eventual_reads(role: str, tmp_path: Path) -> None:
+def test_node_without_a_quorum_serves_only_eventual_reads(role: str, tmp_path: Path) -> None:
     with Cluster(tmp_path, settings={"http.request_timeout_ms": DEADLINE_MS}) as cluster:
         leader = settle(cluster)
         survivor = leader if role == "leader" else leader % 3 + 1
@@ -147,8 +150,10 @@ def test_one_of_three_serves_only_eventual_reads(role: str, tmp_path: Path) -> N
 
 # ---------------------------------------------------------------- kill -9 of all, under load
 class Load:
-    """Writers that put new keys at all nodes; `acknowledged` holds the revision of each that was
-    answered with 200. A value is its key."""
+    """Threads that put new keys on all nodes, using the key as the value.
+
+    `acknowledged` maps each key that got a 200 response to its revision.
+    """
 
     def __init__(self, cluster: Cluster, prefix: str) -> None:
         self.acknowledged: dict[str, int] = {}
@@ -161,9 +166,9 @@ class Load:
         while not self.end.is_set():
             n += 1
             key = f"{prefix}-{n}"
-            answer = cluster.put(i, key, key, 1.0)
-            if answer.status == 200:
-                self.acknowledged[key] = answer.json["revision"]
+            response = cluster.put(i, key, key, 1.0)
+            if response.status == 200:
+                self.acknowledged[key] = response.json["revision"]
 
     def wait_for(self, goal: int) -> None:
         eventually(f"{goal} writes", lambda: len(self.acknowledged) >= goal, 60.0)
@@ -180,14 +185,14 @@ class Load:
 
 
 def lost(cluster: Cluster, written: dict[str, int]) -> list[str]:
-    """The keys that are not as they were acknowledged, asked at all nodes in parallel."""
+    """Return the keys whose value or revision differs from what was acknowledged."""
 
     def read(n: int, key: str, revision: int) -> bool:
-        answer = cluster.get(n % 3 + 1, key)
+        response = cluster.get(n % 3 + 1, key)
         return (
-            answer.status == 200
-            and answer.json == {"value": key}
-            and answer.headers["ETag"] == f'"{revision}"'
+            response.status == 200
+            and response.json == {"value": key}
+            and response.headers["ETag"] == f'"{revision}"'
         )
 
     with ThreadPoolExecutor(WRITERS) as pool:
@@ -197,7 +202,8 @@ def lost(cluster: Cluster, written: dict[str, int]) -> list[str]:
 
 @pytest.mark.long
 @pytest.mark.parametrize("strategy", ["MemFirst", "DiskFirst"])
-def test_nothing_acknowledged_is_lost_when_all_are_killed(strategy: str, tmp_path: Path) -> None:
+def test_no_acknowledged_write_is_lost_when_all_nodes_are_killed(strategy: str,
+                                                                 tmp_path: Path) -> None:
     seeded = random.Random(SEED)
     everything: dict[str, int] = {}
     small = {"raft.snapshot.entries": 300, "raft.snapshot.keep_bytes": 0,
@@ -212,12 +218,12 @@ def test_nothing_acknowledged_is_lost_when_all_are_killed(strategy: str, tmp_pat
             assert lost(cluster, load.acknowledged) == [], f"cycle {cycle}, seed {SEED}"
             everything |= load.acknowledged
         assert lost(cluster, everything) == []
-        assert len(set(everything.values())) == len(everything), "a revision was given twice"
+        assert len(set(everything.values())) == len(everything), "a revision was used twice"
 
 
 # ---------------------------------------------------------------- starting and stopping
 @pytest.mark.long
-def test_sigterm_ends_each_node_cleanly(cluster: Cluster) -> None:
+def test_sigterm_stops_each_node_cleanly(cluster: Cluster) -> None:
     assert cluster.put(1, "k", "v").status == 200
     assert [cluster.terminate(i) for i in IDS] == [0, 0, 0]
     cluster.restart(*IDS)
@@ -226,10 +232,9 @@ def test_sigterm_ends_each_node_cleanly(cluster: Cluster) -> None:
 
 
 def refused(cluster: Cluster, i: int) -> str:
-    """Starts a second process on node i's configuration: it must end by itself, with an error.
-    Returns what it said."""
+    """Start a second process for node i, assert that it fails, and return its output."""
     node = cluster.nodes[i]
-    said = node.log.stat().st_size
+    start = node.log.stat().st_size
     process = cluster.spawn(i)
     try:
         assert process.wait(10.0) not in (0, -signal.SIGKILL)
@@ -237,12 +242,12 @@ def refused(cluster: Cluster, i: int) -> str:
         process.kill()
         process.wait()
     with node.log.open("rb") as log:
-        log.seek(said)
+        log.seek(start)
         return log.read().decode()
 
 
 @pytest.mark.long
-def test_a_second_process_on_the_directory_is_refused_by_name(cluster: Cluster) -> None:
+def test_second_process_on_a_directory_is_refused(cluster: Cluster) -> None:
     node = cluster.nodes[1]
     free = Cluster(node.directory / "other").nodes[1]       # other ports, the same directory
     node.config.write_text(
@@ -252,18 +257,18 @@ def test_a_second_process_on_the_directory_is_refused_by_name(cluster: Cluster) 
         .replace(str(node.raft), str(free.raft))
         .replace("cluster = { ", "cluster = { lock_timeout_ms = 0, ")
     )
-    said = refused(cluster, 1)
-    assert str(node.data) in said
-    assert "Traceback" not in said
+    output = refused(cluster, 1)
+    assert str(node.data) in output
+    assert "Traceback" not in output
     assert cluster.put(1, "k", "v").status == 200
 
 
-def test_a_taken_port_is_named(cluster: Cluster) -> None:
+def test_port_in_use_is_reported(cluster: Cluster) -> None:
     node = cluster.nodes[1]
     node.config.write_text(
         node.config.read_text().replace(str(node.data), str(node.directory / "other"))
     )
-    said = refused(cluster, 1)
-    assert any(str(port) in said for port in (node.http, node.health, node.raft))
-    assert "Traceback" not in said
+    output = refused(cluster, 1)
+    assert any(str(port) in output for port in (node.http, node.health, node.raft))
+    assert "Traceback" not in output
     assert put(node.http, "k", "v").status == 200

@@ -1,4 +1,4 @@
-"""What a node says of others and of its disk; three of them in this process, or none."""
+"""Warnings that a node logs about its peers and its disk. All nodes run in this process."""
 from __future__ import annotations
 
 import asyncio
@@ -21,9 +21,8 @@ def node_of(engine: Engine) -> Node:
     return engine._node
 
 
-def test_a_cluster_that_waits_names_the_node_the_address_and_the_reason(
-        tmp_path: Path, caplog: pytest.LogCaptureFixture,
-        monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unreachable_peer_is_reported_with_address_and_reason(
+        tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(diagnostics, "GRACE_S", 0.5)
     cluster = Cluster(tmp_path)
     named = f"127.0.0.1:{cluster.nodes[3].raft}"
@@ -31,22 +30,21 @@ def test_a_cluster_that_waits_names_the_node_the_address_and_the_reason(
     async def main() -> None:
         engines = [Engine.open(cluster.nodes[i].config) for i in (1, 2)]
         await asyncio.gather(*[e.start() for e in engines])
-        await until("it is said", lambda: caplog.text.count(
+        await until("it is logged", lambda: caplog.text.count(
             f"node 3 is unreachable at {named}: Connection refused") == 2)
         assert "the cluster starts when" in caplog.text
-        (away,) = node_of(engines[0]).status()["unreached"]
-        assert (away["id"], away["address"], away["why"]) == (3, named, "Connection refused")
+        (peer,) = node_of(engines[0]).status()["unreached"]
+        assert (peer["id"], peer["address"], peer["why"]) == (3, named, "Connection refused")
         async with Engine.open(cluster.nodes[3].config):
-            await until("all are there", lambda: not node_of(engines[0]).status()["unreached"])
-        await until("it is away again", lambda: node_of(engines[0]).status()["unreached"])
+            await until("all are connected", lambda: not node_of(engines[0]).status()["unreached"])
+        await until("it is unreachable again", lambda: node_of(engines[0]).status()["unreached"])
         await asyncio.gather(*[e.close() for e in engines])
 
     run(main())
 
 
-def test_another_cluster_and_another_program_are_named(
-        tmp_path: Path, caplog: pytest.LogCaptureFixture,
-        monkeypatch: pytest.MonkeyPatch) -> None:
+def test_foreign_cluster_and_foreign_program_are_reported(
+        tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(diagnostics, "GRACE_S", 0.5)
     cluster = Cluster(tmp_path)
     file = cluster.nodes[2].config
@@ -57,21 +55,22 @@ def test_another_cluster_and_another_program_are_named(
                                             cluster.nodes[3].raft)
         engines = [Engine.open(cluster.nodes[i].config) for i in (1, 2)]
         await asyncio.gather(*[e.start() for e in engines])
-        await until("both are said", lambda: "may not be a dengine node" in caplog.text and
-                    "is not connected: the peer reported: peer belongs to another cluster" in caplog.text)
-        whys = {away["id"]: away["why"] for away in node_of(engines[0]).status()["unreached"]}
-        assert "check cluster.name" in whys[2]
+        await until("both are logged", lambda: "may not be a dengine node" in caplog.text and
+                    "the peer reported: peer belongs to another cluster" in caplog.text)
+        reasons = {peer["id"]: peer["why"] for peer in node_of(engines[0]).status()["unreached"]}
+        assert "check cluster.name" in reasons[2]
         await asyncio.gather(*[e.close() for e in engines])
         closes.close()
 
     run(main())
     lines = [record.getMessage().partition("(")[0] for record in caplog.records
              if "is not connected" in record.getMessage()]
-    assert len(lines) == len({*lines})              # of each node one
+    assert lines
+    assert len(lines) == len({*lines})              # one per node
 
 
-def test_strangers_in_a_loop_are_said_once(
-        tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_repeated_non_peer_connections_are_logged_once(tmp_path: Path,
+                                                       caplog: pytest.LogCaptureFixture) -> None:
     async def main() -> None:
         async with three(tmp_path) as engines:
             host, port = node_of(engines[0]).config.cluster.listen_address.split(":")
@@ -85,10 +84,9 @@ def test_strangers_in_a_loop_are_said_once(
     assert caplog.text.count("not a dengine peer") == 1
 
 
-def test_a_port_that_is_taken_later_is_said_once(
-        tmp_path: Path, caplog: pytest.LogCaptureFixture,
-        monkeypatch: pytest.MonkeyPatch) -> None:
-    """A node alone gets a second member, and cannot listen."""
+def test_failure_to_listen_later_is_logged_once(tmp_path: Path, caplog: pytest.LogCaptureFixture,
+                                                monkeypatch: pytest.MonkeyPatch) -> None:
+    """A single-node cluster gains a second member, but its Raft port is in use."""
     monkeypatch.setattr("dengine._node.node.LISTEN_RETRY_S", 0.01)
     cluster = Cluster(tmp_path, n=1)
 
@@ -97,7 +95,7 @@ def test_a_port_that_is_taken_later_is_said_once(
             with socket.create_server(("127.0.0.1", cluster.nodes[1].raft)):
                 await engine.put("k", "v")
                 await engine.change_members("add", 2, f"127.0.0.1:{free_ports(1)[0]}")
-                await until("it is said", lambda: "no other node can reach" in caplog.text)
+                await until("it is logged", lambda: "no other node can reach" in caplog.text)
                 for _ in range(20):
                     await engine.put("k", "v")
             await until("it listens", lambda: node_of(engine)._servers)
@@ -106,39 +104,39 @@ def test_a_port_that_is_taken_later_is_said_once(
     assert caplog.text.count("no other node can reach this one: port") == 1
 
 
-def test_a_slow_disk_and_a_pause_are_named(caplog: pytest.LogCaptureFixture,
-                                           monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_disk_and_pause_are_reported(caplog: pytest.LogCaptureFixture,
+                                          monkeypatch: pytest.MonkeyPatch) -> None:
     now = [100.0]
     monkeypatch.setattr(diagnostics.time, "monotonic", lambda: now[0])
-    said = Diagnostics()
+    monitor = Diagnostics()
     for disk_s in (0.0, 0.9, 1.2, 1.4, 0.0, 1.1, 0.0):
-        said.check(0.25, disk_s, "/data/n1")
+        monitor.check(0.25, disk_s, "/data/n1")
         now[0] += 0.25
     now[0] += 2.0
-    said.check(0.25, 0.0, "/data/n1")
+    monitor.check(0.25, 0.0, "/data/n1")
     disk, pause = [record.getMessage() for record in caplog.records]
     assert "the disk of /data/n1 is slow: a sync has taken 1.2 s so far" in disk
     assert "was paused for 2.0 s" in pause
-    assert [what for _, what in said.events] == [disk, pause]
+    assert [what for _, what in monitor.events] == [disk, pause]
     assert all(record.levelno == logging.WARNING for record in caplog.records)
 
 
-def test_a_pause_is_not_blamed_on_the_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pause_is_not_blamed_on_the_disk(monkeypatch: pytest.MonkeyPatch) -> None:
     now = [100.0]
     monkeypatch.setattr(diagnostics.time, "monotonic", lambda: now[0])
-    said = Diagnostics()
-    said.check(0.25, 0.0, "/data/n1")
+    monitor = Diagnostics()
+    monitor.check(0.25, 0.0, "/data/n1")
     now[0] += 3.25
-    said.check(0.25, 3.1, "/data/n1")
-    [(_, what)] = said.events
+    monitor.check(0.25, 3.1, "/data/n1")
+    [(_, what)] = monitor.events
     assert "was paused" in what
 
 
-def test_a_start_that_takes_long_says_so_meanwhile(
-        caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_startup_is_logged_while_it_runs(caplog: pytest.LogCaptureFixture,
+                                              monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(diagnostics, "GRACE_S", 0.01)
     with diagnostics.opening("/data/n1"):
-        eventually("it is said", lambda: "still opening /data/n1" in caplog.text, 10)
+        eventually("it is logged", lambda: "still opening /data/n1" in caplog.text, 10)
     with diagnostics.opening("/data/n2"):
         pass
     assert "n2" not in caplog.text

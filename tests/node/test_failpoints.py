@@ -1,7 +1,6 @@
-"""Real processes that die or fail at named points: nothing that was acknowledged is lost.
+"""No acknowledged write is lost when a real process is killed or fails at a failpoint.
 
-The modules with failpoints are those of a debug build, or of `make mutants`; without them it is
-skipped.
+Failpoints exist only in a debug build or after `make mutants`. Otherwise these tests are skipped.
 """
 
 import os
@@ -18,7 +17,7 @@ from tests.support.builds import FAILING, why_not
 from tests.support.cluster import Cluster, eventually
 from tests.support.processes import WAIT_S
 
-# Puts until it ends, and says what was acknowledged: some KB each, so that segments are filled.
+# Prints each acknowledged write. Values are several KB, so that segments fill up.
 WRITER = """
 import sys
 from dengine import config
@@ -31,7 +30,7 @@ with Store(Directory(directory), settings) as store:
     for i in range(int(count)):
         store[b"%d" % i] = b"%d" % i * 2500
         print(i, flush=True)
-    for _ in range(3):                  # whatever the load: snapshots, and the log behind them goes
+    for _ in range(3):                  # force snapshots and log compaction
         store[b"0"] = b"0" * 2500
         store.snapshot()
     store[b"0"] = b"0" * 2500
@@ -42,7 +41,7 @@ pytestmark = pytest.mark.skipif(bool(why_not()), reason=why_not())
 
 
 def write(directory: Path, strategy: str, count: int, failpoint: str) -> tuple[int, int, str]:
-    """Exit status of a process with this failpoint, how much was acknowledged, what it said."""
+    """Run WRITER with a failpoint. Return its exit status, acknowledged writes and stderr."""
     env = {**os.environ, "PYTHONPATH": str(FAILING), "DENGINE_FAILPOINT": failpoint}
     done = subprocess.run([sys.executable, "-c", WRITER, str(directory), strategy, str(count)],
                           env=env, cwd=FAILING, capture_output=True, text=True, timeout=WAIT_S)
@@ -50,7 +49,7 @@ def write(directory: Path, strategy: str, count: int, failpoint: str) -> tuple[i
 
 
 def kept(directory: Path) -> int:
-    """How many of the writes are there, from the first one on, without a hole."""
+    """Assert that the stored writes form a prefix without gaps, and return their number."""
     with dengine.open(directory) as store:
         count = len(store)
         assert [store[b"%d" % i] for i in range(count)] == [b"%d" % i * 2500 for i in range(count)]
@@ -72,21 +71,21 @@ def kept(directory: Path) -> int:
           ("snapshot.create", 2, 30), ("snapshot.write", 5, 20), ("snapshot.sync", 2, 30),
           ("snapshot.read", 2, 30), ("snapshot.rename", 2, 30), ("snapshot.renamed", 2, 30),
           ("snapshot.named", 3, 50), ("log.remove", 5, 100)))])
-def test_a_process_that_is_killed_loses_nothing_acknowledged(
-        tmp_path: Path, strategy: str, failpoint: str, least: int) -> None:
-    status, acknowledged, said = write(tmp_path / "s", strategy, 1200, failpoint + ":kill")
-    assert status == -signal.SIGKILL, said
+def test_killed_process_loses_no_acknowledged_write(tmp_path: Path, strategy: str, failpoint: str,
+                                                    least: int) -> None:
+    status, acknowledged, stderr = write(tmp_path / "s", strategy, 1200, failpoint + ":kill")
+    assert status == -signal.SIGKILL, stderr
     assert acknowledged >= least
     assert acknowledged <= kept(tmp_path / "s") <= acknowledged + 1
 
 
 @pytest.mark.parametrize("failpoint", ["flush.write:9", "flush.sync:9", "flush.synced:9"])
-def test_a_disk_that_fails_stops_the_node_and_loses_nothing_acknowledged(
-        tmp_path: Path, failpoint: str) -> None:
-    status, acknowledged, said = write(tmp_path / "s", "DiskFirst", 300, failpoint + ":eio")
+def test_disk_error_stops_the_node_and_loses_no_acknowledged_write(tmp_path: Path,
+                                                                   failpoint: str) -> None:
+    status, acknowledged, stderr = write(tmp_path / "s", "DiskFirst", 300, failpoint + ":eio")
     assert status == 1
-    assert "StorageError" in said
-    assert "Input/output error" in said
+    assert "StorageError" in stderr
+    assert "Input/output error" in stderr
     assert acknowledged <= kept(tmp_path / "s") <= acknowledged + 1
 
 
@@ -101,7 +100,7 @@ print(counted["turns_blocked"], counted["longest_turn_us"])
 """
 
 
-def test_a_turn_that_sleeps_in_a_write_is_blocked_and_long(tmp_path: Path) -> None:
+def test_step_that_stalls_in_a_write_is_counted_as_blocked(tmp_path: Path) -> None:
     env = {**os.environ, "PYTHONPATH": str(FAILING), "DENGINE_FAILPOINT": "log.write:9:pause"}
     blocked, longest_us = map(int, subprocess.check_output(
         [sys.executable, "-c", COUNTER, str(tmp_path / "s")], env=env, cwd=FAILING,
@@ -125,17 +124,17 @@ with dengine.open(sys.argv[1]) as store:
 """
 
 
-def test_threads_wait_for_a_disk_that_stands_still(tmp_path: Path) -> None:
-    """More is under way than a node takes from its clients: a store has only its threads."""
+def test_threads_wait_for_a_stalled_disk(tmp_path: Path) -> None:
+    """A Store's writers may exceed the limit on waiting bytes, since its threads bound them."""
     env = {**os.environ, "PYTHONPATH": str(FAILING), "DENGINE_FAILPOINT": "flush.sync:3:pause"}
     done = subprocess.run([sys.executable, "-c", CROWD, str(tmp_path / "s")], env=env, cwd=FAILING,
                           capture_output=True, text=True, timeout=WAIT_S)
     assert (done.stdout, done.stderr) == ("151\n", "")
 
 
-def test_a_follower_that_is_killed_before_it_acknowledges(
-        tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """With the other follower down: what the leader acknowledged, this one had."""
+def test_follower_killed_before_it_acknowledges(tmp_path: Path,
+                                                monkeypatch: pytest.MonkeyPatch) -> None:
+    """The other follower is down, so this one must have every write the leader acknowledged."""
     monkeypatch.setattr(cluster, "ROOT", FAILING)
     with Cluster(tmp_path) as three:
         leader = three.wait_leader()
@@ -161,8 +160,8 @@ def test_a_follower_that_is_killed_before_it_acknowledges(
 @pytest.mark.parametrize("failpoint", [
     "transfer.write:1", "transfer.rename:1", "transfer.renamed:1", "install.log:1",
     "install.done:1"])
-def test_a_follower_that_is_killed_while_it_gets_a_snapshot(
-        tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failpoint: str) -> None:
+def test_follower_killed_while_receiving_a_snapshot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch,
+                                                    failpoint: str) -> None:
     monkeypatch.setattr(cluster, "ROOT", FAILING)
     with Cluster(tmp_path, settings={"raft.snapshot.entries": 200, "raft.snapshot.keep_bytes": 0,
                                      "log.segment_bytes": 1 << 20}) as three:
@@ -171,19 +170,19 @@ def test_a_follower_that_is_killed_while_it_gets_a_snapshot(
         three.kill(away)
         for n in range(900):
             assert three.put(leader, f"k{n % 50}", f"{n}" + "v" * 3000).status == 200
-        eventually("the log goes", lambda: (three.health(leader) or {"first": 0})["first"] > 1,
-                   20.0)
+        eventually("the log is compacted",
+                   lambda: (three.health(leader) or {"first": 0})["first"] > 1, 20.0)
         monkeypatch.setenv("DENGINE_FAILPOINT", failpoint + ":kill")
         three.nodes[away].process = three.spawn(away)
         monkeypatch.delenv("DENGINE_FAILPOINT")
         eventually("the failpoint", lambda: not three.nodes[away].alive, 30.0)
         three.start(away)
-        eventually("all is there", lambda: three.get(away, "k49", "eventual").body
+        eventually("it has caught up", lambda: three.get(away, "k49", "eventual").body
                    and three.get(away, "k49", "eventual").json.get("value") == "899" + "v" * 3000,
                    30.0)
         assert three.put(away, "k0", "more").status == 200
 
 
-def test_a_slow_sync_is_waited_for(tmp_path: Path) -> None:
+def test_writes_wait_for_a_slow_fsync(tmp_path: Path) -> None:
     assert write(tmp_path / "s", "DiskFirst", 20, "flush.sync:9:pause")[:2] == (0, 20)
     assert kept(tmp_path / "s") == 20

@@ -1,7 +1,7 @@
-"""The way to the next version of the files and, where it must be, back: with real processes.
+"""Upgrading to the next file format and rolling back from it, with real processes.
 
-There is no next version yet. A process whose core has failpoints plays it: it gives every file
-that it writes the next number, and reads this version's as a real one will have to.
+There is no next format yet. A build with failpoints simulates one: it increments the format number
+of every file that it writes, and still reads the current format.
 """
 
 import os
@@ -41,10 +41,10 @@ with Store(Directory(directory), settings) as store:
 """
 
 
-def run(*words: str | int | Path, following: bool = True, failpoint: str = "") -> str:
-    """Status and output of a process of the next version, or of this one in the same build."""
+def run(*words: str | int | Path, next_format: bool = True, failpoint: str = "") -> str:
+    """Run Python with the next or the current format, and return "<exit status> <output>"."""
     env = {**os.environ, "PYTHONPATH": str(FAILING)} | (
-        {"DENGINE_NEXT_FORMAT": "1"} if following else {}) | (
+        {"DENGINE_NEXT_FORMAT": "1"} if next_format else {}) | (
         {"DENGINE_FAILPOINT": failpoint} if failpoint else {})
     done = subprocess.run([sys.executable, *map(str, words)], env=env, cwd=FAILING, text=True,
                           capture_output=True, timeout=WAIT_S)
@@ -52,14 +52,14 @@ def run(*words: str | int | Path, following: bool = True, failpoint: str = "") -
 
 
 def formats(directory: Path) -> dict[str, int]:
-    """Of each file that has one: the number stands at the same place in all."""
+    """Return the format number of each file that has one. It is at the same offset in all."""
     files = [directory / "meta", *(directory / "log").glob("*.seg"),
              *(directory / "snapshot").glob("*.snap")]
     heads = {f.name: f.read_bytes()[:12] for f in files}
     return {name: int.from_bytes(head[8:], "little") for name, head in heads.items() if any(head)}
 
 
-def of_this_version(directory: Path) -> None:
+def create_store(directory: Path) -> None:
     with Store(Directory(str(directory)), config.single(
             directory, strategy="DiskFirst", overrides=SMALL)) as store:
         for i in range(101):
@@ -67,10 +67,10 @@ def of_this_version(directory: Path) -> None:
         store.snapshot()
 
 
-def test_up_and_not_down(tmp_path: Path) -> None:
+def test_upgrade_works_and_rollback_needs_a_backup(tmp_path: Path) -> None:
     directory = tmp_path / "db"
-    of_this_version(directory)
-    assert run("-m", "dengine", "backup", directory, tmp_path / "old", following=False)[0] == "0"
+    create_store(directory)
+    assert run("-m", "dengine", "backup", directory, tmp_path / "old", next_format=False)[0] == "0"
     before = formats(directory)
     assert all(n == (3 if name.endswith(".snap") else 1) for name, n in before.items())
 
@@ -79,7 +79,7 @@ def test_up_and_not_down(tmp_path: Path) -> None:
     assert run("-c", PROGRAM, directory, 101, 50, 0)[0] == "0"
     after = formats(directory)
     assert {name: n for name, n in after.items() if name in before and name != "meta"} == {
-        name: n for name, n in before.items() if name != "meta"}    # what is old stays as it is
+        name: n for name, n in before.items() if name != "meta"}    # old files are not rewritten
     assert {n for name, n in after.items() if name not in before} == {2}
     assert run("-c", PROGRAM, directory, 151, 0, 1)[0] == "0"
     assert 4 in {n for name, n in formats(directory).items() if name.endswith(".snap")}
@@ -87,24 +87,24 @@ def test_up_and_not_down(tmp_path: Path) -> None:
     assert run("-c", PROGRAM, directory, 151, 0, 0)[0] == "0"
 
     files = contents(directory)
-    with pytest.raises(FormatError, match="has a newer format.*; nothing was changed"):
+    with pytest.raises(FormatError, match=r"has a newer format.*; nothing was changed"):
         dengine.open(directory)
     assert contents(directory) == files
 
-    # Back: the backup that was made before. Up from it: any version that reads it.
-    for name, following in (("this", False), ("next", True)):
-        made = tmp_path / name
-        assert run("-m", "dengine", "restore", tmp_path / "old", made,
-                   following=following)[0] == "0"
-        assert run("-c", PROGRAM, made, 101, 1, 0, following=following)[0] == "0"
+    # A backup from before the upgrade can be restored by either version.
+    for name, next_format in (("this", False), ("next", True)):
+        restored = tmp_path / name
+        assert run("-m", "dengine", "restore", tmp_path / "old", restored,
+                   next_format=next_format)[0] == "0"
+        assert run("-c", PROGRAM, restored, 101, 1, 0, next_format=next_format)[0] == "0"
 
 
 @pytest.mark.parametrize("point", ["meta.slot", "flush.write", "flush.sync", "flush.synced",
                                    "prepare.write", "prepare.renamed", "turn.apply"])
-def test_every_crash_on_the_way(tmp_path: Path, point: str) -> None:
-    """`meta` first, then the log: whatever is new of it, the next version goes on."""
+def test_upgrade_survives_a_crash_at_each_step(tmp_path: Path, point: str) -> None:
+    """`meta` is upgraded first, then the log. The next version can open any mix of the two."""
     directory = tmp_path / "db"
-    of_this_version(directory)
+    create_store(directory)
     killed = run("-c", PROGRAM, directory, 101, 5, 0, failpoint=f"{point}:1:kill")
     assert killed.startswith(f"{-signal.SIGKILL} "), killed
     assert formats(directory)["meta"] == 2

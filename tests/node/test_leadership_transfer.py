@@ -1,4 +1,4 @@
-"""The lead is handed over between real nodes: by hand, by SIGTERM, by an engine that closes."""
+"""Leadership transfer between real nodes: on request, on SIGTERM, and when an Engine closes."""
 from __future__ import annotations
 
 import asyncio
@@ -15,25 +15,25 @@ from dengine.errors import RequestError, UnavailableError
 from tests.support.cluster import START_S, Cluster, eventually, request
 from tests.support.engines import Loop, leader_of, others, run, three, until
 
-STEP_S = 0.5            # to wait for what takes some milliseconds
+STEP_S = 0.5            # timeout for what takes a few milliseconds
 
 
 class Writer(threading.Thread):
-    """Writes through one node, one after another, until it is stopped."""
+    """Writes sequentially through one node until it is stopped."""
 
     def __init__(self, cluster: Cluster, node: int) -> None:
         super().__init__()
         self.cluster, self.node = cluster, node
         self.statuses: list[int] = []
-        self.enough = threading.Event()
+        self.stopping = threading.Event()
 
     def run(self) -> None:
-        while not self.enough.is_set():
+        while not self.stopping.is_set():
             key = f"{self.node}/{len(self.statuses)}"
             self.statuses.append(self.cluster.put(self.node, key, "v").status)
 
     def stop(self) -> list[int]:
-        self.enough.set()
+        self.stopping.set()
         self.join()
         return self.statuses
 
@@ -47,8 +47,8 @@ def transfer(cluster: Cluster, *arguments: str) -> tuple[int, str]:
     return done.exit_code, done.output
 
 
-def test_the_lead_goes_round(tmp_path: Path) -> None:
-    """By command, under load at every node: no write fails, and each has its own revision."""
+def test_transfer_to_each_node_in_turn(tmp_path: Path) -> None:
+    """With writers on every node, no write fails and each is applied exactly once."""
     with Cluster(tmp_path) as cluster:
         writers = [Writer(cluster, i) for i in cluster.nodes]
         for writer in writers:
@@ -59,8 +59,8 @@ def test_the_lead_goes_round(tmp_path: Path) -> None:
                     assert transfer(cluster, "--to", str(node)) == (0, f"node {node} leads\n")
                     assert cluster.wait_leader(STEP_S) == node
         before = cluster.wait_leader()
-        code, said = transfer(cluster)
-        assert (code, said) == (0, f"node {cluster.wait_leader(STEP_S, [before])} leads\n")
+        code, output = transfer(cluster)
+        assert (code, output) == (0, f"node {cluster.wait_leader(STEP_S, [before])} leads\n")
         statuses = [status for writer in writers for status in writer.stop()]
         assert set(statuses) == {200}
         state = cluster.health(cluster.wait_leader())
@@ -68,31 +68,31 @@ def test_the_lead_goes_round(tmp_path: Path) -> None:
         assert state["revision"] == len(statuses)
 
 
-def test_what_cannot_be_handed_over_is_refused(tmp_path: Path) -> None:
+def test_impossible_transfers_are_refused(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         leader = cluster.wait_leader()
-        code, said = transfer(cluster, "--to", "9")
-        assert (code, "node 9 is not a voter" in said) == (1, True)
+        code, output = transfer(cluster, "--to", "9")
+        assert (code, "node 9 is not a voter" in output) == (1, True)
         follower = next(i for i in cluster.nodes if i != leader)
-        answer = request(cluster.nodes[follower].health, "POST", "/admin/transfer")
-        assert (answer.status, answer.json["code"]) == (503, "not_transferred")
-        assert f"request to node {leader}" in answer.json["detail"]
+        response = request(cluster.nodes[follower].health, "POST", "/admin/transfer")
+        assert (response.status, response.json["code"]) == (503, "not_transferred")
+        assert f"request to node {leader}" in response.json["detail"]
         for i in cluster.nodes:
             if i != leader:
                 cluster.kill(i)
-        code, said = transfer(cluster)
-        assert code == 3, said
-        code, said = transfer(cluster, "--health", "127.0.0.1:1")
-        assert (code, "no leader found" in said) == (3, True)
+        code, output = transfer(cluster)
+        assert code == 3, output
+        code, output = transfer(cluster, "--health", "127.0.0.1:1")
+        assert (code, "no leader found" in output) == (3, True)
 
 
-def test_a_leader_that_is_stopped_hands_over(tmp_path: Path) -> None:
-    """SIGTERM: another leads before the process has ended, and no write elsewhere fails."""
+def test_leader_transfers_leadership_on_sigterm(tmp_path: Path) -> None:
+    """Another node leads before the process exits, and no write to the other nodes fails."""
     with Cluster(tmp_path) as cluster:
         leader = cluster.wait_leader()
         term = cluster.health(leader)["term"]       # type: ignore[index]
         a, b = (i for i in cluster.nodes if i != leader)
-        eventually("the two that stay are connected",
+        eventually("the followers are connected",
                    lambda: f"connected to node {b}" in cluster.nodes[a].log.read_text(), START_S)
         writers = [Writer(cluster, i) for i in (a, b)]
         for writer in writers:
@@ -100,7 +100,7 @@ def test_a_leader_that_is_stopped_hands_over(tmp_path: Path) -> None:
         begun = time.monotonic()
         assert cluster.terminate(leader) == 0
         took = time.monotonic() - begun
-        assert "leader" in [cluster.health(i)["role"] for i in (a, b)], "it leads already"
+        assert "leader" in [cluster.health(i)["role"] for i in (a, b)], "no successor yet"
         successor = cluster.wait_leader(STEP_S)     # once its first entry is committed
         assert cluster.health(successor)["term"] == term + 1    # type: ignore[index]
         assert {status for writer in writers for status in writer.stop()} == {200}
@@ -108,7 +108,7 @@ def test_a_leader_that_is_stopped_hands_over(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("loop", ["own", "current"])
-def test_an_engine_hands_over(tmp_path: Path, loop: Loop) -> None:
+def test_engine_transfers_leadership(tmp_path: Path, loop: Loop) -> None:
     async def main() -> None:
         async with three(tmp_path, loop) as engines:
             leader, (a, b) = others(engines)
@@ -127,7 +127,7 @@ def test_an_engine_hands_over(tmp_path: Path, loop: Loop) -> None:
     run(main())
 
 
-def test_one_node_has_nobody_to_hand_over_to(tmp_path: Path) -> None:
+def test_single_node_has_no_transfer_target(tmp_path: Path) -> None:
     async def main() -> None:
         async with dengine.Engine.open(tmp_path / "n") as engine:
             await engine.wait_leader()

@@ -1,4 +1,4 @@
-"""Changes of the membership on real processes: a cluster's life in short, and the command line."""
+"""Membership changes with real processes: a short campaign, and the `member` commands."""
 from __future__ import annotations
 
 import asyncio
@@ -18,7 +18,7 @@ SETTLE_S = 20.0
 
 
 @pytest.mark.long
-def test_a_cluster_grows_is_renewed_and_shrinks_under_load(tmp_path: Path) -> None:
+def test_cluster_grows_replaces_members_and_shrinks_under_load(tmp_path: Path) -> None:
     result = asyncio.run(members.campaign(tmp_path, "MemFirst", 0.1))
     assert result["violations"] == []
     assert result["changes"] == 11
@@ -31,30 +31,31 @@ def run(cluster: Cluster, *arguments: object) -> Result:
 
 
 def roles(cluster: Cluster) -> dict[int, str]:
-    said = run(cluster, "list", "--json")
-    assert said.exit_code == 0, said.output
-    return {row["id"]: row["role"] for row in json.loads(said.output)}
+    result = run(cluster, "list", "--json")
+    assert result.exit_code == 0, result.output
+    return {row["id"]: row["role"] for row in json.loads(result.output)}
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("strategy", ["MemFirst", "DiskFirst"])
-def test_the_command_line(tmp_path: Path, strategy: str) -> None:
+def test_member_commands(tmp_path: Path, strategy: str) -> None:
     with Cluster(tmp_path, strategy=strategy) as cluster:
         joining = cluster.join(4)
         joining.process = cluster.spawn(4)
         for bad in ("node4", "node4:0", "node4:99999", "a b:9081", "é:9081"):
-            said = run(cluster, "add", 4, bad)
-            assert (said.exit_code, "is not a valid address" in said.output) == (1, True), said.output
-        said = run(cluster, "add", 4, f"127.0.0.1:{joining.raft}")
-        assert said.exit_code == 0, said.output
+            result = run(cluster, "add", 4, bad)
+            assert result.exit_code == 1, result.output
+            assert "is not a valid address" in result.output
+        result = run(cluster, "add", 4, f"127.0.0.1:{joining.raft}")
+        assert result.exit_code == 0, result.output
         assert roles(cluster) == {1: "voter", 2: "voter", 3: "voter", 4: "learner"}
-        said = run(cluster, "promote", 4)
-        assert (said.exit_code, said.output) == (0, "node 4 votes\n")
+        result = run(cluster, "promote", 4)
+        assert (result.exit_code, result.output) == (0, "node 4 votes\n")
         again = run(cluster, "add", 4, f"127.0.0.1:{joining.raft}")
         assert (again.exit_code, "already a member" in again.output) == (1, True)
         leader = cluster.wait_leader()
-        said = run(cluster, "remove", leader)
-        assert (said.exit_code, said.output) == (0, f"node {leader} is removed\n")
+        result = run(cluster, "remove", leader)
+        assert (result.exit_code, result.output) == (0, f"node {leader} is removed\n")
         process = cluster.nodes[leader].process
         assert process is not None
         assert process.wait(SETTLE_S) == 0
@@ -63,7 +64,7 @@ def test_the_command_line(tmp_path: Path, strategy: str) -> None:
         assert "voter" in run(cluster, "list").output
 
 
-def test_a_node_that_waits_to_join_can_be_stopped(tmp_path: Path) -> None:
+def test_node_waiting_to_join_can_be_stopped(tmp_path: Path) -> None:
     with Cluster(tmp_path, n=1) as cluster:
         cluster.stop()
         node = cluster.join(2)
@@ -73,8 +74,8 @@ def test_a_node_that_waits_to_join_can_be_stopped(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_a_store_becomes_a_cluster(tmp_path: Path) -> None:
-    """Its data is that of the cluster; then its directory is that of one node of several."""
+def test_store_grows_into_a_cluster(tmp_path: Path) -> None:
+    """The cluster keeps the store's data, and the directory no longer opens as a Store."""
     with Cluster(tmp_path, n=1) as cluster:
         cluster.stop()
         data = cluster.nodes[1].data
@@ -86,14 +87,14 @@ def test_a_store_becomes_a_cluster(tmp_path: Path) -> None:
         for node in (2, 3):
             joining = cluster.join(node)
             joining.process = cluster.spawn(node)
-            said = run(cluster, "add", node, f"127.0.0.1:{joining.raft}", "--promote")
-            assert said.exit_code == 0, said.output
+            result = run(cluster, "add", node, f"127.0.0.1:{joining.raft}", "--promote")
+            assert result.exit_code == 0, result.output
         assert cluster.get(3, "a").json == {"value": "of the store"}
         rows = json.loads(run(cluster, "list", "--json").output)
         assert [row["address"] for row in rows] == [
             f"127.0.0.1:{cluster.nodes[i].raft}" for i in (1, 2, 3)]
         cluster.kill(1)
         cluster.wait_leader(other_than=[1])
-        eventually("two of three go on", lambda: cluster.put(2, "b", "2").status == 200, SETTLE_S)
+        eventually("writes resume", lambda: cluster.put(2, "b", "2").status == 200, SETTLE_S)
         with pytest.raises(FormatError, match="which has the voters 1, 2, 3"):
             dengine.open(data)

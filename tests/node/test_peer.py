@@ -1,6 +1,6 @@
-"""The peer port against strangers: each is told why in one line and closed; the node goes on.
+"""Invalid traffic on the Raft port gets one error line and a disconnect; the node keeps running.
 
-One node of three runs in this process; the test speaks the peer protocol over a raw socket.
+One node of three runs in this process, and the tests speak the peer protocol over a raw socket.
 """
 import asyncio
 import logging
@@ -56,7 +56,7 @@ def hello(*, protocol: int = 1, cluster: int | None = None, node: int = 1, to: i
 
 
 async def talk(port: int, *pieces: bytes) -> bytes:
-    """Sends the pieces; returns all that comes until the node closes the connection."""
+    """Send the pieces, and return everything received until the node closes the connection."""
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     try:
         for piece in pieces:
@@ -72,10 +72,10 @@ async def talk(port: int, *pieces: bytes) -> bytes:
 
 BAD_FRAME = bytearray(views.build_frame(PING, 0, 0, b""))
 BAD_FRAME[9] ^= 1
-STRANGERS = {
+INVALID_TRAFFIC = {
     "http": ((b"GET / HTTP/1.1\r\nHost: x\r\n\r\n",), "use http.port for clients"),
     "tls": ((b"\x16\x03\x01\x02\x00\x01\x00\x01",), "a TLS handshake"),
-    "rubbish": ((bytes(range(256)) * 8,), "not a dengine peer"),
+    "garbage": ((bytes(range(256)) * 8,), "not a dengine peer"),
     "huge length": ((struct.pack("<I", 1 << 31),), "not a dengine peer"),
     "long first frame": ((struct.pack("<I", 1 << 20) + bytes(4096),), "not a dengine peer"),
     "no hello": ((views.build_frame(PING, 0, 0, b""),), "no handshake"),
@@ -99,7 +99,7 @@ STRANGERS = {
     "unknown flag": ((hello(flags=2),), "no handshake"),
     "second hello": ((hello(), hello()), "second handshake"),
     "short vote": ((hello(), views.build_frame(VOTE, 0, 9, b"abc")), "malformed"),
-    "forwarded rubbish": ((hello(), views.build_frame(FORWARD, 0, 1, struct.pack(
+    "forwarded garbage": ((hello(), views.build_frame(FORWARD, 0, 1, struct.pack(
         "<II", 1, 3) + b"abc")), "not a valid command"),
     "append without its records": ((hello(), views.build_frame(APPEND, 0, 1, struct.pack(
         "<QQIQQQI", 0, 0, 0, 0, 1, 3, 3) + b"abcdefgh")), "does not continue"),
@@ -107,15 +107,15 @@ STRANGERS = {
 }
 
 
-@pytest.mark.parametrize("name", STRANGERS)
-def test_strangers_are_told_and_closed(name: str, tmp_path: Path,
-                                       caplog: pytest.LogCaptureFixture) -> None:
-    pieces, reason = STRANGERS[name]
+@pytest.mark.parametrize("name", INVALID_TRAFFIC)
+def test_invalid_traffic_is_rejected_with_a_reason(name: str, tmp_path: Path,
+                                                   caplog: pytest.LogCaptureFixture) -> None:
+    pieces, reason = INVALID_TRAFFIC[name]
 
     async def run() -> None:
         async with node(tmp_path) as (engine, port):
-            told = await talk(port, *pieces)
-            assert (reason.encode() in told) == (name != "goodbye") or told == b""
+            received = await talk(port, *pieces)
+            assert (reason.encode() in received) == (name != "goodbye") or received == b""
             assert engine.status()["role"] in ("follower", "precandidate")
             assert engine.get_eventual(b"k") is None
 
@@ -125,14 +125,13 @@ def test_strangers_are_told_and_closed(name: str, tmp_path: Path,
     assert len(lines) == 1
 
 
-def test_an_empty_node_is_told_which_cluster_this_is(tmp_path: Path,
-                                                     caplog: pytest.LogCaptureFixture) -> None:
-    """It need not be a member yet; nothing is noted of it, and nothing logged."""
+def test_discovery_returns_the_cluster_id(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    """The sender need not be a member yet, and nothing is recorded or logged about it."""
     async def run() -> None:
         async with node(tmp_path) as (_, port):
-            told = await talk(port, encode_discovery(9, 3))
-            assert decode_discovery(told) == cluster_id("strangers", [1, 2, 3])
-            assert decode_discovery(told[:-1]) is None
+            received = await talk(port, encode_discovery(9, 3))
+            assert decode_discovery(received) == cluster_id("strangers", [1, 2, 3])
+            assert decode_discovery(received[:-1]) is None
             with pytest.raises(ValueError, match="not a dengine peer"):
                 decode_discovery(b"HTTP/1.1 400 Bad Request\r\n" * 20)
 
@@ -141,15 +140,15 @@ def test_an_empty_node_is_told_which_cluster_this_is(tmp_path: Path,
     assert not caplog.records
 
 
-def test_every_byte_alone_is_a_handshake_too(tmp_path: Path) -> None:
+def test_handshake_may_arrive_byte_by_byte(tmp_path: Path) -> None:
     async def run() -> None:
         async with node(tmp_path) as (engine, port):
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
             for byte in hello():
                 writer.write(bytes([byte]))
                 await asyncio.sleep(0)
-            answer = await reader.readexactly(len(hello()))
-            fault, kind, *_ = views.check_frame(answer)
+            response = await reader.readexactly(len(hello()))
+            fault, kind, *_ = views.check_frame(response)
             assert (fault, kind) == (0, HELLO)
             await until("connected", lambda: engine.status()["connected"] == [1])
             writer.close()
@@ -165,7 +164,7 @@ def test_random_bytes_never_stop_the_node(tmp_path: Path) -> None:
             for _ in range(150):
                 kind, flags = seeded.randrange(1, 13), seeded.randrange(256)
                 if kind == BYE:
-                    flags &= ~OUTDATED          # a member may say that, and is obeyed
+                    flags &= ~OUTDATED          # from a member, this flag stops the node
                 good = bytearray(hello() + views.build_frame(
                     kind, flags, seeded.randrange(1 << 60),
                     seeded.randbytes(seeded.randrange(80))))
@@ -186,8 +185,8 @@ def test_random_bytes_never_stop_the_node(tmp_path: Path) -> None:
     asyncio.run(run())
 
 
-def test_a_connection_given_up_before_it_was_made_is_closed() -> None:
-    """Between accept and connection_made there is no transport yet, at the latest in a close."""
+def test_connection_aborted_before_connection_made_is_closed() -> None:
+    """There is no transport between accept and connection_made, when the node may be closing."""
     class Transport(asyncio.Transport):
         aborted = 0
 
@@ -204,14 +203,14 @@ def test_a_connection_given_up_before_it_was_made_is_closed() -> None:
     assert transport.aborted == 1
 
 
-def test_idle_strangers_are_bounded(tmp_path: Path) -> None:
+def test_idle_connections_without_a_handshake_are_limited(tmp_path: Path) -> None:
     async def run() -> None:
         async with node(tmp_path) as (engine, port):
             clients = [await asyncio.open_connection("127.0.0.1", port) for _ in range(200)]
             async with asyncio.timeout(WAIT_S):
                 for reader, writer in clients[:100]:
                     with pytest.raises((ConnectionResetError, asyncio.IncompleteReadError)):
-                        await reader.readexactly(1)     # the oldest make room for the newest
+                        await reader.readexactly(1)     # the oldest are closed first
                     writer.close()
             assert engine.get_eventual(b"k") is None
             for _, writer in clients:

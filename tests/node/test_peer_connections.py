@@ -1,4 +1,4 @@
-"""One connection to each peer, however it came to a second one."""
+"""A node keeps one connection to each peer, even when a second one appears."""
 
 from pathlib import Path
 
@@ -9,8 +9,8 @@ from tests.support.cluster import free_ports
 from tests.support.engines import run, three, until
 
 
-def test_the_end_of_a_connection_that_was_replaced_ends_no_other(tmp_path: Path) -> None:
-    """A node that left and came back is dialled anew, beside the connection that it still has."""
+def test_closing_a_replaced_connection_keeps_the_new_one(tmp_path: Path) -> None:
+    """A node that was removed and added again is dialled while its old connection is open."""
     async def main() -> None:
         async with three(tmp_path, "current") as engines:
             node = engines[0]._node
@@ -20,19 +20,19 @@ def test_the_end_of_a_connection_that_was_replaced_ends_no_other(tmp_path: Path)
             before = node._peers[key]
             node._dialling.pop(key).cancel()
             node._follow_members()
-            after = await until("it is connected anew", lambda: node._peers.get(key, before)
+            after = await until("it has reconnected", lambda: node._peers.get(key, before)
                                 is not before and node._peers[key])
             turns = engines[0].status()["counters"]["turns"]
-            await until("time goes by",
+            await until("100 more steps",
                         lambda: engines[0].status()["counters"]["turns"] > turns + 100)
             assert node._peers[key] is after
 
     run(main())
 
 
-def test_a_second_node_of_the_same_id_takes_no_connection_over(
-        tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    """A machine that was replaced and still runs, or a copied configuration."""
+def test_duplicate_node_id_cannot_take_over_a_connection(tmp_path: Path,
+                                                         caplog: pytest.LogCaptureFixture) -> None:
+    """For example, a replaced machine that is still running, or a copied configuration."""
     async def main() -> None:
         async with three(tmp_path) as engines:
             for node in engines:
@@ -41,7 +41,7 @@ def test_a_second_node_of_the_same_id_takes_no_connection_over(
             async with Engine.open(tmp_path / "n2" / "node.toml", overrides={
                     "cluster.db_root_dir": str(tmp_path / "other"),
                     "cluster.listen_address": f"127.0.0.2:{free_ports(1)[0]}"}):
-                await until("they say so", lambda: "the same node_id" in caplog.text)
+                await until("it is logged", lambda: "the same node_id" in caplog.text)
             assert [engines[i].status()["starts"] for i in (0, 2)] == before
 
     run(main())

@@ -1,4 +1,4 @@
-"""The ports of a node: nobody else gets them, and each refusal names what mends it."""
+"""A node holds its ports exclusively, and each bind error says how to fix it."""
 from __future__ import annotations
 
 import asyncio
@@ -19,10 +19,10 @@ from dengine.errors import ConfigError
 from tests.support.cluster import ROOT, free_ports
 from tests.support.engines import run
 
-HERE = "127.0.0.1"
+LOOPBACK = "127.0.0.1"
 
 
-def settings(host: str = HERE, listen: str = "127.0.0.1:9081") -> Config:
+def settings(host: str = LOOPBACK, listen: str = "127.0.0.1:9081") -> Config:
     http, health = free_ports(2)
     return loads(f"""
         cluster = {{ node_id = 1, db_root_dir = "db", listen_address = "{listen}",
@@ -37,44 +37,44 @@ def held(port: ports.Port) -> Iterator[list[socket.socket]]:
         yield [stack.enter_context(each) for each in run(ports.hold(port))]
 
 
-def refusal(port: ports.Port) -> str:
+def bind_error(port: ports.Port) -> str:
     with pytest.raises(ConfigError) as refused, held(port):
         pass
     return str(refused.value)
 
 
-def test_a_port_is_held_before_anybody_listens_and_refuses_connections() -> None:
+def test_port_is_reserved_before_listening_and_refuses_connections() -> None:
     port, other = ports.http_ports(settings())
     with held(port) as (own,), held(other):
         with pytest.raises(ConnectionRefusedError):
-            socket.create_connection((HERE, port.number))
-        said = refusal(port)
+            socket.create_connection((LOOPBACK, port.number))
+        message = bind_error(port)
         for word in (f"port {port.number}", "already in use", "http.port of node 1", "--port",
                      "$DENGINE__HTTP__PORT"):
-            assert word in said
+            assert word in message
         ports.ready(own)
         own.listen()
-        with socket.create_connection((HERE, port.number)):
-            assert "already in use" in refusal(port)
-            own.accept()[0].close()             # first: here the old connection lingers
-    with held(port) as (own,):                  # and hinders nobody
+        with socket.create_connection((LOOPBACK, port.number)):
+            assert "already in use" in bind_error(port)
+            own.accept()[0].close()             # closing first leaves TIME_WAIT here
+    with held(port) as (own,):                  # which does not prevent binding again
         ports.ready(own)
         own.listen()
 
 
-def test_a_port_that_another_program_only_bound_is_taken() -> None:
+def test_port_bound_by_another_program_is_in_use() -> None:
     port, _ = ports.http_ports(settings())
     with socket.socket() as other:
         other.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        other.bind((HERE, port.number))
-        assert "already in use" in refusal(port)
+        other.bind((LOOPBACK, port.number))
+        assert "already in use" in bind_error(port)
 
 
-def test_any_address_of_ipv6_is_any_of_ipv4_too(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ipv6_wildcard_includes_ipv4(monkeypatch: pytest.MonkeyPatch) -> None:
     port, _ = ports.http_ports(settings("::"))
     with held(port) as (own,):
         own.listen()
-        socket.create_connection((HERE, port.number)).close()
+        socket.create_connection((LOOPBACK, port.number)).close()
     bind = ports._bind
 
     def without_ipv6(number: str, at: int) -> socket.socket:
@@ -87,29 +87,29 @@ def test_any_address_of_ipv6_is_any_of_ipv4_too(monkeypatch: pytest.MonkeyPatch)
         assert own.family == socket.AF_INET
 
 
-def test_an_address_that_the_machine_lacks_is_left_out_where_the_name_has_others(
+def test_non_local_address_is_skipped_if_the_name_has_others(
         monkeypatch: pytest.MonkeyPatch) -> None:
     async def found(_: str) -> list[str]:
-        return ["192.0.2.7", HERE]
+        return ["192.0.2.7", LOOPBACK]
 
     monkeypatch.setattr(ports, "addresses_of", found)
     port, _ = ports.http_ports(settings("localhost"))
     with held(port) as (own,):
-        assert own.getsockname()[0] == HERE
-        assert "already in use" in refusal(port)
+        assert own.getsockname()[0] == LOOPBACK
+        assert "already in use" in bind_error(port)
 
 
-def test_an_address_of_another_machine_is_said_to_be_one() -> None:
+def test_non_local_address_is_reported() -> None:
     config = settings("192.0.2.7", "192.0.2.7:9081")
     for port, key in ((ports.http_ports(config)[1], "http.host"),
                       (ports.raft_port(config), "cluster.listen_address")):
-        said = refusal(port)
-        assert f"{key} = 192.0.2.7: this machine has no address 192.0.2.7" in said
-        assert "0.0.0.0" in said
-        assert "in use" not in said
+        message = bind_error(port)
+        assert f"{key} = 192.0.2.7: this machine has no address 192.0.2.7" in message
+        assert "0.0.0.0" in message
+        assert "in use" not in message
 
 
-def test_a_missing_address_ends_with_a_status_that_allows_restarts(tmp_path: Path) -> None:
+def test_missing_address_exits_with_a_status_that_allows_restarts(tmp_path: Path) -> None:
     (tmp_path / "n.toml").write_text(
         'cluster = { node_id = 1, db_root_dir = "db", initial_cluster = [{ id = 1, address = '
         '"a:1" }] }\nhttp.host = "192.0.2.7"')
@@ -119,41 +119,41 @@ def test_a_missing_address_ends_with_a_status_that_allows_restarts(tmp_path: Pat
     assert (done.returncode, "no address 192.0.2.7" in done.stderr) == (1, True)
 
 
-def test_a_port_without_the_right_to_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_privileged_port_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     def bind(number: str, at: int) -> socket.socket:
         raise PermissionError(errno.EACCES, "Permission denied")
 
     monkeypatch.setattr(ports, "_bind", bind)
-    assert "ports below 1024 require root" in refusal(ports.http_ports(settings())[0])
+    assert "ports below 1024 require root" in bind_error(ports.http_ports(settings())[0])
 
 
-def test_a_name_is_waited_for(monkeypatch: pytest.MonkeyPatch,
-                              caplog: pytest.LogCaptureFixture) -> None:
-    asked: list[str] = []
+def test_name_resolution_is_retried(monkeypatch: pytest.MonkeyPatch,
+                                    caplog: pytest.LogCaptureFixture) -> None:
+    lookups: list[str] = []
 
     async def found(host: str) -> list[str]:
-        asked.append(host)
-        if len(asked) < 3:
+        lookups.append(host)
+        if len(lookups) < 3:
             raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
-        return [HERE]
+        return [LOOPBACK]
 
     monkeypatch.setattr(ports, "addresses_of", found)
     monkeypatch.setattr(ports, "RETRY_S", 0)
     port = ports.raft_port(settings(listen=f"node-1:{free_ports(1)[0]}"))
     with held(port):
-        assert asked == ["node-1"] * 3
-    asked.clear()
+        assert lookups == ["node-1"] * 3
+    lookups.clear()
     monkeypatch.setattr(ports, "NAME_S", -1)
-    said = refusal(port)
+    message = bind_error(port)
     for word in ("cluster.listen_address = node-1: host name not known", "correct the name"):
-        assert word in said
+        assert word in message
     assert caplog.text.count("host name not known") == 1
 
 
-# --------------------------------------------------------------------------------------- dialling
+# --------------------------------------------------------------------------------------- connecting
 def test_all_addresses_of_a_name_are_tried(monkeypatch: pytest.MonkeyPatch) -> None:
-    """One is silent, one refuses, one is that of a node."""
-    numbers = ["192.0.2.7", "127.0.0.2", HERE]
+    """The first address hangs, the second refuses, and the third accepts."""
+    numbers = ["192.0.2.7", "127.0.0.2", LOOPBACK]
     connect = resolver._connect
 
     async def addresses(_: str) -> list[str]:
@@ -165,11 +165,11 @@ def test_all_addresses_of_a_name_are_tried(monkeypatch: pytest.MonkeyPatch) -> N
         return await connect(number, port)
 
     async def main() -> None:
-        with socket.create_server((HERE, 0)) as server:
+        with socket.create_server((LOOPBACK, 0)) as server:
             port = server.getsockname()[1]
             async with asyncio.timeout(5):
                 connection = await resolver.connect("several", port)
-            assert connection.getpeername() == (HERE, port)
+            assert connection.getpeername() == (LOOPBACK, port)
             connection.close()
         del numbers[0]
         with pytest.raises(ConnectionRefusedError):
@@ -189,5 +189,5 @@ def test_all_addresses_of_a_name_are_tried(monkeypatch: pytest.MonkeyPatch) -> N
     (UnicodeError("label too long"), "invalid host name"),
     (ValueError("no dengine peer"), "no dengine peer"),
 ])
-def test_reasons_are_words(error: Exception, words: str) -> None:
+def test_connection_errors_are_described_in_plain_words(error: Exception, words: str) -> None:
     assert words in resolver.reason(error)

@@ -1,6 +1,7 @@
-"""A node of a cluster whose log went bad: real processes, real files.
+"""A cluster member with a damaged log, using real processes and files.
 
-It starts with what is good, gets the rest again, and its vote helps nobody before that.
+The node starts with the intact part and fetches the rest from the leader. Until then, its vote
+does not count towards a quorum.
 """
 from __future__ import annotations
 
@@ -16,7 +17,7 @@ from tests.support.cluster import Cluster, eventually
 
 KEYS = 60
 SETTLE_S = 5.0
-ELECTION_S = 3.0        # more than two of the longest election time-outs
+ELECTION_S = 3.0        # more than twice the maximum election timeout
 Damage = Callable[[Path, int], None]
 
 
@@ -31,7 +32,7 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]
 
 
 def record_of(directory: Path, index: int) -> tuple[Path, int]:
-    """File and offset of an entry."""
+    """Return the file and offset of an entry."""
     found = scan_directory(str(directory))
     for segment in found.live:
         if segment.first <= index <= segment.kept:
@@ -54,7 +55,7 @@ def cut_short(directory: Path, index: int) -> None:
 
 
 def beginning_gone(directory: Path, _: int) -> None:
-    """Header and first record of each segment: without the one the other says whose it is."""
+    """Zero the header and first record of each segment, since either one identifies it."""
     for file in (directory / "log").glob("*.seg"):
         data = file.read_bytes()
         file.write_bytes(bytes(512) + data[512:SEGMENT_DATA] + bytes(512)
@@ -74,7 +75,7 @@ def holds_all(cluster: Cluster, node: int, count: int) -> bool:
     return all(cluster.get(node, f"k{n}", "eventual").status == 200 for n in range(count))
 
 
-def is_well(cluster: Cluster, node: int) -> bool:
+def has_recovered(cluster: Cluster, node: int) -> bool:
     health = cluster.health(node)
     return health is not None and not health["recovering"]
 
@@ -83,8 +84,8 @@ def is_well(cluster: Cluster, node: int) -> bool:
 @pytest.mark.parametrize(("damage", "share"), [
     *((damage, share) for damage in (flipped, cut_short) for share in (0.0, 0.5, 1.0)),
     (beginning_gone, 0.0), (log_gone, 0.0)])
-def test_a_damaged_node_gets_its_log_again(cluster: Cluster, damage: Damage, share: float) -> None:
-    """`share`: how far into the log; the whole log where the damage has no place."""
+def test_damaged_node_refetches_its_log(cluster: Cluster, damage: Damage, share: float) -> None:
+    """`share` is the position of the damage in the log. It is unused if all of it is damaged."""
     leader = cluster.wait_leader()
     victim = next(i for i in (1, 2, 3) if i != leader)
     write(cluster, leader, 0, KEYS)
@@ -95,16 +96,16 @@ def test_a_damaged_node_gets_its_log_again(cluster: Cluster, damage: Damage, sha
     write(cluster, leader, KEYS, 5)
     cluster.start(victim)
     cluster.wait_caught_up(victim)
-    eventually("it recovers", lambda: is_well(cluster, victim), SETTLE_S)
+    eventually("it recovers", lambda: has_recovered(cluster, victim), SETTLE_S)
     assert holds_all(cluster, victim, KEYS + 5)
     assert "will be fetched from the leader" in cluster.nodes[victim].log.read_text()
     kept = list((cluster.nodes[victim].data / "log").glob("*.seg.corrupt"))
-    assert bool(kept) == (damage is beginning_gone), "what no record is read from"
-    cluster.kill(leader)                        # it counts again: two of three go on
+    assert bool(kept) == (damage is beginning_gone), "only unreadable segments are set aside"
+    cluster.kill(leader)                        # its vote counts again towards the quorum
     write(cluster, cluster.wait_leader(other_than=[leader]), 0, 3)
     cluster.start(leader)
     cluster.wait_caught_up(leader)
-    assert cluster.terminate(victim) == 0       # and starts again like any other
+    assert cluster.terminate(victim) == 0       # and it restarts normally
     assert not scan_directory(str(cluster.nodes[victim].data)).verdict
     cluster.start(victim)
     cluster.wait_caught_up(victim)
@@ -112,8 +113,8 @@ def test_a_damaged_node_gets_its_log_again(cluster: Cluster, damage: Damage, sha
 
 
 @pytest.mark.long
-def test_the_only_other_holder_of_a_write_cannot_lose_it(cluster: Cluster) -> None:
-    """Leader and one follower acknowledged; then that follower, damaged, and the third live."""
+def test_damaged_follower_cannot_elect_a_leader_that_lacks_a_write(cluster: Cluster) -> None:
+    """The leader and one follower have a write. Only that follower and the third node restart."""
     leader = cluster.wait_leader()
     holder, third = (i for i in (1, 2, 3) if i != leader)
     write(cluster, leader, 0, KEYS)
@@ -123,7 +124,8 @@ def test_the_only_other_holder_of_a_write_cannot_lose_it(cluster: Cluster) -> No
     cluster.wait_caught_up(holder)
     assert cluster.terminate(holder) == 0
     cluster.kill(leader)
-    flipped(cluster.nodes[holder].data, scan_directory(str(cluster.nodes[holder].data)).mark["index"] - 3)
+    data = cluster.nodes[holder].data
+    flipped(data, scan_directory(str(data)).mark["index"] - 3)
     cluster.start(holder, third)
     with pytest.raises(AssertionError, match="a leader that lacks the write"):
         eventually("a leader that lacks the write", cluster.leader, ELECTION_S)
@@ -132,4 +134,4 @@ def test_the_only_other_holder_of_a_write_cannot_lose_it(cluster: Cluster) -> No
     for node in (1, 2, 3):
         cluster.wait_caught_up(node)
         assert holds_all(cluster, node, KEYS + 5)
-    eventually("it recovers", lambda: is_well(cluster, holder), SETTLE_S)
+    eventually("it recovers", lambda: has_recovered(cluster, holder), SETTLE_S)

@@ -31,7 +31,7 @@ with Cluster(Path(sys.argv[1]), settings=settings) as cluster:
 
 @needs_mounts
 @pytest.mark.long
-def test_a_long_frame_causes_no_election(tmp_path):
+def test_long_frame_causes_no_election(tmp_path):
     done = subprocess.run(
         ["unshare", "--net", "sh", "-ec", f'{SLOW_LOOPBACK}; exec "$@"', "sh", sys.executable, "-c",
          PROGRAM, tmp_path], cwd=ROOT, text=True, capture_output=True, timeout=RUN_S)

@@ -1,4 +1,4 @@
-"""Small volumes: old data never fills one, and one that live data fills can be emptied."""
+"""Small volumes never fill up with old data, and can be emptied when full of live data."""
 from pathlib import Path
 
 import pytest
@@ -6,7 +6,7 @@ import pytest
 from tests.support.volumes import needs_mounts, run_on_volume
 
 KEYS, SIZE = 10, 100_000
-REFUSED_S = 10.0                # at most, while a snapshot makes room: a moment, mostly
+REFUSED_S = 10.0                # longest time that writes may fail while a snapshot frees space
 PROGRAM = f"""
 import sys, time, dengine
 
@@ -76,7 +76,7 @@ def fill(**more):
 store = dengine.open(path, strategy=strategy)
 lease = store.lease(3600).__enter__() if how == "lease" else None
 first = fill(lease=lease) if how == "lease" else fill(ttl=3) if how == "expiry" else fill()
-if how == "shared":                     # another program takes what is left
+if how == "shared":                     # another program fills the rest
     for size in ("1M", "4k"):
         subprocess.run(["dd", "if=/dev/zero", f"of={path}.{size}", f"bs={size}"],
                        stderr=subprocess.DEVNULL)
@@ -94,7 +94,7 @@ elif how == "expiry":
 else:
     store.clear()
 assert not store
-eventually("there is room again", lambda: put(b"again"), 10)
+eventually("writes succeed again", lambda: put(b"again"), 10)
 second = fill()
 assert second > (0.3 if how == "shared" else 0.7) * first > 80, (first, second)
 store.close()
@@ -129,14 +129,14 @@ def delete():
 with cluster:
     follower = cluster.nodes[1 + cluster.wait_leader() % 3]
     with Client(f"http://127.0.0.1:{follower.http}") as client:
-        with ThreadPoolExecutor(16) as writers:     # what is under way must not fill the disks
+        with ThreadPoolExecutor(16) as writers:     # concurrent writes must not fill the disks
             n = sum(map(bool, writers.map(put, (b"k%d" % i for i in range(100)))))
         assert 10 < n < 100
         # A full follower may have to wait for a snapshot, which its leader takes every 10 s.
         eventually("a delete is applied", delete, 15)
         assert client.delete_range(b"k") >= n - 1
         for i in range(n // 2):
-            eventually("there is room again", lambda: put(b"again%d" % i), 10)
+            eventually("writes succeed again", lambda: put(b"again%d" % i), 10)
 """
 SHARED_BLOCKS = """
 import os, subprocess, sys, time, dengine
@@ -163,7 +163,7 @@ while put(n):
     n += 1
 assert len(store) == n
 os.unlink(volume + "/1M")
-eventually("there is room again", lambda: put(n), 40)
+eventually("writes succeed again", lambda: put(n), 40)
 store.close()
 with dengine.open(volume + "/store") as store:
     assert len(store) == n + 1
@@ -176,17 +176,20 @@ pytestmark = needs_mounts
 @pytest.mark.parametrize("strategy", ["DiskFirst", "MemFirst"])
 @pytest.mark.parametrize(("kind", "megabytes"),
                          [("tmpfs", 32), ("ext4", 32), ("xfs", 300), ("btrfs", 128)])
-def test_a_volume_takes_many_times_its_size(tmp_path: Path, kind: str, megabytes: int,
-                                            strategy: str) -> None:
+def test_volume_accepts_more_writes_than_its_size(tmp_path: Path, kind: str, megabytes: int,
+                                                  strategy: str) -> None:
     writes = 3 * (megabytes << 20) // (2 * SIZE)
     run_on_volume(tmp_path, kind, megabytes, PROGRAM, strategy, str(writes))
 
 
 @pytest.mark.parametrize(("kind", "megabytes"),
                          [("ext4", 32), ("btrfs", 128), ("btrfs --mixed", 64)])
-def test_the_free_room_follows_files_at_once(tmp_path: Path, kind: str, megabytes: int) -> None:
-    """The budget of a log relies on it, and statfs on btrfs lags by up to 30 s. XFS is left
-    out, because a thread of the kernel frees a file there a moment after it is closed."""
+def test_free_space_reflects_file_changes_immediately(tmp_path: Path, kind: str,
+                                                      megabytes: int) -> None:
+    """The log's space budget relies on this, although statfs on btrfs lags by up to 30 s.
+
+    XFS is excluded because it frees files in a kernel thread shortly after they are closed.
+    """
     run_on_volume(tmp_path, kind, megabytes, COUNTED)
 
 
@@ -194,17 +197,17 @@ def test_the_free_room_follows_files_at_once(tmp_path: Path, kind: str, megabyte
     ("tmpfs", "MemFirst", "delete"), ("tmpfs", "DiskFirst", "clear"), ("ext4", "MemFirst", "lease"),
     ("tmpfs", "MemFirst", "expiry"), ("ext4", "DiskFirst", "restart"),
     ("tmpfs", "MemFirst", "tiny"), ("xfs", "MemFirst", "shared")])
-def test_a_volume_full_of_live_data_can_be_emptied(tmp_path, kind, strategy, how):
+def test_volume_full_of_live_data_can_be_emptied(tmp_path, kind, strategy, how):
     run_on_volume(tmp_path, kind, 300 if kind == "xfs" else 32, EMPTIED, strategy, how)
 
 
 @pytest.mark.long
-def test_a_full_cluster_is_emptied_through_a_follower(tmp_path):
+def test_full_cluster_can_be_emptied_through_a_follower(tmp_path):
     run_on_volume(tmp_path, "tmpfs", 8, CLUSTER)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize(("strategy", "mmap"), [("DiskFirst", "Auto"), ("MemFirst", "Always")])
 def test_full_btrfs_with_a_snapshot_refuses_writes(tmp_path, strategy, mmap):
-    """Overwriting a shared block needs space; in a mapping that is a fault."""
+    """Overwriting a shared block needs free space. In a mapping, the lack of it is a fault."""
     run_on_volume(tmp_path, "btrfs", 128, SHARED_BLOCKS, strategy, mmap)

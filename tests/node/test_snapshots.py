@@ -1,4 +1,4 @@
-"""Snapshots between real processes: a node that was away longer than the log reaches back."""
+"""Snapshot transfer between real processes, to a node that is behind the compacted log."""
 from __future__ import annotations
 
 from collections.abc import Iterator
@@ -37,7 +37,7 @@ def counters(cluster: Cluster, node: int) -> dict[str, int]:
 
 
 @pytest.mark.long
-def test_a_node_that_was_away_too_long_gets_the_snapshot(cluster: Cluster) -> None:
+def test_lagging_node_receives_a_snapshot(cluster: Cluster) -> None:
     leader = cluster.wait_leader()
     away = next(n for n in (1, 2, 3) if n != leader)
     cluster.kill(away)
@@ -47,13 +47,13 @@ def test_a_node_that_was_away_too_long_gets_the_snapshot(cluster: Cluster) -> No
     cluster.start(away)
     eventually("the snapshot is installed",
                lambda: counters(cluster, away).get("snapshots_installed"), SETTLE_S)
-    eventually("the rest came too", lambda: cluster.get(away, "k0", "eventual").json["value"]
+    eventually("it has caught up", lambda: cluster.get(away, "k0", "eventual").json["value"]
                == "last", SETTLE_S)
     assert cluster.get(away, "k49", "linearizable").json["value"] == f"3499{VALUE}"
     assert cluster.put(away, "k1", "through it").status == 200
     cluster.kill(away)
     cluster.start(away)
-    eventually("it starts from what it got",
+    eventually("it restarts from the snapshot",
                lambda: cluster.get(away, "k1", "eventual").json.get("value") == "through it",
                SETTLE_S)
     for node in (1, 2, 3):

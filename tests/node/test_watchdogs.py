@@ -1,6 +1,6 @@
-"""What a node measures of itself: that it counts what happened, and that users are told of it.
+"""A node's own counters and timers: that they are accurate and exported as metrics.
 
-The figures are the product's own; what they mean is in docs/reference/metrics.md.
+docs/reference/metrics.md describes each of them.
 """
 import asyncio
 import re
@@ -28,8 +28,8 @@ class NoRequests:
         return {}
 
 
-class Watched:
-    """A store as /metrics looks at it."""
+class MetricsSource:
+    """Adapts a Store to the interface that /metrics needs."""
 
     identity = None
 
@@ -45,10 +45,10 @@ def counters(store: Store) -> dict[str, int]:
 
 
 def text_of(store: Store) -> str:
-    return Metrics(Watched(store), NoRequests()).text().decode()
+    return Metrics(MetricsSource(store), NoRequests()).text().decode()
 
 
-def test_every_counter_has_a_name_and_a_meaning(tmp_path: Path) -> None:
+def test_every_counter_is_exported_with_help_text(tmp_path: Path) -> None:
     with dengine.open(tmp_path / "s") as store:
         assert {*counters(store)} == {*COUNTERS, *CURRENT}
         text = text_of(store)
@@ -58,24 +58,24 @@ def test_every_counter_has_a_name_and_a_meaning(tmp_path: Path) -> None:
         assert f"# HELP dengine_{full} {meaning}\n" in text
 
 
-def test_a_sync_tells_how_long_it_took_and_what_it_brought_to_the_device(tmp_path: Path) -> None:
+def test_syncs_report_their_duration_and_bytes(tmp_path: Path) -> None:
     with dengine.open(tmp_path / "s", strategy="DiskFirst") as store:
         before = counters(store)
         for n in range(10):
             store.put(b"k%d" % n, b"v" * 10_000)
         now = counters(store)
     syncs = now["syncs"] - before["syncs"]
-    brought = now["sync_bytes"] - before["sync_bytes"]
+    written = now["sync_bytes"] - before["sync_bytes"]
     assert syncs == 10
-    # three pages of a record, or four where it crosses a border, and the mark of the sync before
-    assert (10 * 3 + 9) * PAGE <= brought <= 10 * 5 * PAGE
+    # A record covers three pages, or four if unaligned. Add one for the previous sync's watermark.
+    assert (10 * 3 + 9) * PAGE <= written <= 10 * 5 * PAGE
     assert 0 < now["longest_sync_us"] <= now["sync_us"]
 
 
-def test_a_write_that_waits_for_space_is_a_stall(tmp_path: Path) -> None:
+def test_write_that_waits_for_space_counts_as_a_stall(tmp_path: Path) -> None:
     with dengine.open(tmp_path / "s", strategy="MemFirst") as store:
         assert counters(store)["log_stalls"] == 0
-        for _ in range(6):                      # of 1 MiB, in segments of 1 MiB at first
+        for _ in range(6):                      # 1 MiB each, as large as the early segments
             store.put(b"k", b"v" * (MIB - 100))
         now = counters(store)
     assert now["log_stalls"] >= 1
@@ -83,8 +83,8 @@ def test_a_write_that_waits_for_space_is_a_stall(tmp_path: Path) -> None:
     assert now["longest_turn_us"] <= now["longest_turn_wall_us"]
 
 
-def test_a_turn_is_not_blamed_for_what_the_machine_gave_to_others(tmp_path: Path) -> None:
-    """Threads that hold the interpreter make turns long by the clock, not by their own time."""
+def test_step_time_excludes_time_taken_by_other_threads(tmp_path: Path) -> None:
+    """Threads that hold the GIL add to a step's wall-clock time, but not to its own time."""
     stop = threading.Event()
 
     def spin() -> None:
@@ -127,7 +127,7 @@ def test_each_request_is_counted_once_with_its_time(tmp_path: Path) -> None:
     asyncio.run(use())
 
 
-def test_chaos_takes_the_longest_and_the_sums(tmp_path: Path) -> None:
+def test_chaos_report_aggregates_maxima_and_sums(tmp_path: Path) -> None:
     with dengine.open(tmp_path / "s", strategy="DiskFirst") as store:
         store.put(b"k", b"v")
         text, now = text_of(store), counters(store)

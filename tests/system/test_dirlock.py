@@ -1,5 +1,4 @@
-"""Who gets a data directory: one process at a time, the next one when that has ended, and what the
-others are told."""
+"""The data directory lock: one process holds it, and others wait or get a clear error."""
 
 import asyncio
 import errno
@@ -35,7 +34,7 @@ def loop(request: pytest.FixtureRequest) -> Loop:
 
 @contextmanager
 def held(directory: Path) -> Iterator["subprocess.Popen[bytes]"]:
-    """Another process has it, until it reads a line."""
+    """Hold the directory in another process until `release` is called."""
     process = child(HOLDER, directory, stdin=subprocess.PIPE)
     try:
         assert process.stdout is not None
@@ -45,40 +44,40 @@ def held(directory: Path) -> Iterator["subprocess.Popen[bytes]"]:
         finish(process)
 
 
-def leave(process: "subprocess.Popen[bytes]") -> None:
+def release(process: "subprocess.Popen[bytes]") -> None:
     assert process.stdin is not None
     process.stdin.write(b"\n")
     process.stdin.flush()
 
 
 # ------------------------------------------------------------------------------ another process
-def test_a_store_waits_for_the_process_before_it(tmp_path: Path, caplog: pytest.LogCaptureFixture,
-                                                 monkeypatch: pytest.MonkeyPatch) -> None:
+def test_store_waits_for_the_previous_process(tmp_path: Path, caplog: pytest.LogCaptureFixture,
+                                              monkeypatch: pytest.MonkeyPatch) -> None:
     with held(tmp_path / "s") as old, caplog.at_level("INFO", "dengine"):
-        again = dirlock.LockTimeout.next_delay
+        next_delay = dirlock.LockTimeout.next_delay
 
-        def while_it_waits(patience: dirlock.LockTimeout, error: LockedError) -> float:
+        def while_it_waits(timeout: dirlock.LockTimeout, error: LockedError) -> float:
             if not caplog.records:
-                leave(old)
-            return again(patience, error)
+                release(old)
+            return next_delay(timeout, error)
 
         monkeypatch.setattr(dirlock.LockTimeout, "next_delay", while_it_waits)
         with dengine.open(tmp_path / "s") as store:
             assert store["from"] == b"the old one"
-    said = [r.getMessage() for r in caplog.records if "waiting up to 10 s" in r.getMessage()]
-    assert len(said) == 1
-    assert f"s is open in another process (pid {old.pid})" in said[0]
+    lines = [r.getMessage() for r in caplog.records if "waiting up to 10 s" in r.getMessage()]
+    assert len(lines) == 1
+    assert f"s is open in another process (pid {old.pid})" in lines[0]
 
 
-def test_an_engine_waits_and_its_loop_goes_on(tmp_path: Path, loop: Loop) -> None:
+def test_engine_waits_without_blocking_the_event_loop(tmp_path: Path, loop: Loop) -> None:
     async def main() -> None:
         with held(tmp_path / "s") as old:
             engine = Engine.open(tmp_path / "s", loop=loop)
             starting = asyncio.ensure_future(engine.start())
-            for _ in range(5):                  # several attempts, and this loop is free
+            for _ in range(5):                  # several attempts; this loop keeps running
                 await asyncio.wait([starting], timeout=dirlock.RETRY_S)
             assert not starting.done()
-            leave(old)
+            release(old)
             await starting
             assert await engine.get("from") == b"the old one"
             await engine.close()
@@ -86,7 +85,7 @@ def test_an_engine_waits_and_its_loop_goes_on(tmp_path: Path, loop: Loop) -> Non
     run(main())
 
 
-def test_an_engine_that_waits_can_be_given_up(tmp_path: Path, loop: Loop) -> None:
+def test_waiting_engine_can_be_cancelled_or_closed(tmp_path: Path, loop: Loop) -> None:
     async def main() -> None:
         with held(tmp_path / "s"):
             with pytest.raises(TimeoutError):
@@ -101,9 +100,9 @@ def test_an_engine_that_waits_can_be_given_up(tmp_path: Path, loop: Loop) -> Non
     run(main())
 
 
-def test_the_time_is_an_argument_and_a_setting(tmp_path: Path, loop: Loop) -> None:
-    async def enter(**how: object) -> None:
-        async with Engine.open(tmp_path / "s", loop=loop, **how):  # type: ignore[arg-type]
+def test_lock_timeout_is_an_argument_and_a_setting(tmp_path: Path, loop: Loop) -> None:
+    async def enter(**options: object) -> None:
+        async with Engine.open(tmp_path / "s", loop=loop, **options):  # type: ignore[arg-type]
             pass
 
     with held(tmp_path / "s"):
@@ -111,18 +110,18 @@ def test_the_time_is_an_argument_and_a_setting(tmp_path: Path, loop: Loop) -> No
             dengine.open(tmp_path / "s", lock_timeout=0)
         with pytest.raises(LockedError, match=r"gave up after 0.1 s"):
             dengine.open(tmp_path / "s", lock_timeout=0.1)
-        for how in ({"lock_timeout": 0.1}, {"overrides": {"cluster.lock_timeout_ms": 100}}):
+        for options in ({"lock_timeout": 0.1}, {"overrides": {"cluster.lock_timeout_ms": 100}}):
             with pytest.raises(LockedError, match=r"gave up after 0.1 s"):
-                run(enter(**how))
+                run(enter(**options))
     for wrong in (-1, float("nan")):
         with pytest.raises(ValueError, match="lock_timeout must be a number of seconds"):
             dengine.open(tmp_path / "s", lock_timeout=wrong)
 
 
-# ------------------------------------------------------------------------------ who has it
-def test_another_container_with_the_same_pid(tmp_path: Path,
-                                             monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its process is not seen here, and its pid says nothing: it may be this one's own."""
+# --------------------------------------------------------------------------- identifying the holder
+def test_holder_in_another_container_with_the_same_pid(tmp_path: Path,
+                                                       monkeypatch: pytest.MonkeyPatch) -> None:
+    """The holder is invisible here, and its pid may equal ours by coincidence."""
     with held(tmp_path / "s"):
         (tmp_path / "s" / "lock").write_text(f"{os.getpid()}\n")
         for seen in (0, None):
@@ -131,7 +130,7 @@ def test_another_container_with_the_same_pid(tmp_path: Path,
                 dengine.open(tmp_path / "s", lock_timeout=0)
 
 
-def test_this_process_is_refused_at_once(tmp_path: Path) -> None:
+def test_second_open_in_this_process_fails_immediately(tmp_path: Path) -> None:
     with dengine.open(tmp_path / "s"):
         (tmp_path / "s" / "lock").write_text("1\n")
         with pytest.raises(LockedError, match=rf"open in this process \(pid {os.getpid()}\)") as e:
@@ -140,8 +139,8 @@ def test_this_process_is_refused_at_once(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("error", [errno.ENOLCK, errno.EOPNOTSUPP])
-def test_a_file_system_without_locks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch,
-                                     error: int) -> None:
+def test_file_system_without_locks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch,
+                                   error: int) -> None:
     def refuse(*_: object) -> None:
         raise OSError(error, os.strerror(error))
 
@@ -151,8 +150,9 @@ def test_a_file_system_without_locks(tmp_path: Path, monkeypatch: pytest.MonkeyP
     assert "permission" not in str(e.value)
 
 
-# ------------------------------------------------------------------------------ making it
-def test_two_processes_make_it_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+# --------------------------------------------------------------------------- creating the directory
+def test_two_processes_create_the_directory_concurrently(tmp_path: Path,
+                                                         monkeypatch: pytest.MonkeyPatch) -> None:
     make = os.mkdir
 
     def second(path: str, mode: int) -> None:
@@ -163,7 +163,7 @@ def test_two_processes_make_it_at_once(tmp_path: Path, monkeypatch: pytest.Monke
     dengine.open(tmp_path / "a" / "b").close()
 
 
-def test_what_is_no_folder(tmp_path: Path) -> None:
+def test_path_that_is_not_a_directory(tmp_path: Path) -> None:
     (tmp_path / "file.db").write_text("SQLite format 3")
     (tmp_path / "link").symlink_to(tmp_path / "nowhere")
     for path, why in ((tmp_path / "file.db", "file.db is a file, not a directory"),
@@ -179,13 +179,13 @@ def test_what_is_no_folder(tmp_path: Path) -> None:
     (errno.ENOSPC, "no space for /d/log"),
     (errno.ENAMETOOLONG, r"File name too long \(/d/log\)"),
 ])
-def test_what_cannot_be_used(number: int, why: str) -> None:
+def test_unusable_directory_is_explained(number: int, why: str) -> None:
     with pytest.raises(StorageError, match=f"^/d cannot be used as a data directory: .*{why}"):
         raise dirlock.unusable("/d", OSError(number, os.strerror(number), "/d/log"))
 
 
-def test_no_descriptor_is_a_standard_stream(tmp_path: Path) -> None:
-    """What a daemon prints later goes nowhere, not into the lock."""
+def test_lock_never_uses_a_standard_descriptor(tmp_path: Path) -> None:
+    """Otherwise a daemon's later output would be written into the lock file."""
     code = """
 import os, sys, dengine
 os.close(0); os.close(1)
@@ -197,7 +197,7 @@ with dengine.open(sys.argv[1]):
     assert finish(child(code, tmp_path / "s")) == (0, "", "")
 
 
-def test_no_socket_of_an_engine_is_a_standard_stream(tmp_path: Path) -> None:
+def test_engine_sockets_never_use_standard_descriptors(tmp_path: Path) -> None:
     code = """
 import asyncio, os, sys, dengine
 async def main():
@@ -216,8 +216,8 @@ asyncio.run(main())
             assert "done" in store
 
 
-# ------------------------------------------------------------------------------ paths as typed
-def test_a_path_as_people_write_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+# -------------------------------------------------------------------------------------------- paths
+def test_tilde_bytes_and_spaces_in_paths(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
     monkeypatch.chdir(tmp_path)
     for path, place in (("~/data", "home/data"), (b"raw\xff", "raw\udcff"), (Path("p"), "p"),
@@ -225,7 +225,7 @@ def test_a_path_as_people_write_it(tmp_path: Path, monkeypatch: pytest.MonkeyPat
         dengine.open(path).close()
         assert (tmp_path / place / "meta").exists()
     assert not (tmp_path / "~").exists()
-    (tmp_path / "~").mkdir()                    # as earlier versions made it
+    (tmp_path / "~").mkdir()                    # as earlier versions created it
     dengine.open("~").close()
     assert (tmp_path / "~" / "meta").exists()
 
@@ -234,8 +234,8 @@ def test_a_path_as_people_write_it(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     ("", "is empty; check"), (b"", "is empty"), (" ", "is empty"),
     ("a\0b", "zero byte"), ("~no-such-user/data", "there is no home directory ~no-such-user"),
 ])
-def test_a_path_that_is_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, path: str,
-                             why: str) -> None:
+def test_invalid_path_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, path: str,
+                                 why: str) -> None:
     monkeypatch.chdir(tmp_path)
     for opening in (dengine.open, Engine.open):
         with pytest.raises(ConfigError, match=why):
@@ -243,9 +243,9 @@ def test_a_path_that_is_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pa
     assert not list(tmp_path.iterdir())
 
 
-def test_a_node_begins_where_no_configuration_is(tmp_path: Path,
-                                                 caplog: pytest.LogCaptureFixture) -> None:
-    """Said where one may have been meant: its name is like n1, or its folder is not there."""
+def test_warning_when_a_new_directory_looks_like_a_missing_configuration(
+        tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    """Engine.open warns if the name resembles n1, or if the parent directory does not exist."""
     for name in ("config/n1", "n1", "config/single"):
         caplog.clear()
         Engine.open(tmp_path / name)

@@ -1,4 +1,4 @@
-"""What dengine says: no handler holds up who says it, and nothing is said too often."""
+"""Logging: slow handlers never block the caller, and repeated messages are rate-limited."""
 from __future__ import annotations
 
 import asyncio
@@ -21,70 +21,70 @@ ROOT = Path(__file__).resolve().parents[2]
 LOG = logging.getLogger("dengine.node")
 
 
-class Slow(logging.Handler):
-    """One that blocks until it is released."""
+class BlockingHandler(logging.Handler):
+    """A handler that blocks until it is released."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.go_on = threading.Event()
+        self.released = threading.Event()
         self.begun = threading.Event()
         self.texts: list[str] = []
 
     def emit(self, record: logging.LogRecord) -> None:
         self.begun.set()
-        self.go_on.wait(20)
+        self.released.wait(20)
         self.texts.append(record.getMessage())
 
 
 @pytest.fixture
-def slow() -> Iterator[Slow]:
-    handler, logger = Slow(), logging.getLogger("dengine")
+def slow() -> Iterator[BlockingHandler]:
+    handler, logger = BlockingHandler(), logging.getLogger("dengine")
     before = logger.level
     logger.addHandler(handler)
     logger.setLevel(logging.INFO)
     yield handler
-    handler.go_on.set()
+    handler.released.set()
     logger.removeHandler(handler)
     logger.setLevel(before)
-    eventually("all is delivered", lambda: not logs._queue.behind, 10)
+    eventually("the queue is empty", lambda: not logs._queue.behind, 10)
 
 
-def in_loop(say: Callable[[], None]) -> float:
-    """How long it took in an event loop."""
+def in_loop(emit: Callable[[], None]) -> float:
+    """Call `emit` inside an event loop, and return how long it took."""
     async def main() -> float:
         began = time.monotonic()
-        say()
+        emit()
         return time.monotonic() - began
 
     return asyncio.run(main())
 
 
-def test_a_handler_that_blocks_holds_up_no_loop_and_little_memory(slow: Slow) -> None:
+def test_blocked_handler_neither_stalls_the_loop_nor_exhausts_memory(slow: BlockingHandler) -> None:
     count = log_queue.MAX_LINES + 50
     assert in_loop(lambda: LOG.info("first")) < 0.5
     assert slow.begun.wait(10)
     assert in_loop(lambda: [LOG.info("line %d", i) for i in range(count)] and None) < 5
     assert len(logs._queue._lines) == log_queue.MAX_LINES
-    slow.go_on.set()
-    eventually("all is delivered", lambda: not logs._queue.behind, 10)
+    slow.released.set()
+    eventually("the queue is empty", lambda: not logs._queue.behind, 10)
     first, missing, *rest = slow.texts
     assert (first, missing.split()[0]) == ("first", "50")
     assert rest == [f"line {i}" for i in range(50, count)]
 
 
-def test_a_blocking_call_finds_its_lines_handled_or_goes_on(slow: Slow) -> None:
-    slow.go_on.set()
+def test_blocking_caller_waits_briefly_for_its_records(slow: BlockingHandler) -> None:
+    slow.released.set()
     LOG.info("handled")
     assert slow.texts == ["handled"]
-    slow.go_on.clear()
+    slow.released.clear()
     began = time.monotonic()
     for i in range(5):
         LOG.info("waits %d", i)
-    assert time.monotonic() - began < 2 * logs.FLUSH_TIMEOUT_S       # once, not for each
+    assert time.monotonic() - began < 2 * logs.FLUSH_TIMEOUT_S       # waits only once
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
-def test_a_thread_that_was_ended_is_replaced() -> None:
+def test_dead_delivery_thread_is_replaced() -> None:
     threads: list[threading.Thread] = []
 
     def deliver(line: str, lost: int) -> None:
@@ -101,12 +101,12 @@ def test_a_thread_that_was_ended_is_replaced() -> None:
     assert threads[1] not in (threads[0], threading.current_thread())
 
 
-def test_a_handler_that_raises_loses_no_later_line(
-        slow: Slow, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_handler_that_raises_loses_no_later_line(slow: BlockingHandler,
+                                                 monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(_: logging.LogRecord) -> None:
         raise ConnectionError("no server")
 
-    slow.go_on.set()
+    slow.released.set()
     monkeypatch.setattr(slow, "emit", fail)
     LOG.info("lost")
     monkeypatch.undo()
@@ -114,8 +114,8 @@ def test_a_handler_that_raises_loses_no_later_line(
     assert slow.texts == ["there"]
 
 
-def test_a_handler_sees_the_context_of_who_speaks(
-        slow: Slow, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_handler_sees_the_context_of_the_caller(slow: BlockingHandler,
+                                                monkeypatch: pytest.MonkeyPatch) -> None:
     request: ContextVar[str] = ContextVar("request")
     seen: list[tuple[str, str]] = []
     monkeypatch.setattr(slow, "emit", lambda record: seen.append(
@@ -125,19 +125,19 @@ def test_a_handler_sees_the_context_of_who_speaks(
     assert seen == [("GET /", threading.current_thread().name)]
 
 
-def test_a_forked_child_says_its_own_lines(slow: Slow) -> None:
+def test_forked_child_logs_only_its_own_lines(slow: BlockingHandler) -> None:
     in_loop(lambda: LOG.info("of the parent"))
     assert slow.begun.wait(10)
 
     def check() -> None:
-        slow.go_on.set()
+        slow.released.set()
         LOG.info("of the child")
         assert slow.texts == ["of the child"], slow.texts
 
     in_fork(check)
 
 
-def test_the_last_lines_are_there_when_the_interpreter_ends() -> None:
+def test_queue_is_flushed_at_interpreter_exit() -> None:
     code = """
 import asyncio, logging, sys, time
 import dengine._system.logs
@@ -158,14 +158,14 @@ asyncio.run(main())
     assert time.monotonic() - began < 15
 
 
-def test_no_logger_of_dengine_is_forgotten() -> None:
+def test_every_logger_is_registered() -> None:
     sources = itertools.chain((ROOT / "dengine").rglob("*.py"), (ROOT / "dengine").rglob("*.pyx"))
     named = {name for path in sources
              for name in re.findall(r'getLogger\("(dengine[^"]*)"\)', path.read_text())}
     assert named == set(logs.LOGGERS)
 
 
-# ------------------------------------------------------------------------------------- how often
+# ------------------------------------------------------------------------------------ rate limiting
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     now = [1000.0]
@@ -173,43 +173,43 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     return now
 
 
-def test_the_same_is_said_once_then_rarely_with_a_count(clock: list[float]) -> None:
-    seldom, said = logs.LogRateLimiter(), []
+def test_repeats_are_logged_with_backoff_and_a_count(clock: list[float]) -> None:
+    limiter, logged = logs.LogRateLimiter(), []
     for second in range(3600):
-        times = seldom.due("a stranger", second)
-        said += [(second, times)] if times else [(second, n) for _, n in seldom.overdue()]
+        times = limiter.due("a key", second)
+        logged += [(second, times)] if times else [(second, n) for _, n in limiter.overdue()]
         clock[0] += 1
-    assert said == [(0, 1), (60, 60), (180, 120), (420, 240), (900, 480), (1860, 960)]
+    assert logged == [(0, 1), (60, 60), (180, 120), (420, 240), (900, 480), (1860, 960)]
     clock[0] += 3600
-    assert [line for line, _ in seldom.overdue()] == [3599]        # what came last is not lost
+    assert [line for line, _ in limiter.overdue()] == [3599]        # the last one is not lost
     clock[0] += 7200
-    assert (seldom.due("a stranger"), seldom.due("another")) == (1, 1)
+    assert (limiter.due("a key"), limiter.due("another")) == (1, 1)
 
 
-def test_changes_are_followed_unless_there_are_too_many(clock: list[float]) -> None:
-    seldom = logs.LogRateLimiter()
-    assert [seldom.due("link", i, burst=3) for i in range(5)] == [1, 1, 1, None, None]
-    assert seldom.overdue() == []
+def test_changes_are_logged_up_to_the_burst_limit(clock: list[float]) -> None:
+    limiter = logs.LogRateLimiter()
+    assert [limiter.due("link", i, burst=3) for i in range(5)] == [1, 1, 1, None, None]
+    assert limiter.overdue() == []
     clock[0] += logs.PAUSE_S
-    assert seldom.overdue() == [(4, 2)]
-    seldom.due("link")
-    seldom.forget("link")
+    assert limiter.overdue() == [(4, 2)]
+    limiter.due("link")
+    limiter.forget("link")
     clock[0] += logs.PAUSE_S
-    assert seldom.overdue() == []
+    assert limiter.overdue() == []
     for i in range(3 * logs.MAX_KEYS):
-        seldom.due(i)
-    assert len(seldom._entries) <= logs.MAX_KEYS
+        limiter.due(i)
+    assert len(limiter._entries) <= logs.MAX_KEYS
 
 
-def test_a_warning_of_any_module_does_not_flood(slow: Slow) -> None:
-    slow.go_on.set()
+def test_errors_of_any_logger_are_rate_limited(slow: BlockingHandler) -> None:
+    slow.released.set()
     for _ in range(100):
         logging.getLogger("dengine.http").error("a request was not taken: %s", "no memory")
     assert len(slow.texts) == logs.BURST
 
 
-def test_an_error_that_no_task_took_is_a_line_too(slow: Slow) -> None:
-    slow.go_on.set()
+def test_unhandled_loop_error_is_logged(slow: BlockingHandler) -> None:
+    slow.released.set()
 
     async def main() -> None:
         loop = asyncio.get_running_loop()
@@ -218,4 +218,4 @@ def test_an_error_that_no_task_took_is_a_line_too(slow: Slow) -> None:
         await asyncio.sleep(0)
 
     asyncio.run(main())
-    eventually("it is said", lambda: any("lambda" in text for text in slow.texts), 10)
+    eventually("it is logged", lambda: any("lambda" in text for text in slow.texts), 10)
