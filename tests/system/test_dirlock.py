@@ -147,7 +147,7 @@ def test_file_system_without_locks(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(fcntl, "flock", refuse)
     with pytest.raises(StorageError, match=r"the file system of .* does not support locks") as e:
         dengine.open(tmp_path / "s")
-    assert "permission" not in str(e.value)
+    assert not any(hint in str(e.value) for hint in ("permission", "chown"))
 
 
 # --------------------------------------------------------------------------- creating the directory
