@@ -95,6 +95,17 @@ def closed() -> Iterator[str]:
         yield f"http://127.0.0.1:{s.getsockname()[1]}"
 
 
+@pytest.fixture(autouse=True, scope="module")
+def _collect_garbage() -> Iterator[None]:
+    """Free simulated clusters, which are reference cycles, after each test file.
+
+    Their disks reserve gigabytes of address space, which Linux merges into one mapping. Once that
+    mapping is larger than the machine's memory, os.fork() fails with ENOMEM.
+    """
+    yield
+    gc.collect()
+
+
 def pytest_sessionstart() -> None:
     gc.set_threshold(GARBAGE)
 

@@ -31,7 +31,7 @@ from dengine.cli import root
 from dengine.config import load, loads
 from dengine.errors import ConfigError
 from tests.support.cluster import ROOT, eventually, free_ports, request
-from tests.system.test_systemd import Manager
+from tests.support.fake_systemd import Manager
 
 WAIT_S = 20.0
 SBIN = "/usr/sbin:/usr/bin:/usr/local/sbin"
