@@ -1,10 +1,10 @@
-# When each alert of dengine/monitoring/alerts.yml fires: `promtool test rules tests/deploy/alerts.yml`.
-# Job a has the trouble, job b is well.
+# Unit tests for dengine/monitoring/alerts.yml; run `promtool test rules tests/deploy/alerts.yml`.
+# Job a has the problem and job b is healthy.
 rule_files: [../../dengine/monitoring/alerts.yml]
 evaluation_interval: 15s
 
 tests:
-  - name: a cluster that is well has no alerts, under load, with an election and an upgrade
+  - name: a healthy cluster raises no alerts under load, in an election or in an upgrade
     interval: 15s
     input_series:
       - {series: 'up{job="b", instance="1"}', values: '1x240'}
@@ -12,7 +12,7 @@ tests:
       - {series: 'dengine_role{job="b", instance="1", role="leader"}', values: '1x100 0 1x139'}
       - {series: 'dengine_commit{job="b", instance="1"}', values: '0+100000x240'}
       - {series: 'dengine_applied{job="b", instance="1"}', values: '0+100000x240'}
-      # asked 10 s after the first one
+      # scraped 10 s after the first instance
       - {series: 'dengine_applied{job="b", instance="2"}', values: '-70000+100000x240'}
       - {series: 'dengine_recovering{job="b", instance="1"}', values: '1x8 0x231'}
       - {series: 'dengine_disk_full{job="b", instance="1"}', values: '0x240'}
@@ -28,7 +28,7 @@ tests:
     promql_expr_test:
       - {expr: 'count_over_time(ALERTS{alertstate="firing"}[1h])', eval_time: 1h}
 
-  - name: no leader, for longer than an election takes
+  - name: no leader for longer than an election takes
     interval: 15s
     input_series:
       - {series: 'dengine_role{job="a", instance="1", role="leader"}', values: '1 0x20'}
@@ -47,7 +47,7 @@ tests:
                 nodes are missing."
               runbook: docs/troubleshooting.md#denginenoleader
 
-  - name: no node answers, or none is a target any more; not a job of something else
+  - name: all nodes are down or no longer scraped; unrelated jobs are ignored
     interval: 15s
     input_series:
       - {series: 'up{job="a", instance="1"}', values: '1x4 0x20'}
@@ -61,7 +61,7 @@ tests:
         eval_time: 3m
         exp_samples: [{labels: '{job="a"}', value: 1}, {labels: '{job="gone"}', value: 1}]
 
-  - name: a node that does not answer, also where it never did; not one of something else
+  - name: one node is down, even if it was never up; unrelated jobs are ignored
     interval: 15s
     input_series:
       - {series: 'up{job="a", instance="1"}', values: '1x20'}
@@ -73,7 +73,7 @@ tests:
         eval_time: 3m
         exp_samples: [{labels: '{alertname="DengineNodeDown", job="a", instance="2"}', value: 1}]
 
-  - name: a node that lacks what was committed a minute ago
+  - name: a node has not applied what was committed a minute ago
     interval: 15s
     input_series:
       - {series: 'dengine_commit{job="a", instance="1"}', values: '0+1000x40'}
@@ -86,7 +86,7 @@ tests:
         eval_time: 10m
         exp_samples: [{labels: '{alertname="DengineLag", job="a", instance="2"}', value: 1}]
 
-  - name: what a node says of itself
+  - name: conditions that a node reports itself
     interval: 15s
     input_series:
       - {series: 'dengine_disk_full{job="a", instance="1"}', values: '0x10 1x90'}
@@ -105,7 +105,7 @@ tests:
           - {labels: '{alertname="DengineSnapshotFailing", instance="4"}', value: 1}
           - {labels: '{alertname="DengineCertificateExpires", instance="5"}', value: 1}
 
-  - name: slow syncs, of which one of five takes longer than a tenth of a second
+  - name: one fsync in five takes longer than 100 ms
     interval: 15s
     input_series:
       - {series: 'dengine_sync_duration_seconds_bucket{job="a", instance="1", le="0.1"}',
@@ -126,7 +126,7 @@ tests:
                 for an fsync on a majority of the nodes."
               runbook: docs/troubleshooting.md#dengineslowsyncs
 
-  - name: a member that keeps the level for an hour, said by each node
+  - name: a member holds back the cluster version for an hour, as reported by every node
     interval: 1m
     input_series:
       - {series: 'dengine_level_kept{job="a", instance="1", node="3", why="is old"}', values: '1x90'}

@@ -1,4 +1,4 @@
-# As alerts.yml, for what takes more than a day.
+# Like alerts.yml, for scenarios that span more than a day.
 rule_files: [../../dengine/monitoring/alerts.yml]
 evaluation_interval: 4m
 

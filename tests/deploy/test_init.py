@@ -1,153 +1,106 @@
-"""`dengine init`: what it writes is run as the files say, by the commands that they have.
+"""Tests for `dengine init`, which run the commands found in the generated files.
 
-There is no container engine and no systemd here. Their commands are run in a folder: with the
-environment that the files name, and with other ports and folders, which the environment overrides.
-Each file is read by its own tool where that is installed.
+The tests need no container engine or systemd. They run each command in a temporary directory with
+the environment that the file specifies, and override ports and paths through environment variables.
+Each file is also validated by its own tool, if that is installed.
 """
 from __future__ import annotations
 
-import json
 import os
 import pty
 import re
 import shlex
 import shutil
-import signal
 import socket
 import subprocess
 import sys
 import threading
-from collections.abc import Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
 import pytest
 import yaml
-from click.testing import CliRunner, Result
+from click.testing import CliRunner
 
 from dengine._deploy import program, templates
 from dengine.cli import root
 from dengine.config import load, loads
 from dengine.errors import ConfigError
 from tests.support.cluster import ROOT, eventually, free_ports, request
+from tests.support.deployments import (
+    SBIN,
+    WAIT_S,
+    init,
+    loopback_overrides,
+    printed_commands,
+    run_init,
+    running_node,
+    three_ports,
+)
 from tests.system.test_systemd import Manager
 
-WAIT_S = 20.0
-SBIN = "/usr/sbin:/usr/bin:/usr/local/sbin"
-HERE = f"{shlex.quote(sys.executable)} -m dengine"
+DENGINE = f"{shlex.quote(sys.executable)} -m dengine"
 
 
-def init(*arguments: object) -> Result:
-    result = CliRunner().invoke(root, ["init", *map(str, arguments)])
-    assert not result.exception or isinstance(result.exception, SystemExit), result.exception
-    return result
-
-
-def written(folder: Path, *arguments: object) -> str:
-    """What it says."""
-    result = init(folder, *arguments)
-    assert result.exit_code == 0, result.output
-    return result.stdout
-
-
-def commands(said: str) -> list[str]:
-    return [line.strip() for line in said.splitlines() if line.startswith("    ")]
-
-
-def three_ports() -> list[object]:
-    """Flags for ports that have two more free ones behind each: then only the folder is refused."""
-    while True:
-        http, health, raft = free_ports(3)
-        flags = ["--port", http, "--health-port", health, "--raft-port", raft]
-        if "/dev/null" in init("/dev/null/x", *flags).stderr:
-            return flags
-
-
-@contextmanager
-def running(command: str | list[str], folder: Path, health: int,
-            environment: Mapping[str, str] = {}) -> Iterator[subprocess.Popen[bytes]]:
-    """Until its health port answers; it is ended as a service manager does."""
-    kept = {k: v for k, v in os.environ.items() if not k.startswith("DENGINE")}
-    with (folder / "log").open("ab") as log:
-        process = subprocess.Popen(
-            command, shell=isinstance(command, str), cwd=folder, stdin=subprocess.DEVNULL,
-            stdout=log, stderr=log, start_new_session=True,
-            env={**kept, "PYTHONPATH": str(ROOT), **environment})
-    try:
-        eventually("it answers", lambda: process.poll() is not None or request(
-            health, "GET", "/health").status, WAIT_S)
-        assert process.poll() is None, (folder / "log").read_text()
-        yield process
-    finally:
-        if process.poll() is None:
-            os.killpg(process.pid, signal.SIGTERM)
-        try:
-            process.wait(WAIT_S)
-        finally:
-            if process.poll() is None:
-                os.killpg(process.pid, signal.SIGKILL)
-                process.wait()
-
-
-# ------------------------------------------------------------------------------ on this machine
+# ----------------------------------------------------------------------------------- local cluster
 @pytest.mark.parametrize("more", [[], ["--secure"]], ids=["open", "secure"])
-def test_what_it_says_leads_to_three_nodes(tmp_path: Path, more: list[object]) -> None:
-    """Each command as it stands there, in an order that a person would take."""
+def test_printed_commands_start_three_nodes(tmp_path: Path, more: list[object]) -> None:
+    """Run the printed commands verbatim and in order."""
     flags = [*three_ports(), *more]
-    go, start, *tries = commands(written(tmp_path / "my nodes", *flags))
+    change_directory, start, *checks = printed_commands(run_init(tmp_path / "my nodes", *flags))
     health = int(str(flags[3])) + 2
-    with running(f"{go} && exec {start}", tmp_path, health):
-        said = [subprocess.run(each, shell=True, cwd=tmp_path, text=True, capture_output=True,
-                               env={**os.environ, "PYTHONPATH": str(ROOT)}, timeout=WAIT_S)
-                for each in tries]
-    assert [done.stdout for done in said] == ["1\n", "hello"], said
+    with running_node(f"{change_directory} && exec {start}", tmp_path, health):
+        output = [subprocess.run(each, shell=True, cwd=tmp_path, text=True, capture_output=True,
+                                 env={**os.environ, "PYTHONPATH": str(ROOT)}, timeout=WAIT_S)
+                  for each in checks]
+    assert [done.stdout for done in output] == ["1\n", "hello"], output
     assert sorted(path.name for path in (tmp_path / "my nodes" / "db").iterdir()) == [
         "n1", "n2", "n3"]
 
 
-def test_it_asks_in_a_terminal(tmp_path: Path) -> None:
-    ours, theirs = pty.openpty()
+def test_init_prompts_in_a_terminal(tmp_path: Path) -> None:
+    controller, terminal = pty.openpty()
     process = subprocess.Popen([sys.executable, "-m", "dengine", "init"], cwd=tmp_path,
-                               stdin=theirs, stdout=theirs, stderr=theirs, start_new_session=True,
-                               env={**os.environ, "PYTHONPATH": str(ROOT)})
-    os.close(theirs)
-    os.write(ours, b"kubernetes\n4\n5\nmemfirst\n")
-    said = b""
+                               stdin=terminal, stdout=terminal, stderr=terminal,
+                               start_new_session=True, env={**os.environ, "PYTHONPATH": str(ROOT)})
+    os.close(terminal)
+    os.write(controller, b"kubernetes\n4\n5\nmemfirst\n")
+    output = b""
 
     def read() -> None:
-        nonlocal said
+        nonlocal output
         try:
-            while more := os.read(ours, 4096):
-                said += more
-        except OSError:                         # the terminal is closed
+            while more := os.read(controller, 4096):
+                output += more
+        except OSError:                         # the terminal was closed
             pass
 
     reader = threading.Thread(target=read)
     reader.start()
-    assert process.wait(WAIT_S) == 0, said
+    assert process.wait(WAIT_S) == 0, output
     reader.join()
-    os.close(ours)
-    assert b"'4' is not one of" in said
+    os.close(controller)
+    assert b"'4' is not one of" in output
     text = (tmp_path / "kubernetes.yaml").read_text()
     assert "replicas: 5" in text
     assert 'strategy = "MemFirst"' in text
 
 
 # ------------------------------------------------------------------------------ systemd
-def test_the_service_speaks_with_systemd(tmp_path: Path) -> None:
-    """ExecStart, as it stands in the unit, with the socket of a manager."""
+def test_service_notifies_systemd(tmp_path: Path) -> None:
+    """Run the unit's ExecStart command with a fake notification socket."""
     http, health = free_ports(2)
-    written(tmp_path, "--for", "systemd", "--nodes", 1, "--port", http, "--health-port", health,
-            "--data", tmp_path / "data", "--program", "/usr/bin/dengine")
+    run_init(tmp_path, "--for", "systemd", "--nodes", 1, "--port", http, "--health-port", health,
+             "--data", tmp_path / "data", "--program", "/usr/bin/dengine")
     unit = (tmp_path / "dengine@.service").read_text()
     found = re.search("^ExecStart=(.+)$", unit, re.MULTILINE)
     assert found
     command = found[1].replace("%i", "n1").replace("/etc/dengine", str(tmp_path)).replace(
-        "/usr/bin/dengine", HERE)
+        "/usr/bin/dengine", DENGINE)
     assert f"ReadWritePaths={tmp_path}/data" in unit
     manager = Manager(str(tmp_path / "notify"))
-    with running(f"exec {command}", tmp_path, health, {
+    with running_node(f"exec {command}", tmp_path, health, {
             "NOTIFY_SOCKET": manager.name, "WATCHDOG_USEC": "100000"}) as process:
         for line in ("READY=1", "STATUS=leader", "WATCHDOG=1"):
             manager.wait(line)
@@ -157,16 +110,16 @@ def test_the_service_speaks_with_systemd(tmp_path: Path) -> None:
     manager.socket.close()
 
 
-def test_the_unit_is_good(tmp_path: Path) -> None:
+def test_systemd_analyze_accepts_the_unit(tmp_path: Path) -> None:
     if shutil.which("systemd-analyze") is None:
         pytest.skip("systemd-analyze is not installed")
-    written(tmp_path, "--hosts", "db1,db2,db3", "--program", "/bin/true")
+    run_init(tmp_path, "--hosts", "db1,db2,db3", "--program", "/bin/true")
     done = subprocess.run(["systemd-analyze", "verify", tmp_path / "dengine@n1.service"],
                           capture_output=True, text=True, timeout=WAIT_S)
     assert (done.returncode, done.stderr) == (0, "")
 
 
-def test_a_service_is_given_a_program_that_it_may_read(tmp_path: Path) -> None:
+def test_service_program_must_be_world_accessible(tmp_path: Path) -> None:
     assert program.is_world_accessible("/usr/bin/env")
     (tmp_path / "own").mkdir(mode=0o700)
     (tmp_path / "own" / "dengine").touch(0o755)
@@ -175,25 +128,16 @@ def test_a_service_is_given_a_program_that_it_may_read(tmp_path: Path) -> None:
 
 
 # ------------------------------------------------------------------------------ containers
-def elsewhere(settings: str, folder: Path, ports: list[list[int]]) -> list[dict[str, str]]:
-    """For each container what makes its file fit to loopback and a folder of its own."""
-    (folder / "node.toml").write_text(settings)
-    members = [{"id": i, "address": f"127.0.0.1:{raft}"} for i, (_, _, raft) in enumerate(ports, 1)]
-    return [{"DENGINE__HTTP__HOST": "127.0.0.1", "DENGINE__HTTP__PORT": str(http),
-             "DENGINE__HTTP__HEALTH_PORT": str(health),
-             "DENGINE__CLUSTER__LISTEN_ADDRESS": f"127.0.0.1:{raft}",
-             "DENGINE__CLUSTER__INITIAL_CLUSTER": json.dumps(members),
-             "DENGINE__CLUSTER__DB_ROOT_DIR": f"{folder}/{http}"} for http, health, raft in ports]
 
 
-def arguments(said: list[str], folder: Path) -> list[str]:
-    """Of the entry point, `dengine`."""
+def arguments(output: list[str], folder: Path) -> list[str]:
+    """Return the command line for a container whose entry point is `dengine`."""
     return [sys.executable, "-m", "dengine",
-            *(word.replace("/etc/dengine", str(folder)) for word in said)]
+            *(word.replace("/etc/dengine", str(folder)) for word in output)]
 
 
-def test_the_pods_of_kubernetes(tmp_path: Path) -> None:
-    written(tmp_path, "--for", "kubernetes", "--name", "shop")
+def test_kubernetes_pods_form_a_cluster(tmp_path: Path) -> None:
+    run_init(tmp_path, "--for", "kubernetes", "--name", "shop")
     parts: dict[str, Any] = {f"{part['kind']} {part['metadata']['name']}": part for part in
                              yaml.safe_load_all((tmp_path / "kubernetes.yaml").read_text())}
     pods = parts["StatefulSet shop"]["spec"]
@@ -208,33 +152,33 @@ def test_the_pods_of_kubernetes(tmp_path: Path) -> None:
             pods["template"]["metadata"]["labels"].items())
     ports = [free_ports(3) for _ in names]
     with ExitStack() as pod:
-        for name, own, environment in zip(names, ports, elsewhere(settings, tmp_path, ports),
-                                          strict=True):
-            pod.enter_context(running(arguments(container["args"], tmp_path), tmp_path, own[1],
-                                      {**environment, "HOSTNAME": name}))
+        overrides = loopback_overrides(settings, tmp_path, ports)
+        for name, own, environment in zip(names, ports, overrides, strict=True):
+            pod.enter_context(running_node(arguments(container["args"], tmp_path), tmp_path, own[1],
+                                           {**environment, "HOSTNAME": name}))
         probe = container["readinessProbe"]["httpGet"]["path"]
         for i, own in enumerate(ports, 1):
-            eventually("it is ready", lambda own=own: request(
+            eventually("the pod is ready", lambda own=own: request(
                 own[1], "GET", probe).status == 200, WAIT_S)
             assert request(own[1], "GET", container["livenessProbe"]["httpGet"]["path"]
                            ).json["node_id"] == i
 
 
-def test_the_services_of_compose(tmp_path: Path) -> None:
-    written(tmp_path, "--for", "compose", "--force")
+def test_compose_service_passes_its_health_check(tmp_path: Path) -> None:
+    run_init(tmp_path, "--for", "compose", "--force")
     project = yaml.safe_load((tmp_path / "compose.yaml").read_text())
     assert {*project["services"]} == {*project["volumes"]} == {"n1", "n2", "n3"}
     service = project["services"]["n2"]
     assert "./node.toml:/etc/dengine/node.toml:ro" in service["volumes"]
     settings = (tmp_path / "node.toml").read_text()
     assert '"n2:9081"' in settings
-    assert (tmp_path / "node.toml").stat().st_mode & 0o777 == 0o644, "the user 10001 reads it"
+    assert (tmp_path / "node.toml").stat().st_mode & 0o777 == 0o644, "user 10001 must read it"
     (tmp_path / "volume" / "lost+found").mkdir(parents=True)
     ports = [free_ports(3)]
-    (environment,) = elsewhere(settings, tmp_path, ports)
+    (environment,) = loopback_overrides(settings, tmp_path, ports)
     environment |= {"DENGINE__CLUSTER__DB_ROOT_DIR": str(tmp_path / "volume"),
                     "HOSTNAME": service["hostname"].replace("2", "1")}
-    with running(arguments(service["command"], tmp_path), tmp_path, ports[0][1], environment):
+    with running_node(arguments(service["command"], tmp_path), tmp_path, ports[0][1], environment):
         check = [word.replace("10001", str(ports[0][1])) for word in service["healthcheck"]["test"]]
         done = subprocess.run(arguments(check[2:], tmp_path), capture_output=True, text=True,
                               env={**os.environ, "PYTHONPATH": str(ROOT)}, timeout=WAIT_S)
@@ -242,7 +186,8 @@ def test_the_services_of_compose(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("name", "why"), [("web-0", "ends in 0"), ("web", "not end in a number")])
-def test_a_name_without_a_node(name: str, why: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hostname_without_a_node_id_is_rejected(name: str, why: str,
+                                                monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOSTNAME", name)
     done = CliRunner().invoke(root, ["serve", "--config-path", str(ROOT / "config/n1.toml"),
                                      "--node-id", "hostname"])
@@ -252,9 +197,9 @@ def test_a_name_without_a_node(name: str, why: str, monkeypatch: pytest.MonkeyPa
 
 
 # ------------------------------------------------------------------------------ proxies
-def test_proxies_are_the_shipped_ones(tmp_path: Path) -> None:
-    """Those are tested in test_proxies.py."""
-    written(tmp_path, "--proxy", "nginx", "--proxy", "haproxy", "--force")
+def test_generated_proxy_configs_match_the_shipped_ones(tmp_path: Path) -> None:
+    """The shipped files are tested in test_proxies.py."""
+    run_init(tmp_path, "--proxy", "nginx", "--proxy", "haproxy", "--force")
     for name in ("nginx.conf", "haproxy.cfg"):
         shipped = (ROOT / "config" / name).read_text().replace("config/", "")
         assert (tmp_path / name).read_text() == shipped
@@ -263,13 +208,14 @@ def test_proxies_are_the_shipped_ones(tmp_path: Path) -> None:
 @pytest.mark.parametrize(("name", "check"), [
     ("nginx", ["-t", "-e", "stderr", "-p", ".", "-c", "nginx.conf"]),
     ("haproxy", ["-c", "-f", "haproxy.cfg"])])
-def test_proxies_before_other_machines(name: str, check: list[str], tmp_path: Path) -> None:
+def test_proxy_config_for_remote_hosts_is_valid(name: str, check: list[str],
+                                                tmp_path: Path) -> None:
     binary = shutil.which(name, path=SBIN)
     if binary is None:
         missing = pytest.fail if os.environ.get("DENGINE_CI") == "1" else pytest.skip
         missing(f"{name} is not installed")
     hosts = ["10.0.0.1", "10.0.0.2", "[fd00::3]", "10.0.0.4", "10.0.0.5"]
-    written(tmp_path, "--hosts", ",".join(hosts), "--proxy", name, "--port", 80)
+    run_init(tmp_path, "--hosts", ",".join(hosts), "--proxy", name, "--port", 80)
     text = (tmp_path / check[-1]).read_text()
     assert all(f"server {'' if name == 'nginx' else f'n{i} '}{host}:80 " in text
                for i, host in enumerate(hosts, 1))
@@ -280,10 +226,10 @@ def test_proxies_before_other_machines(name: str, check: list[str], tmp_path: Pa
     assert done.returncode == 0, done.stderr
 
 
-# ------------------------------------------------------------------------------ the page
-def test_its_page_has_the_commands_that_it_prints(
+# ----------------------------------------------------------------------------------- documentation
+def test_documented_commands_match_the_output(
         tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """docs/install.md: what follows on `dengine init` in a block is what that says."""
+    """In a code block, the lines after `dengine init` must be commands that it prints."""
     page = "".join((ROOT / "docs" / f"{name}.md").read_text()
                    for name in ("install", "deploy", "security"))
     blocks = re.findall(r"```sh\n(dengine init .+)\n((?:.+\n)*)```", page)
@@ -291,12 +237,13 @@ def test_its_page_has_the_commands_that_it_prints(
     for i, (command, then) in enumerate(blocks):
         (tmp_path / str(i)).mkdir()
         monkeypatch.chdir(tmp_path / str(i))
-        said = written(Path("."), *shlex.split(command)[2:], "--force").replace(HERE, "dengine")
-        assert {*then.splitlines()} <= {*commands(said)}, said
+        output = run_init(Path("."), *shlex.split(command)[2:], "--force")
+        output = output.replace(DENGINE, "dengine")
+        assert {*then.splitlines()} <= {*printed_commands(output)}, output
 
 
-# ------------------------------------------------------------------------------ what is refused
-@pytest.mark.parametrize(("flags", "says"), [
+# ----------------------------------------------------------------------------------- invalid input
+@pytest.mark.parametrize(("flags", "expected"), [
     ("--nodes 4", "--nodes = 4: use 1, 3 or 5 (an even number"),
     ("--hosts a,b", "--nodes = 2"),
     ("--hosts a,b,a", "a:9081 is listed twice; list each host once"),
@@ -323,16 +270,15 @@ def test_its_page_has_the_commands_that_it_prints(
     ("--for systemd --program /home/ann/bin/dengine", "install dengine elsewhere"),
     ("--strategy none", "is not one of 'diskfirst', 'memfirst'"),
 ])
-def test_a_mistake_is_named_before_anything_is_written(
-        flags: str, says: str, tmp_path: Path) -> None:
+def test_invalid_flags_are_reported_before_anything_is_written(
+        flags: str, expected: str, tmp_path: Path) -> None:
     result = init(tmp_path / "new", "--force", *shlex.split(flags))
     assert (result.exit_code, result.stdout) == (2, "")
-    assert says in " ".join(result.stderr.split())
+    assert expected in " ".join(result.stderr.split())
     assert not (tmp_path / "new").exists()
 
 
-def test_a_port_in_use(tmp_path: Path) -> None:
-    """The ports that it proposes are free."""
+def test_port_conflict_suggests_free_ports(tmp_path: Path) -> None:
     http, health, raft = free_ports(3)
     flags = ["--port", http, "--health-port", health, "--raft-port", raft, "--nodes", 1]
     with socket.create_server(("127.0.0.1", health)):
@@ -341,21 +287,21 @@ def test_a_port_in_use(tmp_path: Path) -> None:
         assert not (tmp_path / "new").exists()
         proposed = re.search(r"--port \d+ --health-port \d+ --raft-port \d+", refused.stderr)
         assert proposed
-        written(tmp_path / "new", "--nodes", 1, *proposed[0].split())
-        written(tmp_path / "forced", "--force", *flags)
+        run_init(tmp_path / "new", "--nodes", 1, *proposed[0].split())
+        run_init(tmp_path / "forced", "--force", *flags)
 
 
-def test_files_that_are_there_stay(tmp_path: Path) -> None:
+def test_existing_files_are_not_overwritten(tmp_path: Path) -> None:
     (tmp_path / "n2.toml").write_text("mine")
     result = init(tmp_path, *three_ports())
     assert result.exit_code == 2
     assert f"n2.toml: already in {tmp_path}" in result.stderr
     assert [path.read_text() for path in tmp_path.iterdir()] == ["mine"]
-    written(tmp_path, "--force")
+    run_init(tmp_path, "--force")
     assert load(tmp_path / "n2.toml").cluster.node_id == 2
 
 
-def test_all_files_or_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_files_are_written_all_or_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "old").write_text("old")
     replace = os.replace
 
@@ -372,19 +318,19 @@ def test_all_files_or_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
         templates.write(str(tmp_path / "old" / "new"), {"first": "1"}, force=False)
 
 
-def test_nodes_on_loopback_addresses_listen_on_their_own(tmp_path: Path) -> None:
+def test_each_node_listens_on_its_own_loopback_address(tmp_path: Path) -> None:
     hosts = ["127.0.0.11", "127.0.0.12", "127.0.0.13"]
-    said = written(tmp_path, "--hosts", ",".join(hosts), "--for", "local", "--force")
+    output = run_init(tmp_path, "--hosts", ",".join(hosts), "--for", "local", "--force")
     assert [load(tmp_path / f"n{i}.toml").http.host for i in (1, 2, 3)] == hosts
-    assert "get greeting --endpoint http://127.0.0.11:8081," in said
-    assert "export DENGINE_HEALTH=http://127.0.0.11:10001,http://127.0.0.12:10001," in said
+    assert "get greeting --endpoint http://127.0.0.11:8081," in output
+    assert "export DENGINE_HEALTH=http://127.0.0.11:10001,http://127.0.0.12:10001," in output
 
 
-def test_ports_for_clients_of_etcd(tmp_path: Path) -> None:
-    written(tmp_path, "--etcd-port", 2371, "--force")
+def test_etcd_ports(tmp_path: Path) -> None:
+    run_init(tmp_path, "--etcd-port", 2371, "--force")
     etcd = load(tmp_path / "n2.toml").etcd
     assert (etcd.port, etcd.client_urls[2]) == (2372, "http://127.0.0.1:2373")
-    written(tmp_path, "--etcd-port", 2379, "--hosts", "a,b,c", "--force")
+    run_init(tmp_path, "--etcd-port", 2379, "--hosts", "a,b,c", "--force")
     etcd = load(tmp_path / "n2.toml").etcd
     assert (etcd.port, etcd.client_urls) == (2379, ())
     assert "it is also" in init(tmp_path, "--etcd-port", 8082).stderr
@@ -392,9 +338,9 @@ def test_ports_for_clients_of_etcd(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["no", "null", "y"])
-def test_names_stay_text_in_yaml(name: str, tmp_path: Path) -> None:
-    written(tmp_path, "--for", "kubernetes", "--for", "compose", "--name", name, "--image", "1.10",
-            "--secure", "--force")
+def test_names_remain_strings_in_yaml(name: str, tmp_path: Path) -> None:
+    run_init(tmp_path, "--for", "kubernetes", "--for", "compose", "--name", name, "--image", "1.10",
+             "--secure", "--force")
     project = yaml.safe_load((tmp_path / "compose.yaml").read_text())
     assert project["name"] == name
     assert {service["image"] for service in project["services"].values()} == {"1.10"}
@@ -407,10 +353,10 @@ def test_names_stay_text_in_yaml(name: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("kind", "file"), [("nginx", "nginx.conf"), ("haproxy", "haproxy.cfg")])
-def test_a_proxy_keeps_host_names_and_avoids_ports(kind: str, file: str, tmp_path: Path) -> None:
+def test_proxy_keeps_host_names_and_avoids_used_ports(kind: str, file: str, tmp_path: Path) -> None:
     hosts = ["n1.east", "any1.n2.west", "LISTEN"]
-    written(tmp_path, "--hosts", ",".join(hosts), "--proxy", kind, "--port", 8080, "--health-port",
-            8090, "--etcd-port", 2379)
+    run_init(tmp_path, "--hosts", ",".join(hosts), "--proxy", kind, "--port", 8080, "--health-port",
+             8090, "--etcd-port", 2379)
     text = (tmp_path / file).read_text()
     for port in (8080, 2379):
         assert {*re.findall(rf"(\S+):{port} ", text)} == {*hosts}
@@ -419,8 +365,8 @@ def test_a_proxy_keeps_host_names_and_avoids_ports(kind: str, file: str, tmp_pat
 
 
 def test_containers_get_the_chosen_ports(tmp_path: Path) -> None:
-    written(tmp_path, "--for", "kubernetes", "--port", 443, "--health-port", 444,
-            "--raft-port", 445)
+    run_init(tmp_path, "--for", "kubernetes", "--port", 443, "--health-port", 444,
+             "--raft-port", 445)
     settings, service, _, _, pods = yaml.safe_load_all((tmp_path / "kubernetes.yaml").read_text())
     node = loads(settings["data"]["node.toml"], "node.toml", {"cluster.node_id": 3})
     assert (node.http.port, node.http.health_port, node.cluster.listen_address) == (
@@ -429,9 +375,9 @@ def test_containers_get_the_chosen_ports(tmp_path: Path) -> None:
     assert [port["containerPort"] for port in pod["containers"][0]["ports"]] == [443, 445, 444]
     assert service["spec"]["ports"][0]["port"] == 443
     assert pod["securityContext"]["sysctls"]
-    said = init(tmp_path, "--for", "compose", "--raft-port", 7000, "--program", "/x", "--force")
+    output = init(tmp_path, "--for", "compose", "--raft-port", 7000, "--program", "/x", "--force")
     assert '"n3:7000"' in (tmp_path / "node.toml").read_text()
-    assert "--program has no effect" in said.stderr
+    assert "--program has no effect" in output.stderr
 
 
 @pytest.mark.parametrize(("flags", "lines"), [
@@ -441,24 +387,25 @@ def test_containers_get_the_chosen_ports(tmp_path: Path) -> None:
     ("--data /homes", ["ProtectHome=yes", "RequiresMountsFor=/homes", "CapabilityBoundingSet="]),
     ("--port 443", ["AmbientCapabilities=CAP_NET_BIND_SERVICE"]),
 ])
-def test_the_unit_allows_what_was_chosen(flags: str, lines: list[str], tmp_path: Path) -> None:
-    written(tmp_path, "--hosts", "a,b,c", *flags.split())
+def test_unit_permits_the_chosen_paths_and_ports(flags: str, lines: list[str],
+                                                 tmp_path: Path) -> None:
+    run_init(tmp_path, "--hosts", "a,b,c", *flags.split())
     assert {*lines} <= {*(tmp_path / "dengine@.service").read_text().splitlines()}
 
 
-def test_only_certificates_that_do_not_fit_are_replaced(tmp_path: Path) -> None:
+def test_only_unusable_certificates_are_replaced(tmp_path: Path) -> None:
     def contents() -> dict[str, bytes]:
         return {path.name: path.read_bytes() for path in tmp_path.iterdir()}
 
-    written(tmp_path, "--hosts", "a,typo,c")
+    run_init(tmp_path, "--hosts", "a,typo,c")
     before = contents()
     assert init(tmp_path, "--hosts", "a,typo,c", "--secure").exit_code == 2
     assert contents() == before
-    written(tmp_path, "--hosts", "a,typo,c", "--secure", "--force")
+    run_init(tmp_path, "--hosts", "a,typo,c", "--secure", "--force")
     assert {path.stat().st_mode & 0o777 for path in tmp_path.glob("*.key")} == {0o600}
     (tmp_path / "n3.key").unlink()
     before = contents()
-    written(tmp_path, "--hosts", "a,b,c", "--secure", "--force")
+    run_init(tmp_path, "--hosts", "a,b,c", "--secure", "--force")
     assert {name for name, text in contents().items()
             if text != before.get(name) and not name.endswith(".toml")} == {
         "n2.crt", "n2.key", "n3.crt", "n3.key"}

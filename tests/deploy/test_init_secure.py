@@ -1,7 +1,7 @@
-"""`dengine init --secure` for containers and proxies: the nodes run from the generated files.
+"""Tests for `dengine init --secure` that run nodes and proxies from the generated files.
 
-There is no container engine here: each container is a process, and its file system a folder. The
-proxies are the real ones.
+Containers are simulated: each is a process with a directory as its file system. The proxies are
+real.
 """
 from __future__ import annotations
 
@@ -25,8 +25,15 @@ import yaml
 import dengine
 from dengine._deploy import plan
 from dengine._security.ca import CertSpec, is_usable, write_certificates
-from tests.deploy.test_init import SBIN, WAIT_S, commands, elsewhere, running, written
 from tests.support.cluster import CONTEXTS, ROOT, eventually, free_ports, request
+from tests.support.deployments import (
+    SBIN,
+    WAIT_S,
+    loopback_overrides,
+    printed_commands,
+    run_init,
+    running_node,
+)
 
 MIB = 1 << 20
 
@@ -55,29 +62,29 @@ def trusting(folder: Path, *ports: int) -> Iterator[None]:
 
 # ------------------------------------------------------------------------------ containers
 class Container:
-    """Its paths lie below `root`, and its addresses are ports of the loopback interface."""
+    """A simulated container, with its paths under `root` and its ports on loopback."""
 
     def __init__(self, root: Path, number: int, ports: list[list[int]], settings: str) -> None:
         self.root = root
         self.http, self.health, self.raft = ports[number - 1]
         for folder in ("etc/dengine", "etc/dengine-tls", "var/lib/dengine"):
             (root / folder).mkdir(parents=True)
-        self.environment = os.environ | {"PYTHONPATH": str(ROOT)} | elsewhere(
-            self.moved(settings), root / "etc/dengine", ports)[number - 1]
+        self.environment = os.environ | {"PYTHONPATH": str(ROOT)} | loopback_overrides(
+            self.relocate(settings), root / "etc/dengine", ports)[number - 1]
         del self.environment["DENGINE__CLUSTER__DB_ROOT_DIR"]
 
-    def moved(self, text: str) -> str:
+    def relocate(self, text: str) -> str:
         return re.sub(r"/(etc|var/lib)/dengine", lambda path: f"{self.root}{path[0]}", text)
 
     def set(self, **environment: str) -> None:
-        self.environment |= {name: self.moved(value).replace(":8081", f":{self.http}").replace(
+        self.environment |= {name: self.relocate(value).replace(":8081", f":{self.http}").replace(
             ":10001", f":{self.health}") for name, value in environment.items()}
 
     def command(self, words: list[str]) -> list[str]:
-        return [sys.executable, "-m", "dengine", *map(self.moved, words)]
+        return [sys.executable, "-m", "dengine", *map(self.relocate, words)]
 
-    def run(self, words: list[str], given: bytes = b"") -> bytes:
-        done = subprocess.run(self.command(words), input=given, env=self.environment,
+    def run(self, words: list[str], stdin: bytes = b"") -> bytes:
+        done = subprocess.run(self.command(words), input=stdin, env=self.environment,
                               capture_output=True, timeout=2 * WAIT_S)
         assert done.returncode == 0, done.stderr
         return done.stdout
@@ -86,55 +93,58 @@ class Container:
 def services(folder: Path, _: str, ports: list[list[int]]) -> tuple[list[Container], list[str]]:
     project = yaml.safe_load((folder / "compose.yaml").read_text())
     copier = project["services"].pop("certificates")
-    script, found = copier["command"][0], []
+    script, containers = copier["command"][0], []
     mounts = dict(mount.split(":")[:2] for mount in copier["volumes"])
     for number, (name, service) in enumerate(project["services"].items(), 1):
         assert is_usable(folder, CertSpec(name, (service["hostname"],)))
         assert "certificates" in service["depends_on"]
         assert f"{name}-tls:/etc/dengine-tls:ro" in service["volumes"]
         assert f"{name}-tls" in project["volumes"]
-        found.append(Container(folder / name, number, ports, (folder / "node.toml").read_text()))
-        found[-1].set(HOSTNAME=service["hostname"], **service["environment"])
-        script = script.replace(mounts.pop(f"{name}-tls"), found[-1].moved("/etc/dengine-tls"))
+        node = Container(folder / name, number, ports, (folder / "node.toml").read_text())
+        node.set(HOSTNAME=service["hostname"], **service["environment"])
+        script = script.replace(mounts.pop(f"{name}-tls"), node.relocate("/etc/dengine-tls"))
+        containers.append(node)
     assert "./ca.key" not in mounts
     for source, target in mounts.items():
         script = script.replace(target, source)
     subprocess.run([*copier["entrypoint"], script.replace("-o 10001 -g 10001", "")], cwd=folder,
                    check=True)
-    return found, service["command"]
+    return containers, service["command"]
 
 
-def pods(folder: Path, said: str, ports: list[list[int]]) -> tuple[list[Container], list[str]]:
+def pods(folder: Path, output: str, ports: list[list[int]]) -> tuple[list[Container], list[str]]:
     text = (folder / "kubernetes.yaml").read_text()
     assert "PRIVATE" not in text
     settings, *_, stateful = yaml.safe_load_all(text)
-    pod, found = stateful["spec"]["template"]["spec"], []
+    pod, containers = stateful["spec"]["template"]["spec"], []
     (container,) = pod["containers"]
     assert {container[f"{kind}Probe"]["httpGet"]["scheme"]
             for kind in ("startup", "liveness", "readiness")} == {"HTTPS"}
     (secret,) = (volume for volume in pod["volumes"] if "secret" in volume)
     (mount,) = (m["mountPath"] for m in container["volumeMounts"] if m["name"] == secret["name"])
-    (create,) = (c for c in commands(said) if f"generic {secret['secret']['secretName']} " in c)
+    (create,) = (c for c in printed_commands(output)
+                 if f"generic {secret['secret']['secretName']} " in c)
     hosts = re.findall(r'address = "([\w.-]+):', settings["data"]["node.toml"])
     assert is_usable(folder, CertSpec("node", ("dengine", *hosts)))
     for number, host in enumerate(hosts, 1):
-        found.append(Container(folder / host, number, ports, settings["data"]["node.toml"]))
-        found[-1].set(HOSTNAME=host, **{each["name"]: each["value"] for each in container["env"]})
+        containers.append(Container(folder / host, number, ports, settings["data"]["node.toml"]))
+        containers[-1].set(HOSTNAME=host,
+                           **{each["name"]: each["value"] for each in container["env"]})
         for file in re.findall(r"--from-file=(\S+)", create):
-            shutil.copy(folder / file, found[-1].moved(mount))
-    return found, container["args"]
+            shutil.copy(folder / file, containers[-1].relocate(mount))
+    return containers, container["args"]
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("way", "made", "tool"), [
+@pytest.mark.parametrize(("platform", "create_containers", "tool"), [
     ("compose", services, "docker compose"), ("kubernetes", pods, "kubectl")])
-def test_a_backup_is_restored_as_the_manual_says(way: str, made: Any, tool: str,
-                                                 tmp_path: Path) -> None:
+def test_documented_restore_procedure(platform: str, create_containers: Any, tool: str,
+                                      tmp_path: Path) -> None:
     with dengine.open(tmp_path / "old") as store:
         store.put("greeting", "hello")
         backup = Path(store.snapshot()).read_bytes()
-    said = written(tmp_path, "--for", way, "--secure", "--force")
-    nodes, serve = made(tmp_path, said, [free_ports(3) for _ in range(3)])
+    output = run_init(tmp_path, "--for", platform, "--secure", "--force")
+    nodes, serve = create_containers(tmp_path, output, [free_ports(3) for _ in range(3)])
     manual = (ROOT / "docs" / "backup.md").read_text()
     steps = re.findall(rf"(?m)^{tool} exec .*? dengine (.+?)( < \S+)?$", manual)
     assert len(steps) == 3
@@ -143,31 +153,31 @@ def test_a_backup_is_restored_as_the_manual_says(way: str, made: Any, tool: str,
         for node in nodes:
             node.set(DENGINE__CLUSTER__JOIN="true")
             stack.enter_context(process(node.command(serve), node.root, node.environment))
-        eventually("node 1 waits", lambda: "waits to join" in (nodes[0].root / "log").read_text(),
-                   WAIT_S)
+        eventually("node 1 is waiting",
+                   lambda: "waits to join" in (nodes[0].root / "log").read_text(), WAIT_S)
         for step, piped in steps:
             local = re.sub(r"\S*?(\d)\S*:9081",
                            lambda n: f"127.0.0.1:{nodes[int(n[1]) - 1].raft}", step)
             nodes[0].run(shlex.split(local), backup if piped else b"")
         assert nodes[2].run(["get", "greeting"]) == b"hello"
         assert request(nodes[2].http, "GET", "/kv/greeting").status == 401
-        eventually("it is ready", lambda: request(nodes[2].health, "GET", "/ready").status == 200,
-                   WAIT_S)
+        eventually("node 3 is ready",
+                   lambda: request(nodes[2].health, "GET", "/ready").status == 200, WAIT_S)
 
 
 # ------------------------------------------------------------------------------ proxies
 @pytest.fixture(scope="module")
 def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Path, dict[str, Any]]]:
-    """A node that takes values of 8 MiB, and the files of both proxies with their ports."""
+    """Run a node that accepts 8 MiB values; yield its directory and the ports of both proxies."""
     folder = tmp_path_factory.mktemp("secured")
     http, health, raft, etcd, *fronts = free_ports(8)
     ports = {"nginx": fronts[:2], "haproxy": fronts[2:]}
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(plan.Plan, "proxy_ports", lambda _, kind: ports[kind])
-        written(folder, "--secure", "--nodes", 1, "--proxy", "nginx", "--proxy", "haproxy",
-                "--port", http, "--health-port", health, "--raft-port", raft, "--etcd-port", etcd)
+        run_init(folder, "--secure", "--nodes", 1, "--proxy", "nginx", "--proxy", "haproxy",
+                 "--port", http, "--health-port", health, "--raft-port", raft, "--etcd-port", etcd)
     (folder / "logs").mkdir()
-    with trusting(folder, health, *fronts), running(
+    with trusting(folder, health, *fronts), running_node(
             [sys.executable, "-m", "dengine", "serve", "n1.toml"], folder, health,
             {"DENGINE__LIMITS__VALUE_BYTES": str(8 * MIB)}):
         yield folder, ports
@@ -181,12 +191,12 @@ def proxy(kind: str, folder: Path, port: int) -> Iterator[None]:
         missing(f"{kind} is not installed")
     words = {"nginx": "-p . -c nginx.conf -e stderr", "haproxy": "-f haproxy.cfg"}[kind]
     with process([binary, *words.split()], folder, {}):
-        eventually("it listens", lambda: request(port, "GET", "/openapi.json").status, WAIT_S)
+        eventually("the proxy is up", lambda: request(port, "GET", "/openapi.json").status, WAIT_S)
         yield
 
 
 @pytest.mark.parametrize("kind", ["nginx", "haproxy"])
-def test_a_proxy_before_a_secured_node(kind: str, secured: tuple[Path, dict[str, Any]]) -> None:
+def test_proxy_in_front_of_a_secured_node(kind: str, secured: tuple[Path, dict[str, Any]]) -> None:
     folder, (port, etcd) = secured[0], secured[1][kind]
     token = (folder / "db/n1/admin.token").read_text().strip()
     login, large = {"Authorization": f"Bearer {token}"}, bytes(8 * MIB)
@@ -208,10 +218,10 @@ def test_a_proxy_before_a_secured_node(kind: str, secured: tuple[Path, dict[str,
 
 
 @pytest.mark.parametrize("kind", ["nginx", "haproxy"])
-def test_a_proxy_verifies_the_nodes(kind: str, secured: tuple[Path, dict[str, Any]],
-                                    tmp_path: Path) -> None:
+def test_proxy_verifies_node_certificates(kind: str, secured: tuple[Path, dict[str, Any]],
+                                          tmp_path: Path) -> None:
     folder, (port, etcd) = secured[0], secured[1][kind]
-    write_certificates(tmp_path, [], 1)                       # another authority
+    write_certificates(tmp_path, [], 1)                       # a different CA
     for name in ("nginx.conf", "haproxy.cfg", "proxy.crt", "proxy.key"):
         shutil.copy(folder / name, tmp_path)
     (tmp_path / "logs").mkdir()

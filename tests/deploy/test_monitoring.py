@@ -1,7 +1,7 @@
-"""The files for Prometheus and Grafana: what they ask for is there, alerts fire when they should.
+"""Tests for the Prometheus alert rules and the Grafana dashboard.
 
-promtool comes with Prometheus (apt install prometheus); where it is missing its tests are skipped,
-or fail where DENGINE_CI=1 says that it must be there.
+Tests that need promtool (apt install prometheus) are skipped if it is missing, or fail if
+DENGINE_CI=1.
 """
 import json
 import os
@@ -19,48 +19,48 @@ FILES = ROOT / "dengine" / "monitoring"
 ALERTS = (FILES / "alerts.yml").read_text()
 DASHBOARD = json.loads((FILES / "dashboard.json").read_text())
 METRIC = re.compile(r"\b(?:dengine|process)_\w+")
-# What only some nodes have: those with TLS.
-ELSEWHERE = {"dengine_tls_certificate_expiry_timestamp_seconds"}
+# Exported only by nodes that use TLS.
+TLS_ONLY = {"dengine_tls_certificate_expiry_timestamp_seconds"}
 
 
-def promtool(*command: str, given: str = "") -> "subprocess.CompletedProcess[str]":
+def promtool(*command: str, stdin: str = "") -> "subprocess.CompletedProcess[str]":
     program = shutil.which("promtool")
     if program is None:
-        (pytest.fail if os.environ.get("DENGINE_CI") == "1" else pytest.skip)(
-            "promtool is not installed (apt install prometheus)")
-    return subprocess.run([program, *command], input=given, text=True, capture_output=True,
+        missing = pytest.fail if os.environ.get("DENGINE_CI") == "1" else pytest.skip
+        missing("promtool is not installed (apt install prometheus)")
+    return subprocess.run([program, *command], input=stdin, text=True, capture_output=True,
                           cwd=ROOT, timeout=60)
 
 
 @pytest.fixture(scope="module")
 def metrics(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """What a node says."""
+    """Yield the /metrics output of a running node."""
     with Cluster(tmp_path_factory.mktemp("metrics"), 1) as cluster:
         assert cluster.put(1, "k", "v").status == 200
         yield request(cluster.nodes[1].health, "GET", "/metrics").body.decode()
 
 
-def asked() -> set[str]:
-    """The metrics of all expressions, as they are given: a histogram has three names."""
+def queried_metrics() -> set[str]:
+    """Return the metric names that the dashboard and the alert rules use."""
     found = {name for panel in DASHBOARD["panels"] for target in panel.get("targets", [])
              for name in METRIC.findall(target["expr"])}
     found |= {*METRIC.findall(DASHBOARD["templating"]["list"][1]["definition"])}
     return found | {*METRIC.findall(ALERTS)}
 
 
-def test_every_metric_that_is_asked_for_is_there(metrics: str) -> None:
+def test_every_queried_metric_is_exported(metrics: str) -> None:
     kinds = dict(re.findall(r"^# TYPE (\w+) (\w+)$", metrics, re.MULTILINE))
-    given = {f"{name}_bucket" if kind == "histogram" else name for name, kind in kinds.items()}
-    assert len(asked()) > 30
-    assert asked() - given == ELSEWHERE
+    exported = {f"{name}_bucket" if kind == "histogram" else name for name, kind in kinds.items()}
+    assert len(queried_metrics()) > 30
+    assert queried_metrics() - exported == TLS_ONLY
 
 
-def test_prometheus_finds_no_fault_in_the_names(metrics: str) -> None:
-    """But in those that are older, each of which has another one beside it."""
-    done = promtool("check", "metrics", given=metrics)
-    named = {line.split()[0].removeprefix("dengine_").removesuffix("_total")
-             for line in done.stderr.splitlines()}
-    assert named == {old for old, units, _ in BASE.values() if units > 1}
+def test_promtool_accepts_the_metric_names(metrics: str) -> None:
+    """The exceptions are legacy names, each of which has a replacement in base units."""
+    done = promtool("check", "metrics", stdin=metrics)
+    reported = {line.split()[0].removeprefix("dengine_").removesuffix("_total")
+                for line in done.stderr.splitlines()}
+    assert reported == {old for old, units, _ in BASE.values() if units > 1}
 
 
 def test_alerts_fire_when_they_should() -> None:
@@ -82,7 +82,7 @@ def test_every_alert_is_tested_and_has_a_section_in_the_manual() -> None:
         assert f"### {name}\n" in manual
 
 
-def test_every_panel_says_what_it_shows() -> None:
+def test_every_panel_has_a_description_and_uses_the_variables() -> None:
     panels = DASHBOARD["panels"]
     assert len({panel["id"] for panel in panels}) == len(panels)
     for panel in panels:

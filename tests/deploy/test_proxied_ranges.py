@@ -1,5 +1,8 @@
-"""A range as lines through the shipped proxies: each line comes at once, a slow reader holds up the
-node, and nobody takes a part of the range for all of it."""
+"""NDJSON range streams through the shipped proxies.
+
+Lines must not be buffered, a slow reader must apply back-pressure to the node, and a truncated
+stream must not look complete.
+"""
 import json
 import socket
 import threading
@@ -12,19 +15,19 @@ from select import POLLRDHUP, poll
 import pytest
 
 from dengine import Client
-from tests.deploy.test_proxies import proxies, running
 from tests.support.cluster import Cluster, eventually, free_ports, request
 from tests.support.fake_node import Handler, Peer
+from tests.support.proxies import proxies, proxy_process
 
 NDJSON = {"Accept": "application/x-ndjson"}
-SILENCE = {"6s": "1s"}          # what the proxies allow a node, shortened
-KEYS, VALUE = 600, b"v" * 100_000   # 60 MB: more than all sockets on the way hold
-ROOM_KB = 16_000                # by which a process may grow meanwhile
+SHORT_TIMEOUT = {"6s": "1s"}          # shortens the proxies' read timeout
+KEYS, VALUE = 600, b"v" * 100_000   # 60 MB, more than all socket buffers on the path hold
+MAX_GROWTH_KB = 16_000                # allowed memory growth per process
 
 
 @contextmanager
-def asked(front: int) -> Iterator[HTTPResponse]:
-    """The answer to GET /kv, of which little waits in the kernel of who does not read it."""
+def range_response(front: int) -> Iterator[HTTPResponse]:
+    """Yield the response to GET /kv, received through a small socket buffer."""
     with socket.socket() as connection:
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 16)
         connection.settimeout(20)
@@ -32,14 +35,14 @@ def asked(front: int) -> Iterator[HTTPResponse]:
         client = HTTPConnection("127.0.0.1", front)
         client.sock = connection
         client.request("GET", "/kv?start=0", headers=NDJSON)
-        with client.getresponse() as answer:
-            assert answer.status == 200
-            yield answer
+        with client.getresponse() as response:
+            assert response.status == 200
+            yield response
 
 
 @contextmanager
-def filled(folder: Path, **settings: int) -> Iterator[Cluster]:
-    """One node with KEYS."""
+def filled_node(folder: Path, **settings: int) -> Iterator[Cluster]:
+    """Yield a single-node cluster that holds KEYS keys."""
     with Cluster(folder / "nodes", 1, settings={
             f"http.{name}": value for name, value in settings.items()}) as cluster:
         with Client(f"http://127.0.0.1:{cluster.nodes[1].http}") as client:
@@ -49,68 +52,69 @@ def filled(folder: Path, **settings: int) -> Iterator[Cluster]:
 
 
 def ports_of(cluster: Cluster) -> list[int]:
-    """Of one node that runs, and of two that do not."""
+    """Return the ports of the running node, padded with those of two absent nodes."""
     node = cluster.nodes[1]
     return [node.http, *free_ports(2), node.health, *free_ports(2)]
 
 
 def has_sent_all(cluster: Cluster) -> bool:
-    """Whether the node has ended an answer to GET /kv."""
+    """Return whether the node has completed a response to GET /kv."""
     return b'route="other",status="200"' in request(cluster.nodes[1].health, "GET", "/metrics").body
 
 
-def memory(pid: int) -> int:
-    """What this process and its children have, in KiB."""
+def resident_kb(pid: int) -> int:
+    """Return the resident memory of a process and its children, in KiB."""
     total = 0
     for status in Path("/proc").glob("[0-9]*/status"):
         try:
             fields = dict(line.split(":", 1) for line in status.read_text().splitlines())
-        except (FileNotFoundError, ProcessLookupError):     # it has just ended
+        except (FileNotFoundError, ProcessLookupError):     # the process just exited
             continue
         if str(pid) in (fields["Pid"].strip(), fields["PPid"].strip()) and "VmRSS" in fields:
             total += int(fields["VmRSS"].split()[0])
     return total
 
 
-# ---------------------------------------------------------------------------- before a real node
+# -------------------------------------------------------------------------------- with a real node
 @pytest.mark.long
 @proxies
-def test_a_slow_reader_holds_up_the_node_and_gets_all(name: str, tmp_path: Path) -> None:
-    """Also one that reads nothing for longer than the proxy waits for a node."""
-    with (filled(tmp_path) as cluster,
-          running(name, ports_of(cluster), tmp_path, SILENCE) as (front, process)):
+def test_slow_reader_applies_back_pressure_and_gets_everything(name: str, tmp_path: Path) -> None:
+    """The reader pauses for longer than the proxy's read timeout."""
+    with (filled_node(tmp_path) as cluster,
+          proxy_process(name, ports_of(cluster), tmp_path, SHORT_TIMEOUT) as (front, process)):
         node = cluster.nodes[1].process
         assert node is not None
-        before = [memory(process.pid), memory(node.pid)]
-        with asked(front) as answer:
-            assert json.loads(answer.readline())["key"] == "00000"
+        before = [resident_kb(process.pid), resident_kb(node.pid)]
+        with range_response(front) as response:
+            assert json.loads(response.readline())["key"] == "00000"
             broken = poll()
-            broken.register(answer, POLLRDHUP)
+            broken.register(response, POLLRDHUP)
             assert not broken.poll(3000)
-            assert not has_sent_all(cluster), "else a proxy has it, in memory or in a file"
-            after = [memory(process.pid), memory(node.pid)]
-            rest = answer.read().splitlines()
-        eventually("the node knows that all is sent", lambda: has_sent_all(cluster), 5.0)
-    assert max(now - then for then, now in zip(before, after, strict=True)) < ROOM_KB
+            assert not has_sent_all(cluster), "the proxy buffered the response"
+            after = [resident_kb(process.pid), resident_kb(node.pid)]
+            rest = response.read().splitlines()
+        eventually("the node completes the response", lambda: has_sent_all(cluster), 5.0)
+    assert max(now - then for then, now in zip(before, after, strict=True)) < MAX_GROWTH_KB
     assert len(rest) == KEYS
     assert json.loads(rest[-1]) == {"revision": KEYS, "next": None}
 
 
 @pytest.mark.long
 @proxies
-def test_a_reader_that_the_node_gave_up_notices(name: str, tmp_path: Path) -> None:
-    with (filled(tmp_path, idle_timeout_ms=1000) as cluster,
-          running(name, ports_of(cluster), tmp_path) as (front, _), asked(front) as answer):
-        assert json.loads(answer.readline())["key"] == "00000"
+def test_reader_notices_when_the_node_drops_it(name: str, tmp_path: Path) -> None:
+    with (filled_node(tmp_path, idle_timeout_ms=1000) as cluster,
+          proxy_process(name, ports_of(cluster), tmp_path) as (front, _),
+          range_response(front) as response):
+        assert json.loads(response.readline())["key"] == "00000"
         eventually("the node closes the connection",
                    lambda: cluster.metrics(1)["http_connections"] == 0, 10.0)
         with pytest.raises((HTTPException, ConnectionError)):
-            answer.read()
+            response.read()
 
 
-# ---------------------------------------------------------------------------- before a fake node
-def lines(handler: Handler, told: Callable[[], object]) -> bool:
-    """Two lines as a node sends them, and what happens after each."""
+# -------------------------------------------------------------------------------- with a fake node
+def send_lines(handler: Handler, after_line: Callable[[], object]) -> bool:
+    """Send two lines as a node would, calling `after_line` after each."""
     if not handler.path.startswith("/kv?"):
         return False
     handler.send_response(200)
@@ -120,31 +124,33 @@ def lines(handler: Handler, told: Callable[[], object]) -> bool:
     handler.end_headers()
     for line in (b'{"key":"k","revision":1}\n', b'{"revision":1,"next":null}\n'):
         handler.wfile.write(b"%x\r\n%b\r\n" % (len(line), line))
-        told()
+        after_line()
     handler.wfile.write(b"0\r\n\r\n")
     return True
 
 
 @proxies
-def test_a_line_arrives_before_the_next_is_sent(name: str, peer: Peer, tmp_path: Path) -> None:
+def test_lines_are_not_buffered(name: str, peer: Peer, tmp_path: Path) -> None:
     read = threading.Semaphore(0)
     peer.health = {"role": "leader"}
-    peer.fail = lambda h: lines(h, lambda: read.acquire(timeout=20))
-    with running(name, [peer.server_port] * 6, tmp_path) as (front, _), asked(front) as answer:
+    peer.fail = lambda h: send_lines(h, lambda: read.acquire(timeout=20))
+    with (proxy_process(name, [peer.server_port] * 6, tmp_path) as (front, _),
+          range_response(front) as response):
         for key in ("key", "next"):
-            assert key in json.loads(answer.readline())
+            assert key in json.loads(response.readline())
             read.release()
-        assert answer.read() == b""
+        assert response.read() == b""
 
 
 @proxies
-def test_a_node_that_falls_silent_has_not_sent_all(name: str, peer: Peer, tmp_path: Path) -> None:
-    heard = threading.Event()
+def test_stalled_node_does_not_look_like_a_complete_range(name: str, peer: Peer,
+                                                          tmp_path: Path) -> None:
+    finished = threading.Event()
     peer.health = {"role": "leader"}
-    peer.fail = lambda h: lines(h, lambda: heard.wait(20))
-    with running(name, [peer.server_port] * 6, tmp_path, SILENCE) as (front, _):
+    peer.fail = lambda h: send_lines(h, lambda: finished.wait(20))
+    with proxy_process(name, [peer.server_port] * 6, tmp_path, SHORT_TIMEOUT) as (front, _):
         try:
-            with asked(front) as answer, pytest.raises((HTTPException, ConnectionError)):
-                answer.read()
+            with range_response(front) as response, pytest.raises((HTTPException, ConnectionError)):
+                response.read()
         finally:
-            heard.set()
+            finished.set()

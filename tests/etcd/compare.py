@@ -1,9 +1,9 @@
-"""Sends the same requests to two gateways and finds the first answer in which they differ.
+"""Sends the same requests to two gateways and finds the first response that differs.
 
-It decides what may differ: who answers (cluster, member, term), the IDs of leases that a server
-chose, a second or two of a lease's remaining time, the order of leases and of their keys, and the
-words of an error that are a parser's and not etcd's. Everything else must be equal, revisions too:
-both begin with an empty store. Of the HTTP status the class counts.
+These may differ: cluster ID, member ID and term; server-assigned lease IDs; a lease's remaining
+TTL, by up to two seconds; the order of leases and of their keys; the text of parser errors; and the
+HTTP status within its class. Everything else must be equal, including revisions, since both stores
+start empty.
 """
 from __future__ import annotations
 
@@ -18,24 +18,24 @@ from typing import Any
 from tests.etcd.oracle import HOST
 from tests.etcd.requests import Request
 
-ANSWER_S = 10.0
-OWN = ("cluster_id", "member_id", "raft_term")
+TIMEOUT_S = 10.0
+SERVER_FIELDS = ("cluster_id", "member_id", "raft_term")
 LEASE_FIELDS = ("ID", "lease")
-CLOCKS_S = 2                    # by which the remaining time of a lease may differ
-ETCDS_OWN = "etcdserver: "      # begins each error that etcd, not its parser, words
-TRIES = 300                     # of the shrinker
+TTL_TOLERANCE_S = 2                    # allowed difference in a lease's remaining TTL
+ETCD_PREFIX = "etcdserver: "      # prefix of errors from etcd itself, not its parser
+TRIES = 300                     # attempts allowed for shrinking
 
 
 @dataclass(frozen=True)
-class Answer:
-    """`status` is 0 where the connection broke. Text that is no JSON is a document too."""
+class Response:
+    """A parsed response. `status` is 0 if the connection broke; non-JSON text is kept as is."""
 
     status: int
     documents: list[Any]
 
 
 def documents(text: str) -> list[Any]:
-    """The JSON documents of a body, one after the other."""
+    """Split a body into its consecutive JSON documents."""
     found: list[Any] = []
     decoder = json.JSONDecoder()
     while text := text.lstrip():
@@ -49,10 +49,10 @@ def documents(text: str) -> list[Any]:
 
 
 class Side:
-    """One gateway, and what only it knows: its revision and the IDs of leases that it chose."""
+    """One gateway, with its current revision and the lease IDs that it assigned."""
 
     def __init__(self, port: int) -> None:
-        self.connection = HTTPConnection(HOST, port, timeout=ANSWER_S)
+        self.connection = HTTPConnection(HOST, port, timeout=TIMEOUT_S)
         self.revision = 1
         self.leases: dict[int, int] = {}
         self.names: dict[str, str] = {}
@@ -64,43 +64,43 @@ class Side:
         return request.body(self.revision, self.leases)
 
     def send(self, request: Request) -> None:
-        """A connection that broke is noticed when the answer is awaited."""
+        """Send a request. A broken connection is reported by `receive`."""
         try:
             self.connection.request("POST", f"/v3/{request.path}", self.body(request))
         except OSError:
             self.connection.close()
 
-    def answer(self, request: Request) -> Answer:
-        """To what was sent last."""
+    def receive(self, request: Request) -> Response:
+        """Read and normalize the response to the last request."""
         try:
-            response = self.connection.getresponse()
-            answer = Answer(response.status, documents(response.read().decode()))
+            raw = self.connection.getresponse()
+            response = Response(raw.status, documents(raw.read().decode()))
         except (OSError, HTTPException) as error:
             self.connection.close()
-            return Answer(0, [repr(error)])
-        self.learn(request, answer)
-        return Answer(answer.status, [self.shared(document) for document in answer.documents])
+            return Response(0, [repr(error)])
+        self.learn(request, response)
+        return Response(response.status, [self.normalize(each) for each in response.documents])
 
-    def learn(self, request: Request, answer: Answer) -> None:
-        for document in answer.documents:
+    def learn(self, request: Request, response: Response) -> None:
+        for document in response.documents:
             if isinstance(document, dict) and "header" in document:
                 self.revision = int(document["header"].get("revision", 0))
         if (request.path == "lease/grant" and isinstance(request.message, dict)
-                and not request.message.get("ID") and answer.status == 200):
-            chosen = answer.documents[0]["ID"]
+                and not request.message.get("ID") and response.status == 200):
+            chosen = response.documents[0]["ID"]
             self.leases[request.number] = int(chosen)
             self.names[chosen] = f"chosen for request {request.number}"
 
-    def shared(self, value: Any) -> Any:
-        """An answer in terms that both sides have."""
+    def normalize(self, value: Any) -> Any:
+        """Replace server-specific values, so that both sides can be compared."""
         if isinstance(value, list):
-            return [self.shared(inner) for inner in value]
+            return [self.normalize(inner) for inner in value]
         if not isinstance(value, dict):
             return value
-        result = {name: self.shared(inner) for name, inner in value.items()}
-        for name in OWN:
+        result = {name: self.normalize(inner) for name, inner in value.items()}
+        for name in SERVER_FIELDS:
             if name in result:
-                result[name] = "its own" if result[name].isdecimal() else result[name]
+                result[name] = "<any>" if result[name].isdecimal() else result[name]
         for name in LEASE_FIELDS:
             if name in result:
                 result[name] = self.names.get(result[name], result[name])
@@ -110,49 +110,50 @@ class Side:
         return result
 
 
-def alike(tested: Answer, oracle: Answer) -> bool:
-    """Whether a client may take the one for the other."""
+def equivalent(tested: Response, oracle: Response) -> bool:
+    """Return whether two responses are equivalent for a client."""
     return (tested.status // 100 == oracle.status // 100
             and len(tested.documents) == len(oracle.documents)
-            and all(map(documents_alike, tested.documents, oracle.documents)))
+            and all(map(documents_equivalent, tested.documents, oracle.documents)))
 
 
-def documents_alike(tested: Any, oracle: Any) -> bool:
+def documents_equivalent(tested: Any, oracle: Any) -> bool:
     if tested == oracle:
         return True
     if not isinstance(tested, dict) or not isinstance(oracle, dict) or {*tested} != {*oracle}:
         return False
-    if "code" in oracle and not oracle["error"].startswith(ETCDS_OWN):
+    if "code" in oracle and not oracle["error"].startswith(ETCD_PREFIX):
         return bool(tested["code"] == oracle["code"] and tested["error"] == tested["message"])
     if "grantedTTL" in oracle:
         left = abs(int(tested["TTL"]) - int(oracle["TTL"]))
-        return left <= CLOCKS_S and {**tested, "TTL": ""} == {**oracle, "TTL": ""}
+        return left <= TTL_TOLERANCE_S and {**tested, "TTL": ""} == {**oracle, "TTL": ""}
     return False
 
 
 @dataclass(frozen=True)
 class Difference:
-    """All that is needed to see it again."""
+    """A mismatch, with everything needed to reproduce it."""
 
     seed: int
     request: Request
-    body: bytes                 # as the oracle was sent it
-    tested: Answer
-    oracle: Answer
+    body: bytes                 # as sent to the oracle
+    tested: Response
+    oracle: Response
 
     def __str__(self) -> str:
         return (f"seed {self.seed}, request {self.request.number}: "
                 f"POST /v3/{self.request.path} {self.body.decode()}\n"
-                f"  tested: {shown(self.tested)}\n  oracle: {shown(self.oracle)}")
+                f"  tested: {describe(self.tested)}\n  oracle: {describe(self.oracle)}")
 
 
-def shown(answer: Answer) -> str:
-    return f"{answer.status} {' '.join(json.dumps(d, sort_keys=True) for d in answer.documents)}"
+def describe(response: Response) -> str:
+    body = " ".join(json.dumps(document, sort_keys=True) for document in response.documents)
+    return f"{response.status} {body}"
 
 
 @dataclass
 class Comparison:
-    """Two sides from an empty store on. `counts`: requests by path, and errors by code."""
+    """Two sides that started empty. `counts` tallies requests by path and errors by code."""
 
     tested: Side
     oracle: Side
@@ -160,37 +161,39 @@ class Comparison:
     counts: Counter[str] = field(default_factory=Counter)
 
     def run(self, requests: Iterable[Request]) -> Difference | None:
-        """Up to the first difference: those after it may only follow from it."""
+        """Run requests up to the first difference, since later ones may be consequences of it."""
         return next(filter(None, map(self.step, requests)), None)
 
     def step(self, request: Request) -> Difference | None:
-        """Both work at the same time."""
+        """Send one request to both sides concurrently and compare the responses."""
         body = self.oracle.body(request)
         self.tested.send(request)
         self.oracle.send(request)
-        tested, oracle = self.tested.answer(request), self.oracle.answer(request)
+        tested, oracle = self.tested.receive(request), self.oracle.receive(request)
         assert oracle.status, f"etcd broke the connection: {request.path} {body.decode()}"
         self.counts[request.path] += 1
         if oracle.status != 200:
             code = oracle.documents[0]["code"] if isinstance(oracle.documents[0], dict) else "none"
             self.counts[f"error {code}"] += 1
-        if alike(tested, oracle):
+        if equivalent(tested, oracle):
             return None
         return Difference(self.seed, request, body, tested, oracle)
 
 
 @contextmanager
 def comparing(tested: int, oracle: int, seed: int) -> Iterator[Comparison]:
-    """The gateways at these ports, whose stores are empty."""
+    """Compare the gateways on these ports. Both stores must be empty."""
     with closing(Side(tested)) as one, closing(Side(oracle)) as other:
         yield Comparison(one, other, seed)
 
 
-def shrunk(
+def shrink(
     requests: Sequence[Request], differs: Callable[[Sequence[Request]], bool]
 ) -> Sequence[Request]:
-    """What is left when halves, quarters and at last single requests go without which it still
-    differs. Each try needs two empty stores, so their number is bounded."""
+    """Remove halves, quarters and finally single requests, as long as a difference remains.
+
+    Each attempt needs two empty stores, so the number of attempts is limited.
+    """
     size, tries = len(requests) // 2, 0
     while size:
         start = 0

@@ -1,11 +1,10 @@
-"""A real etcd of one node on loopback, against which the gateway is compared.
+"""Runs a real single-node etcd on loopback, as the reference for the gateway.
 
     with etcd() as port:
         request(port, "POST", "/v3/kv/range", b'{"key":"YQ=="}')
 
-It decides how that etcd is configured, started, awaited and ended. Its store is empty at first, and
-only its clients compact it. Its files are in memory where the machine allows it: a write then does
-not wait for a disk, of which no comparison knows anything.
+The store starts empty and has automatic compaction disabled. Its files are kept in /dev/shm if
+possible, so that writes do not wait for a disk.
 """
 from __future__ import annotations
 
@@ -25,15 +24,15 @@ MEMORY = Path("/dev/shm")
 
 
 def missing() -> str:
-    """Why no etcd can be started here; "" where one can."""
+    """Return why etcd cannot be started here, or "" if it can."""
     return "" if shutil.which("etcd") else "etcd is not installed (apt install etcd-server)"
 
 
 @contextmanager
 def etcd() -> Iterator[int]:
-    """The port of its clients. Process, ports and files are gone afterwards."""
-    place = MEMORY if MEMORY.is_dir() else None
-    with tempfile.TemporaryDirectory(prefix="dengine-etcd-", dir=place) as directory:
+    """Start etcd and yield its client port. The process and its files are removed on exit."""
+    parent = MEMORY if MEMORY.is_dir() else None
+    with tempfile.TemporaryDirectory(prefix="dengine-etcd-", dir=parent) as directory:
         port, peer = free_ports(2)
         log = Path(directory) / "log"
         with log.open("wb") as output:
@@ -47,13 +46,13 @@ def etcd() -> Iterator[int]:
                  "--logger", "zap", "--log-outputs", "stderr", "--log-level", "error"],
                 stdin=subprocess.DEVNULL, stdout=output, stderr=output)
 
-        def answers() -> bool:
-            assert process.poll() is None, f"etcd ended: {log.read_text(errors='replace')}"
-            said = request(port, "POST", "/v3/kv/range", b'{"key":"AA=="}')
-            return said.status == 200
+        def responds() -> bool:
+            assert process.poll() is None, f"etcd exited: {log.read_text(errors='replace')}"
+            response = request(port, "POST", "/v3/kv/range", b'{"key":"AA=="}')
+            return response.status == 200
 
         try:
-            eventually("etcd answers", answers, START_S)
+            eventually("etcd responds", responds, START_S)
             yield port
         finally:
             process.terminate()

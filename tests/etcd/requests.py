@@ -1,15 +1,14 @@
-"""Random requests for etcd's JSON gateway, the same ones for the same seed.
+"""Generates random requests for etcd's JSON gateway, deterministically from a seed.
 
-It decides what is asked and how it is spelled: fields in snake_case or camelCase, 64-bit numbers
-and enums as numbers or as text. It knows no server. What only a running one can tell, the current
-revision and the IDs of leases that it chose itself, stands in a request as a name (`Revision`,
-`Lease`) and is filled in when the request is sent. A sequence therefore still means something when
-some of its requests are left out.
+The encoding varies too: field names are snake_case or camelCase, and 64-bit integers and enums are
+numbers or strings. Values that only a running server knows, the current revision and
+server-assigned lease IDs, are placeholders (`Revision`, `Lease`) that are resolved when the request
+is sent. A sequence therefore stays meaningful when some of its requests are removed.
 
-Some requests are never made, because etcd 3.4 answers them by accident. Its process ends at an
-unknown sort_target, and where a transaction deletes a key and then puts it with ignore_value or
-ignore_lease. A null among a transaction's operations breaks the connection. A compaction at
-revision 0 succeeds once. Leases live longer than any run, or are revoked at once.
+Requests that hit bugs in etcd 3.4 are avoided. It crashes on an unknown sort_target, and when a
+transaction deletes a key and then puts it with ignore_value or ignore_lease. A null operation in a
+transaction breaks the connection. A compaction at revision 0 succeeds once. Leases either outlive
+the run or are revoked immediately.
 """
 from __future__ import annotations
 
@@ -24,15 +23,15 @@ from functools import partial
 from random import Random
 from typing import Any
 
-# Twelve at most: etcd keeps keys that a sort finds equal in their order only up to there.
+# At most twelve keys, because etcd's sort is stable only up to that size.
 KEYS = [b"a", b"a\0", b"ab", b"abc", b"b", b"b/1", b"b/2", b"c", b"\0", b"\xff", b"\xff\xfe",
         "ключ".encode()]
 VALUES = [b"", b"0", b"1", b"10", b"\0\xff", b"a longer value " * 4]
-LEASES = [1, 2, 3, 4, 2**63 - 1]        # a node of dengine takes none below 0
-NO_LEASE = 777                  # nobody grants it
-LONG_S = 100_000                # no lease of a run expires
-LONGEST_S = 9_000_000_000       # above it etcd refuses
-MOST_OPERATIONS = 128
+LEASES = [1, 2, 3, 4, 2**63 - 1]        # dengine rejects negative IDs
+NO_LEASE = 777                  # never granted
+LONG_TTL_S = 100_000                # long enough not to expire during a run
+MAX_TTL_S = 9_000_000_000       # the largest TTL that etcd accepts
+MAX_OPERATIONS = 128
 Message = dict[str, Any]
 
 
@@ -58,21 +57,21 @@ class Filter(IntEnum):
 
 @dataclass(frozen=True)
 class Revision:
-    """The current one and so many; never below 1."""
+    """A placeholder for the current revision plus `offset`, but at least 1."""
 
     offset: int
 
 
 @dataclass(frozen=True)
 class Lease:
-    """The one whose ID the server chose when it answered the request of this number."""
+    """A placeholder for the lease ID that the server assigned in request `number`."""
 
     number: int
 
 
 @dataclass(frozen=True)
 class Request:
-    """`message` is a list for a stream, and bytes where it is no proper message."""
+    """A request. `message` is a list for a stream, and raw bytes for malformed input."""
 
     number: int
     path: str
@@ -80,23 +79,23 @@ class Request:
     spelling: int = 0
 
     def body(self, revision: int, leases: Mapping[int, int]) -> bytes:
-        """As it is sent to a server at this revision, which chose these IDs."""
+        """Encode the body for a server with this revision and these assigned lease IDs."""
         if isinstance(self.message, bytes):
             return self.message
         random = Random(self.spelling)
         messages = self.message if isinstance(self.message, list) else [self.message]
         return random.choice(["", "\n"]).join(
-            json.dumps(spelled(message, random, revision, leases)) for message in messages).encode()
+            json.dumps(encode(message, random, revision, leases)) for message in messages).encode()
 
 
-def spelled(value: Any, random: Random, revision: int, leases: Mapping[int, int]) -> Any:
-    """JSON's form of a message, in one of the spellings that a gateway must understand."""
+def encode(value: Any, random: Random, revision: int, leases: Mapping[int, int]) -> Any:
+    """Convert a message to JSON values, choosing randomly among the valid encodings."""
     if isinstance(value, dict):
         camel = random.random() < 0.3
-        return {camel_case(name) if camel else name: spelled(inner, random, revision, leases)
+        return {camel_case(name) if camel else name: encode(inner, random, revision, leases)
                 for name, inner in value.items()}
     if isinstance(value, list):
-        return [spelled(inner, random, revision, leases) for inner in value]
+        return [encode(inner, random, revision, leases) for inner in value]
     if isinstance(value, bytes):
         return b64encode(value).decode()
     if isinstance(value, IntEnum):
@@ -115,14 +114,14 @@ def camel_case(name: str) -> str:
 
 
 def after_prefix(key: bytes) -> bytes:
-    """The first key that no longer begins with this one; "\\0", the end of all, where none is."""
+    """Return the range end for a prefix, or "\\0" (no upper bound) if there is none."""
     head = key.rstrip(b"\xff")
     return head[:-1] + bytes([head[-1] + 1]) if head else b"\0"
 
 
-# Requests that are wrong, or nearly: a path and a body. Of the first ones etcd says why in words
-# of its own; what a parser says of the others is not compared.
-WRONG: list[tuple[str, str]] = [
+# Invalid and borderline requests, as (path, body). Error texts are compared only where they come
+# from etcd itself and not from its parser.
+INVALID: list[tuple[str, str]] = [
     *((path, body) for path in ("kv/range", "kv/put", "kv/deleterange")
       for body in ("{}", "", "null", '{"key":""}', '{"key":null}', '{"range_end":"YQ=="}')),
     ("kv/put", '{"key":"YQ==","value":"YQ==","ignore_value":true}'),
@@ -171,9 +170,12 @@ WRONG: list[tuple[str, str]] = [
 ]
 
 
-def keep_alone(txn: Message) -> None:
-    """The gateway refuses ignore_value and ignore_lease in a transaction that has another. They end
-    etcd's process where the key was deleted just before, by a range without an end."""
+def drop_ignore_flags(txn: Message) -> None:
+    """Remove ignore_value and ignore_lease from transactions that nest or delete.
+
+    The gateway rejects them in nested transactions, and they crash etcd if an unbounded range
+    delete has just removed the key.
+    """
     operations = [*txn["success"], *txn.get("failure", ())]
     inner = [each["request_txn"] for each in operations if "request_txn" in each]
     for each in inner:
@@ -186,24 +188,24 @@ def keep_alone(txn: Message) -> None:
 
 
 class Generator:
-    """Makes one request after another."""
+    """Generates numbered random requests."""
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
         self.number = 0
-        self.chosen: deque[int] = deque(maxlen=3)       # numbers of requests: see Lease
+        self.assigned: deque[int] = deque(maxlen=3)       # request numbers; see Lease
 
     def sequence(self, count: int) -> list[Request]:
-        """At least so many, since some come in pairs."""
-        made: list[Request] = []
-        while len(made) < count:
-            made += self.next()
-        return made
+        """Return at least `count` requests; some come in pairs."""
+        requests: list[Request] = []
+        while len(requests) < count:
+            requests += self.next()
+        return requests
 
     def next(self) -> list[Request]:
-        """One request, or several that belong together."""
+        """Return one request, or several that belong together."""
         if self.chance(0.04):
-            return [self.wrong(self.random.choice(WRONG))]
+            return [self.invalid(self.random.choice(INVALID))]
         if self.chance(0.01):
             return self.short_lease()
         if self.chance(0.12):
@@ -214,12 +216,12 @@ class Generator:
         return [self.request(path, kinds[path]())]
 
     def changes(self, count: int) -> list[Request]:
-        """Requests that mostly change something."""
+        """Return requests that are likely to modify the store."""
         kinds = {"kv/put": self.put, "kv/deleterange": self.delete, "kv/txn": self.txn}
         paths = self.random.choices([*kinds], [6, 1, 3], k=count)
         return [self.request(path, kinds[path]()) for path in paths]
 
-    def wrong(self, one: tuple[str, str]) -> Request:
+    def invalid(self, one: tuple[str, str]) -> Request:
         return self.request(one[0], one[1].encode())
 
     def request(self, path: str, message: Message | list[Message] | bytes) -> Request:
@@ -237,7 +239,7 @@ class Generator:
         return self.random.choice(KEYS)
 
     def span(self, chance: float) -> Message:
-        """A key, or a range of keys; now and then an empty one."""
+        """Return a key or a key range, which is sometimes empty."""
         key = self.key()
         ends = [b"\0", after_prefix(key), key + b"\0", self.key(), self.key()]
         return {"key": key, **self.sometimes(chance, range_end=self.random.choice(ends))}
@@ -246,7 +248,7 @@ class Generator:
         return self.sometimes(chance, key=b"\0", range_end=b"\0")
 
     def flag(self, name: str, chance: float) -> Message:
-        """True, or a false that is said."""
+        """Sometimes set the flag: usually to true, occasionally to an explicit false."""
         return self.sometimes(chance + 0.05, **{name: self.chance(0.9)})
 
     def put(self) -> Message:
@@ -298,17 +300,17 @@ class Generator:
                 **self.sometimes(0.95, **{field: value})}
 
     def txn(self, nested: bool = False) -> Message:
-        """Its branches have few operations, so that not many name a key twice."""
+        """Return a transaction with short branches, so that duplicate keys are rare."""
         if not nested and self.chance(0.01):
             name = self.random.choice(["success", "failure", "compare"])
-            many = MOST_OPERATIONS + self.random.randrange(2)
+            many = MAX_OPERATIONS + self.random.randrange(2)
             one = {"key": b"a"} if name == "compare" else {"request_range": {"key": b"a"}}
             return {name: [one] * many}
         found = {"compare": [self.compare() for _ in range(self.random.choice([0, 1, 1, 1, 2]))],
                  "success": self.operations(nested), **self.sometimes(
                      0.7, failure=self.operations(nested))}
         if not nested:
-            keep_alone(found)
+            drop_ignore_flags(found)
         return found
 
     def operations(self, nested: bool) -> list[Message]:
@@ -321,8 +323,8 @@ class Generator:
 
     # ---------------------------------------------------------------------------------- leases
     def lease_id(self) -> int | Lease:
-        """Mostly of one that exists."""
-        known = [Lease(number) for number in self.chosen]
+        """Return a lease ID, usually of an existing lease."""
+        known = [Lease(number) for number in self.assigned]
         ids: list[int | Lease] = [*LEASES, *known, *known]
         return NO_LEASE if self.chance(0.03) else self.random.choice(ids)
 
@@ -340,25 +342,27 @@ class Generator:
         return path, {"ID": self.lease_id(), **keys}
 
     def grant(self) -> Message:
-        ttl = LONG_S + self.random.randrange(1000)
+        ttl = LONG_TTL_S + self.random.randrange(1000)
         if self.chance(0.05):
-            ttl = LONGEST_S + self.random.randrange(2)
+            ttl = MAX_TTL_S + self.random.randrange(2)
         if self.chance(0.7):
             return {"TTL": ttl, "ID": self.random.choice(LEASES)}
-        if ttl <= LONGEST_S:
-            self.chosen.append(self.number + 1)
+        if ttl <= MAX_TTL_S:
+            self.assigned.append(self.number + 1)
         return {"TTL": ttl, **self.sometimes(0.5, ID=0)}
 
     def short_lease(self) -> list[Request]:
-        """Its time to live is raised by the server, and it ends before that has passed."""
+        """Grant a lease with a TTL that the server raises, and revoke it before it expires."""
         ttl = self.random.choice([-5, 0, 1, 2, 3])
         granted = self.request("lease/grant", {"TTL": ttl})
         return [granted, self.request("lease/revoke", {"ID": Lease(granted.number)})]
 
     # --------------------------------------------------------------------------------- watches
     def watch(self, compacted: int) -> Message:
-        """`compacted`: that revision, counted back from the current one. No watch begins there:
-        etcd 3.4 may have forgotten the deletions of just that revision."""
+        """Return a watch request. `compacted` is how far back the compaction revision is.
+
+        No watch starts exactly there, because etcd 3.4 may have dropped that revision's deletions.
+        """
         starts = [-compacted - 3, -compacted - 1, -compacted + 1, -compacted // 2, -1, 0, 1, 5, 999]
         filters = self.random.choice([[Filter.NOPUT], [Filter.NODELETE], [*Filter], []])
         return {"create_request": {

@@ -1,16 +1,18 @@
-"""What APISIX and its library lua-resty-etcd ask for, as they write it, and what they look for in
-the answers. They read chunks until one ends with a newline, and know fields in camel case."""
+"""Replay the requests of APISIX and lua-resty-etcd, and check the fields that they rely on.
+
+They read chunks until one ends with a newline, and use some field names in camel case.
+"""
 from __future__ import annotations
 
 import json
-from base64 import b64decode, b64encode
+from base64 import b64decode
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
 from tests.etcd.clients.gateways import Gateways
-from tests.etcd.test_gateway import WITHIN_S, Stream
+from tests.etcd.harness import WITHIN_S, Stream, b64
 from tests.support.cluster import eventually, request
 
 ZEROS = {"limit": 0, "revision": 0, "sort_order": "NONE", "sort_target": "KEY",
@@ -24,15 +26,11 @@ def port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
         yield cluster.ports[1]
 
 
-def b64(text: str) -> str:
-    return b64encode(text.encode()).decode()
-
-
 def post(port: int, path: str, body: str | None) -> Any:
-    """Without a Content-Type, and some without a body."""
-    answer = request(port, "POST", f"/v3/{path}", (body or "").encode())
-    assert answer.status == 200, answer
-    return answer.json
+    """Post as APISIX does: without a Content-Type, and sometimes without a body."""
+    response = request(port, "POST", f"/v3/{path}", (body or "").encode())
+    assert response.status == 200, response
+    return response.json
 
 
 def write(port: int, key: str, value: object) -> Any:
@@ -40,28 +38,28 @@ def write(port: int, key: str, value: object) -> Any:
         {"key": b64(key), "value": b64(json.dumps(value)), "prev_kv": True, "lease": 0}))
 
 
-def read_folder(port: int, key: str) -> Any:
+def read_prefix(port: int, key: str) -> Any:
     end = key[:-1] + chr(ord(key[-1]) + 1)
     return post(port, "kv/range", json.dumps({"key": b64(key), "range_end": b64(end), **ZEROS}))
 
 
-def test_its_start(port: int) -> None:
-    """The command line looks for the version, and for this text where there is no etcd."""
+def test_startup(port: int) -> None:
+    """The APISIX CLI checks the version, and recognizes this 404 text."""
     version = request(port, "GET", "/version").json
     assert [int(part) for part in version["etcdcluster"].split(".")] >= [3, 4, 0]
     assert request(port, "GET", "/nothing").body == b"404 page not found\n"
-    assert int(read_folder(port, "/apisix/")["header"]["revision"]) >= 1
+    assert int(read_prefix(port, "/apisix/")["header"]["revision"]) >= 1
 
 
-def test_a_route_is_made_found_changed_and_deleted(port: int) -> None:
-    made = write(port, "/apisix/routes/1", {"uri": "/"})
-    assert "prev_kv" not in made                        # 201: it is new
+def test_route_is_created_read_updated_and_deleted(port: int) -> None:
+    created = write(port, "/apisix/routes/1", {"uri": "/"})
+    assert "prev_kv" not in created                        # APISIX then returns 201 Created
     again = write(port, "/apisix/routes/1", {"uri": "/a"})
     assert json.loads(b64decode(again["prev_kv"]["value"])) == {"uri": "/"}
-    assert int(again["header"]["revision"]) == int(made["header"]["revision"]) + 1
-    found = read_folder(port, "/apisix/routes/")
+    assert int(again["header"]["revision"]) == int(created["header"]["revision"]) + 1
+    found = read_prefix(port, "/apisix/routes/")
     (only,) = found["kvs"]
-    assert only["create_revision"] == made["header"]["revision"]
+    assert only["create_revision"] == created["header"]["revision"]
     swap = {"compare": [{"key": b64("/apisix/routes/1"), "target": "MOD", "result": "EQUAL",
                          "mod_revision": only["mod_revision"]}],
             "success": [{"requestPut": {"key": b64("/apisix/routes/1"), "value": b64("{}")}}]}
@@ -70,10 +68,10 @@ def test_a_route_is_made_found_changed_and_deleted(port: int) -> None:
     gone = {"key": b64("/apisix/routes/1"), "prev_kv": True}
     assert post(port, "kv/deleterange", json.dumps(gone))["deleted"] == "1"
     assert "deleted" not in post(port, "kv/deleterange", json.dumps(gone))
-    assert "kvs" not in read_folder(port, "/apisix/routes/")
+    assert "kvs" not in read_prefix(port, "/apisix/routes/")
 
 
-def test_it_follows_its_folder_from_a_revision_that_is_to_come(port: int) -> None:
+def test_prefix_watch_from_a_future_revision(port: int) -> None:
     now = int(write(port, "/apisix/upstreams/1", {})["header"]["revision"])
     stream = Stream(port, key=b64("/apisix/"), range_end=b64("/apisix0"),
                     start_revision=now + 1, progress_notify=False)
@@ -85,7 +83,7 @@ def test_it_follows_its_folder_from_a_revision_that_is_to_come(port: int) -> Non
     stream.close()
 
 
-def test_its_servers_are_leased_keys(port: int) -> None:
+def test_servers_register_with_leased_keys(port: int) -> None:
     lease = post(port, "lease/grant", '{"TTL":10,"ID":0}')["ID"]
     post(port, "kv/put", json.dumps({"key": b64("/apisix/servers/a"), "value": b64("1"),
                                      "lease": lease}))
@@ -94,9 +92,10 @@ def test_its_servers_are_leased_keys(port: int) -> None:
     alive = post(port, "kv/lease/timetolive", json.dumps({"ID": lease, "keys": True}))
     assert alive["keys"] == [b64("/apisix/servers/a")]
     post(port, "kv/lease/revoke", json.dumps({"ID": lease}))
-    eventually("its key goes", lambda: "kvs" not in read_folder(port, "/apisix/servers/"), WITHIN_S)
+    eventually("the key is deleted",
+               lambda: "kvs" not in read_prefix(port, "/apisix/servers/"), WITHIN_S)
 
 
-def test_the_list_of_nodes(port: int) -> None:
+def test_member_list(port: int) -> None:
     (member,) = post(port, "cluster/member/list", "{}")["members"]
     assert member["clientURLs"] == [f"http://127.0.0.1:{port}"]

@@ -1,4 +1,4 @@
-"""The gateway answers as etcd does; and the comparison that says so notices what differs."""
+"""Differential tests of the gateway against etcd, and tests of the comparison itself."""
 import os
 from collections.abc import Callable, Iterator
 from contextlib import closing
@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from tests.etcd import watches
-from tests.etcd.compare import Comparison, Side, comparing, shrunk
+from tests.etcd.compare import Comparison, Side, comparing, shrink
 from tests.etcd.oracle import etcd, missing
-from tests.etcd.requests import WRONG, Generator, Request
+from tests.etcd.requests import INVALID, Generator, Request
 from tests.etcd.tested import gateway
 
 OPERATIONS = 2000
@@ -34,9 +34,9 @@ def test_requests(comparison: Comparison, generator: Generator) -> None:
     assert not (found := comparison.run(generator.sequence(OPERATIONS))), found
 
 
-def test_wrong_requests(comparison: Comparison, generator: Generator) -> None:
-    """Each one, and not only the first that differs."""
-    found = [comparison.step(generator.wrong(one)) for one in WRONG]
+def test_invalid_requests(comparison: Comparison, generator: Generator) -> None:
+    """Report every difference, not just the first."""
+    found = [comparison.step(generator.invalid(one)) for one in INVALID]
     assert not any(found), "\n".join(str(difference) for difference in found if difference)
 
 
@@ -44,66 +44,66 @@ def test_watches(comparison: Comparison, generator: Generator) -> None:
     assert not (found := watches.compare(comparison, generator)), found
 
 
-def test_a_lease_that_ends(comparison: Comparison, generator: Generator) -> None:
+def test_lease_expiry(comparison: Comparison, generator: Generator) -> None:
     assert not (found := watches.compare_expiry(comparison, generator)), found
 
 
 # ------------------------------------------------------------------------- the comparison itself
-class Liar(Side):
-    """Changes what its gateway said."""
+class CorruptingSide(Side):
+    """Corrupts the responses of its gateway with the function `corrupt`."""
 
     def __init__(self, port: int) -> None:
         super().__init__(port)
-        self.lie: Callable[[dict[str, Any]], object] = truth
+        self.corrupt: Callable[[dict[str, Any]], object] = unchanged
 
-    def shared(self, value: Any) -> Any:
-        result = super().shared(value)
+    def normalize(self, value: Any) -> Any:
+        result = super().normalize(value)
         if isinstance(result, dict):
-            self.lie(result)
+            self.corrupt(result)
         return result
 
 
-def truth(part: dict[str, Any]) -> None:
-    """No lie."""
+def unchanged(part: dict[str, Any]) -> None:
+    """Leave the response unchanged."""
 
 
-def counts_what_it_shows(part: dict[str, Any]) -> None:
+def count_only_returned_keys(part: dict[str, Any]) -> None:
     if "more" in part:
         part["count"] = str(len(part["kvs"]))
 
 
-def says_false(part: dict[str, Any]) -> None:
+def add_explicit_false(part: dict[str, Any]) -> None:
     if "responses" in part:
         part.setdefault("succeeded", False)
 
 
-def has_another_word(part: dict[str, Any]) -> None:
+def change_error_text(part: dict[str, Any]) -> None:
     if part.get("code") == 5:
         part["error"] = part["message"] = "etcdserver: no such lease"
 
 
-def forgets_what_was(part: dict[str, Any]) -> None:
+def drop_prev_kv(part: dict[str, Any]) -> None:
     if "kv" in part:
         part.pop("prev_kv", None)
 
 
-def test_the_comparison_notices_lies() -> None:
-    """Two etcds that are told the same stay alike: only the lie differs."""
+def test_comparison_detects_corrupted_responses() -> None:
+    """Two etcd servers given the same requests agree, so only the corruption can differ."""
     generator = Generator(SEED)
-    with (etcd() as one, etcd() as other, closing(Liar(one)) as liar,
-          closing(Side(other)) as honest):
-        comparison = Comparison(liar, honest, SEED)
-        for lie in (counts_what_it_shows, says_false, has_another_word):
+    with (etcd() as one, etcd() as other, closing(CorruptingSide(one)) as corrupting,
+          closing(Side(other)) as reference):
+        comparison = Comparison(corrupting, reference, SEED)
+        for corrupt in (count_only_returned_keys, add_explicit_false, change_error_text):
             assert not (found := comparison.run(generator.sequence(100))), found
-            liar.lie = lie
-            assert comparison.run(generator.sequence(OPERATIONS)), lie.__name__
-            liar.lie = truth
+            corrupting.corrupt = corrupt
+            assert comparison.run(generator.sequence(OPERATIONS)), corrupt.__name__
+            corrupting.corrupt = unchanged
         assert not (found := watches.compare(comparison, generator)), found
-        liar.lie = forgets_what_was
+        corrupting.corrupt = drop_prev_kv
         assert watches.compare(comparison, generator)
 
 
-def test_a_sequence_shrinks_to_what_matters() -> None:
+def test_shrinking_keeps_only_the_relevant_requests() -> None:
     requests = [Request(number, "", b"") for number in range(100)]
-    left = shrunk(requests, lambda rest: {3, 71} <= {request.number for request in rest})
+    left = shrink(requests, lambda rest: {3, 71} <= {request.number for request in rest})
     assert [request.number for request in left] == [3, 71]

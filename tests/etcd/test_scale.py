@@ -27,7 +27,7 @@ from dengine._server.http.handler import INLINE_BYTES, Request
 from dengine._server.service import set_client_timeouts
 from dengine.config._schema import Limits
 from tests.etcd.clients.gateways import Gateways
-from tests.etcd.test_gateway import WITHIN_S, Stream, ask, b64, locks_of
+from tests.etcd.harness import WITHIN_S, Stream, b64, call, locks_of
 from tests.support.cluster import eventually, request
 from tests.support.engines import run
 
@@ -43,12 +43,12 @@ class Port:
                                       tls=SimpleNamespace(certificate=""))
         self.gateway = gateways.Gateway(engine, node, config, 10)
 
-    async def answer(self, path: str, body: bytes) -> Any:
+    async def handle(self, path: str, body: bytes) -> Any:
         return await self.gateway.handler("POST", f"/v3/{path}")(
             Request("POST", f"/v3/{path}", "", {}, body))
 
     async def pieces(self, path: str, **fields: Any) -> list[bytes]:
-        body = (await self.answer(path, json.dumps(fields).encode())).body
+        body = (await self.handle(path, json.dumps(fields).encode())).body
         return [body] if isinstance(body, bytes) else [piece async for piece in body]
 
     async def __call__(self, path: str, **fields: Any) -> Any:
@@ -63,7 +63,7 @@ async def opened(directory: Path) -> AsyncIterator[Port]:
 
 
 async def longest_step(work: Awaitable[Any]) -> tuple[Any, float]:
-    """Returns the result, and the most CPU seconds that the loop spent without yielding."""
+    """Return the result, and the most CPU seconds that the loop spent without yielding."""
     task, longest = asyncio.ensure_future(work), 0.0
     while not task.done():
         began = time.thread_time()
@@ -73,7 +73,7 @@ async def longest_step(work: Awaitable[Any]) -> tuple[Any, float]:
 
 
 # ---------------------------------------------------------------------------------------- ranges
-def test_a_long_range_is_streamed_from_one_revision(tmp_path: Path) -> None:
+def test_long_range_is_streamed_from_one_revision(tmp_path: Path) -> None:
     async def main() -> None:
         async with opened(tmp_path) as port:
             rng = random.Random(1)
@@ -85,12 +85,12 @@ def test_a_long_range_is_streamed_from_one_revision(tmp_path: Path) -> None:
             pieces = await port.pieces("kv/range", **whole)
             assert len(pieces) > 3
             assert max(map(len, pieces)) < 2 * INLINE_BYTES
-            answer = await port.answer("kv/range", json.dumps(whole).encode())
+            response = await port.handle("kv/range", json.dumps(whole).encode())
             async with port.engine.batch() as batch:
                 for i in range(0, 3500, 2):
                     batch[f"r{i:04}"] = "new"
                     del batch[f"r{i + 1:04}"]
-            then = json.loads(b"".join([piece async for piece in answer.body]))
+            then = json.loads(b"".join([piece async for piece in response.body]))
             assert then == json.loads(b"".join(pieces))
             past = {**whole, "revision": then["header"]["revision"]}
             assert (await port("kv/range", **past))["kvs"] == then["kvs"]
@@ -104,8 +104,8 @@ def test_a_long_range_is_streamed_from_one_revision(tmp_path: Path) -> None:
     run(main())
 
 
-def test_a_header_has_the_revision_that_was_read(tmp_path: Path,
-                                                 monkeypatch: pytest.MonkeyPatch) -> None:
+def test_header_has_the_revision_that_was_read(tmp_path: Path,
+                                               monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
         async with opened(tmp_path) as port:
             async def pin_then_write(**more: Any) -> Any:
@@ -122,7 +122,7 @@ def test_a_header_has_the_revision_that_was_read(tmp_path: Path,
 
 
 def test_bounds_may_be_longer_than_a_key(tmp_path: Path) -> None:
-    """Clients add a zero byte to a key to name it alone, or to read on behind it."""
+    """Clients append a zero byte to a key to select only that key, or to resume after it."""
     async def main() -> None:
         async with opened(tmp_path) as port:
             key = "k" * 4096
@@ -134,8 +134,8 @@ def test_bounds_may_be_longer_than_a_key(tmp_path: Path) -> None:
                 {"request_delete_range": {"key": b64(key + "k")}},
                 {"request_delete_range": {"key": b64(key), "range_end": b64(key + "\0")}}],
                 compare=[{"key": b64(key + "k"), "target": "VERSION", "version": 0}])
-            behind, alone, none, one = (next(iter(each.values())) for each in found["responses"])
-            assert [kv["key"] for kv in behind["kvs"] + alone["kvs"]] == [b64("l"), b64(key)]
+            after, single, none, one = (next(iter(each.values())) for each in found["responses"])
+            assert [kv["key"] for kv in after["kvs"] + single["kvs"]] == [b64("l"), b64(key)]
             assert (none.get("deleted"), one["deleted"]) == (None, "1")
             await port.engine.put(key, "v")
             assert (await port("kv/deleterange", key=b64(key), prev_kv=True))["prev_kvs"]
@@ -164,7 +164,7 @@ def test_keys_only_does_not_count_values_and_reads_skip_the_log(tmp_path: Path) 
 
 
 @pytest.mark.parametrize("end", ["", "!"])
-def test_a_large_transaction_does_not_hold_up_the_loop(tmp_path: Path, end: str) -> None:
+def test_large_transaction_does_not_block_the_loop(tmp_path: Path, end: str) -> None:
     nested = [{"request_txn": {"success": [
         {kind: {"key": b64(key := f"{kind}{i:02}{j:03}"), "range_end": b64(end and key + end)}}
         for j in range(120)]}}
@@ -173,14 +173,14 @@ def test_a_large_transaction_does_not_hold_up_the_loop(tmp_path: Path, end: str)
 
     async def main() -> None:
         async with opened(tmp_path) as port:
-            answer, longest = await longest_step(port.answer("kv/txn", body))
-            assert answer.status == 200
+            response, longest = await longest_step(port.handle("kv/txn", body))
+            assert response.status == 200
             assert longest < 0.25
 
     run(main())
 
 
-def test_a_put_may_not_follow_a_deletion_of_its_key() -> None:
+def test_put_and_delete_of_the_same_key_are_rejected() -> None:
     def is_refused(*operations: Any) -> bool:
         try:
             check(decode_message("TxnRequest", {"success": list(operations)}))
@@ -201,14 +201,14 @@ def test_a_put_may_not_follow_a_deletion_of_its_key() -> None:
 
 
 # ----------------------------------------------------------------------------------------- locks
-async def hand_over_seconds(engine: Engine, waiters: int) -> float:
-    """Serves all waiters in their order; returns the median CPU time of the first hand-overs."""
+async def handover_seconds(engine: Engine, waiters: int) -> float:
+    """Pass the lock through all waiters; return the median CPU time of the first handovers."""
     locks = locks_of(engine)
     ids = await asyncio.gather(*(leases.grant(engine, 600_000) for _ in range(waiters)))
     tasks = [asyncio.create_task(locks.lock(SimpleNamespace(name=b"n", lease=id))) for id in ids]
     held, times = await tasks[0], []
-    for place, task in enumerate(tasks[1:], 1):
-        assert not task.done(), place
+    for position, task in enumerate(tasks[1:], 1):
+        assert not task.done(), position
         began = time.thread_time()
         await locks.unlock(SimpleNamespace(**held))
         held = await task
@@ -218,18 +218,18 @@ async def hand_over_seconds(engine: Engine, waiters: int) -> float:
     return sorted(times[:9])[4]
 
 
-def test_a_hand_over_costs_the_same_with_many_waiters(tmp_path: Path) -> None:
+def test_lock_handover_cost_is_independent_of_the_queue_length(tmp_path: Path) -> None:
     async def main() -> None:
         async with opened(tmp_path) as port:
-            few = await hand_over_seconds(port.engine, 10)
-            many = await hand_over_seconds(port.engine, 5000)
+            few = await handover_seconds(port.engine, 10)
+            many = await handover_seconds(port.engine, 5000)
             print(f"a hand-over: {few * 1e6:.0f} us with 10, {many * 1e6:.0f} us with 5,000")
             assert many < 4 * few
 
     run(main())
 
 
-def test_a_waiter_whose_lease_ends_is_told_at_once(tmp_path: Path) -> None:
+def test_waiter_fails_immediately_when_its_lease_is_revoked(tmp_path: Path) -> None:
     async def main() -> None:
         async with opened(tmp_path) as port:
             ids = [await leases.grant(port.engine, 600_000) for _ in range(3)]
@@ -247,32 +247,32 @@ def test_a_waiter_whose_lease_ends_is_told_at_once(tmp_path: Path) -> None:
 
 # ---------------------------------------------------------------------------------------- quorum
 @pytest.mark.long
-def test_a_node_without_a_quorum_ends_watches_and_lock_waits(tmp_path: Path) -> None:
+def test_quorum_loss_ends_watches_and_lock_waits(tmp_path: Path) -> None:
     with Gateways(tmp_path, 3) as cluster, ThreadPoolExecutor() as pool:
         leader = cluster.wait_leader()
-        left, gone = (i for i in cluster.nodes if i != leader)
-        port = cluster.ports[left]
-        for _ in range(30):     # a watch from now on begins behind what the leader acknowledged
-            put = ask(cluster.ports[leader], "kv/put", key=b64("k"), value=b64("v"))
+        survivor, follower = (i for i in cluster.nodes if i != leader)
+        port = cluster.ports[survivor]
+        for _ in range(30):     # a new watch starts after all acknowledged writes
+            put = call(cluster.ports[leader], "kv/put", key=b64("k"), value=b64("v"))
             watch = http.client.HTTPConnection("127.0.0.1", port, timeout=WITHIN_S)
             watch.request("POST", "/v3/watch", json.dumps({"create_request": {"key": b64("k")}}))
             created = json.loads(watch.getresponse().read1())["result"]["header"]
             watch.close()
             assert int(created["revision"]) >= int(put.json["header"]["revision"])
         streams = [Stream(port, key=b64("k"), progress_notify=notify) for notify in (False, True)]
-        assert ask(port, "lock/lock", name=b64("n")).status == 200
-        waiter = pool.submit(ask, port, "lock/lock", WITHIN_S, name=b64("n"))
-        eventually("it waits", lambda: ask(
+        assert call(port, "lock/lock", name=b64("n")).status == 200
+        waiter = pool.submit(call, port, "lock/lock", WITHIN_S, name=b64("n"))
+        eventually("the waiter is queued", lambda: call(
             port, "kv/range", key=b64("n/"), range_end=b64("n0")).json["count"] == "2", WITHIN_S)
-        cluster.kill(leader, gone)
-        late = pool.submit(ask, port, "watch", create_request={"key": b64("k")})
+        cluster.kill(leader, follower)
+        late = pool.submit(call, port, "watch", create_request={"key": b64("k")})
         for stream in streams:
-            error = json.loads(stream.answer.read())["error"]
+            error = json.loads(stream.response.read())["error"]
             assert (error["grpc_code"], error["message"]) == (14, "etcdserver: no leader")
             stream.close()
         assert (waiter.result().json["code"], late.result().json["code"]) == (14, 14)
         assert request(port, "GET", "/health?serializable=true").json == {"health": "true"}
-        found = ask(port, "kv/txn", success=[
+        found = call(port, "kv/txn", success=[
             {"request_range": {"key": b64("k"), "serializable": True}}])
         assert found.json["responses"][0]["response_range"]["count"] == "1"
 
@@ -283,8 +283,8 @@ def test_a_node_without_a_quorum_ends_watches_and_lock_waits(tmp_path: Path) -> 
     ("txn", {"success": [{"request_range": {"serializable": True}}, {"request_put": {}}]}, False)])
 def test_only_serializable_reads_skip_the_check_for_revoked_tokens(path: str, fields: Any,
                                                                    expected: bool) -> None:
-    asked = Request("POST", f"/v3/kv/{path}", "", {}, json.dumps(fields).encode())
-    assert asyncio.run(gateways.is_serializable(asked)) == expected
+    received = Request("POST", f"/v3/kv/{path}", "", {}, json.dumps(fields).encode())
+    assert asyncio.run(gateways.is_serializable(received)) == expected
 
 
 def test_accepted_connections_have_tcp_keep_alive() -> None:

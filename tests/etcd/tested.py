@@ -1,4 +1,4 @@
-"""The gateway that is compared with etcd: how one is started. All that is dengine's own is here."""
+"""Starts the dengine gateway under test. The rest of the comparison is server-agnostic."""
 from __future__ import annotations
 
 import tempfile
@@ -11,7 +11,7 @@ from tests.support.cluster import Cluster, free_ports
 
 @contextmanager
 def gateway() -> Iterator[int]:
-    """The port of a node of its own, whose store is empty."""
+    """Start a node with an empty store and yield its etcd port."""
     port, = free_ports(1)
     with (tempfile.TemporaryDirectory(prefix="dengine-gateway-") as directory,
           Cluster(Path(directory), 1, settings={"etcd.port": port})):

@@ -1,12 +1,12 @@
-"""Writes whose first copy comes when its path heals, after another copy was applied and forgotten.
+"""Delay write attempts in a network partition until a retry has been applied and forgotten.
 
     unshare --net --mount --propagation private python -m tests.http.cut DIRECTORY
 
-Three real nodes, each in a network namespace, with all times a tenth of the shipped ones. Node 1
-is as shipped; node 2 has no defence, and shows that the copies do come. Three writes go to each:
-through Nginx, over a connection that it kept; through HAProxy; and over a new connection of which
-the node hears the beginning only. All succeed through node 3, and newer values follow. Prints, as
-JSON, what each key holds after the path to nodes 1 and 2 has healed.
+Three real nodes run in separate network namespaces, with timeouts a tenth of the defaults. Node 1
+is unmodified. Node 2 has the protection disabled, to show that the delayed attempts do arrive. Each
+receives three writes: through Nginx on a pooled connection, through HAProxy, and on a new
+connection of which only the SYN gets through. All are retried successfully through node 3 and then
+overwritten. The program prints, as JSON, the value of each key after the partition heals.
 """
 import contextlib
 import http.client
@@ -26,9 +26,9 @@ from tests.chaos.net import HOST, Network
 from tests.support.cluster import ROOT, START_S, eventually, shipped_with
 
 HTTP, HEALTH, RAFT, FRONT, BALANCER = 8081, 10001, 9081, 8080, 8090
-RETENTION_MS = 5000             # a tenth, below what a configuration may say
-GUARDED, BARE, WAY = 1, 2, 3    # the nodes
-# Nothing but the first packet of a connection passes.
+RETENTION_MS = 5000             # a tenth of the default; below the configurable minimum
+GUARDED, UNGUARDED, REACHABLE = 1, 2, 3    # node IDs
+# Drop everything except the SYN of a connection.
 CUT = "tcp flags & (syn | ack) != syn drop"
 NODE = f"""
 import sys
@@ -53,7 +53,7 @@ def running(command: list[str], log: Path) -> Iterator[None]:
     try:
         yield
     finally:
-        os.killpg(process.pid, signal.SIGKILL)      # Nginx has workers
+        os.killpg(process.pid, signal.SIGKILL)      # includes the Nginx workers
         process.wait()
 
 
@@ -66,17 +66,18 @@ def node(network: Network, root: Path, i: int) -> list[str]:
         "cluster.db_root_dir": str(root / f"db{i}"), "http.host": "0.0.0.0", "http.port": HTTP,
         "http.health_port": HEALTH, "http.request_timeout_ms": 500}))
     return [*network.enter(i), sys.executable, "-c", NODE, str(path),
-            "bare" if i == BARE else "shipped"]
+            "bare" if i == UNGUARDED else "shipped"]
 
 
 def nginx(network: Network, root: Path, i: int) -> list[str]:
-    """The shipped configuration; node i is asked first, then node 3."""
+    """Return an Nginx command line, configured to try node i first and then node 3."""
     text = (ROOT / "config" / "nginx.conf").read_text()
     for name, seconds in (("proxy_send_timeout", 0.6), ("proxy_read_timeout", 0.6),
                           ("proxy_next_upstream_timeout", 1.3)):
         text = re.sub(rf"\b{name} [\d.]+s;", f"{name} {int(seconds * 1000)}ms;", text)
     text = re.sub(r"server 127.0.0.1:8081 ", f"server {network.address(i)}:{HTTP} ", text)
-    text = re.sub(r"server 127.0.0.1:8082 ", f"server {network.address(WAY)}:{HTTP} backup ", text)
+    text = re.sub(r"server 127.0.0.1:8082 ", f"server {network.address(REACHABLE)}:{HTTP} backup ",
+                  text)
     text = re.sub(r" *server 127.0.0.1:8083 .*\n", "", text).replace("8080", str(FRONT + i))
     folder = root / f"nginx{i}"
     (folder / "logs").mkdir(parents=True)
@@ -87,11 +88,11 @@ def nginx(network: Network, root: Path, i: int) -> list[str]:
 
 
 def haproxy(network: Network, root: Path, i: int) -> list[str]:
-    """Likewise: it takes node i for the one that leads."""
+    """Return an HAProxy command line, configured to treat node i as the leader."""
     text = (ROOT / "config" / "haproxy.cfg").read_text().replace("timeout server 6s",
                                                                  "timeout server 600ms")
     text = text.replace("GET /primary", "GET /health").replace("8090", str(BALANCER + i))
-    for port, node in ((8081, i), (8082, WAY), (8083, WAY)):
+    for port, node in ((8081, i), (8082, REACHABLE), (8083, REACHABLE)):
         text = text.replace(f"127.0.0.1:{port}", f"{network.address(node)}:{HTTP}")
     text = re.sub(r"check port \d+", f"check port {HEALTH}", text)
     file = root / f"haproxy{i}.cfg"
@@ -101,78 +102,79 @@ def haproxy(network: Network, root: Path, i: int) -> list[str]:
     return [binary, "-f", str(file)]
 
 
-def ask(host: str, port: int, method: str, key: str, value: str | None = None,
-        copy_of: str = "") -> tuple[int, str]:
-    """Its status, 0: no answer; and its text."""
+def send(host: str, port: int, method: str, key: str, value: str | None = None,
+         idempotency_key: str = "") -> tuple[int, str]:
+    """Return the status (0 if there was no response) and the body."""
     connection = http.client.HTTPConnection(host, port, timeout=5)
     try:
         connection.request(method, f"/kv/{key}", value,
                            {"Accept": "application/octet-stream"}
-                           | ({"Idempotency-Key": copy_of} if copy_of else {}))
-        answer = connection.getresponse()
-        return answer.status, answer.read().decode()
+                           | ({"Idempotency-Key": idempotency_key} if idempotency_key else {}))
+        response = connection.getresponse()
+        return response.status, response.read().decode()
     except (OSError, http.client.HTTPException):
         return 0, ""
     finally:
         connection.close()
 
 
-def send_over_half_a_connection(host: str, key: str) -> None:
-    """A client that gives up at once: its kernel goes on."""
+def send_and_close(host: str, key: str) -> None:
+    """Send a write and close immediately. The kernel keeps retransmitting it."""
     with socket.create_connection((host, HTTP), 5) as half:
         half.sendall(f"PUT /kv/{key} HTTP/1.1\r\nHost: x\r\nIdempotency-Key: {key}\r\n"
                      "Content-Length: 3\r\n\r\nold".encode())
 
 
 def unsent() -> int:
-    """Connections of this namespace that are closed, with bytes that the other side lacks."""
+    """Count the closed connections in this namespace that still have unacknowledged data."""
     lines = Path("/proc/self/net/tcp").read_text().splitlines()[1:]
     return sum(line.split()[3] in ("04", "0B") for line in lines)   # FIN-WAIT-1, CLOSING
 
 
-def story(network: Network) -> dict[str, str]:
-    way = network.address(WAY)
+def run_scenario(network: Network) -> dict[str, str]:
+    reachable = network.address(REACHABLE)
     for port in (FRONT, BALANCER):      # Nginx keeps the connection
-        for i in (GUARDED, BARE):
-            eventually("a write through a proxy", lambda at=port + i: ask(
+        for i in (GUARDED, UNGUARDED):
+            eventually("a write through a proxy", lambda at=port + i: send(
                 "127.0.0.1", at, "PUT", "x", "x")[0] == 200, START_S)
-    network.begin(1, [(HOST, GUARDED), (HOST, BARE)], CUT)
-    with ThreadPoolExecutor() as pool:  # at once: HAProxy soon knows that the path is cut
-        sent = [pool.submit(ask, "127.0.0.1", port + i, "PUT", f"{name}{i}", "old")
+    network.begin(1, [(HOST, GUARDED), (HOST, UNGUARDED)], CUT)
+    with ThreadPoolExecutor() as pool:  # in parallel, before HAProxy notices the partition
+        sent = [pool.submit(send, "127.0.0.1", port + i, "PUT", f"{name}{i}", "old")
                 for port, name in ((FRONT, "nginx"), (BALANCER, "haproxy"))
-                for i in (GUARDED, BARE)]
-    assert {future.result()[0] for future in sent} == {200}, "through node 3"
-    for i in (GUARDED, BARE):
-        send_over_half_a_connection(network.address(i), f"new{i}")
-        assert ask(way, HTTP, "PUT", f"new{i}", "old", copy_of=f"new{i}")[0] == 200
-    keys = [f"{kind}{i}" for i in (GUARDED, BARE) for kind in ("nginx", "haproxy", "new")]
+                for i in (GUARDED, UNGUARDED)]
+    assert {future.result()[0] for future in sent} == {200}, "retries through node 3 must succeed"
+    for i in (GUARDED, UNGUARDED):
+        send_and_close(network.address(i), f"new{i}")
+        assert send(reachable, HTTP, "PUT", f"new{i}", "old", idempotency_key=f"new{i}")[0] == 200
+    keys = [f"{kind}{i}" for i in (GUARDED, UNGUARDED) for kind in ("nginx", "haproxy", "new")]
     for key in keys:
-        assert ask(way, HTTP, "PUT", key, "newer")[0] == 200
-    first = ask(way, HTTP, "PUT", "y", "y", copy_of="y")
+        assert send(reachable, HTTP, "PUT", key, "newer")[0] == 200
+    first = send(reachable, HTTP, "PUT", "y", "y", idempotency_key="y")
     assert first[0] == 200
-    eventually("results are forgotten",
-               lambda: ask(way, HTTP, "PUT", "y", "y", copy_of="y") != first, 30.0)
-    assert unsent() >= 4, "HAProxy resets what it gives up, the other copies are on their way"
+    eventually("the idempotency results expire",
+               lambda: send(reachable, HTTP, "PUT", "y", "y", idempotency_key="y") != first, 30.0)
+    assert unsent() >= 4, "all attempts except HAProxy's, which it resets, must be in flight"
     assert network.end(1) > 0
-    eventually("all copies have come", lambda: not unsent(), 60.0)
-    probe = ask(network.address(BARE), HTTP, "PUT", "z", "z")       # what came before is applied
+    eventually("all delayed attempts arrive", lambda: not unsent(), 60.0)
+    # Once this write is acknowledged, the delayed ones have been applied.
+    probe = send(network.address(UNGUARDED), HTTP, "PUT", "z", "z")
     assert probe[0] == 200
-    return {key: ask(way, HTTP, "GET", key)[1] for key in keys}
+    return {key: send(reachable, HTTP, "GET", key)[1] for key in keys}
 
 
 def main(root: Path) -> None:
     with contextlib.ExitStack() as stack:
         network = stack.enter_context(contextlib.closing(Network(1, 3)))
-        slowest = Path("/proc/sys/net/ipv4/tcp_rto_max_ms")
-        if slowest.exists():            # else TCP waits for as long again as the path was cut
-            slowest.write_text("1000")
+        max_rto = Path("/proc/sys/net/ipv4/tcp_rto_max_ms")
+        if max_rto.exists():  # otherwise TCP backs off for as long as the partition lasted
+            max_rto.write_text("1000")
             Path("/proc/sys/net/ipv4/tcp_orphan_retries").write_text("60")
         for i in (1, 2, 3):
             stack.enter_context(running(node(network, root, i), root / f"log{i}"))
-        for i in (GUARDED, BARE):
+        for i in (GUARDED, UNGUARDED):
             stack.enter_context(running(nginx(network, root, i), root / f"nginx{i}.log"))
             stack.enter_context(running(haproxy(network, root, i), root / f"haproxy{i}.log"))
-        print(json.dumps(story(network)))
+        print(json.dumps(run_scenario(network)))
 
 
 if __name__ == "__main__":

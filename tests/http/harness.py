@@ -1,6 +1,6 @@
-"""An HttpServer over socketpairs in the running loop, and a client that reads one answer at a time.
+"""Runs an HttpServer over socket pairs, with a client that reads one response at a time.
 
-It decides how a test speaks to the server; the store behind it is `FakeTurn`.
+The node behind the server is a `FakeTurn`.
 """
 import asyncio
 import json
@@ -19,12 +19,12 @@ from dengine._server.http.handler import Handler
 from dengine._server.http.routes import Routes
 from tests.sim.fake_driver import FakeTurn
 
-PATIENCE_S = 10             # a test that waits longer has failed
+TIMEOUT_S = 10             # a test that waits longer fails
 HOST = b"Host: x\r\n"
 
 
-class Answer:
-    """One answer: status, headers by lower-case name, body."""
+class Response:
+    """A parsed response. Header names and values are lower-cased."""
 
     def __init__(self, status: int, headers: dict[str, str], body: bytes) -> None:
         self.status = status
@@ -37,7 +37,7 @@ class Answer:
 
     @property
     def code(self) -> str | None:
-        """The code of a problem; None: not a problem."""
+        """Return the problem code, or None if the response is not a problem document."""
         if self.headers.get("content-type") != "application/problem+json":
             return None
         assert self.json["status"] == self.status
@@ -52,28 +52,28 @@ class Client:
     def send(self, data: bytes) -> None:
         self.writer.write(data)
 
-    async def ask(self, data: bytes, *, bare: bool = False) -> Answer:
+    async def fetch(self, data: bytes, *, no_body: bool = False) -> Response:
         self.send(data)
-        return await self.answer(bare=bare)
+        return await self.response(no_body=no_body)
 
-    async def answer(self, *, bare: bool = False) -> Answer:
-        async with asyncio.timeout(PATIENCE_S):
+    async def response(self, *, no_body: bool = False) -> Response:
+        async with asyncio.timeout(TIMEOUT_S):
             head = (await self.reader.readuntil(b"\r\n\r\n")).decode().split("\r\n")
             headers = dict(line.lower().split(": ", 1) for line in head[1:-2])
             status = int(head[0].split()[1])
-            size = 0 if bare or status == 100 else int(headers["content-length"])
-            return Answer(status, headers, await self.reader.readexactly(size))
+            size = 0 if no_body or status == 100 else int(headers["content-length"])
+            return Response(status, headers, await self.reader.readexactly(size))
 
-    async def rest(self) -> bytes:
-        """Everything up to the end of the connection."""
-        async with asyncio.timeout(PATIENCE_S):
+    async def read_to_end(self) -> bytes:
+        """Read until the connection closes."""
+        async with asyncio.timeout(TIMEOUT_S):
             try:
                 return await self.reader.read()
             except ConnectionError:
                 return b""
 
-    async def turns(self, n: int = 4) -> None:
-        """Lets the loop deliver what was sent."""
+    async def run_loop(self, n: int = 4) -> None:
+        """Yield to the event loop `n` times, so that pending data is delivered."""
         for _ in range(n):
             await asyncio.sleep(0)
 
@@ -83,8 +83,8 @@ class Server:
         self.driver = FakeTurn()
         self.driver.put(b"a", b"one")
         self.gate = EngineBase()
-        self.gate.attach(self.driver, asyncio.get_running_loop(), PATIENCE_S, "eventual")
-        # A test adds handlers of its own.
+        self.gate.attach(self.driver, asyncio.get_running_loop(), TIMEOUT_S, "eventual")
+        # Tests can add their own handlers.
         self.table: dict[str, Mapping[str, Handler]] = {
             **routes(self.gate, config.single("unused"))}
         self.http = HttpServer(self.driver, find=Routes(self.table).find,
@@ -96,27 +96,27 @@ class Server:
 
     @asynccontextmanager
     async def client(self) -> AsyncIterator[Client]:
-        ours, theirs = socket.socketpair()
-        for end in (ours, theirs):
+        server_end, client_end = socket.socketpair()
+        for end in (server_end, client_end):
             end.setblocking(False)
         loop = asyncio.get_running_loop()
-        transport, _ = await loop.connect_accepted_socket(self.http, ours)
+        transport, _ = await loop.connect_accepted_socket(self.http, server_end)
         self.transports.append(transport)
-        client = Client(*await asyncio.open_connection(sock=theirs))
+        client = Client(*await asyncio.open_connection(sock=client_end))
         try:
             yield client
         finally:
             client.writer.transport.abort()
 
-    async def eventually(self, holds: Callable[[], bool]) -> None:
-        """Runs the loop until it holds."""
-        async with asyncio.timeout(PATIENCE_S):
-            while not holds():          # noqa: ASYNC110 - each pass is one turn of the loop
+    async def eventually(self, condition: Callable[[], bool]) -> None:
+        """Run the event loop until the condition holds."""
+        async with asyncio.timeout(TIMEOUT_S):
+            while not condition():          # noqa: ASYNC110 - polls once per loop iteration
                 await asyncio.sleep(0)
 
 
 def serving(test: Callable[[Server], Awaitable[None]], **limits: Any) -> None:
-    """Runs one test against a fresh server; fails if anything reached the loop's handler."""
+    """Run a test against a new server, and fail if the loop's exception handler was called."""
 
     async def run() -> None:
         server = Server(**limits)
@@ -135,7 +135,7 @@ def get(path: bytes, *headers: bytes) -> bytes:
 
 
 def request(method: bytes, path: bytes, *headers: bytes, body: bytes | None = None) -> bytes:
-    """A complete HTTP/1.1 request."""
+    """Return the bytes of a complete HTTP/1.1 request."""
     lines = [b"%s %s HTTP/1.1" % (method, path), b"Host: x", *headers]
     if body is not None:
         lines.append(b"Content-Length: %d" % len(body))

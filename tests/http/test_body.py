@@ -1,4 +1,4 @@
-"""The JSON body of POST /kv: what is read, and what a refusal says of each likely mistake."""
+"""The JSON body of POST /kv: accepted encodings, and error messages for common mistakes."""
 import codecs
 
 import pytest
@@ -11,16 +11,16 @@ GOOD = '{"key": "k", "value": "größer"}'
 @pytest.mark.parametrize("body", [
     GOOD.encode(), codecs.BOM_UTF8 + GOOD.encode(), GOOD.encode("utf-16"),
     codecs.BOM_UTF16_BE + GOOD.encode("utf-16-be")], ids=["none", "UTF-8", "UTF-16", "UTF-16 BE"])
-def test_a_byte_order_mark(body: bytes) -> None:
+def test_byte_order_marks_are_accepted(body: bytes) -> None:
     async def test(server: Server) -> None:
         async with server.client() as client:
-            assert (await client.ask(request(b"POST", b"/kv", body=body))).status == 200
-            assert (await client.ask(get(b"/kv/k"))).json == {"value": "größer"}
+            assert (await client.fetch(request(b"POST", b"/kv", body=body))).status == 200
+            assert (await client.fetch(get(b"/kv/k"))).json == {"value": "größer"}
 
     serving(test)
 
 
-@pytest.mark.parametrize(("body", "said"), [
+@pytest.mark.parametrize(("body", "expected"), [
     (b"", ["empty"]), (b"  ", ["empty"]),
     (b'{"key":"k","value":5}', ["value", "a number, not a string", "quotation marks"]),
     (b'{"key":"k","value":null}', ["value", "null, not a string"]),
@@ -41,14 +41,14 @@ def test_a_byte_order_mark(body: bytes) -> None:
     (codecs.BOM_UTF16_LE + b"{", ["truncated"]),
     (b'{"key":"k","value":"v","ttl":' + b"[" * 4000, ["ttl in the JSON is a list, not"]),
     (b'{"key":"k","value":"v","lease":"3"}', ["lease in the JSON is a string", "without quot"])])
-def test_a_refusal_says_what_is_wrong(body: bytes, said: list[str]) -> None:
+def test_error_explains_the_invalid_body(body: bytes, expected: list[str]) -> None:
     async def test(server: Server) -> None:
         async with server.client() as client:
-            answer = await client.ask(request(b"POST", b"/kv", body=body))
-            assert (answer.status, answer.code) == (400, "bad_json")
-            for words in [*said, "Nothing was changed."]:
-                assert words in answer.json["detail"], answer.json["detail"]
-            again = await client.ask(request(b"POST", b"/kv", body=b'{"key":"k"'))
+            response = await client.fetch(request(b"POST", b"/kv", body=body))
+            assert (response.status, response.code) == (400, "bad_json")
+            for words in [*expected, "Nothing was changed."]:
+                assert words in response.json["detail"], response.json["detail"]
+            again = await client.fetch(request(b"POST", b"/kv", body=b'{"key":"k"'))
             assert "truncated" in again.json["detail"]
 
     serving(test)

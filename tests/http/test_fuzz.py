@@ -1,4 +1,4 @@
-"""Any bytes in any pieces: an answer or a close, never an exception, never a fault of ours."""
+"""Arbitrary bytes, split arbitrarily, never cause an exception or a 5xx response."""
 import asyncio
 import re
 
@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from dengine._server.http.handler import Request, Response
 from tests.http.harness import Server, serving
-from tests.http.test_vectors import LIMITS, VECTORS
+from tests.http.vectors import LIMITS, VECTORS
 
 STATUS = re.compile(rb"HTTP/1\.1 (\d{3}) ")
 LONG = re.compile(rb"[^\r\n]{%d}" % LIMITS["max_header_bytes"])
@@ -21,18 +21,19 @@ PIECES = st.one_of(
                      b"\x00", b":"]))
 
 
-async def echo(asked: Request) -> Response:
-    return Response(asked.body, "text/plain")
+async def echo(received: Request) -> Response:
+    return Response(received.body, "text/plain")
 
 
 @settings(max_examples=300, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.lists(PIECES, max_size=12), st.data())
-def test_any_bytes(pieces: list[bytes], data: st.DataObject) -> None:
+def test_arbitrary_input_is_handled_however_it_is_split(pieces: list[bytes],
+                                                        data: st.DataObject) -> None:
     whole = b"".join(pieces)
     cuts = data.draw(st.lists(st.integers(0, len(whole)), max_size=6).map(sorted))
-    answers = []
+    responses = []
 
-    def feeding(bounds: list[int]) -> None:
+    def feed(bounds: list[int]) -> None:
         async def test(server: Server) -> None:
             server.table["/echo"] = {"GET": echo, "POST": echo}
             async with server.client() as client:
@@ -40,15 +41,15 @@ def test_any_bytes(pieces: list[bytes], data: st.DataObject) -> None:
                     client.send(whole[start:end])
                     await asyncio.sleep(0)
                 client.writer.write_eof()
-                answers.append(re.sub(rb"Date: [^\r]*", b"", await client.rest()))
+                responses.append(re.sub(rb"Date: [^\r]*", b"", await client.read_to_end()))
 
         serving(test, **LIMITS)
 
-    feeding([])
-    feeding(cuts)
-    assert all(int(status) < 500 for answer in answers for status in STATUS.findall(answer))
-    if LONG.search(whole):              # what is too long is known by the pieces it comes in
+    feed([])
+    feed(cuts)
+    assert all(int(status) < 500 for response in responses for status in STATUS.findall(response))
+    if LONG.search(whole):              # detecting an overlong line depends on the split
         return
-    # Where a line is both malformed and too long, either is said first.
-    one, other = [STATUS.findall(a.replace(b" 431 ", b" 400 ")) for a in answers]
+    # A line that is both malformed and too long may get either status.
+    one, other = [STATUS.findall(a.replace(b" 431 ", b" 400 ")) for a in responses]
     assert one == other

@@ -1,4 +1,4 @@
-"""The health port, and the order of starting and stopping around both ports."""
+"""The health port, and the startup and shutdown sequence of the server."""
 import asyncio
 import contextlib
 import os
@@ -13,7 +13,7 @@ import uvloop
 
 from dengine import config
 from dengine._node import ports
-from dengine._server import service as serving_module
+from dengine._server import service
 from dengine._server.http import health as health_module
 from dengine._server.http.health import Health
 from dengine._server.http.metrics import COUNTERS, CURRENT, LATENCY
@@ -24,8 +24,8 @@ from tests.support.cluster import free_ports
 
 
 class FakeNode:
-    """Answers what the health port asks; fails when told to."""
-    identity = None             # it speaks no TLS
+    """A stub of the node interface that the health port uses."""
+    identity = None             # no TLS
 
     def __init__(self, config: object = None, loop: object = None) -> None:
         self.role = "leader"
@@ -50,10 +50,10 @@ class FakeNode:
         return True
 
     async def take_snapshot(self) -> None:
-        raise StorageError("no room")
+        raise StorageError("no space")
 
     async def transfer(self, to: int = 0) -> int:
-        raise RequestError(f"node {to} is no voter")
+        raise RequestError(f"node {to} is not a voter")
 
     def overview(self) -> dict[str, object]:
         return self.status() | {"members": [], "events": []}
@@ -71,20 +71,21 @@ class FakeNode:
             "revision": 5, "keys": 4, "diverged": False, "lease_ms": 400, "level": 1,
             "level_kept_by": [{"id": 3, "why": "is not connected"}],
             "connected": [2], "unreached": [{"id": 3, "why": "Connection refused"}],
-            "counters": dict.fromkeys([*COUNTERS, *CURRENT], 0) | {"turns": 3, "sync_us": 1_500_000},
+            "counters": (dict.fromkeys([*COUNTERS, *CURRENT], 0)
+                         | {"turns": 3, "sync_us": 1_500_000}),
             "latency": {name: {"bounds_s": [0.5, 1.0], "counts": [2, 1, 4], "sum_s": 9.25}
                         for name in LATENCY}}
 
 
 async def connected(health: Health) -> Client:
-    ours, theirs = socket.socketpair()
-    ours.setblocking(False)
-    theirs.setblocking(False)
-    await asyncio.get_running_loop().connect_accepted_socket(health, ours)
-    return Client(*await asyncio.open_connection(sock=theirs))
+    server_end, client_end = socket.socketpair()
+    server_end.setblocking(False)
+    client_end.setblocking(False)
+    await asyncio.get_running_loop().connect_accepted_socket(health, server_end)
+    return Client(*await asyncio.open_connection(sock=client_end))
 
 
-def test_who_asks_for_work_may_close_its_half_and_is_not_kept_for_good(
+def test_admin_request_survives_a_half_close_and_its_connection_is_closed(
         monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(health_module, "TIMEOUT_MS", 50)
 
@@ -95,7 +96,7 @@ def test_who_asks_for_work_may_close_its_half_and_is_not_kept_for_good(
             client.send(request(b"POST", b"/admin/transfer?to=7"))
             if closes:
                 client.writer.write_eof()
-            assert (await client.answer()).code == "bad_transfer"
+            assert (await client.response()).code == "bad_transfer"
             await server.eventually(lambda: not health.server.connections)
             client.writer.transport.abort()
         health.close()
@@ -103,46 +104,46 @@ def test_who_asks_for_work_may_close_its_half_and_is_not_kept_for_good(
     serving(test)
 
 
-def test_connections_that_ask_nothing_keep_no_check_out() -> None:
+def test_idle_connections_do_not_block_health_checks() -> None:
     async def test(server: Server) -> None:
         health = Health(FakeNode(), server.http)
         idle = [await connected(health) for _ in range(health_module.CONNECTIONS + 5)]
-        asks = await connected(health)
-        assert (await asks.ask(get(b"/primary"))).status == 200
+        checker = await connected(health)
+        assert (await checker.fetch(get(b"/primary"))).status == 200
         assert health.server.connections <= health_module.CONNECTIONS
-        for client in (*idle, asks):
+        for client in (*idle, checker):
             client.writer.transport.abort()
         health.close()
 
     serving(test)
 
 
-def test_a_check_that_comes_while_the_port_closes_gets_no_answer() -> None:
-    """A 503 would say that the node is ill."""
+def test_check_during_close_gets_no_response() -> None:
+    """A 503 would wrongly report the node as unhealthy."""
     async def test(server: Server) -> None:
         health = Health(FakeNode(), server.http)
         health.close()
         client = await connected(health)
         client.send(get(b"/health"))
-        said = b""
+        received = b""
         with contextlib.suppress(ConnectionError):
-            said = await client.reader.read(1)
-        client.writer.transport.abort()         # the harness waits for its end
-        assert said == b""
+            received = await client.reader.read(1)
+        client.writer.transport.abort()         # the harness waits for the close
+        assert received == b""
 
     serving(test)
 
 
 @pytest.mark.parametrize("sent", [b"", b"GET /health HT"])
-def test_a_connection_has_its_time_whatever_arrives(monkeypatch: pytest.MonkeyPatch,
-                                                    sent: bytes) -> None:
+def test_connection_times_out_without_a_complete_request(monkeypatch: pytest.MonkeyPatch,
+                                                         sent: bytes) -> None:
     monkeypatch.setattr(health_module, "TIMEOUT_MS", 80)
 
     async def test(server: Server) -> None:
         health = Health(FakeNode(), server.http)
         client = await connected(health)
         client.send(sent)
-        assert await client.rest() == b""
+        assert await client.read_to_end() == b""
         client.writer.transport.abort()
         await server.eventually(lambda: not health.server.connections)
         health.close()
@@ -150,8 +151,7 @@ def test_a_connection_has_its_time_whatever_arrives(monkeypatch: pytest.MonkeyPa
     serving(test)
 
 
-def test_the_newest_snapshot_is_sent_in_pieces(monkeypatch: pytest.MonkeyPatch,
-                                               tmp_path: Path) -> None:
+def test_newest_snapshot_is_streamed(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(health_module, "PIECE", 100_000)
     file = tmp_path / "snapshot"
     file.write_bytes(os.urandom(1_234_567))
@@ -161,11 +161,12 @@ def test_the_newest_snapshot_is_sent_in_pieces(monkeypatch: pytest.MonkeyPatch,
         health = Health(FakeNode(), server.http)
         for method in (b"GET", b"HEAD"):
             client = await connected(health)
-            answer = await client.ask(request(method, b"/admin/snapshot"), bare=method == b"HEAD")
-            assert answer.headers["content-length"] == "1234567"
-            assert answer.headers["content-type"] == "application/octet-stream"
-            assert answer.body == (b"" if method == b"HEAD" else file.read_bytes())
-            assert await client.rest() == b""
+            response = await client.fetch(request(method, b"/admin/snapshot"),
+                                          no_body=method == b"HEAD")
+            assert response.headers["content-length"] == "1234567"
+            assert response.headers["content-type"] == "application/octet-stream"
+            assert response.body == (b"" if method == b"HEAD" else file.read_bytes())
+            assert await client.read_to_end() == b""
             client.writer.transport.abort()
         health.close()
 
@@ -181,65 +182,66 @@ def test_the_newest_snapshot_is_sent_in_pieces(monkeypatch: pytest.MonkeyPatch,
     (b"GET /x HTTP/1.1\r\n\r\n", "bad_host"),
     (b"GET /x HTTP/1.1\r\nHost: a\r\nHost: a\r\n\r\n", "bad_host"),
     (b"GET /x HTTP/1.0\r\n\r\n", "not_found")])
-def test_who_may_ask_is_one_rule_for_both_ports(data: bytes, code: str) -> None:
+def test_both_ports_apply_the_same_origin_and_host_checks(data: bytes, code: str) -> None:
     async def test(server: Server) -> None:
         health = Health(FakeNode(), server.http)
         checker = await connected(health)
         async with server.client() as client:
-            assert (await client.ask(data)).code == code
-            assert (await checker.ask(data)).code == code
+            assert (await client.fetch(data)).code == code
+            assert (await checker.fetch(data)).code == code
         checker.writer.transport.abort()
         health.close()
 
     serving(test)
 
 
-@pytest.mark.parametrize(("files", "taken"), [(2000, 1024), (1024, 512), (400, 100), (-1, 1024)])
-def test_no_more_connections_than_leave_files(monkeypatch: pytest.MonkeyPatch, files: int,
-                                              taken: int) -> None:
-    monkeypatch.setattr(serving_module.resource, "getrlimit", lambda _: (files, files))
-    assert serving_module.connection_limit(1024) == taken
+@pytest.mark.parametrize(("files", "expected"), [(2000, 1024), (1024, 512), (400, 100), (-1, 1024)])
+def test_connection_limit_leaves_spare_file_descriptors(monkeypatch: pytest.MonkeyPatch, files: int,
+                                                        expected: int) -> None:
+    monkeypatch.setattr(service.resource, "getrlimit", lambda _: (files, files))
+    assert service.connection_limit(1024) == expected
 
 
-def test_paths() -> None:
+def test_routes() -> None:
     async def test(server: Server) -> None:
         node = FakeNode()
         server.http.requests()
         health = Health(node, server.http)
 
-        async def ask(data: bytes, *, bare: bool = False) -> Any:
+        async def fetch(data: bytes, *, no_body: bool = False) -> Any:
             client = await connected(health)
-            answer = await client.ask(data, bare=bare)
-            assert await client.rest() == b""
+            response = await client.fetch(data, no_body=no_body)
+            assert await client.read_to_end() == b""
             client.writer.transport.abort()
-            return answer
+            return response
 
-        assert (await ask(get(b"/primary"))).status == 200
-        assert (await ask(get(b"/replica"))).status == 503
+        assert (await fetch(get(b"/primary"))).status == 200
+        assert (await fetch(get(b"/replica"))).status == 503
         node.role = "follower"
-        assert (await ask(get(b"/primary"))).status == 503
-        assert (await ask(get(b"/replica"))).json["term"] == 7
-        assert (await ask(request(b"HEAD", b"/health"), bare=True)).status == 200
-        assert (await ask(b"GET /ready HTTP/1.0\r\n\r\n")).status == 200
-        metrics = (await ask(get(b"/metrics"))).body.decode()
+        assert (await fetch(get(b"/primary"))).status == 503
+        assert (await fetch(get(b"/replica"))).json["term"] == 7
+        assert (await fetch(request(b"HEAD", b"/health"), no_body=True)).status == 200
+        assert (await fetch(b"GET /ready HTTP/1.0\r\n\r\n")).status == 200
+        metrics = (await fetch(get(b"/metrics"))).body.decode()
         assert 'dengine_role{role="follower"} 1.0' in metrics
-        refused = await ask(request(b"POST", b"/admin/snapshot"))
+        refused = await fetch(request(b"POST", b"/admin/snapshot"))
         assert (refused.status, refused.json["code"]) == (503, "no_snapshot")
-        assert refused.json["detail"] == "no room"
-        assert "POST" in (await ask(get(b"/admin/snapshot"))).json["detail"]
-        assert (await ask(get(b"/admin/status"))).json["events"] == []
-        refused = await ask(request(b"POST", b"/admin/snapshot", b"Origin: http://a.page"))
+        assert refused.json["detail"] == "no space"
+        assert "POST" in (await fetch(get(b"/admin/snapshot"))).json["detail"]
+        assert (await fetch(get(b"/admin/status"))).json["events"] == []
+        refused = await fetch(request(b"POST", b"/admin/snapshot", b"Origin: http://a.page"))
         assert (refused.status, refused.json["code"]) == (403, "bad_origin")
-        assert (await ask(get(b"/admin/transfer"))).status == 405
-        refused = await ask(request(b"POST", b"/admin/transfer?node=2"))
+        assert (await fetch(get(b"/admin/transfer"))).status == 405
+        refused = await fetch(request(b"POST", b"/admin/transfer?node=2"))
         assert (refused.status, refused.json["title"]) == (400, "Bad Request")
         assert "unknown parameter node" in refused.json["detail"]
         for to in (b"", b"?to=7"):
-            refused = await ask(request(b"POST", b"/admin/transfer" + to))
+            refused = await fetch(request(b"POST", b"/admin/transfer" + to))
             assert (refused.status, refused.json["code"]) == (400, "bad_transfer")
         for target in (b"/admin/transfer?to=x", b"/admin/transfer?to=-1"):
-            assert "is not a valid node ID" in (await ask(request(b"POST", target))).json["detail"]
-        assert (await ask(request(b"POST", b"/admin/transfers"))).status == 404
+            refused = await fetch(request(b"POST", target))
+            assert "is not a valid node ID" in refused.json["detail"]
+        assert (await fetch(request(b"POST", b"/admin/transfers"))).status == 404
         assert "dengine_lag 1.0" in metrics
         assert "dengine_turns_total 3.0" in metrics
         assert "dengine_sync_us_total 1.5e+06\n" in metrics
@@ -247,23 +249,23 @@ def test_paths() -> None:
         assert 'dengine_connected{node="2"} 1.0\n' in metrics
         assert 'dengine_connected{node="3"} 0.0\n' in metrics
         for line in ('bucket{le="0.5"} 2.0', 'bucket{le="1.0"} 3.0', 'bucket{le="+Inf"} 7.0',
-                     "count 7.0", "sum 9.25"):       # Prometheus adds up what is below
+                     "count 7.0", "sum 9.25"):       # buckets are cumulative
             assert f"dengine_read_duration_seconds_{line}\n" in metrics
-        assert {"counters", "latency"} <= (await ask(get(b"/admin/status"))).json.keys()
-        said = (await ask(get(b"/health"))).json
-        assert "counters" in said
-        assert "latency" not in said
-        assert not {"counters", "latency"} & (await ask(get(b"/ready"))).json.keys()
-        assert (await ask(get(b"/x"))).code == "not_found"
-        assert (await ask(get(b"/health", b"Connection: Upgrade", b"Upgrade: h2c"))).status == 200
-        assert (await ask(request(b"POST", b"/primary"))).code == "method_not_allowed"
-        assert (await ask(b"GET /primary HTTP/1.1\r\n\r\n")).code == "bad_host"
-        assert (await ask(b"GET /primary HTTP/1.1\r\nHost: a b\r\n\r\n")).code == "bad_host"
-        assert (await ask(get(b"/primary", b"A: " + b"x" * 9000))).code == "headers_too_large"
-        assert (await ask(b"\x16\x03\x01")).code == "bad_request"
+        assert {"counters", "latency"} <= (await fetch(get(b"/admin/status"))).json.keys()
+        body = (await fetch(get(b"/health"))).json
+        assert "counters" in body
+        assert "latency" not in body
+        assert not {"counters", "latency"} & (await fetch(get(b"/ready"))).json.keys()
+        assert (await fetch(get(b"/x"))).code == "not_found"
+        assert (await fetch(get(b"/health", b"Connection: Upgrade", b"Upgrade: h2c"))).status == 200
+        assert (await fetch(request(b"POST", b"/primary"))).code == "method_not_allowed"
+        assert (await fetch(b"GET /primary HTTP/1.1\r\n\r\n")).code == "bad_host"
+        assert (await fetch(b"GET /primary HTTP/1.1\r\nHost: a b\r\n\r\n")).code == "bad_host"
+        assert (await fetch(get(b"/primary", b"A: " + b"x" * 9000))).code == "headers_too_large"
+        assert (await fetch(b"\x16\x03\x01")).code == "bad_request"
         health.stopping = True
-        assert (await ask(get(b"/replica"))).status == 503
-        assert (await ask(get(b"/health"))).status == 200
+        assert (await fetch(get(b"/replica"))).status == 503
+        assert (await fetch(get(b"/health"))).status == 200
         health.close()
 
     serving(test)
@@ -285,7 +287,7 @@ def configuration(port: int = 0) -> Any:
             max_line_bytes=8192, max_header_bytes=8192, max_headers=64, max_body_bytes=1 << 20))
 
 
-def test_a_browser_may_ask_by_the_names_in_the_configuration() -> None:
+def test_configured_host_names_are_allowed_for_browsers() -> None:
     text = """
         [cluster]
         node_id = 1
@@ -295,12 +297,12 @@ def test_a_browser_may_ask_by_the_names_in_the_configuration() -> None:
         [http]
         host = "kv.example.com"
         """
-    names = serving_module.host_names(config.loads(text, "a file"))
+    names = service.host_names(config.loads(text, "a file"))
     assert {"kv1.example.com", "kv.example.com", socket.gethostname().lower()} <= names
 
 
 def serve(monkeypatch: pytest.MonkeyPatch, act: Any, config: Any = None) -> tuple[int, Any]:
-    """Runs `serve` and `act` beside it, which gets the node and the bound port."""
+    """Run the server while `act(node, client)` uses it. Return the exit status and the node."""
     nodes: list[FakeNode] = []
 
     def make(config: object, loop: object, **_: object) -> FakeNode:
@@ -311,27 +313,27 @@ def serve(monkeypatch: pytest.MonkeyPatch, act: Any, config: Any = None) -> tupl
     hold = ports.hold
 
     async def remember(*args: Any, **options: Any) -> list[socket.socket]:
-        made = await hold(*args, **options)
-        bound.append(made[0].getsockname()[1])
-        return made
+        sockets = await hold(*args, **options)
+        bound.append(sockets[0].getsockname()[1])
+        return sockets
 
-    monkeypatch.setattr(serving_module, "Node", make)
+    monkeypatch.setattr(service, "Node", make)
     monkeypatch.setattr(ports, "hold", remember)
 
-    async def reached(served: asyncio.Future[int]) -> Client:
-        while not served.done():            # each pass is a turn of the loop: it listens soon
+    async def connect(served: asyncio.Future[int]) -> Client:
+        while not served.done():            # poll until the server listens
             with contextlib.suppress(IndexError, ConnectionRefusedError):
                 return Client(*await asyncio.open_connection("127.0.0.1", bound[0]))
             await asyncio.sleep(0)
         raise AssertionError(served)
 
     async def run() -> int:
-        served = asyncio.ensure_future(serving_module.serve(
+        served = asyncio.ensure_future(service.serve(
             config or configuration(*free_ports(1))))
         if act is not None:
-            client = await reached(served)
+            client = await connect(served)
             await act(nodes[0], client)
-            assert await client.rest() == b""
+            assert await client.read_to_end() == b""
             client.writer.close()
         return await asyncio.wait_for(served, 20)
 
@@ -339,21 +341,21 @@ def serve(monkeypatch: pytest.MonkeyPatch, act: Any, config: Any = None) -> tupl
     try:
         return uvloop.run(run()), nodes[0] if nodes else None
     finally:
-        for number, handler in before:          # uvloop leaves the ones of a closed loop
+        for number, handler in before:          # uvloop leaves its handlers installed
             signal.signal(number, handler)
 
 
 def test_graceful_stop(monkeypatch: pytest.MonkeyPatch) -> None:
     async def act(node: FakeNode, client: Client) -> None:
-        assert (await client.ask(request(b"PUT", b"/kv/k", body=b"v"))).json == {"revision": 1}
+        assert (await client.fetch(request(b"PUT", b"/kv/k", body=b"v"))).json == {"revision": 1}
         node.driver.hold = True
         client.send(request(b"PUT", b"/kv/k", body=b"v"))
-        while not node.driver.submitted:      # noqa: ASYNC110 - each pass is one turn of the loop
+        while not node.driver.submitted:      # noqa: ASYNC110 - polls once per loop iteration
             await asyncio.sleep(0)
         os.kill(os.getpid(), signal.SIGTERM)
-        await client.turns(20)
+        await client.run_loop(20)
         node.driver.release()
-        assert (await client.answer()).json == {"revision": 2}
+        assert (await client.response()).json == {"revision": 2}
 
     status, node = serve(monkeypatch, act)
     assert status == 0
@@ -362,21 +364,22 @@ def test_graceful_stop(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_second_signal_stops_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     async def act(node: FakeNode, client: Client) -> None:
-        assert (await client.ask(get(b"/kv/k"))).status == 404
+        assert (await client.fetch(get(b"/kv/k"))).status == 404
         node.driver.hold = True
         client.send(request(b"PUT", b"/kv/k", body=b"v"))
-        while not node.driver.submitted:      # noqa: ASYNC110 - each pass is one turn of the loop
+        while not node.driver.submitted:      # noqa: ASYNC110 - polls once per loop iteration
             await asyncio.sleep(0)
         os.kill(os.getpid(), signal.SIGINT)
-        await client.turns(20)
+        await client.run_loop(20)
         os.kill(os.getpid(), signal.SIGINT)
 
     assert serve(monkeypatch, act)[0] == 0
 
 
-def test_fatal_error(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
+def test_fatal_error_is_logged_once_and_exits_with_1(monkeypatch: pytest.MonkeyPatch,
+                                                     caplog: pytest.LogCaptureFixture) -> None:
     async def act(node: FakeNode, client: Client) -> None:
-        assert (await client.ask(get(b"/kv/k"))).status == 404
+        assert (await client.fetch(get(b"/kv/k"))).status == 404
         node.failed.set_exception(StorageError("the disk failed a sync"))
 
     assert serve(monkeypatch, act)[0] == 1
@@ -384,7 +387,8 @@ def test_fatal_error(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureF
     assert lines == ["the disk failed a sync"]
 
 
-def test_taken_port(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
+def test_port_in_use_exits_with_2(monkeypatch: pytest.MonkeyPatch,
+                                  caplog: pytest.LogCaptureFixture) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         assert serve(monkeypatch, None, configuration(port))[0] == 2

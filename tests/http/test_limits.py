@@ -1,13 +1,12 @@
-"""Every limit at its edge, on every route: one below, at it, and one above.
+"""Boundary tests for every limit on every route: one below, at the limit, and one above.
 
-Whatever a node accepts, all nodes apply, snapshot, back up, restore and replay after kill -9.
+Whatever a node accepts must also survive replication, snapshots, backup, restore and kill -9.
 """
 from __future__ import annotations
 
 import json
 import tracemalloc
 import zlib
-from base64 import b64encode
 from collections.abc import Callable, Iterator
 from decimal import Decimal
 from itertools import count
@@ -22,6 +21,7 @@ from dengine._security.tokens import ADMIN_TOKEN_FILE
 from dengine._server.http.handler import MAX_JSON_VALUES, check_json_size
 from dengine.errors import RequestError, TooLargeError
 from tests.etcd.clients.gateways import Gateways
+from tests.etcd.harness import b64
 from tests.released import versions
 from tests.released.test_released import unpacked
 from tests.store.test_large_values import command
@@ -33,20 +33,16 @@ NUMBERS = count()
 Route = Callable[[str, str], Answer]
 
 
-def b64(text: str) -> str:
-    return b64encode(text.encode()).decode()
-
-
 def post(port: int, path: str, body: Any, **headers: str) -> Answer:
     return request(port, "POST", path, json.dumps(body).encode(), headers, timeout=30)
 
 
-def once() -> dict[str, str]:
+def idempotency_header() -> dict[str, str]:
     return {"Idempotency-Key": str(next(NUMBERS)).rjust(255, "k")}
 
 
 def routes(http: int, etcd: int) -> dict[str, Route]:
-    """Every way to write a key, with everything that adds bytes to its command."""
+    """Return every way to write a key, including each option that enlarges the command."""
     lease = post(http, "/leases", {"ttl": 3600}).json["id"]
     token = request(http, "PUT", f"/kv/l/lock@{lease}", b"").json["revision"]
 
@@ -59,35 +55,36 @@ def routes(http: int, etcd: int) -> dict[str, Route]:
 
     return {
         "put": put(""),
-        "all": put(f"?ttl=3600&lock=l&token={token}", lambda: {**once(), "If-None-Match": "*"}),
+        "all": put(f"?ttl=3600&lock=l&token={token}",
+                   lambda: {**idempotency_header(), "If-None-Match": "*"}),
         "etcd": lambda key, value: post(etcd, "/v3/kv/put", {**pair(key, value), "lease": lease}),
-        "fence": put(f"?ttl=3600&lock=l&token={token}", once),
-        "condition": put("", lambda: {**once(), "If-None-Match": "*"}),
-        "lease": put(f"?lease={lease}", once),
+        "fence": put(f"?ttl=3600&lock=l&token={token}", idempotency_header),
+        "condition": put("", lambda: {**idempotency_header(), "If-None-Match": "*"}),
+        "lease": put(f"?lease={lease}", idempotency_header),
         "post": lambda key, value: post(http, "/kv", {"key": key, "value": value, "ttl": 3600}),
         "txn": lambda key, value: post(http, "/txn", {"then": [{"txn": {"then": [
-            {"put": {"key": key, "value": value}}]}}]}, **once()),
+            {"put": {"key": key, "value": value}}]}}]}, **idempotency_header()),
         "etcd txn": lambda key, value: post(etcd, "/v3/kv/txn", {"success": [
             {"request_put": pair(key, value)}]}),
     }
 
 
-def write_at_edges(ways: dict[str, Route], key_bytes: int, value_bytes: int) -> dict[bytes, int]:
-    """Returns the checksum of each value that was accepted."""
+def write_at_edges(writers: dict[str, Route], key_bytes: int, value_bytes: int) -> dict[bytes, int]:
+    """Write around the size limits and return the checksum of each accepted value."""
     accepted = {}
-    for name, write in ways.items():
+    for name, write in writers.items():
         for more_key, more_value in ((-1, -1), (0, 0), (1, 0), (0, 1)):
             key = f"e{next(NUMBERS)}".ljust(key_bytes + more_key, "k")
             value = "v" * (value_bytes + more_value)
-            answer = write(key, value)
+            response = write(key, value)
             if max(more_key, more_value) <= 0:
-                assert answer.status == 200, (name, answer.body)
+                assert response.status == 200, (name, response.body)
                 accepted[key.encode()] = zlib.crc32(value.encode())
                 continue
             limit = key_bytes if more_key else value_bytes
-            assert answer.status == (400 if "etcd" in name else 413), (name, answer.body)
-            assert b"%d" % limit in answer.body, (name, answer.body)
-            assert b"%d" % (limit + 1) in answer.body, (name, answer.body)
+            assert response.status == (400 if "etcd" in name else 413), (name, response.body)
+            assert b"%d" % limit in response.body, (name, response.body)
+            assert b"%d" % (limit + 1) in response.body, (name, response.body)
     return accepted
 
 
@@ -95,7 +92,7 @@ def checksums(source: Any, **more: str) -> dict[bytes, int]:
     return {key: zlib.crc32(source.get(key, **more)) for key in list(source.keys("e", **more))}
 
 
-def check_survives(cluster: Cluster, accepted: dict[bytes, int], where: Path) -> None:
+def check_survives(cluster: Cluster, accepted: dict[bytes, int], directory: Path) -> None:
     def check_nodes() -> None:
         for node in cluster.nodes.values():
             with dengine.Client(f"http://127.0.0.1:{node.http}", timeout=30) as client:
@@ -109,27 +106,28 @@ def check_survives(cluster: Cluster, accepted: dict[bytes, int], where: Path) ->
         check_nodes()
         for node in cluster.nodes.values():
             assert request(node.health, "POST", "/admin/snapshot", timeout=30).status == 200
-    command("backup", f"http://127.0.0.1:{cluster.nodes[1].health}", where / "saved")
-    command("restore", where / "saved", where / "restored")
-    with dengine.open(where / "restored") as store:
+    command("backup", f"http://127.0.0.1:{cluster.nodes[1].health}", directory / "saved")
+    command("restore", directory / "saved", directory / "restored")
+    with dengine.open(directory / "restored") as store:
         assert checksums(store) == accepted
 
 
-def largest_transaction(port: int, value_bytes: int, near: int, refusal: int) -> dict[bytes, int]:
-    """Sends transactions with an Idempotency-Key around the size that a command may have."""
+def largest_transaction(port: int, value_bytes: int, near: int,
+                        rejection_status: int) -> dict[bytes, int]:
+    """Send transactions with an Idempotency-Key around the maximum command size."""
     accepted, statuses = {}, []
     for size in (near + more for more in EDGE):
         values = {"e-first": "x" * value_bytes, f"e-{size:09}": "y" * size}
         statuses.append(post(port, "/txn", {"then": [
             {"put": {"key": key, "value": value}} for key, value in values.items()]},
-            **once()).status)
+            **idempotency_header()).status)
         if statuses[-1] == 200:
             accepted |= {key.encode(): zlib.crc32(value.encode()) for key, value in values.items()}
-    assert statuses == [200, 200, refusal]
+    assert statuses == [200, 200, rejection_status]
     return accepted
 
 
-# Headers of the command, its Idempotency-Key, the branches and two steps; their keys; the time.
+# Bytes for the command header, Idempotency-Key, branches, two operations, two keys, and timestamp.
 OVERHEAD = 25 + 24 + 16 + 2 * 20 + 7 + 11 + 8
 
 
@@ -155,34 +153,34 @@ class Nodes(Gateways):
 
 
 @pytest.mark.long
-def test_the_highest_limits_through_a_follower(tmp_path: Path) -> None:
+def test_maximum_limits_through_a_follower(tmp_path: Path) -> None:
     with Nodes(tmp_path, {}, 16 * MIB) as cluster:
         i = cluster.follower()
-        ways = routes(cluster.nodes[i].http, cluster.ports[i])
-        accepted = write_at_edges({"all": ways["all"]}, 4096, 16 * MIB)
+        writers = routes(cluster.nodes[i].http, cluster.ports[i])
+        accepted = write_at_edges({"all": writers["all"]}, 4096, 16 * MIB)
         for more, status in zip(EDGE, (200, 200, 400), strict=True):    # replaced below
-            assert ways["etcd"]("e-first", "v" * (16 * MIB + more)).status == status
+            assert writers["etcd"]("e-first", "v" * (16 * MIB + more)).status == status
         accepted |= largest_transaction(cluster.nodes[i].http, 16 * MIB, MIB // 2 - OVERHEAD, 413)
         check_survives(cluster, accepted, tmp_path)
 
 
 @pytest.mark.long
-def test_the_limits_of_level_2_beside_the_released_version(tmp_path: Path) -> None:
+def test_version_2_limits_in_a_mixed_version_cluster(tmp_path: Path) -> None:
     if not versions.is_built("72aac04"):
         pytest.skip("`make released` builds that version")
     with Nodes(tmp_path, {3: versions.RELEASED["72aac04"]}, MIB) as cluster:
         i = cluster.follower()
         port = cluster.nodes[i].http
         eventually("level 2", lambda: post(port, "/txn", {}).status == 200, 10)
-        ways = routes(port, cluster.ports[i])
-        # With a condition too, the key is in the command twice, and that needs level 3.
-        assert ways.pop("all")("k" * 4096, "v" * MIB).status == 501
-        accepted = write_at_edges(ways, 4096, MIB)
+        writers = routes(port, cluster.ports[i])
+        # A condition repeats the key in the command, which requires cluster version 3.
+        assert writers.pop("all")("k" * 4096, "v" * MIB).status == 501
+        accepted = write_at_edges(writers, 4096, MIB)
         accepted |= largest_transaction(port, MIB, 4096 + 256 - OVERHEAD, 501)
-        # Level 2 refuses by its estimate, on every node.
-        steps = [{"put": {"key": "e-estimate", "value": "v" * 100_000}},
-                 *[{"get": {"key": "none"}}] * 200]
-        assert post(port, "/txn", {"then": steps}).status == 413
+        # Cluster version 2 rejects by estimated size, on every node.
+        operations = [{"put": {"key": "e-estimate", "value": "v" * 100_000}},
+                      *[{"get": {"key": "none"}}] * 200]
+        assert post(port, "/txn", {"then": operations}).status == 413
         assert request(port, "GET", "/limits").json["level"] == 2
         check_survives(cluster, accepted, tmp_path)
 
@@ -203,8 +201,8 @@ def test_configured_limits_hold_on_every_route(small: Cluster, tmp_path: Path) -
     http, etcd = ports(small)
     check_survives(small, write_at_edges(routes(http, etcd), 100, 1000), tmp_path)
     for branch in ("then", "otherwise"):
-        answer = post(http, "/txn", {branch: [{"add": {"key": "k" * 101}}]})
-        assert (answer.status, answer.json["code"]) == (413, "key_too_large")
+        response = post(http, "/txn", {branch: [{"add": {"key": "k" * 101}}]})
+        assert (response.status, response.json["code"]) == (413, "key_too_large")
     assert post(etcd, "/v3/lock/lock", {"name": b64("k" * 99)}).json["code"] == 3
 
 
@@ -220,17 +218,18 @@ def test_limits_hold_with_access_control(tmp_path: Path) -> None:
 def test_long_results_are_streamed(small: Cluster) -> None:
     port = ports(small)[0]
     request(port, "PUT", "/kv/zeros", bytes(1000))
-    answer = post(port, "/txn", {"then": [{"items": {"prefix": "zeros"}}] * 100})
-    assert answer.headers["Transfer-Encoding"] == "chunked"
-    assert [each["items"][0]["value"] for each in answer.json["results"]] == ["\0" * 1000] * 100
+    response = post(port, "/txn", {"then": [{"items": {"prefix": "zeros"}}] * 100})
+    assert response.headers["Transfer-Encoding"] == "chunked"
+    assert [each["items"][0]["value"] for each in response.json["results"]] == ["\0" * 1000] * 100
 
 
-def test_the_size_of_a_body(small: Cluster) -> None:
-    for port, path, refusal in zip(ports(small), ("/txn", "/v3/kv/txn"), (413, 400), strict=True):
-        answers = [request(port, "POST", path, b"{}".ljust(MIB + more)) for more in EDGE]
-        assert [answer.status for answer in answers] == [200, 200, refusal]
-        assert b"has 1048577 bytes, and http.max_body_bytes is 1048576" in answers[2].body
-    assert (answers[2].json["code"], "too large" in answers[2].json["message"]) == (3, True)
+def test_body_size_limit(small: Cluster) -> None:
+    routes_and_statuses = zip(ports(small), ("/txn", "/v3/kv/txn"), (413, 400), strict=True)
+    for port, path, rejection_status in routes_and_statuses:
+        responses = [request(port, "POST", path, b"{}".ljust(MIB + more)) for more in EDGE]
+        assert [response.status for response in responses] == [200, 200, rejection_status]
+        assert b"has 1048577 bytes, and http.max_body_bytes is 1048576" in responses[2].body
+    assert (responses[2].json["code"], "too large" in responses[2].json["message"]) == (3, True)
 
 
 @pytest.mark.parametrize("depth", [8, 70, 400, 900, 5000])
@@ -240,8 +239,9 @@ def test_deep_json_is_a_bad_request(small: Cluster, depth: int) -> None:
             (http, "/txn", '{"then":[{"txn":', "}]}"), (http, "/txn", '{"then":', "}"),
             (etcd, "/v3/kv/range", '{"key":', "}"),
             (etcd, "/v3/kv/txn", '{"success":[{"request_txn":', "}]}")):
-        answer = request(port, "POST", path, (opening * depth + "{}" + closing * depth).encode())
-        assert answer.status == (501 if (path, depth) == ("/v3/kv/txn", 8) else 400), answer.body
+        response = request(port, "POST", path, (opening * depth + "{}" + closing * depth).encode())
+        expected = 501 if (path, depth) == ("/v3/kv/txn", 8) else 400
+        assert response.status == expected, response.body
 
 
 def test_json_values_are_counted_before_they_are_decoded(small: Cluster) -> None:
@@ -270,7 +270,7 @@ def test_no_response_may_be_cached(small: Cluster) -> None:
 @pytest.mark.parametrize(("host", "status"), [
     ("[zz]", 400), ("[1.2.3.4]", 400), ("[:::]:80", 400), (f"[{'1:' * 40}:1]", 400),
     ("[::1]:80", 200), ("[::ffff:1.2.3.4]", 200), ("[fe80::1%25eth0]", 200)])
-def test_brackets_in_host_hold_an_ipv6_address(small: Cluster, host: str, status: int) -> None:
+def test_bracketed_host_must_be_an_ipv6_address(small: Cluster, host: str, status: int) -> None:
     assert request(ports(small)[0], "GET", "/limits", None, {"Host": host}).status == status
 
 
@@ -286,17 +286,18 @@ def test_base64_may_have_line_breaks(small: Cluster) -> None:
 @pytest.mark.parametrize("removal", [{"delete": {"key": "q/1"}},
                                      {"delete_range": {"prefix": "q/", "limit": 1}},
                                      {"txn": {"then": [{"delete": {"key": "q/1"}}]}}])
-def test_what_a_transaction_returns_is_counted_exactly(tmp_path: Path, removal: Any) -> None:
+def test_transaction_result_size_is_counted_exactly(tmp_path: Path, removal: Any) -> None:
     """The deletion moves a large value to the head of the range."""
-    steps = [removal, *[{"items": {"prefix": "q/", "limit": 1}}] * 33, {"get": {"key": "rest"}}]
+    operations = [removal, *[{"items": {"prefix": "q/", "limit": 1}}] * 33,
+                  {"get": {"key": "rest"}}]
     with dengine.open(tmp_path, strategy="MemFirst") as store:
         for more in EDGE:
             store.update({"q/1": "small", "q/2": bytes(MIB - 4), "rest": bytes(33 + more)})
             if more <= 0:
-                assert store.txn(then=steps).succeeded
+                assert store.txn(then=operations).succeeded
             else:
                 with pytest.raises(TooLargeError):
-                    store.txn(then=steps)
+                    store.txn(then=operations)
             assert ("q/1" in store) == (more > 0)
         digest = store.pin().digest()
     with dengine.open(tmp_path, strategy="MemFirst") as store:
@@ -304,21 +305,21 @@ def test_what_a_transaction_returns_is_counted_exactly(tmp_path: Path, removal: 
         assert store.pin().digest() == digest
 
 
-def test_a_transaction_below_its_limits_is_applied(tmp_path: Path) -> None:
-    """Its puts lie in none of the ranges that it reads or deletes."""
-    steps: list[Any] = []
+def test_transaction_within_the_limits_is_applied(tmp_path: Path) -> None:
+    """The puts are outside all ranges that the transaction reads or deletes."""
+    operations: list[Any] = []
     for i in range(2000):
-        steps += [{"put": {"key": f"p{i}", "value": bytes(4000)}}, {"get": {"key": f"p{i}"}},
-                  {"delete_range": {"prefix": "none"}}, {"count": {"prefix": "n"}},
-                  {"add": {"key": "n"}}]
+        operations += [{"put": {"key": f"p{i}", "value": bytes(4000)}}, {"get": {"key": f"p{i}"}},
+                       {"delete_range": {"prefix": "none"}}, {"count": {"prefix": "n"}},
+                       {"add": {"key": "n"}}]
     with dengine.open(tmp_path, strategy="MemFirst") as store:
-        assert (store.txn(then=steps).results or [])[-4:] == [bytes(4000), 0, 1, 2000]
+        assert (store.txn(then=operations).results or [])[-4:] == [bytes(4000), 0, 1, 2000]
         with pytest.raises(RequestError, match="not an integer"):
-            store.txn(then=[*steps[:-1], {"add": {"key": "p0"}}])
+            store.txn(then=[*operations[:-1], {"add": {"key": "p0"}}])
         assert store["n"] == b"2000"
 
 
-def test_level_2_applies_by_its_estimate_and_withholds_huge_results(tmp_path: Path) -> None:
+def test_version_2_uses_estimates_and_omits_huge_results(tmp_path: Path) -> None:
     with dengine.open(unpacked("72aac04", tmp_path, "level2") / "level2") as store:
         store.put("q/1", "small")
         store.put("q/2", bytes(MIB))
@@ -334,17 +335,17 @@ def test_level_2_applies_by_its_estimate_and_withholds_huge_results(tmp_path: Pa
     -2**63 - 1, 2**64, pytest.param(10**5000, id="huge"), float("nan"), float("inf"),
     Decimal("NaN"), True, pytest.param("9" * 100_000, id="text"),
     pytest.param([0] * 100_000, id="list")])
-def test_a_number_out_of_range_is_named(wrong: Any) -> None:
+def test_error_names_the_out_of_range_number(wrong: Any) -> None:
     put = {"key": "k", "value": "v"}
-    steps = {"ttl": {"put": {**put, "ttl": wrong}}, "lease": {"put": {**put, "lease": wrong}},
-             "n": {"add": {"key": "k", "n": wrong}}, "limit": {"keys": {"limit": wrong}},
-             **{name: {"txn": {"compare": [{"prefix": "k", name: {">": wrong}}]}}
+    operations = {"ttl": {"put": {**put, "ttl": wrong}}, "lease": {"put": {**put, "lease": wrong}},
+                  "n": {"add": {"key": "k", "n": wrong}}, "limit": {"keys": {"limit": wrong}},
+                  **{name: {"txn": {"compare": [{"prefix": "k", name: {">": wrong}}]}}
                 for name in ("revision", "version", "created", "count", "newest")}}
     tracemalloc.start()
     try:
-        for name, step in steps.items():
+        for name, operation in operations.items():
             with pytest.raises(RequestError, match=rf"^in then\[0\].*: {name} must be .{{1,200}}$"):
-                build_txn([], [step], [])
+                build_txn([], [operation], [])
         assert tracemalloc.get_traced_memory()[1] < MIB
     finally:
         tracemalloc.stop()

@@ -1,4 +1,4 @@
-"""A running node does what its own description says, whatever somebody else's tool asks of it."""
+"""Use Schemathesis to check that a running node conforms to its OpenAPI description."""
 from __future__ import annotations
 
 from collections.abc import Iterator
@@ -16,9 +16,9 @@ from tests.support.cluster import Cluster
 
 EXAMPLES = 40
 SCHEMA = schemathesis.openapi.from_file(description().decode())
-# No schema says that two parameters belong together, or that an Idempotency-Key is used once.
-SAID_IN_WORDS = [positive_data_acceptance]
-# A watch ends when its client goes, which this tool does not do.
+# A schema cannot express that parameters depend on each other or that keys must be unique.
+EXCLUDED_CHECKS = [positive_data_acceptance]
+# /watch is excluded because Schemathesis would wait forever for the stream to end.
 OPERATIONS = {f"{o.ok().method.upper()} {o.ok().path}": o.ok()
               for o in SCHEMA.exclude(path="/watch").get_all_operations()}
 
@@ -33,11 +33,11 @@ def url(tmp_path_factory: Any) -> Iterator[str]:
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", OPERATIONS)
-def test_a_node_does_what_its_description_says(name: str, url: str) -> None:
+def test_node_conforms_to_the_openapi_description(name: str, url: str) -> None:
     @seed(24)
     @settings(max_examples=EXAMPLES, deadline=None, database=None, phases=[Phase.generate],
               suppress_health_check=list(HealthCheck))
     @given(OPERATIONS[name].as_strategy())
-    def ask(case: Case) -> None:
-        case.call_and_validate(base_url=url, excluded_checks=SAID_IN_WORDS)
-    ask()
+    def check(case: Case) -> None:
+        case.call_and_validate(base_url=url, excluded_checks=EXCLUDED_CHECKS)
+    check()

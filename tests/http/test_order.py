@@ -1,4 +1,4 @@
-"""Values, order of answers, back-pressure, and what the node's outcomes look like."""
+"""Value encoding, response order, back-pressure, and the mapping of outcomes to responses."""
 import asyncio
 import base64
 import contextlib
@@ -20,21 +20,21 @@ def test_value_as_json_and_raw(value: bytes) -> None:
     async def test(server: Server) -> None:
         server.driver.put(b"v", value)
         async with server.client() as client:
-            answer = await client.ask(get(b"/kv/v"))
-            body = answer.json
+            response = await client.fetch(get(b"/kv/v"))
+            body = response.json
             try:
                 assert body == {"value": value.decode()}
             except UnicodeDecodeError:
                 assert body == {"value_base64": base64.b64encode(value).decode()}
-            assert answer.headers["etag"] == '"2"'
-            assert answer.headers["dengine-revision"] == "2"
-            assert answer.headers["vary"] == "accept"
-            raw = await client.ask(get(b"/kv/v", b"Accept: application/octet-stream"))
-            assert raw.headers["etag"] == '"02"', "its own, and the same number to clients"
+            assert response.headers["etag"] == '"2"'
+            assert response.headers["dengine-revision"] == "2"
+            assert response.headers["vary"] == "accept"
+            raw = await client.fetch(get(b"/kv/v", b"Accept: application/octet-stream"))
+            assert raw.headers["etag"] == '"02"', "a distinct ETag with the same numeric value"
             assert raw.body == value
-            head = await client.ask(request(b"HEAD", b"/kv/v"), bare=True)
-            assert head.headers["content-length"] == str(len(answer.body))
-            assert (await client.ask(request(b"HEAD", b"/none"), bare=True)).status == 404
+            head = await client.fetch(request(b"HEAD", b"/kv/v"), no_body=True)
+            assert head.headers["content-length"] == str(len(response.body))
+            assert (await client.fetch(request(b"HEAD", b"/none"), no_body=True)).status == 404
 
     serving(test)
 
@@ -43,21 +43,21 @@ def test_writes() -> None:
     async def test(server: Server) -> None:
         async with server.client() as client:
             body = json.dumps({"key": "ключ/1", "value": "v"}).encode()
-            answer = await client.ask(request(b"POST", b"/kv", body=body))
-            assert answer.json == {"revision": 2}
-            assert answer.headers["etag"] == '"2"'
+            response = await client.fetch(request(b"POST", b"/kv", body=body))
+            assert response.json == {"revision": 2}
+            assert response.headers["etag"] == '"2"'
             path = b"/kv/%D0%BA%D0%BB%D1%8E%D1%87/1"
-            assert (await client.ask(get(path))).json == {"value": "v"}
-            answer = await client.ask(request(b"PUT", path, b'If-Match: "2"', body=b"w"))
-            assert answer.json == {"revision": 3}
-            conflict = await client.ask(request(b"PUT", path, b'If-Match: "2"', body=b"x"))
+            assert (await client.fetch(get(path))).json == {"value": "v"}
+            response = await client.fetch(request(b"PUT", path, b'If-Match: "2"', body=b"w"))
+            assert response.json == {"revision": 3}
+            conflict = await client.fetch(request(b"PUT", path, b'If-Match: "2"', body=b"x"))
             assert (conflict.status, conflict.json["revision"]) == (412, 3)
-            answer = await client.ask(request(b"DELETE", path, b"If-Match: *"))
-            assert answer.json == {"revision": 4, "deleted": 1}
-            assert (await client.ask(request(b"DELETE", path))).json == {
+            response = await client.fetch(request(b"DELETE", path, b"If-Match: *"))
+            assert response.json == {"revision": 4, "deleted": 1}
+            assert (await client.fetch(request(b"DELETE", path))).json == {
                 "revision": 4, "deleted": 0}
-            answer = await client.ask(request(b"PUT", path, b"If-None-Match: *", body=b"y"))
-            assert answer.json == {"revision": 5}
+            response = await client.fetch(request(b"PUT", path, b"If-None-Match: *", body=b"y"))
+            assert response.json == {"revision": 5}
         assert server.http.requests()["delete", 200, "ok"] == 2
         assert server.http.requests()["put", 412, "conflict"] == 1
 
@@ -75,18 +75,18 @@ def test_outcomes(status: int, method: bytes, expected: tuple[int, str]) -> None
             client.send(request(method, b"/kv/a"))
             await server.eventually(lambda: server.driver.submitted == 1)
             server.driver.fail(status)
-            answer = await client.answer()
-            assert (answer.status, answer.code) == expected
+            response = await client.response()
+            assert (response.status, response.code) == expected
 
     serving(test, default_policy=0)
 
 
-def test_node_that_refuses() -> None:
+def test_failed_node_returns_503() -> None:
     async def test(server: Server) -> None:
         server.driver.error = RuntimeError("gone")
         async with server.client() as client:
-            answer = await client.ask(put(b"k", b"v"))
-            assert (answer.status, answer.code) == (503, "stopped")
+            response = await client.fetch(put(b"k", b"v"))
+            assert (response.status, response.code) == (503, "stopped")
 
     serving(test)
 
@@ -99,7 +99,7 @@ def test_lease_is_checked_again_after_the_copy() -> None:
             client.send(get(b"/kv/a"))
             await server.eventually(lambda: server.driver.submitted == 1)
             server.driver.release()
-            assert (await client.answer()).json == {"value": "one"}
+            assert (await client.response()).json == {"value": "one"}
 
     serving(test)
 
@@ -110,9 +110,9 @@ def test_pipeline_keeps_order_and_reads_its_writes() -> None:
             client.send(b"".join(
                 put(b"k", b"%d" % i) + get(b"/kv/k") + get(b"/none") for i in range(500)))
             for i in range(500):
-                assert (await client.answer()).json == {"revision": i + 2}
-                assert (await client.answer()).json == {"value": str(i)}
-                assert (await client.answer()).status == 404
+                assert (await client.response()).json == {"revision": i + 2}
+                assert (await client.response()).json == {"value": str(i)}
+                assert (await client.response()).status == 404
 
     serving(test)
 
@@ -127,18 +127,18 @@ def test_reads_overlap_and_writes_wait() -> None:
             client.send(get(b"/kv/0") + get(b"/kv/1") + get(b"/kv/2") + put(b"1", b"new")
                         + get(b"/kv/1"))
             await server.eventually(lambda: driver.submitted == 3)
-            driver.release([2, 1])                # answered out of order: nothing is written yet
-            await client.turns()
+            driver.release([2, 1])                # completed out of order, so nothing is sent yet
+            await client.run_loop()
             assert driver.submitted == 1
             driver.release()
             for i in range(3):
-                assert (await client.answer()).json == {"value": str(i)}
-            await server.eventually(lambda: driver.submitted == 1)    # the write, alone
+                assert (await client.response()).json == {"value": str(i)}
+            await server.eventually(lambda: driver.submitted == 1)    # only the write
             driver.release()
-            assert (await client.answer()).json == {"revision": 5}
+            assert (await client.response()).json == {"revision": 5}
             await server.eventually(lambda: driver.submitted == 1)
             driver.release()
-            assert (await client.answer()).json == {"value": "new"}
+            assert (await client.response()).json == {"value": "new"}
 
     serving(test, default_policy=0)
 
@@ -150,12 +150,12 @@ def test_pipeline_depth_is_bounded() -> None:
         async with server.client() as client:
             client.send(get(b"/kv/k") * 5000)
             await server.eventually(lambda: server.driver.submitted >= 64)
-            await client.turns(50)
+            await client.run_loop(50)
             assert server.driver.submitted < 64 + 4096 // len(get(b"/kv/k")) + 1
             server.driver.hold = False
             server.driver.release()
             for _ in range(5000):
-                assert (await client.answer()).json == {"value": "v"}
+                assert (await client.response()).json == {"value": "v"}
 
     serving(test, default_policy=0)
 
@@ -169,32 +169,32 @@ def test_client_that_never_reads(policy: int) -> None:
             client.reader._transport.pause_reading()            # type: ignore[attr-defined]
             client.send(get(b"/kv/big") * 64)
             await server.eventually(lambda: any(server.http.requests().values()))
-            await client.turns(200)
-            answered = sum(server.http.requests().values())
-            assert answered <= 3                                # the rest is not even read
+            await client.run_loop(200)
+            completed = sum(server.http.requests().values())
+            assert completed <= 3                                # the rest is not even read
             async with server.client() as other:
-                assert (await other.ask(get(b"/kv/a"))).status == 200
+                assert (await other.fetch(get(b"/kv/a"))).status == 200
             client.reader._transport.resume_reading()           # type: ignore[attr-defined]
             for _ in range(64):
-                assert len((await client.answer()).body) == 12 + 6 * (1 << 20)
+                assert len((await client.response()).body) == 12 + 6 * (1 << 20)
 
     serving(test, default_policy=policy)
 
 
-def test_clients_that_never_read_cost_little_memory_and_nobody_s_time() -> None:
-    """Large answers are written as they are taken; what was begun waits for others."""
+def test_clients_that_never_read_use_little_memory_and_block_no_one() -> None:
+    """Large responses are encoded only as fast as the client reads them."""
     async def test(server: Server) -> None:
         server.driver.put(b"big", b"\x01" * (1 << 20))            # 6 MiB as JSON
         async with contextlib.AsyncExitStack() as stack:
-            rude = [await stack.enter_async_context(server.client()) for _ in range(20)]
+            stalled = [await stack.enter_async_context(server.client()) for _ in range(20)]
             other = await stack.enter_async_context(server.client())
-            for client in rude:
+            for client in stalled:
                 client.reader._transport.pause_reading()        # type: ignore[attr-defined]
                 client.send(get(b"/kv/big") * 8)
-            await client.turns(200)
-            assert (await other.ask(get(b"/kv/a"))).status == 200
+            await client.run_loop(200)
+            assert (await other.fetch(get(b"/kv/a"))).status == 200
             waiting = [t.get_write_buffer_size() for t in server.transports]
-            assert max(waiting) > 0, "they do not read"
+            assert max(waiting) > 0, "the responses must be backed up"
             assert max(waiting) < 200_000
 
     serving(test)
@@ -207,18 +207,18 @@ def test_others_are_served_between_the_requests_of_a_long_pipeline() -> None:
             other = await stack.enter_async_context(server.client())
             for client in busy:
                 client.send(get(b"/kv/none") * 1000)
-            assert (await other.ask(get(b"/kv/a"))).status == 200
-            answered = server.http.requests()["get", 404, "key_not_found"]
-            assert answered < 10_000, "of 20,000"
+            assert (await other.fetch(get(b"/kv/a"))).status == 200
+            completed = server.http.requests()["get", 404, "key_not_found"]
+            assert completed < 10_000, "of 20,000"
             for client in busy:
                 for _ in range(1000):
-                    assert (await client.answer()).status == 404
+                    assert (await client.response()).status == 404
 
     serving(test)
 
 
-def test_a_client_that_reads_slowly_gets_all() -> None:
-    """It takes several times as long as an idle connection may."""
+def test_slow_reader_gets_the_whole_response() -> None:
+    """Reading takes several times the idle timeout."""
     async def test(server: Server) -> None:
         server.driver.put(b"big", b"x" * (2 << 20))
         async with server.client() as client:
@@ -249,7 +249,7 @@ def test_client_that_never_reads_is_dropped() -> None:
 
 
 @pytest.mark.parametrize("broken", [False, True])
-def test_client_that_leaves_with_requests_in_flight(broken: bool) -> None:
+def test_client_disconnects_with_requests_in_flight(broken: bool) -> None:
     async def test(server: Server) -> None:
         server.driver.hold = True
         async with server.client() as client:
@@ -261,19 +261,19 @@ def test_client_that_leaves_with_requests_in_flight(broken: bool) -> None:
             await server.eventually(lambda: server.http.connections == 0)
         server.driver.release()
         await server.eventually(lambda: server.http.connections == 0)
-        assert server.driver.revision == 2                        # applied all the same
+        assert server.driver.revision == 2                        # the write is still applied
         assert server.driver.submitted == 0
 
     serving(test)
 
 
-def test_half_closed_client_gets_its_answers() -> None:
+def test_half_closed_client_gets_its_responses() -> None:
     async def test(server: Server) -> None:
         async with server.client() as client:
             client.send(put(b"k", b"v") + get(b"/kv/k") + b"GET /kv")
             client.writer.write_eof()
-            assert (await client.answer()).json == {"revision": 2}
-            rest = await client.rest()
+            assert (await client.response()).json == {"revision": 2}
+            rest = await client.read_to_end()
             assert rest.endswith(b'{"value":"v"}')
 
     serving(test)
@@ -283,16 +283,16 @@ def test_continue() -> None:
     async def test(server: Server) -> None:
         async with server.client() as client:
             head = request(b"PUT", b"/kv/k", b"Expect: 100-continue", b"Content-Length: 1")
-            assert (await client.ask(head)).status == 100
-            assert (await client.ask(b"v")).json == {"revision": 2}
+            assert (await client.fetch(head)).status == 100
+            assert (await client.fetch(b"v")).json == {"revision": 2}
             server.driver.hold = True                             # also behind an unfinished write
             client.send(put(b"k", b"v") + head)
             await server.eventually(lambda: server.driver.submitted == 1)
             server.driver.hold = False
             server.driver.release()
-            assert (await client.answer()).json == {"revision": 3}
-            assert (await client.answer()).status == 100
-            assert (await client.ask(b"v")).json == {"revision": 4}
+            assert (await client.response()).json == {"revision": 3}
+            assert (await client.response()).status == 100
+            assert (await client.fetch(b"v")).json == {"revision": 4}
 
     serving(test)
 
@@ -301,24 +301,24 @@ def test_drain() -> None:
     async def test(server: Server) -> None:
         server.driver.hold = True
         async with server.client() as idle, server.client() as busy:
-            assert (await idle.ask(get(b"/kv/a"))).status == 200
+            assert (await idle.fetch(get(b"/kv/a"))).status == 200
             busy.send(put(b"k", b"v") + put(b"k", b"w") + get(b"/kv/k"))
             await server.eventually(lambda: server.driver.submitted == 1)
             drained = server.http.drain()
-            assert await idle.rest() == b""
+            assert await idle.read_to_end() == b""
             assert not drained.done()
             server.driver.release()
-            assert (await busy.answer()).json == {"revision": 2}
-            assert (await busy.answer()).code == "stopped", "it was not begun, and hears so"
-            last = await busy.answer()
+            assert (await busy.response()).json == {"revision": 2}
+            assert (await busy.response()).code == "stopped", "the write must not have started"
+            last = await busy.response()
             assert (last.json, last.headers["connection"]) == ({"value": "v"}, "close")
-            assert await busy.rest() == b""
+            assert await busy.read_to_end() == b""
             await asyncio.wait_for(drained, 10)
 
     serving(test, grace_ms=50)
 
 
-def test_the_last_answer_says_so_although_its_request_is_not_begun_any_more() -> None:
+def test_last_response_has_connection_close_even_if_rejected() -> None:
     async def test(server: Server) -> None:
         server.driver.hold = True
         async with server.client() as client:
@@ -326,27 +326,27 @@ def test_the_last_answer_says_so_although_its_request_is_not_begun_any_more() ->
             await server.eventually(lambda: server.driver.submitted == 1)
             server.http.drain()
             server.driver.release()
-            assert "connection" not in (await client.answer()).headers
-            last = await client.answer()
+            assert "connection" not in (await client.response()).headers
+            last = await client.response()
             assert (last.code, last.headers["connection"]) == ("stopped", "close")
-            assert await client.rest() == b""
+            assert await client.read_to_end() == b""
 
     serving(test, grace_ms=5000)
 
 
 @pytest.mark.parametrize("sent", [b"", b"PUT /kv/k HTTP/1.1\r\nHo", put(b"k", b"v")[:-1]])
-def test_who_keeps_a_connection_loses_no_request_when_the_node_stops(sent: bytes) -> None:
-    """Idle, or in the middle of a request: it is answered, and told to go elsewhere."""
+def test_keep_alive_client_loses_no_request_during_shutdown(sent: bytes) -> None:
+    """Whether idle or mid-request, the client gets a response with `Connection: close`."""
     async def test(server: Server) -> None:
         async with server.client() as client:
-            assert "connection" not in (await client.ask(get(b"/kv/a"))).headers
+            assert "connection" not in (await client.fetch(get(b"/kv/a"))).headers
             client.send(sent)
-            await client.turns()
+            await client.run_loop()
             drained = server.http.drain()
-            await client.turns()
-            answer = await client.ask(put(b"k", b"v")[len(sent):])
-            assert (answer.json, answer.headers["connection"]) == ({"revision": 2}, "close")
-            assert await client.rest() == b""
+            await client.run_loop()
+            response = await client.fetch(put(b"k", b"v")[len(sent):])
+            assert (response.json, response.headers["connection"]) == ({"revision": 2}, "close")
+            assert await client.read_to_end() == b""
             await asyncio.wait_for(drained, 10)
 
     serving(test)

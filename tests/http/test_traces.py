@@ -1,4 +1,4 @@
-"""Spans for the requests of clients: whose children they are, and what they say."""
+"""Server spans for client requests: their parents and attributes."""
 import asyncio
 from typing import Any
 
@@ -17,7 +17,7 @@ TRACEPARENT = b"traceparent: 00-%b-%b-01" % (TRACE.encode(), PARENT.encode())
 
 
 class Traced:
-    """Spans that ended, the oldest first."""
+    """Collects finished spans, oldest first."""
 
     def __init__(self) -> None:
         self.exporter = InMemorySpanExporter()
@@ -35,18 +35,18 @@ class Traced:
         return self.take()
 
 
-def about(span: ReadableSpan) -> dict[str, Any]:
+def attributes_of(span: ReadableSpan) -> dict[str, Any]:
     return dict(span.attributes or {})
 
 
-def test_a_request_is_a_child_of_the_span_that_it_names() -> None:
+def test_request_span_is_a_child_of_its_traceparent() -> None:
     traced = Traced()
 
     async def test(server: Server) -> None:
         async with server.client() as client:
-            assert (await client.ask(get(b"/kv/a", TRACEPARENT))).status == 200
+            assert (await client.fetch(get(b"/kv/a", TRACEPARENT))).status == 200
             (read,) = await traced.next(server)
-            assert (await client.ask(
+            assert (await client.fetch(
                 request(b"PUT", b"/kv/a?ttl=5", TRACEPARENT, body=b"v"))).status == 200
             commit, write = await traced.next(server, 2)
         for span, name in ((read, "GET /kv/{key}"), (write, "PUT /kv/{key}")):
@@ -56,7 +56,7 @@ def test_a_request_is_a_child_of_the_span_that_it_names() -> None:
             assert f"{span.context.trace_id:032x}" == TRACE
             assert f"{span.parent.span_id:016x}" == PARENT
             assert span.status.status_code == StatusCode.UNSET
-        assert about(write) == {
+        assert attributes_of(write) == {
             "http.request.method": "PUT", "url.path": "/kv/a", "url.query": "ttl=5",
             "url.scheme": "http", "http.route": "/kv/{key}", "http.response.status_code": 200,
             "server.address": "x"}
@@ -68,8 +68,8 @@ def test_a_request_is_a_child_of_the_span_that_it_names() -> None:
     serving(test, trace=traced.spans)
 
 
-def test_requests_in_a_row_have_a_span_each_whoever_answers_them() -> None:
-    """One that waits for others, one for a handler, one that is wrong, one without a head."""
+def test_each_pipelined_request_gets_a_span() -> None:
+    """Covers queued, handler-served and invalid requests. Unparsable input gets no span."""
     traced = Traced()
 
     async def test(server: Server) -> None:
@@ -82,23 +82,24 @@ def test_requests_in_a_row_have_a_span_each_whoever_answers_them() -> None:
             server.driver.hold = False
             server.driver.release()
             for status in (200, 200, 200, 404, 400, 400):
-                assert (await client.answer()).status == status
+                assert (await client.response()).status == status
             spans = await traced.next(server, 6)
-        assert {(span.name, about(span).get("http.response.status_code")) for span in spans} == {
+        assert {(span.name, attributes_of(span).get("http.response.status_code"))
+                for span in spans} == {
             ("commit", None), ("POST /kv", 200), ("GET /kv/{key}", 200), ("GET /kv", 200),
             ("GET", 404), ("PUT /kv/{key}", 400)}
 
     serving(test, trace=traced.spans)
 
 
-def test_what_a_node_cannot_do_is_an_error_and_so_is_a_client_that_left() -> None:
+def test_server_errors_and_disconnects_mark_the_span_as_failed() -> None:
     traced = Traced()
 
     async def test(server: Server) -> None:
-        asked = asyncio.Event()
+        started = asyncio.Event()
 
         async def never(_: object) -> Response:
-            asked.set()
+            started.set()
             await asyncio.Event().wait()
             return Response()
 
@@ -108,24 +109,25 @@ def test_what_a_node_cannot_do_is_an_error_and_so_is_a_client_that_left() -> Non
             client.send(request(b"DELETE", b"/kv/a"))
             await server.eventually(lambda: server.driver.submitted == 1)
             server.driver.fail(3)                 # not proposed
-            assert (await client.answer()).status == 503
+            assert (await client.response()).status == 503
             _, refused = await traced.next(server, 2)
             client.send(request(b"POST", b"/txn", body=b""))
-            await asked.wait()
+            await started.wait()
             server.transports[0].abort()        # as when the client resets the connection
             (left,) = await traced.next(server)
-        assert about(refused)["error.type"] == "not_proposed"
-        assert about(left)["error.type"] == "client_gone"
-        assert "http.response.status_code" not in about(left)
+        assert attributes_of(refused)["error.type"] == "not_proposed"
+        assert attributes_of(left)["error.type"] == "client_gone"
+        assert "http.response.status_code" not in attributes_of(left)
         assert refused.status.status_code == left.status.status_code == StatusCode.ERROR
 
     serving(test, trace=traced.spans)
 
 
-def test_every_path_has_a_route_and_no_route_has_a_key() -> None:
+def test_every_path_maps_to_a_route_without_its_key() -> None:
     async def test(server: Server) -> None:
         for path in server.table:
-            assert route_of(path if path in FIXED_ROUTES else f"{path}x?y=/") in {*ROUTES.values(), path}
+            target = path if path in FIXED_ROUTES else f"{path}x?y=/"
+            assert route_of(target) in {*ROUTES.values(), path}
 
     assert [route_of(path) for path in ("/kv/a%2Fb", "/kv/a/b", "/leases/renew", "/leases/7", "/x",
                                         "/", "", "kv")] == [
@@ -133,7 +135,7 @@ def test_every_path_has_a_route_and_no_route_has_a_key() -> None:
     serving(test)
 
 
-def test_a_tracestate_in_several_fields_is_combined() -> None:
+def test_multiple_tracestate_headers_are_combined() -> None:
     traced = Traced()
     fields = [tuple(line.split(b": ")) for line in (
         TRACEPARENT, b"tracestate: a=1", b"Tracestate: b=2,c=3")]

@@ -1,4 +1,4 @@
-"""One trace through a program, its client and a node, as a collector of OpenTelemetry gets it."""
+"""Follow one trace from an application through its client and a node to an OTLP collector."""
 import os
 import re
 import socket
@@ -16,7 +16,7 @@ from opentelemetry.proto.trace.v1.trace_pb2 import Span
 
 from tests.support.cluster import ROOT, Cluster, eventually
 
-# As a user writes it; sys.argv has the address of a node.
+# A typical user program. Its argument is the address of a node.
 PROGRAM = textwrap.dedent("""
     import asyncio, sys
     from opentelemetry import trace
@@ -46,7 +46,7 @@ PROGRAM = textwrap.dedent("""
 
 
 class Collector(ThreadingHTTPServer):
-    """Takes OTLP over HTTP."""
+    """A minimal OTLP/HTTP collector."""
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), Export)
@@ -68,11 +68,11 @@ class Export(BaseHTTPRequestHandler):
         self.end_headers()
 
     def log_message(self, *_: object) -> None:
-        """Nobody reads it."""
+        """Suppress the access log."""
 
 
 def send_to(port: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """And to nowhere else, whatever the environment of the tests says."""
+    """Export spans only to this port, ignoring any OTEL_* variables in the environment."""
     for name in [name for name in os.environ if name.startswith("OTEL_")]:
         monkeypatch.delenv(name)
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_ENDPOINT", f"http://127.0.0.1:{port}")
@@ -90,35 +90,35 @@ def collector(monkeypatch: pytest.MonkeyPatch) -> Iterator[Collector]:
         thread.join()
 
 
-def test_a_trace_goes_through_the_client_and_the_node(collector: Collector, tmp_path: Path) -> None:
+def test_trace_spans_the_client_and_the_node(collector: Collector, tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, settings={"tracing.enabled": True}) as cluster:
         url = f"http://127.0.0.1:{cluster.nodes[1].http}"
         environment = {**os.environ, "PYTHONPATH": str(ROOT), "OTEL_SERVICE_NAME": "shop"}
         subprocess.run([sys.executable, "-c", PROGRAM, url], env=environment, check=True)
         eventually("the node's spans", lambda: len(collector.spans.get("dengine", [])) == 5, 10.0)
-    ours, theirs = collector.spans["shop"], collector.spans["dengine"]
-    (work,) = (span for span in ours if span.name == "work")
-    assert {span.trace_id for span in (*ours, *theirs)} == {work.trace_id}
-    calls = {span.span_id: span for span in ours if span is not work}
+    client_spans, node_spans = collector.spans["shop"], collector.spans["dengine"]
+    (work,) = (span for span in client_spans if span.name == "work")
+    assert {span.trace_id for span in (*client_spans, *node_spans)} == {work.trace_id}
+    calls = {span.span_id: span for span in client_spans if span is not work}
     assert {span.parent_span_id for span in calls.values()} == {work.span_id}
-    answers = {span.span_id: span for span in theirs if span.name != "commit"}
-    assert sorted((calls[span.parent_span_id].name, span.name) for span in answers.values()) == [
+    served = {span.span_id: span for span in node_spans if span.name != "commit"}
+    assert sorted((calls[span.parent_span_id].name, span.name) for span in served.values()) == [
         ("GET /kv/{key}",) * 2, ("PUT /kv/{key}",) * 2, ("PUT /kv/{key}",) * 2]
-    assert [answers[span.parent_span_id].name for span in theirs if span.name == "commit"] == [
+    assert [served[span.parent_span_id].name for span in node_spans if span.name == "commit"] == [
         "PUT /kv/{key}"] * 2
     (conflict,) = (span for span in calls.values() if span.status.code == 2)
-    said = {a.key: a.value for a in conflict.attributes}
-    assert said["error.type"].string_value == "ConflictError"
-    assert said["http.response.status_code"].int_value == 412
-    assert said["url.full"].string_value == f"{url}/kv/k"
+    attributes = {a.key: a.value for a in conflict.attributes}
+    assert attributes["error.type"].string_value == "ConflictError"
+    assert attributes["http.response.status_code"].int_value == 412
+    assert attributes["url.full"].string_value == f"{url}/kv/k"
 
 
-@pytest.mark.parametrize(("module", "propagators", "says"), [
+@pytest.mark.parametrize(("module", "propagators", "expected"), [
     ("opentelemetry", "baggage",
      r"tracing.enabled = true: no module named .*; pip install 'dengine\[tracing\]'"),
-    ("unrelated", "pigeon", "an OTEL_.* environment variable names an unknown component: .*pigeon")])
-def test_what_tracing_needs_is_named(tmp_path: Path, module: str, propagators: str,
-                                     says: str) -> None:
+    ("unrelated", "pigeon", "an OTEL_.* unknown component: .*pigeon")])
+def test_error_names_the_missing_tracing_component(tmp_path: Path, module: str, propagators: str,
+                                                   expected: str) -> None:
     code = f"""if True:
         import contextlib, sys
         sys.modules[{module!r}] = None
@@ -128,15 +128,15 @@ def test_what_tracing_needs_is_named(tmp_path: Path, module: str, propagators: s
     done = subprocess.run([sys.executable, "-c", code], text=True, capture_output=True,
                           env={**os.environ, "OTEL_PROPAGATORS": propagators, "PYTHONPATH":
                                str(ROOT)}, cwd=tmp_path)
-    assert re.search(f"ConfigError: {says}", done.stderr)
+    assert re.search(f"ConfigError: {expected}", done.stderr)
 
 
-def test_a_collector_that_is_not_there_holds_up_no_stop(
+def test_unreachable_collector_does_not_delay_shutdown(
         monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    with socket.socket() as refuses:
-        refuses.bind(("127.0.0.1", 0))              # and does not listen
-        send_to(refuses.getsockname()[1], monkeypatch)
+    with socket.socket() as closed_port:
+        closed_port.bind(("127.0.0.1", 0))              # bound but not listening
+        send_to(closed_port.getsockname()[1], monkeypatch)
         with Cluster(tmp_path, 1, settings={"tracing.enabled": True}) as cluster:
             assert cluster.put(1, "k", "v").status == 200
-            assert cluster.terminate(1) == 0        # or it fails after 10 s
+            assert cluster.terminate(1) == 0        # fails after 10 s
             assert "spans: " in cluster.nodes[1].log.read_text()

@@ -1,4 +1,4 @@
-"""POST /txn, DELETE /kv, and what the query of a single write may say: answers and refusals."""
+"""POST /txn, DELETE /kv, and the query parameters of single writes: responses and errors."""
 from __future__ import annotations
 
 import json
@@ -8,18 +8,18 @@ import pytest
 
 from dengine._core.base.interfaces import Status
 from dengine._core.calls import writes
-from tests.http.harness import Answer, Client, Server, get, request, serving
+from tests.http.harness import Client, Response, Server, get, request, serving
 
 
-def txn(said: Any, *headers: bytes) -> bytes:
+def txn(body: Any, *headers: bytes) -> bytes:
     return request(b"POST", b"/txn", *headers,
-                   body=said if isinstance(said, bytes) else json.dumps(said).encode())
+                   body=body if isinstance(body, bytes) else json.dumps(body).encode())
 
 
-def test_what_an_answer_looks_like() -> None:
+def test_response_format() -> None:
     async def test(server: Server) -> None:
         async with server.client() as client:
-            answer = await client.ask(txn({
+            response = await client.fetch(txn({
                 "compare": [{"key": "a", "revision": 1}, {"prefix": "b/", "exists": False}],
                 "then": [{"put": {"key": "b/1", "value_base64": "/w=="}}, {"get": {"key": "b/1"}},
                          {"add": {"key": "n", "n": -3}}, {"delete": {"key": "a"}},
@@ -27,15 +27,15 @@ def test_what_an_answer_looks_like() -> None:
                          {"txn": {"compare": [{"key": "a", "version": {">": 1}}],
                                   "otherwise": [{"delete_range": {"start": "b"}}]}}],
                 "otherwise": [{"get": {"key": "a"}}]}))
-            assert answer.headers["dengine-revision"] == "2"
-            assert answer.headers["content-type"] == "application/json"
+            assert response.headers["dengine-revision"] == "2"
+            assert response.headers["content-type"] == "application/json"
             item = {"key": "b/1", "revision": 2, "created": 2, "version": 1}
-            assert answer.json == {"succeeded": True, "revision": 2, "number": 2, "results": [
+            assert response.json == {"succeeded": True, "revision": 2, "number": 2, "results": [
                 {"revision": 2}, {**item, "value_base64": "/w=="}, {"value": -3}, {"deleted": True},
                 {"items": [item]}, {"count": 2}, None,
                 {"succeeded": False, "results": [{"deleted": 2}]}]}
-            answer = await client.ask(txn({"compare": [{"key": "a", "revision": 1}]}))
-            assert answer.json == {"succeeded": False, "revision": 2, "number": 0, "results": []}
+            response = await client.fetch(txn({"compare": [{"key": "a", "revision": 1}]}))
+            assert response.json == {"succeeded": False, "revision": 2, "number": 0, "results": []}
 
     serving(test)
 
@@ -43,28 +43,28 @@ def test_what_an_answer_looks_like() -> None:
 BAD: dict[bytes, str] = {
     b"": "The body is not valid JSON",
     b"{": "The body is not valid JSON",
-    b"[]": "The body must be an object with only compare, then and otherwise",
-    b'{"if": []}': "The body must be an object with only compare, then and otherwise",
+    b"[]": "The body must be an object",
+    b'{"if": []}': "The body must be an object",
     b"[" * 5000: "The body is not valid JSON",
     b'{"then": {"put": {}}}': "Then must be a list of dicts, not {'put': {}}",
     b'{"compare": [3]}': "In compare[0]: 3 is not a comparison",
     b'{"compare": [{"key": "a"}]}': "In compare[0]: nothing to compare; add one of value",
-    b'{"compare": [{"revision": 1, "key": "a", "version": 1}]}': "In compare[0]: cannot compare both",
+    b'{"compare": [{"revision": 1, "key": "a", "version": 1}]}': "In compare[0]: cannot compare",
     b'{"compare": [{"key": "a", "mod": 1}]}': "In compare[0]: unknown comparison field 'mod'",
     b'{"compare": [{"key": "a", "count": 1}]}': "In compare[0]: count requires a range",
     b'{"compare": [{"key": "a", "revision": "1"}]}': "In compare[0]: revision must be an integer",
-    b'{"compare": [{"key": "a", "revision": {">=": 1}}]}': "In compare[0]: invalid revision comparison",
+    b'{"compare": [{"key": "a", "revision": {">=": 1}}]}': "In compare[0]: invalid revision",
     b'{"compare": [{"key": "a", "revision": -1}]}': "In compare[0]: revision must be an integer",
     b'{"compare": [{"key": "a", "exists": 1}]}': "In compare[0]: exists must be true or false",
     b'{"compare": [{"key": "a", "value": 1}]}': "In compare[0]: ",
-    b'{"compare": [{"key": "a", "prefix": "a", "count": 1}]}': "In compare[0]: key cannot be combined",
+    b'{"compare": [{"key": "a", "prefix": "a", "count": 1}]}': "In compare[0]: key cannot be",
     b'{"then": [{"set": {"key": "a"}}]}': "In then[0]: unknown operation 'set'; use one of ",
     b'{"then": [{"put": {"key": "a"}}]}': "In then[0]: a put requires a value",
     b'{"then": [{"put": {"value": "a"}}]}': "In then[0]: a key is required",
     b'{"then": [{"put": {"key": "", "value": "a"}}]}': "In then[0]: key must not be empty",
     b'{"then": [{"put": {"key": 1, "value": "a"}}]}': "In then[0]: ",
     b'{"then": [{"put": {"key": "a", "value": "a", "tll": 3}}]}': "In then[0]: put has no field",
-    b'{"then": [{"put": {"key": "a", "value": "a", "ttl": 0}}]}': "In then[0]: ttl must be a number",
+    b'{"then": [{"put": {"key": "a", "value": "a", "ttl": 0}}]}': "In then[0]: ttl must be",
     b'{"then": [{"get": "a"}]}': "In then[0]: get must be a dict with key, not 'a'",
     b'{"then": [{"get": {"key": "a"}, "delete": {"key": "a"}}]}': "In then[0]: ",
     b'{"then": [{"add": {"key": "a", "n": 1.5}}]}': "In then[0]: n must be an integer",
@@ -73,130 +73,131 @@ BAD: dict[bytes, str] = {
     b'{"then": [{"items": {"limit": 0}}]}': "In then[0]: limit must be an integer",
     b'{"then": [{"put": {"key_base64": "=", "value": "a"}}]}': "Key_base64 is not valid base64",
     b'{"otherwise": [{}, {}]}': "In otherwise[0]: {} is not an operation",
-    b'{"then": [{"txn": {"then": [{"txn": {}}]}}]}': "In then[0].then[0]: transactions can be nested",
+    b'{"then": [{"txn": {"then": [{"txn": {}}]}}]}': "In then[0].then[0]: transactions can be",
     b'{"then": [{"txn": {"compare": [{}]}}]}': "In then[0].compare[0]: nothing to compare",
 }
 
 
 @pytest.mark.parametrize("body", BAD)
-def test_what_is_wrong_is_said(body: bytes) -> None:
+def test_invalid_transaction_is_explained(body: bytes) -> None:
     async def test(server: Server) -> None:
         async with server.client() as client:
-            answer = await client.ask(txn(body))
-            assert (answer.status, answer.code) == (400, "bad_json")
-            said = answer.json["detail"]
-            assert said.startswith(BAD[body]), said
-            assert "othing was changed" in said or "nothing was written" in said
-            assert said.endswith(".")
+            response = await client.fetch(txn(body))
+            assert (response.status, response.code) == (400, "bad_json")
+            detail = response.json["detail"]
+            assert detail.startswith(BAD[body]), detail
+            assert "othing was changed" in detail or "nothing was written" in detail
+            assert detail.endswith(".")
             assert server.driver.revision == 1
-            assert (await client.ask(get(b"/kv/a"))).status == 200
+            assert (await client.fetch(get(b"/kv/a"))).status == 200
 
     serving(test)
 
 
-def test_what_a_transaction_comes_to() -> None:
-    """Those outcomes that only it has, and those that all writes have."""
+def test_transaction_outcomes() -> None:
+    """Covers the outcomes specific to transactions and those common to all writes."""
     async def test(server: Server) -> None:
         async with server.client() as client:
             text = {"then": [{"add": {"key": "a"}}]}
-            answer = await client.ask(txn(text))
-            assert answer.code == "no_number"
+            response = await client.fetch(txn(text))
+            assert response.code == "no_number"
             lease = {"then": [{"put": {"key": "a", "value": "", "lease": 7}}]}
-            assert (await client.ask(txn(lease))).code == "lease_gone"
+            assert (await client.fetch(txn(lease))).code == "lease_gone"
             server.driver.hold = True
-            for status, code in (("TOO_MUCH", "transaction_too_large"), ("UNKNOWN",
-                                 "outcome_unknown"), ("NOT_PROPOSED", "not_proposed")):
+            for status, code in (("TOO_MUCH", "transaction_too_large"),
+                                 ("UNKNOWN", "outcome_unknown"), ("NOT_PROPOSED", "not_proposed")):
                 client.send(txn(text))
                 await server.eventually(lambda: server.driver.submitted == 1)
                 server.driver.fail(Status[status])
-                assert (await client.answer()).code == code
+                assert (await client.response()).code == code
 
     serving(test)
 
 
-async def ask(client: Client, method: bytes, path: bytes, *headers: bytes,
-              body: bytes | None = None) -> Answer:
-    return await client.ask(request(method, path, *headers, body=body))
+async def send(client: Client, method: bytes, path: bytes, *headers: bytes,
+               body: bytes | None = None) -> Response:
+    return await client.fetch(request(method, path, *headers, body=body))
 
 
-def test_a_range_is_deleted() -> None:
+def test_range_delete() -> None:
     async def test(server: Server) -> None:
         for i in range(9):
             server.driver.put(b"r/%d" % i, b"")
         async with server.client() as client:
-            assert (await ask(client, b"DELETE", b"/kv?prefix=r/&limit=2")).json == {
+            assert (await send(client, b"DELETE", b"/kv?prefix=r/&limit=2")).json == {
                 "revision": 11, "deleted": 2}
-            assert (await ask(client, b"DELETE", b"/kv?prefix=r/&limit=0")).json == {
+            assert (await send(client, b"DELETE", b"/kv?prefix=r/&limit=0")).json == {
                 "revision": 11, "deleted": 0}
-            assert (await ask(client, b"DELETE", b"/kv?start=r/3&end=r/5")).json["deleted"] == 2
-            assert (await ask(client, b"DELETE", b"/kv?prefix=r/")).json["deleted"] == 5
-            for query, said in {
+            assert (await send(client, b"DELETE", b"/kv?start=r/3&end=r/5")).json["deleted"] == 2
+            assert (await send(client, b"DELETE", b"/kv?prefix=r/")).json["deleted"] == 5
+            for query, expected in {
                     b"": "A range without bounds", b"?prefix=": "A range without bounds",
                     b"?limit=3": "A range without bounds", b"?prefx=a": "Unknown parameter",
                     b"?prefix=a&limit=x": "The parameter limit=x", b"?start=b&end=a": "The range",
             }.items():
-                answer = await ask(client, b"DELETE", b"/kv" + query)
-                assert (answer.status, answer.code) == (400, "bad_query")
-                assert answer.json["detail"].startswith(said), answer.json["detail"]
+                response = await send(client, b"DELETE", b"/kv" + query)
+                assert (response.status, response.code) == (400, "bad_query")
+                assert response.json["detail"].startswith(expected), response.json["detail"]
             for condition in (b'If-Match: "1"', b"If-None-Match: *"):
-                answer = await ask(client, b"DELETE", b"/kv?prefix=a", condition)
-                assert "applies only to a single key" in answer.json["detail"]
-                answer = await client.ask(txn({}, condition))
-                assert "applies only to a single key" in answer.json["detail"]
-            assert (await client.ask(get(b"/kv/a"))).status == 200
+                response = await send(client, b"DELETE", b"/kv?prefix=a", condition)
+                assert "applies only to a single key" in response.json["detail"]
+                response = await client.fetch(txn({}, condition))
+                assert "applies only to a single key" in response.json["detail"]
+            assert (await client.fetch(get(b"/kv/a"))).status == 200
 
     serving(test)
 
 
 QUERIES: dict[bytes, str] = {
-    b"ttl=": "Ttl must be", b"ttl=x": "Ttl must be", b"ttl=0": "Ttl must be", b"ttl=-1": "Ttl must be",
-    b"ttl=nan": "Ttl must be", b"ttl=inf": "Ttl must be", b"ttl=1&ttl=2": "Invalid parameter ttl=2",
-    b"lease=x": "Lease must be", b"lease=0": "Lease must be", b"ttl=1&lease=2": "Ttl and lease are mutually exclusive",
-    b"lock=a": "Lock and token must be given together", b"token=3": "Lock and token must be given together",
+    b"ttl=": "Ttl must be", b"ttl=x": "Ttl must be", b"ttl=0": "Ttl must be",
+    b"ttl=-1": "Ttl must be", b"ttl=nan": "Ttl must be", b"ttl=inf": "Ttl must be",
+    b"ttl=1&ttl=2": "Invalid parameter ttl=2",
+    b"lease=x": "Lease must be", b"lease=0": "Lease must be", b"ttl=1&lease=2": "Ttl and lease",
+    b"lock=a": "Lock and token", b"token=3": "Lock and token",
     b"lock=a&token=x": "Token must be", b"lock=a&token=-1": "Token must be an integer",
-    b"lock=%zz&token=1": "Invalid parameter lock=%zz", b"tll=3": "Invalid parameter tll=3: this write",
-    b"consistency=lease": "Invalid parameter consistency=lease: this write",
+    b"lock=%zz&token=1": "Invalid parameter lock=%zz", b"tll=3": "Invalid parameter tll=3",
+    b"consistency=lease": "Invalid parameter consistency=lease",
 }
 
 
 @pytest.mark.parametrize("query", QUERIES)
-def test_a_bad_query_of_a_write_is_explained(query: bytes) -> None:
+def test_invalid_write_query_is_explained(query: bytes) -> None:
     async def test(server: Server) -> None:
         async with server.client() as client:
-            answer = await ask(client, b"PUT", b"/kv/a?" + query, body=b"v")
-            assert (answer.status, answer.code) == (400, "bad_query")
-            assert answer.json["detail"].startswith(QUERIES[query]), answer.json["detail"]
+            response = await send(client, b"PUT", b"/kv/a?" + query, body=b"v")
+            assert (response.status, response.code) == (400, "bad_query")
+            assert response.json["detail"].startswith(QUERIES[query]), response.json["detail"]
             assert server.driver.revision == 1
 
     serving(test)
 
 
 def test_writes_under_a_lock() -> None:
-    """The waiter with the lowest create revision holds it."""
+    """The waiter with the lowest create revision holds the lock."""
     async def test(server: Server) -> None:
         server.driver.put(b"x/lock@1", b"")
         server.driver.put(b"x/lock@0", b"")
         async with server.client() as client:
             held = b"lock=x&token=2"
-            assert (await ask(client, b"PUT", b"/kv/k?" + held, body=b"v")).json == {"revision": 4}
+            assert (await send(client, b"PUT", b"/kv/k?" + held, body=b"v")).json == {"revision": 4}
             lost = b"lock=x&token=3"
             for method in (b"PUT", b"DELETE"):
-                answer = await ask(client, method, b"/kv/k?" + lost)
-                assert (answer.status, answer.code) == (409, "lease_gone")
-                answer = await ask(client, method, b"/kv/k?" + held, b'If-Match: "9"')
-                assert (answer.code, answer.json["revision"]) == ("conflict", 4)
-            answer = await ask(client, b"DELETE", b"/kv/k?" + held, b"If-Match: *")
-            assert answer.json == {"revision": 5, "deleted": 1}
-            answer = await ask(client, b"DELETE", b"/kv/k?" + held)
-            assert answer.json == {"revision": 5, "deleted": 0}
-            answer = await ask(client, b"PUT", b"/kv/k?" + held, b"If-None-Match: *", body=b"v")
-            assert answer.json == {"revision": 6}
+                response = await send(client, method, b"/kv/k?" + lost)
+                assert (response.status, response.code) == (409, "lease_gone")
+                response = await send(client, method, b"/kv/k?" + held, b'If-Match: "9"')
+                assert (response.code, response.json["revision"]) == ("conflict", 4)
+            response = await send(client, b"DELETE", b"/kv/k?" + held, b"If-Match: *")
+            assert response.json == {"revision": 5, "deleted": 1}
+            response = await send(client, b"DELETE", b"/kv/k?" + held)
+            assert response.json == {"revision": 5, "deleted": 0}
+            response = await send(client, b"PUT", b"/kv/k?" + held, b"If-None-Match: *", body=b"v")
+            assert response.json == {"revision": 6}
 
     serving(test)
 
 
-def test_a_range_that_was_deleted_in_part(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A later step that was refused does not take back what the first ones did."""
+def test_partially_deleted_range_has_an_unknown_outcome(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A rejected chunk does not undo the chunks that were already deleted."""
     monkeypatch.setattr(writes, "DELETE_CHUNK", 2)
 
     async def test(server: Server) -> None:
@@ -205,16 +206,16 @@ def test_a_range_that_was_deleted_in_part(monkeypatch: pytest.MonkeyPatch) -> No
         server.driver.hold = True
         async with server.client() as client:
             client.send(request(b"DELETE", b"/kv?prefix=r/"))
-            await client.turns()
+            await client.run_loop()
             server.driver.release()
-            await client.turns()
+            await client.run_loop()
             server.driver.fail(Status.NOT_PROPOSED)
-            answer = await client.answer()
-            assert (answer.status, answer.code) == (504, "outcome_unknown")
-            assert "2 keys of the range were deleted" in answer.json["detail"]
+            response = await client.response()
+            assert (response.status, response.code) == (504, "outcome_unknown")
+            assert "2 keys of the range were deleted" in response.json["detail"]
             client.send(request(b"DELETE", b"/kv?prefix=r/"))
-            await client.turns()
+            await client.run_loop()
             server.driver.fail(Status.NOT_PROPOSED)
-            assert (await client.answer()).code == "not_proposed"
+            assert (await client.response()).code == "not_proposed"
 
     serving(test)

@@ -1,4 +1,4 @@
-"""GET /watch: what a stream says, when it ends, and what is refused."""
+"""GET /watch: the event stream, when it ends, and invalid requests."""
 from __future__ import annotations
 
 import asyncio
@@ -16,17 +16,17 @@ from dengine._core.http.server import HttpServer
 from dengine._core.node import status
 from dengine._server.http.routes import Routes
 from dengine._server.http.watch import WatchHandler
-from tests.http.harness import PATIENCE_S, Client, Server, get, request
+from tests.http.harness import TIMEOUT_S, Client, Server, get, request
 
-MOST = 3                    # watches at once
+MAX_WATCHES = 3                    # concurrent watches
 
 
 class Node(Server):
-    """A real node instead of a fake turn; of a Server it has what speaks to clients."""
+    """A Server that is backed by a real engine and serves only /watch."""
 
-    def __init__(self, engine: Engine, beat_s: float, **limits: int) -> None:
+    def __init__(self, engine: Engine, heartbeat_s: float, **limits: int) -> None:
         self.engine = engine
-        self.watching = WatchHandler(engine, MOST, beat_s)
+        self.watching = WatchHandler(engine, MAX_WATCHES, heartbeat_s)
         self.http = HttpServer(engine.driver, find=Routes({"/watch": {"GET": self.watching}}).find,
                                default_policy=2, **limits)
         self.transports = []
@@ -44,13 +44,13 @@ class Node(Server):
 
 
 class Stream:
-    """The events of an answer, without its chunks."""
+    """Reads server-sent events from a chunked response."""
 
     def __init__(self, client: Client) -> None:
         self.client, self.text = client, b""
 
     async def begin(self) -> Stream:
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             head = (await self.client.reader.readuntil(b"\r\n\r\n")).decode().lower()
         assert head.startswith("http/1.1 200 ")
         for line in ("content-type: text/event-stream", "x-accel-buffering: no",
@@ -59,8 +59,8 @@ class Stream:
         return self
 
     async def next(self) -> bytes:
-        """Up to the next empty line; b"": that was all."""
-        async with asyncio.timeout(PATIENCE_S):
+        """Return the next event, or b"" at the end of the stream."""
+        async with asyncio.timeout(TIMEOUT_S):
             while b"\n\n" not in self.text:
                 size = int(await self.client.reader.readline(), 16)
                 self.text += (await self.client.reader.readexactly(size + 2))[:size]
@@ -70,12 +70,12 @@ class Stream:
         return event
 
 
-def serving(folder: Path, test: Callable[[Node], Awaitable[None]], beat_s: float = 3.0,
+def serving(folder: Path, test: Callable[[Node], Awaitable[None]], heartbeat_s: float = 3.0,
             history: int = 16 << 20, **limits: int) -> None:
     async def run() -> None:
         async with Engine.open(folder / "n", loop="current", overrides={
                 "watch.history_bytes": history, "raft.persistence.strategy": "MemFirst"}) as engine:
-            node = Node(engine, beat_s, **limits)
+            node = Node(engine, heartbeat_s, **limits)
             try:
                 await test(node)
             finally:
@@ -86,7 +86,7 @@ def serving(folder: Path, test: Callable[[Node], Awaitable[None]], beat_s: float
     uvloop.run(run())
 
 
-def test_what_a_stream_says(tmp_path: Path) -> None:
+def test_event_format(tmp_path: Path) -> None:
     async def test(node: Node) -> None:
         e = node.engine
         await e.put("a", 'one\n"')
@@ -106,13 +106,13 @@ def test_what_a_stream_says(tmp_path: Path) -> None:
     serving(tmp_path, test)
 
 
-def test_a_silent_stream_moves_the_last_event_id(tmp_path: Path) -> None:
+def test_heartbeats_advance_the_last_event_id(tmp_path: Path) -> None:
     async def test(node: Node) -> None:
         async with node.watch(b"key=a") as stream:
             assert await stream.next() == b"id: 0"
             await node.engine.put("b", "-")
-            while (said := await stream.next()) != b"id: 1":
-                assert said == b"id: 0"
+            while (event := await stream.next()) != b"id: 1":
+                assert event == b"id: 0"
             await node.engine.put("a", "-")
             assert (await stream.next()).startswith(b"id: 2\ndata: ")
             assert await stream.next() == b"id: 2"
@@ -121,10 +121,10 @@ def test_a_silent_stream_moves_the_last_event_id(tmp_path: Path) -> None:
                 assert await again.next() == b"id: 1"
                 assert (await again.next()).startswith(b"id: 2\ndata: ")
 
-    serving(tmp_path, test, beat_s=0.02)
+    serving(tmp_path, test, heartbeat_s=0.02)
 
 
-def test_what_is_gone_ends_the_stream_and_its_connection(tmp_path: Path) -> None:
+def test_compaction_ends_the_stream_and_its_connection(tmp_path: Path) -> None:
     async def test(node: Node) -> None:
         for _ in range(9):
             await node.engine.put("a", b"v" * 60_000)
@@ -135,10 +135,10 @@ def test_what_is_gone_ends_the_stream_and_its_connection(tmp_path: Path) -> None
             oldest = json.loads(data)["revision"]
             assert 0 < oldest < 9
             assert await stream.next() == b""
-            assert await stream.client.rest() == b""
+            assert await stream.client.read_to_end() == b""
             async with node.client() as browser:
                 browser.send(get(b"/watch?since=0", b"Last-Event-ID: 0"))
-                assert (await browser.answer()).status == 410
+                assert (await browser.response()).status == 410
             async with node.watch(b"since=%d" % oldest) as rest:
                 assert await rest.next() == b"id: %d" % oldest
                 assert (await rest.next()).startswith(b"id: %d\ndata: " % (oldest + 1))
@@ -146,72 +146,73 @@ def test_what_is_gone_ends_the_stream_and_its_connection(tmp_path: Path) -> None
     serving(tmp_path, test, history=256 << 10)
 
 
-def test_a_reader_that_is_slow_costs_its_position(tmp_path: Path) -> None:
-    """What it does not take stays in the history, which passes it by."""
+def test_slow_reader_is_not_buffered_and_gets_compacted(tmp_path: Path) -> None:
+    """Unread events stay in the shared history until they are evicted."""
     async def test(node: Node) -> None:
         async with node.watch() as slow, node.watch() as fast:
             for n in range(1, 200):
                 await node.engine.put("a", b"v" * 50_000)
-                while not (said := await fast.next()).startswith(b"id: %d\ndata: " % n):
-                    assert said == b"id: %d" % (n - 1)
+                while not (event := await fast.next()).startswith(b"id: %d\ndata: " % n):
+                    assert event == b"id: %d" % (n - 1)
             transport: Any = node.transports[0]
             assert transport.get_write_buffer_size() < 200_000
-            last, said = -1, await slow.next()
-            while said.startswith(b"id: "):
-                number = int(said[4:].partition(b"\n")[0])
-                assert number in (last, last + 1) or last == -1, "none is left out"
-                last, said = number, await slow.next()
-            assert said.startswith(b"event: compacted")
+            last, event = -1, await slow.next()
+            while event.startswith(b"id: "):
+                number = int(event[4:].partition(b"\n")[0])
+                assert number in (last, last + 1) or last == -1, "an event was skipped"
+                last, event = number, await slow.next()
+            assert event.startswith(b"event: compacted")
 
     serving(tmp_path, test, history=1 << 20)
 
 
-@pytest.mark.parametrize(("query", "says"), [
+@pytest.mark.parametrize(("query", "expected"), [
     (b"key=a&prefix=a", "cannot be combined"), (b"since=-1", "a number from 0"),
     (b"since=1e9", "a number from 0"), (b"previous=2", "must be 1 or 0"),
     (b"since=1&since=2", "given 2 times"), (b"keys=1", "unknown parameter keys"),
     (b"start=b&end=a", "end is below start"), (b"prefix=a&start=b", "start is above all keys"),
     (b"since=7", "revision 7 is in the future, the store is at 0"), (b"key=%zz", "invalid escape")])
-def test_what_is_refused(query: bytes, says: str, tmp_path: Path) -> None:
+def test_invalid_query_is_explained(query: bytes, expected: str, tmp_path: Path) -> None:
     async def test(node: Node) -> None:
         async with node.client() as client:
-            for _ in range(2):                          # the connection stays
-                answer = await client.ask(get(b"/watch?" + query))
-                assert (answer.status, answer.code) == (400, "bad_query")
-                assert says.lower() in answer.json["detail"].lower()
-            answer = await client.ask(get(b"/watch", b"Last-Event-ID: x"))
-            assert "Last-Event-ID: x is not a revision" in answer.json["detail"]
-            assert (await client.ask(request(b"POST", b"/watch", body=b""))).status == 405
+            for _ in range(2):                          # the connection stays open
+                response = await client.fetch(get(b"/watch?" + query))
+                assert (response.status, response.code) == (400, "bad_query")
+                assert expected.lower() in response.json["detail"].lower()
+            response = await client.fetch(get(b"/watch", b"Last-Event-ID: x"))
+            assert "Last-Event-ID: x is not a revision" in response.json["detail"]
+            assert (await client.fetch(request(b"POST", b"/watch", body=b""))).status == 405
 
     serving(tmp_path, test)
 
 
-def test_watches_have_a_limit_of_their_own(tmp_path: Path) -> None:
+def test_watches_have_their_own_connection_limit(tmp_path: Path) -> None:
     async def test(node: Node) -> None:
         async with node.client() as client:
             async with node.watch() as one, node.watch() as _, node.watch() as _:
-                answer = await client.ask(get(b"/watch"))
-                assert (answer.status, answer.code) == (503, "too_many_watches")
-                assert answer.headers["retry-after"] == "1"
+                response = await client.fetch(get(b"/watch"))
+                assert (response.status, response.code) == (503, "too_many_watches")
+                assert response.headers["retry-after"] == "1"
                 one.client.writer.close()
-                await node.eventually(lambda: node.watches == MOST - 1)
+                await node.eventually(lambda: node.watches == MAX_WATCHES - 1)
                 async with node.watch():
-                    assert (await client.ask(get(b"/kv/a"))).status == 404, "they take no place"
+                    # Watches do not count against max_connections.
+                    assert (await client.fetch(get(b"/kv/a"))).status == 404
             await node.eventually(lambda: node.watches == 0)
-            head = await client.ask(request(b"HEAD", b"/watch"), bare=True)
+            head = await client.fetch(request(b"HEAD", b"/watch"), no_body=True)
             assert head.status == 200
             assert node.watches == 0
 
     serving(tmp_path, test, max_connections=2)
 
 
-def test_a_node_that_stops_ends_its_streams(tmp_path: Path) -> None:
+def test_drain_ends_the_streams(tmp_path: Path) -> None:
     async def test(node: Node) -> None:
         async with node.watch() as stream:
             assert await stream.next() == b"id: 0"
             drained = node.http.drain()
             assert await stream.next() == b""
-            assert await stream.client.rest() == b""
+            assert await stream.client.read_to_end() == b""
             await drained
 
     serving(tmp_path, test)

@@ -1,4 +1,4 @@
-"""A few rounds of the fuzzer; `make fuzz` runs it for longer."""
+"""Run a few rounds of the fuzzer. `make fuzz` runs it for longer."""
 from collections import Counter
 
 import pytest

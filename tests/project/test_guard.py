@@ -1,4 +1,4 @@
-"""The guard for speed notices a planted slow-down, and an operation that is gone."""
+"""The instruction count guard detects an injected slowdown and a missing operation."""
 import json
 import sys
 from pathlib import Path
@@ -8,41 +8,42 @@ import pytest
 from tests import guard
 from tests.support.cluster import ROOT
 
-PLANTED = """
+WITH_SLOWDOWN = """
 from tests import guard
 
 count = guard.counter()
 for name, n, work in guard.compiled():
     if name == "kv get":
         count(name, n, work)
-        count("planted", n, lambda n: work(n + n // 20))
+        count("slowed", n, lambda n: work(n + n // 20))
 """
 
 
 @pytest.mark.long
 @pytest.mark.skipif(bool(why := guard.skipped()), reason=why)
-def test_a_planted_slow_down_is_noticed() -> None:
-    found = guard.counted("-c", PLANTED)
-    _, wrong = guard.compare({"kv get": found["kv get"]}, {"kv get": found["planted"]})
-    assert len(wrong) == 1, wrong
-    assert wrong[0].startswith("kv get: +")
+def test_injected_slowdown_is_detected() -> None:
+    found = guard.counted("-c", WITH_SLOWDOWN)
+    _, failures = guard.compare({"kv get": found["kv get"]}, {"kv get": found["slowed"]})
+    assert len(failures) == 1, failures
+    assert failures[0].startswith("kv get: +")
 
 
-def test_what_is_worse_or_unknown_is_wrong() -> None:
+def test_regressions_and_unmatched_operations_fail() -> None:
     before = {"a": 100.0, "b": 100.0, "c": 100.0, "gone": 1.0}
-    table, wrong = guard.compare(before, {"a": 102.9, "b": 103.1, "c": 90.0, "new": 1.0})
-    assert wrong == ["b: +3.1% instructions", "gone: only in the file", "new: only counted"]
+    table, failures = guard.compare(before, {"a": 102.9, "b": 103.1, "c": 90.0, "new": 1.0})
+    assert failures == ["b: +3.1% instructions", "gone: only in the file", "new: only counted"]
     assert "better" in table[3]
 
 
-def test_an_operation_is_what_2n_of_3n_and_n_take() -> None:
+def test_cost_is_the_difference_between_3n_and_n_iterations() -> None:
     parts = {1: 999, 2: 150, 3: 350, 4: 999, 5: 30, 6: 50, 7: 999, 8: 35, 9: 1000, 10: 999, 11: 30,
              12: 52}
     assert guard.figures("one\t10\ntwo\t1\ntwo\t1\ntwo\t1\n", parts) == {"one": 10.0, "two": 11.0}
 
 
-def test_other_tools_are_no_reason_to_fail(tmp_path: Path, monkeypatch: pytest.MonkeyPatch,
-                                           capsys: pytest.CaptureFixture[str]) -> None:
+def test_guard_is_skipped_with_a_different_toolchain(
+        tmp_path: Path, monkeypatch: pytest.MonkeyPatch,
+        capsys: pytest.CaptureFixture[str]) -> None:
     data = json.loads(guard.FILE.read_text())
     data["tools"]["compiler"] = "another"
     monkeypatch.setattr(guard, "FILE", tmp_path / "guard.json")

@@ -1,7 +1,6 @@
-"""No Python in the hot functions: the annotation of Cython, function by function.
+"""Use Cython's annotations to check that hot functions do not call the Python C API.
 
-A line that touches Python is allowed where it is the way out of an error: a raise, and the
-signature, which adds to a traceback.
+Error paths are exempt: `raise` statements, and the signature, which adds the traceback entry.
 """
 import html
 import re
@@ -18,10 +17,10 @@ HOT = {
     "base/crc": ["crc32c"],
     "disk/record": ["record_encode", "record_check"],
     "raft/wire": ["frame_check", "append_decode", "message_decode", "gather"],
-    "disk/log": ["append", "append_record", "place_for", "appended", "in_memory", "span"],
-    "disk/segments": ["holder", "measure"],
+    "disk/log": ["append", "append_record", "reserve_record", "appended", "in_memory", "span"],
+    "disk/segments": ["containing", "measure"],
     "raft/progress": ["acknowledged", "has_window", "in_flight"],
-    "raft/raft": ["on_heard", "on_durable", "advance", "confirm", "next_append", "sent",
+    "raft/raft": ["on_heard", "on_durable", "maybe_commit", "confirm", "next_append", "sent",
                   "sendable"],
     "raft/quorum": ["half_value", "quorum_value"],
     "raft/terms": ["find", "at"],
@@ -40,7 +39,7 @@ LINE = re.compile(
 
 
 def annotated(module: str, folder: Path) -> dict[int, tuple[int, str]]:
-    """Line number -> (score, text) of a module; score 0 touches no Python."""
+    """Return {line number: (score, text)} for a module. Score 0 means no Python API calls."""
     options = CompilationOptions(language_level=3, annotate=True, compiler_directives=DIRECTIVES,
                                  output_file=str(folder / "module.c"), include_path=[str(ROOT)])
     compile_single(str(CORE / f"{module}.pyx"), options=options,
@@ -51,7 +50,7 @@ def annotated(module: str, folder: Path) -> dict[int, tuple[int, str]]:
 
 
 def body(module: str, function: str) -> range:
-    """The lines of a function, its signature first."""
+    """Return the line numbers of a function, starting with its signature."""
     source = (CORE / f"{module}.pyx").read_text().splitlines()
     start = next(i for i, line in enumerate(source)
                  if re.match(rf"\s*c(p)?def .*\b{function}\(", line))
@@ -63,8 +62,8 @@ def body(module: str, function: str) -> range:
     return range(start + 1, end + 1)
 
 
-def yellow(lines: dict[int, tuple[int, str]], where: range) -> list[str]:
-    """The lines that touch Python although nothing went wrong. A release has no assertions."""
+def python_lines(lines: dict[int, tuple[int, str]], where: range) -> list[str]:
+    """Return the lines that call the Python API, except raises and debug-only assertions."""
     out, raising = [], False
     for number in where[1:]:
         score, text = lines.get(number, (0, ""))
@@ -80,6 +79,6 @@ def yellow(lines: dict[int, tuple[int, str]], where: range) -> list[str]:
 def test_hot_functions_touch_no_python(module: str, tmp_path: Path) -> None:
     lines = annotated(module, tmp_path)
     assert len(lines) > 20
-    assert any(score for score, _ in lines.values())    # the annotation was understood
+    assert any(score for score, _ in lines.values())    # the annotations were parsed
     for function in HOT[module]:
-        assert yellow(lines, body(module, function)) == [], f"{module}.{function}"
+        assert python_lines(lines, body(module, function)) == [], f"{module}.{function}"

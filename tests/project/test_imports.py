@@ -1,4 +1,4 @@
-"""What is loaded when: a client has no engine, and the package looks as if all were there."""
+"""Lazy imports: a client does not load the engine, yet every public name is available."""
 
 import json
 import subprocess
@@ -9,7 +9,7 @@ import pytest
 import dengine
 from tests.support.cluster import ROOT
 
-# Each takes tens of milliseconds or more, which a client has no use for.
+# Each takes tens of milliseconds to import, and a client needs none of them.
 HEAVY = {"uvloop", "asyncio", "http.client", "email", "ssl", "msgspec", "prometheus_client", "rich",
          "lz4", "encodings.idna", "opentelemetry"}  # fmt: skip
 
@@ -30,20 +30,20 @@ def core(modules: set[str]) -> set[str]:
     "from dengine.client import Client; Client('localhost:1').close()",
     "from dengine.cli import root; root.get_command(None, 'put')",
 ])
-def test_a_client_loads_no_engine(code: str) -> None:
+def test_client_does_not_load_the_engine(code: str) -> None:
     modules = loaded(code)
     assert not core(modules)
     assert not modules & HEAVY
 
 
-def test_an_entry_loads_one_module_of_the_core() -> None:
+def test_entry_loads_only_the_interfaces_module() -> None:
     assert core(loaded("import dengine; dengine.Entry")) == {
         "dengine._core", "dengine._core.base", "dengine._core.base.interfaces",
         "dengine._core.base.cython_runtime"}
 
 
-def test_all_is_there_when_it_is_asked_for() -> None:
-    """Also the modules that were attributes when the package still loaded them at once."""
+def test_public_names_are_loaded_on_demand() -> None:
+    """This includes submodules that were attributes when the package imported them eagerly."""
     for code in ("from dengine import *; Store, Engine, Leadership, Entry; assert open is not None",
                  "import dengine; dengine.open; dengine.Engine.open; dengine.config.load",
                  "import dengine; dengine.store.Store is dengine.Store or 1 / 0",

@@ -1,4 +1,4 @@
-"""The Makefile says what it can do, and can do what it says. Nothing is built here."""
+"""Check the Makefile's help and targets, without building anything."""
 
 import os
 import re
@@ -20,8 +20,8 @@ TARGETS = [
 
 def make(*arguments: str, directory: Path = ROOT) -> str:
     command = ["make", "--no-print-directory", "-f", str(ROOT / "Makefile"), *arguments]
-    alone = {"PATH": os.environ["PATH"]}  # these tests may run inside make
-    return subprocess.run(command, cwd=directory, env=alone, text=True, check=True,
+    environment = {"PATH": os.environ["PATH"]}  # these tests may run inside make
+    return subprocess.run(command, cwd=directory, env=environment, text=True, check=True,
                           capture_output=True).stdout
 
 
@@ -56,7 +56,7 @@ def test_clean_refuses_while_a_node_runs(tmp_path):
     assert not (tmp_path / "db").exists()
 
 
-def test_flavours_have_stamps_of_their_own(tmp_path):
+def test_each_build_flavour_has_its_own_stamp_file(tmp_path):
     for name in ("pyproject.toml", "setup.py"):
         (tmp_path / name).touch()
     for target in ("install", "test"):
@@ -67,7 +67,7 @@ def test_flavours_have_stamps_of_their_own(tmp_path):
 
 
 @pytest.mark.parametrize("target", ["start-cluster", "start-node1", "install"])
-def test_nodes_start_without_the_tools_of_tests(tmp_path: Path, target: str) -> None:
+def test_starting_nodes_does_not_install_test_tools(tmp_path: Path, target: str) -> None:
     for name in ("pyproject.toml", "setup.py"):
         (tmp_path / name).touch()
     plan = make("--dry-run", target, directory=tmp_path)
@@ -75,5 +75,5 @@ def test_nodes_start_without_the_tools_of_tests(tmp_path: Path, target: str) -> 
     assert ("[test,lint,wheel]" in plan) == (target == "install")
 
 
-def test_a_release_passes_the_interpreters_on() -> None:
+def test_release_forwards_the_interpreter_list() -> None:
     assert "tests.wheels one two\n" in make("--dry-run", "release", "PYTHONS=one two")

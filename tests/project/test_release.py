@@ -1,4 +1,4 @@
-"""What `make release` refuses, shown on a small repository. Nothing is compiled here."""
+"""Test the checks of `make release` on a small repository, without compiling anything."""
 
 import subprocess
 import tarfile
@@ -43,17 +43,17 @@ def root(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_a_good_release_gets_checksums(root: Path) -> None:
+def test_valid_release_gets_checksums(root: Path) -> None:
     pack(root, [*PACKED], INSTALLED)
     for _ in range(2):
         assert not [*release.faults_of_sources(root), *release.faults_of_packages(root)]
         release.seal(root)
-        said = subprocess.check_output(["sha256sum", "--check", release.SUMS], cwd=root / "dist")
-        assert said.count(b": OK") == 3
+        output = subprocess.check_output(["sha256sum", "--check", release.SUMS], cwd=root / "dist")
+        assert output.count(b": OK") == 3
 
 
 @pytest.mark.parametrize("text", ["", "## 1.2.2", "## 1.2.3, not released", "## 1.3.0\n## 1.2.3"])
-def test_the_changelog_begins_with_the_version(root: Path, text: str) -> None:
+def test_changelog_must_start_with_the_version(root: Path, text: str) -> None:
     (root / "CHANGELOG.md").write_text(text)
     commit(root)
     [fault] = release.faults_of_sources(root)
@@ -61,13 +61,13 @@ def test_the_changelog_begins_with_the_version(root: Path, text: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["dengine/core.pyx", "new.py"])
-def test_everything_is_committed(root: Path, name: str) -> None:
+def test_uncommitted_changes_are_rejected(root: Path, name: str) -> None:
     (root / name).write_text("pass")
     [fault] = release.faults_of_sources(root)
     assert fault.startswith(f"{name} is not committed")
 
 
-def test_a_version_belongs_to_one_commit(root: Path) -> None:
+def test_version_tag_must_point_to_head(root: Path) -> None:
     release.git(root, "tag", "--no-sign", "v1.2.3")
     assert not [*release.faults_of_sources(root)]
     commit(root)
@@ -75,7 +75,7 @@ def test_a_version_belongs_to_one_commit(root: Path) -> None:
     assert "names another commit" in fault
 
 
-def test_packages_hold_the_commit_and_nothing_else(root: Path) -> None:
+def test_packages_must_match_the_commit(root: Path) -> None:
     assert "run make wheels" in next(release.faults_of_packages(root))
     pack(root, [*PACKED, "dengine/n1.key"], INSTALLED[1:])
     (root / "dist/dengine-1.2.2.tar.gz").touch()
@@ -85,9 +85,10 @@ def test_packages_hold_the_commit_and_nothing_else(root: Path) -> None:
     assert ".whl lacks dengine/core.so" in missing
 
 
-@pytest.mark.parametrize("unfit", [WHEEL.replace("311", "313"), WHEEL.replace("2_34", "2_39")])
-def test_the_image_takes_a_wheel_that_fits(root: Path, unfit: str) -> None:
+@pytest.mark.parametrize("incompatible",
+                         [WHEEL.replace("311", "313"), WHEEL.replace("2_34", "2_39")])
+def test_image_uses_only_a_compatible_wheel(root: Path, incompatible: str) -> None:
     pack(root, [], [])
     assert release.package_for_image(root) == WHEEL
-    (root / WHEEL).rename(root / unfit)
+    (root / WHEEL).rename(root / incompatible)
     assert release.package_for_image(root) == "."

@@ -1,6 +1,6 @@
-"""What keeps the code easy to carry on: layers, sizes, error contracts, words.
+"""Code hygiene checks: import layers, size limits, error contracts and banned words.
 
-Each exception is listed here with its reason; one that is no longer needed fails too.
+Every exemption is listed here with its reason, and an unused exemption fails the test.
 """
 
 import ast
@@ -17,9 +17,9 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 CORE = ROOT / "dengine" / "_core"
 
-# The packages of the core, from the bottom up: each imports only from those before it.
+# The packages of the core, lowest layer first. Each may import only from earlier ones.
 CORE_LAYERS = ["base", "raft", "disk", "store", "snapshot", "node", "http", "calls", "inspect"]
-# The packages of dengine: each imports only from the lines above its own.
+# The packages of dengine. Each may import only from the lines above its own.
 LAYERS = """
     errors version
     _model _system
@@ -37,10 +37,6 @@ HEIGHT = {name: height for height, line in enumerate(LAYERS.strip().splitlines()
 
 FUNCTION, COLUMNS = 70, 100
 LONG_FUNCTIONS: dict[str, str] = {}
-# Comments and signatures that are still to be wrapped. A file that is fixed leaves the list.
-WIDE = frozenset("""
-    command.pxd inbound.pyx log.pxd raft.pxd raft.pyx reads.pyx turn.pxd turn.pyx wire.pxd wire.pyx
-""".split())  # noqa: SIM905
 
 PYTHON = sorted(p for d in ("dengine", "tests", "benchmarks", "examples")
                 for p in (ROOT / d).rglob("*.py"))
@@ -54,7 +50,7 @@ def name_of(path: Path) -> str:
 
 
 def module_of(path: Path) -> str:
-    """dengine/_server/http/health.py -> http.health; a package is its __init__."""
+    """Return the module name relative to dengine, such as `_server.http.health`."""
     parts = list(path.relative_to(ROOT / "dengine").with_suffix("").parts)
     if parts[-1] == "__init__" and len(parts) > 1:
         parts.pop()
@@ -63,7 +59,7 @@ def module_of(path: Path) -> str:
 
 @cache
 def nodes_of(path: Path) -> list[ast.AST]:
-    """The nodes of its syntax tree that any test here looks at."""
+    """Return the syntax tree nodes that the checks in this file need."""
     return [node for node in ast.walk(ast.parse(path.read_text()))
             if isinstance(node, (ast.stmt, ast.ExceptHandler, ast.Call))]
 
@@ -73,7 +69,7 @@ def imported_by_python(path: Path) -> Iterator[str]:
         if isinstance(node, ast.Import):
             yield from (alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
-            assert node.level == 0, f"{name_of(path)}: an import that is not absolute"
+            assert node.level == 0, f"{name_of(path)}: relative import"
             yield from full_names(node.module or "", [alias.name for alias in node.names])
 
 
@@ -89,7 +85,7 @@ def imported_by_cython(path: Path) -> Iterator[str]:
 
 
 def full_names(module: str, names: list[str]) -> Iterator[str]:
-    """`from dengine.cli import output` imports dengine.cli.output."""
+    """Resolve imported submodules: `from dengine.cli import output` gives dengine.cli.output."""
     for name in names:
         inner = f"{module}.{name}"
         yield inner if inner.removeprefix("dengine.") in MODULES and "." in inner else module
@@ -100,7 +96,7 @@ MODULES = {module_of(path) for path in SOURCES}
 
 
 def used_by(path: Path) -> set[str]:
-    """The modules of dengine that a file imports, without its own."""
+    """Return the other dengine modules that a file imports."""
     found = imported_by_python(path) if path.suffix == ".py" else imported_by_cython(path)
     names = {name.removeprefix("dengine.") if name != "dengine" else "__init__"
              for name in found if name.split(".")[0] == "dengine"}
@@ -122,7 +118,7 @@ def test_modules_import_each_other_without_cycles() -> None:
     graph: dict[str, set[str]] = {}
     for path in SOURCES:
         graph.setdefault(module_of(path), set()).update(used_by(path))
-    graphlib.TopologicalSorter(graph).prepare()         # raises CycleError, which names them
+    graphlib.TopologicalSorter(graph).prepare()         # raises CycleError, listing the modules
 
 
 def test_every_package_has_a_layer() -> None:
@@ -131,9 +127,9 @@ def test_every_package_has_a_layer() -> None:
 
 
 # ------------------------------------------------------------------------------------------- sizes
-def exceptions(found: dict[str, int], allowed: dict[str, str], limit: int) -> None:
+def check_exemptions(found: dict[str, int], allowed: dict[str, str], limit: int) -> None:
     assert not {k: v for k, v in found.items() if k not in allowed}, f"above {limit} lines"
-    assert not set(allowed) - set(found), "listed as exceptions, but they are none"
+    assert not set(allowed) - set(found), "these exemptions are no longer needed"
 
 
 def functions(path: Path) -> Iterator[tuple[str, int]]:
@@ -164,13 +160,13 @@ DEFINITION = re.compile(r"\s*(?:def|cdef|cpdef)\s(?!class\b)[^(=#]*?(\w+)\(")
 def test_functions_are_short() -> None:
     found = {f"{name_of(path)}: {name}": size for path in [*PYTHON, *CYTHON]
              for name, size in functions(path) if size > FUNCTION}
-    exceptions(found, LONG_FUNCTIONS, FUNCTION)
+    check_exemptions(found, LONG_FUNCTIONS, FUNCTION)
 
 
 def test_lines_are_short() -> None:
     long = [f"{name_of(path)}:{number}" for path in [*PYTHON, *CYTHON, *STUBS]
             for number, line in enumerate(path.read_text().splitlines(), 1)
-            if len(line) > COLUMNS and path.name not in WIDE]
+            if len(line) > COLUMNS]
     assert not long
 
 
@@ -184,7 +180,7 @@ PYTHON_TYPES = re.compile(r"^(object|bytes|str|list|dict|tuple|set|[A-Z]\w*)\s*$
 
 @pytest.mark.parametrize("path", CYTHON, ids=name_of)
 def test_every_cdef_function_states_its_error_contract(path: Path) -> None:
-    """`noexcept` or `except`; one that returns an object says it by its type."""
+    """Require `noexcept` or `except`, unless the function returns a Python object."""
     text = re.sub(r"#.*", "", EXTERN.sub("", path.read_text()))
     silent = []
     for match in CDEF.finditer(text):
@@ -209,15 +205,30 @@ def test_directives_are_set_in_setup_py(path: Path) -> None:
 BANNED = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b")
 
 
-def test_nothing_is_left_for_later() -> None:
+def test_no_todo_markers() -> None:
     texts = [*PYTHON, *CYTHON, *STUBS, ROOT / "setup.py", ROOT / "Makefile"]
     found = [f"{name_of(path)}:{number}" for path in texts if path != Path(__file__).resolve()
              for number, line in enumerate(path.read_text().splitlines(), 1) if BANNED.search(line)]
     assert not found
 
 
+# Former project jargon. Use mutant, single-node cluster, paused, repair, transfer target,
+# LogRateLimiter and LockTimeout, and name the subject instead of "whoever" or "nobody".
+RETIRED = re.compile(r"\b(?:(?i:planted\s+bugs?|nodes?\s+alone|stood\s+still|mend(?:s|ed|ing)?"
+                     r"|heirs?|whoever|nobody)|Seldom|Patience)\b")
+OTHER_TEXT = (".h", ".yml", ".yaml", ".json", ".js", ".cfg", ".conf", ".service")
+
+
+def test_retired_terms_do_not_return() -> None:
+    others = [path for path in (ROOT / "dengine").rglob("*") if path.suffix in OTHER_TEXT]
+    paths = [*SOURCES, *others, ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
+    found = [f"{name_of(path)}: {term}" for path in paths
+             for term in RETIRED.findall(path.read_text())]
+    assert not found
+
+
 def test_no_cancellation_is_swallowed() -> None:
-    """`wait_for` of Python 3.11 drops one that comes with the result. Use `asyncio.timeout`."""
+    """In Python 3.11, `wait_for` can lose a cancellation. Use `asyncio.timeout` instead."""
     assert not [name_of(path) for path in SOURCES if "asyncio.wait_for(" in path.read_text()]
 
 
@@ -238,29 +249,29 @@ def test_no_error_is_swallowed() -> None:
     assert not found
 
 
-POLLS = {
+MAY_SLEEP = {
     "tests/check/history_client.py": "backs off while the cluster has no leader",
-    "tests/recipes/test_leases.py": "time that does not count, and time that a lease outlives",
-    "tests/support/cluster.py": "eventually: the one poll",
-    "tests/support/engines.py": "until: the same in a loop",
-    "tests/released/uses.py": "a program of a user, which has no `eventually`",
-    "tests/engine/test_lifecycle.py": "a handler that blocks",
-    "tests/store/test_store.py": "the moment of a crash is the test",
+    "tests/recipes/test_leases.py": "needs real time to pass for TTLs",
+    "tests/support/cluster.py": "the polling loop of `eventually`",
+    "tests/support/engines.py": "the polling loop of `until`",
+    "tests/released/uses.py": "a user program, which cannot import `eventually`",
+    "tests/engine/test_lifecycle.py": "simulates a blocking handler",
+    "tests/store/test_store.py": "varies the moment of a crash",
 }
 
 
 @pytest.mark.long
 def test_tests_do_not_sleep() -> None:
     found = {}
-    real = {ROOT / "tests" / name for name in ("chaos", "torture", "life")}    # real time is theirs
+    real = {ROOT / "tests" / name for name in ("chaos", "torture", "life")}    # these use real time
     for path in (p for p in PYTHON if p.is_relative_to(ROOT / "tests") and p.parent not in real):
         if re.search(r"\b(?:time|asyncio) \. sleep \( (?!0 \))", " ".join(tokens(path))):
             found[name_of(path)] = 1
-    exceptions(found, POLLS, 0)
+    check_exemptions(found, MAY_SLEEP, 0)
 
 
 def tokens(path: Path) -> Iterator[str]:
-    """Code without strings and comments."""
+    """Yield the tokens of a file, without strings and comments."""
     for token in tokenize.generate_tokens(io.StringIO(path.read_text()).readline):
         if token.type not in (tokenize.STRING, tokenize.COMMENT):
             yield token.string

@@ -1,4 +1,4 @@
-"""The types that users see: the typed program runs, and the stubs say what the modules have."""
+"""Public types: the typed program runs and passes mypy, and the stubs match their modules."""
 
 import ast
 import importlib
@@ -15,11 +15,12 @@ from tests.project import typed_program
 from tests.support.cluster import ROOT
 
 STUBS = sorted((ROOT / "dengine" / "_core").rglob("*.pyi"))
-OWN = {"__init__", "__iter__", "__next__", "__len__", "__getitem__", "__setitem__", "__delitem__",
-       "__contains__", "__call__"}  # fmt: skip
-# of no use outside their modules
-INNER = {"Call", "Mailbox", "Mailboxes", "AsyncCall", "PinCall", "Failure", "ReadGroup", "run_callbacks"}
-ADDED = {"__reduce_cython__", "__setstate_cython__", "__pyx_vtable__", "__test__"}
+PUBLIC_DUNDERS = {"__init__", "__iter__", "__next__", "__len__", "__getitem__", "__setitem__",
+                  "__delitem__", "__contains__", "__call__"}  # fmt: skip
+# Internal names that the stubs may omit.
+INTERNAL = {"Call", "Mailbox", "Mailboxes", "AsyncCall", "PinCall", "Failure", "ReadGroup",
+            "run_callbacks"}
+CYTHON_ADDED = {"__reduce_cython__", "__setstate_cython__", "__pyx_vtable__", "__test__"}
 
 
 def test_the_typed_program_runs(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -28,7 +29,7 @@ def test_the_typed_program_runs(tmp_path: Path, capsys: pytest.CaptureFixture[st
 
 
 @pytest.mark.long
-def test_mypy_accepts_it() -> None:
+def test_mypy_accepts_the_typed_program() -> None:
     pytest.importorskip("mypy")
     files = ["dengine", "tests/project/typed_program.py", "tests/project/wheel_check.py"]
     done = subprocess.run([sys.executable, "-m", "mypy", "--strict", *files], cwd=ROOT, text=True,
@@ -37,7 +38,7 @@ def test_mypy_accepts_it() -> None:
 
 
 def declared(body: list[ast.stmt], prefix: str = "") -> Iterator[str]:
-    """Names that a stub declares: functions, classes and what these have."""
+    """Yield the names that a stub declares, including class members."""
     for node in body:
         if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)):
             yield prefix + node.name
@@ -49,20 +50,21 @@ def declared(body: list[ast.stmt], prefix: str = "") -> Iterator[str]:
 
 
 def present(module: Any) -> Iterator[str]:
-    """Public names that the module defines, in the same form."""
+    """Yield the public names that the module defines, in the same form as `declared`."""
     for name, value in vars(module).items():
         if isinstance(value, type) and value.__module__ == module.__name__:
             yield name
             for attribute in vars(value):
-                if attribute not in ADDED and (attribute in OWN or not attribute.startswith("_")):
+                is_public = attribute in PUBLIC_DUNDERS or not attribute.startswith("_")
+                if is_public and attribute not in CYTHON_ADDED:
                     yield f"{name}.{attribute}"
         elif (inspect.isroutine(value) and value.__module__ == module.__name__
-                and name not in ADDED and not name.startswith("__pyx_")):
+                and name not in CYTHON_ADDED and not name.startswith("__pyx_")):
             yield name
 
 
 @pytest.mark.parametrize("stub", STUBS, ids=lambda path: path.stem)
-def test_a_stub_declares_only_what_is_there(stub: Path) -> None:
+def test_stub_declares_only_existing_names(stub: Path) -> None:
     module = importlib.import_module(f"dengine._core.{stub.parent.name}.{stub.stem}")
     for name in declared(ast.parse(stub.read_text()).body):
         value: Any = module
@@ -73,8 +75,8 @@ def test_a_stub_declares_only_what_is_there(stub: Path) -> None:
 
 @pytest.mark.parametrize("name", ["calls.store", "calls.engine", "store.kv", "node.open",
                                   "node.status", "node.control", "base.crc"])
-def test_a_stub_leaves_nothing_out(name: str) -> None:
+def test_stub_declares_every_public_name(name: str) -> None:
     module = importlib.import_module(f"dengine._core.{name}")
     stub = ROOT / "dengine" / "_core" / f"{name.replace('.', '/')}.pyi"
     missing = set(present(module)) - set(declared(ast.parse(stub.read_text()).body))
-    assert not {m for m in missing if m.split(".")[0] not in INNER}
+    assert not {m for m in missing if m.split(".")[0] not in INTERNAL}

@@ -1,6 +1,6 @@
-"""A program that uses the whole public API; `mypy --strict` must accept it (tests/project/test_typing.py).
+"""A program that uses the whole public API and must pass `mypy --strict` (see test_typing.py).
 
-It also runs: `python -m tests.project.typed_program DIRECTORY`.
+To run it: `python -m tests.project.typed_program DIRECTORY`.
 """
 
 import asyncio
@@ -114,7 +114,7 @@ async def with_an_engine(directory: Path) -> None:
         except errors.NotProposedError:
             print("nothing was changed")
         except errors.OutcomeUnknownError:
-            print("read it")
+            print("read the key to find out")
         status: dict[str, object] = e.status()
         assert status["keys"]
     own = Engine.open(str(directory), overrides={"http.request_timeout_ms": 1000})

@@ -1,5 +1,7 @@
-"""Run with an installed wheel, outside the checkout: both examples of the README, the command line,
-and a server with a client. Prints OK."""
+"""Smoke test for an installed wheel. Run it outside the checkout; it prints OK on success.
+
+It covers a Store, an Engine, the command line, and a server with a client.
+"""
 
 import asyncio
 import socket
@@ -22,8 +24,8 @@ def store(directory: Path) -> None:
 
 def page(port: int) -> None:
     for path in ("", "page/page.css", "page/page.js", "page/icon.svg"):
-        with urlopen(f"http://127.0.0.1:{port}/{path}") as answer:
-            assert answer.read(), f"the page lacks {path}"
+        with urlopen(f"http://127.0.0.1:{port}/{path}") as response:
+            assert response.read(), f"missing status page file: {path}"
 
 
 async def engine(directory: Path) -> None:
@@ -38,7 +40,7 @@ async def engine(directory: Path) -> None:
 
 
 def server(directory: Path) -> None:
-    """It says in its log that it serves, does so, and stops when it is asked to."""
+    """Start a server, wait for its startup log line, use it, and stop it with SIGTERM."""
     with ExitStack() as stack:
         sockets = [stack.enter_context(socket.socket()) for _ in range(3)]
         for each in sockets:
@@ -51,17 +53,17 @@ def server(directory: Path) -> None:
         f'[http]\nport = {http}\nhealth_port = {health}\n')
     with subprocess.Popen([sys.executable, "-m", "dengine", "serve", "--config-path",
                            directory / "node.toml"], stderr=subprocess.PIPE, text=True) as node:
-        late = threading.Timer(60, node.kill)
-        late.start()
+        watchdog = threading.Timer(60, node.kill)
+        watchdog.start()
         assert node.stderr is not None
-        said = next((line for line in node.stderr if "serving on" in line), "")
-        assert said, "it did not say that it serves"
+        started = next((line for line in node.stderr if "serving on" in line), "")
+        assert started, "the server did not log that it is serving"
         with dengine.Client([f"http://127.0.0.1:{http}"]) as client:
             client.put("k", "v")
             assert client.get("k") == b"v"
         node.terminate()
         node.stderr.read()
-        late.cancel()
+        watchdog.cancel()
     assert node.returncode == 0, node.returncode
 
 
@@ -70,9 +72,9 @@ if __name__ == "__main__":
     assert not (package.parent / "setup.py").exists(), f"this is a checkout: {package.parent}"
     assert (package / "py.typed").exists(), "the types are not in the wheel"
     assert (package / "monitoring" / "alerts.yml").exists(), "the alerts are not in the wheel"
-    said = subprocess.run([sys.executable, "-m", "dengine", "--version"], check=True, text=True,
-                          capture_output=True).stdout
-    assert said == f"dengine {dengine.__version__}\n", said
+    output = subprocess.run([sys.executable, "-m", "dengine", "--version"], check=True, text=True,
+                            capture_output=True).stdout
+    assert output == f"dengine {dengine.__version__}\n", output
     subprocess.run([sys.executable, "-c", "import dengine.client, sys; "
                     "assert 'dengine._core' not in sys.modules"], check=True)
     with tempfile.TemporaryDirectory() as scratch:

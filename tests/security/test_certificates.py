@@ -1,4 +1,4 @@
-"""Certificates of other authorities, separate ones for peers, and what the commands say of them."""
+"""Third-party CAs, separate peer certificates, and the commands that create and check them."""
 from __future__ import annotations
 
 import socket
@@ -25,11 +25,11 @@ from dengine.client._auth import Credentials
 from tests.support.cluster import CONTEXTS, Cluster, free_ports, request
 
 HOST = "127.0.0.1"
-OWN = {"certificate": "n1.crt", "key": "n1.key", "authority": "ca.crt"}
+NODE_FILES = {"certificate": "n1.crt", "key": "n1.key", "authority": "ca.crt"}
 
 
 @pytest.fixture(autouse=True)
-def inside(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def in_tmp_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
 
 
@@ -37,12 +37,12 @@ def dengine(*words: str) -> Result:
     return CliRunner().invoke(root, words)
 
 
-def authority(name: str, days: float, by: Signer | None = None) -> Signer:
+def new_ca(name: str, days: float, issuer: Signer | None = None) -> Signer:
     key, subject = ec.generate_private_key(ec.SECP256R1()), ca.common_name(name)
-    begun = ca.new_builder(subject, by.certificate.subject if by else subject,
-                               key.public_key(), days)
-    return Signer(begun.add_extension(x509.BasicConstraints(True, None), True).add_extension(
-        ca.usage(signs=True), True).sign(by.key if by else key, hashes.SHA256()), key)
+    builder = ca.new_builder(subject, issuer.certificate.subject if issuer else subject,
+                             key.public_key(), days)
+    return Signer(builder.add_extension(x509.BasicConstraints(True, None), True).add_extension(
+        ca.usage(signs=True), True).sign(issuer.key if issuer else key, hashes.SHA256()), key)
 
 
 def pem(*signers: Signer) -> bytes:
@@ -59,31 +59,32 @@ def days_left(identity: Identity) -> dict[str, int]:
     return {file: round((at - time.time()) / 86400) for file, at in identity.now.expires.items()}
 
 
-def test_an_intermediate_is_trusted_without_its_root() -> None:
-    sign_with(authority("team", 100, authority("company", 100)))
-    contexts = Identity(config.Tls(**OWN), HOST).now
+def test_intermediate_ca_is_trusted_without_its_root() -> None:
+    sign_with(new_ca("team", 100, new_ca("company", 100)))
+    contexts = Identity(config.Tls(**NODE_FILES), HOST).now
     assert peer_rejection(contexts, HOST) == ""
     assert peer_rejection(contexts._replace(outgoing=Credentials(
         ca="ca.crt", certificate="n1.crt", key="n1.key").context()), HOST) == ""
 
 
-def test_only_authorities_in_use_count_for_expiry() -> None:
-    top = authority("company", 50)
-    team = authority("team", 100, top)
+def test_expiry_counts_only_cas_in_use() -> None:
+    top = new_ca("company", 50)
+    team = new_ca("team", 100, top)
     sign_with(team)
-    retired, other = authority("team", -0.5), authority("other", 3)
+    retired, other = new_ca("team", -0.5), new_ca("other", 3)
     Path("ca.crt").write_bytes(pem(retired, other, team, top))
     Path("clients.crt").write_bytes(pem(retired, other, top))
-    assert days_left(Identity(config.Tls(**OWN, client_authority="clients.crt"))) == {
+    assert days_left(Identity(config.Tls(**NODE_FILES, client_authority="clients.crt"))) == {
         "n1.crt": 90, "ca.crt": 50, "clients.crt": 3}
 
 
-def test_the_authority_is_replaced_without_a_restart() -> None:
-    """Both have the same name, as all of `dengine certificates` do."""
+def test_ca_can_be_replaced_without_a_restart() -> None:
+    """Both CAs have the same subject, like all that `dengine certificates` creates."""
     for folder in ("old", "new"):
         write_certificates(Path(folder), [CertSpec("n1", (HOST,))], 30)
-    old, new = (Identity(config.Tls(**{key: f"{folder}/{file}" for key, file in OWN.items()}), HOST)
-                for folder in ("old", "new"))
+    old, new = (
+        Identity(config.Tls(**{key: f"{folder}/{file}" for key, file in NODE_FILES.items()}), HOST)
+        for folder in ("old", "new"))
     assert peer_rejection(old.now._replace(outgoing=new.now.outgoing), HOST)
     both = Path("old/ca.crt").read_bytes() + Path("new/ca.crt").read_bytes()
     for identity in (old, new):
@@ -93,18 +94,20 @@ def test_the_authority_is_replaced_without_a_restart() -> None:
         assert peer_rejection(one.now._replace(outgoing=other.now.outgoing), HOST) == ""
 
 
-def test_a_certificate_for_servers_only() -> None:
+def test_server_only_certificate_cannot_be_used_for_peers() -> None:
     write_certificates(Path(), [CertSpec("n1", (HOST,), peer=False), CertSpec("web")], 30)
-    Identity(config.Tls(**OWN))
+    Identity(config.Tls(**NODE_FILES))
     with pytest.raises(errors.ConfigError, match=r"set tls\.peer_certificate"):
-        Identity(config.Tls(**OWN), HOST)
+        Identity(config.Tls(**NODE_FILES), HOST)
     with pytest.raises(errors.ConfigError, match=r"web\.crt: not a server certificate"):
-        Identity(config.Tls(**OWN, peer_certificate="web.crt", peer_key="web.key"), HOST)
+        Identity(config.Tls(**NODE_FILES, peer_certificate="web.crt", peer_key="web.key"), HOST)
 
 
-def test_the_peer_certificate_is_reloaded_and_watched(caplog: pytest.LogCaptureFixture) -> None:
+def test_peer_certificate_is_reloaded_and_its_expiry_logged(
+        caplog: pytest.LogCaptureFixture) -> None:
     write_certificates(Path(), [CertSpec("n1", (HOST,)), CertSpec("peer", (HOST,))], 30)
-    identity = Identity(config.Tls(**OWN, peer_certificate="peer.crt", peer_key="peer.key"), HOST)
+    settings = config.Tls(**NODE_FILES, peer_certificate="peer.crt", peer_key="peer.key")
+    identity = Identity(settings, HOST)
     write_certificates(Path(), [CertSpec("peer", (HOST,))], 2, force=True)
     identity.reload()
     assert days_left(identity) == {"n1.crt": 30, "peer.crt": 2, "ca.crt": 3650}
@@ -144,15 +147,16 @@ def test_clients_and_peers_see_different_certificates(tmp_path: Path) -> None:
 # ------------------------------------------------------------------------------------ clients
 @pytest.mark.parametrize("wrong", ["ca", "certificate", "key"])
 @pytest.mark.parametrize("file", ["missing", "junk"])
-def test_a_client_names_the_file_at_fault(wrong: str, file: str) -> None:
+def test_client_error_names_the_invalid_file(wrong: str, file: str) -> None:
     write_certificates(Path(), [CertSpec("web")], 30)
     Path("junk").write_text("junk")
+    files = {"ca": "ca.crt", "certificate": "web.crt", "key": "web.key", wrong: file}
     with pytest.raises(errors.ConfigError, match=file) as refused:
-        Credentials(**{"ca": "ca.crt", "certificate": "web.crt", "key": "web.key", wrong: file}).context()
+        Credentials(**files).context()
     assert "ca.crt" not in str(refused.value)
 
 
-def test_a_key_with_a_password(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_encrypted_key_is_rejected_without_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     write_certificates(Path(), [CertSpec("web")], 30)
     Path("web.key").write_bytes(
         serialization.load_pem_private_key(Path("web.key").read_bytes(), None).private_bytes(
@@ -166,12 +170,12 @@ def test_a_key_with_a_password(monkeypatch: pytest.MonkeyPatch) -> None:
 # ------------------------------------------------------------------------------------ commands
 @pytest.mark.parametrize("words", ["n1=10.0.0.1:9081", "n1=cafe:80", "n1=[::1]:80", "n1=a..b",
                                    "n1=10.0.0.256", "n1=a,", "n1 --client n1"])
-def test_certificates_that_nobody_could_use_are_refused(words: str) -> None:
+def test_unusable_certificate_requests_are_rejected(words: str) -> None:
     assert dengine("certificates", *words.split()).exit_code == 2
     assert not Path("certs").exists()
 
 
-def test_the_authority_of_init_signs_later_certificates() -> None:
+def test_ca_from_init_signs_later_certificates() -> None:
     dengine("init", "--secure", "--hosts", "a,b,c")
     assert "Signed by ca.crt" in dengine("certificates", "--client", "web").stderr
     Path("ca.key").unlink()
@@ -179,7 +183,7 @@ def test_the_authority_of_init_signs_later_certificates() -> None:
     assert "Created a new CA" in dengine("certificates", "--client", "shop", "--out", "x").stderr
 
 
-@pytest.mark.parametrize(("settings", "status", "says"), [
+@pytest.mark.parametrize(("settings", "status", "expected"), [
     ({}, 0, "https://"),
     ({"TLS__KEY": "n2.key"}, 2, "key values mismatch"),
     ({"TLS__CLIENT_AUTHORITY": "n1.key"}, 2, "tls.client_authority = n1.key"),
@@ -189,8 +193,8 @@ def test_the_authority_of_init_signs_later_certificates() -> None:
     ({"CLUSTER__DB_ROOT_DIR": "n1.toml/db"}, 0, "is not a directory"),
     ({"HTTP__HOST": "192.0.2.7"}, 0, "no address 192.0.2.7"),
 ])
-def test_config_check_finds_what_a_start_would(
-        settings: dict[str, Any], status: int, says: str, monkeypatch: pytest.MonkeyPatch,
+def test_config_check_reports_startup_errors(
+        settings: dict[str, Any], status: int, expected: str, monkeypatch: pytest.MonkeyPatch,
         caplog: pytest.LogCaptureFixture) -> None:
     monkeypatch.setattr("sys.path", [*sys.path])
     dengine("init", "--secure", "--hosts", "a,b,c", "--for", "local")
@@ -199,12 +203,12 @@ def test_config_check_finds_what_a_start_would(
         monkeypatch.setenv(f"DENGINE__{key}", str(value))
     done = dengine("config", "check", "n1.toml", "--node-id", "1")
     assert done.exit_code == status
-    assert says in done.output + caplog.text
+    assert expected in done.output + caplog.text
     assert not Path("db").exists()
 
 
-def test_config_check_finds_the_directory_of_another_node() -> None:
+def test_config_check_detects_the_directory_of_another_node() -> None:
     dengine("init", "--hosts", "a,b,c", "--for", "local")
-    open_store("db/n2").close()                 # a store is node 1
+    open_store("db/n2").close()                 # a Store is always node 1
     done = dengine("config", "check", "n2.toml")
     assert (done.exit_code, "belongs to node 1, not to node 2" in done.stderr) == (2, True)

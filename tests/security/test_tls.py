@@ -1,4 +1,4 @@
-"""TLS: whom a node lets in, what a refusal says, and files that change while it runs."""
+"""TLS: which clients and peers a node accepts, error messages, and certificate reloading."""
 from __future__ import annotations
 
 import datetime
@@ -23,9 +23,10 @@ HOST = "127.0.0.1"
 
 @pytest.fixture(scope="module")
 def certs(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Of three nodes and one client; `foreign` has those of another authority."""
+    """Create certificates for three nodes and a client; `foreign/` has some from another CA."""
     folder = tmp_path_factory.mktemp("certs")
-    write_certificates(folder, [*(CertSpec(f"n{i}", (HOST,)) for i in (1, 2, 3)), CertSpec("web")], 30)
+    nodes = [CertSpec(f"n{i}", (HOST,)) for i in (1, 2, 3)]
+    write_certificates(folder, [*nodes, CertSpec("web")], 30)
     write_certificates(folder / "foreign", [CertSpec("n1", (HOST,)), CertSpec("web")], 30)
     for name, days in (("old", -2), ("new", 2)):
         then = certificates.now() + datetime.timedelta(days=days)
@@ -48,7 +49,7 @@ def pair(folder: Path, name: str) -> tuple[Path, Path]:
 
 
 # ------------------------------------------------------------------------------------ clients
-def test_a_client_writes_and_watches(node: Cluster, certs: Path) -> None:
+def test_client_writes_and_watches_over_tls(node: Cluster, certs: Path) -> None:
     url = f"https://{HOST}:{node.nodes[1].http}"
     large = b"x" * (1 << 20)
     with Client(url, ca=certs / "ca.crt") as client, client.watch(prefix="k") as watch:
@@ -62,20 +63,20 @@ def test_a_client_writes_and_watches(node: Cluster, certs: Path) -> None:
         assert [next(watch).changes[0].key for _ in range(100)][-1] == b"k/099"
 
 
-@pytest.mark.parametrize(("scheme", "ca", "says"), [
+@pytest.mark.parametrize(("scheme", "ca", "expected"), [
     ("http", "ca.crt", "This port uses TLS. Use https://"),
     ("https", "foreign/ca.crt", "node's certificate was rejected.*set ca to"),
     ("https", "", "node's certificate was rejected"),
 ])
-def test_a_client_is_told_what_is_wrong(node: Cluster, certs: Path, scheme: str, ca: str,
-                                        says: str) -> None:
+def test_client_error_explains_the_tls_problem(node: Cluster, certs: Path, scheme: str, ca: str,
+                                               expected: str) -> None:
     url = f"{scheme}://{HOST}:{node.nodes[1].http}"
     with (Client(url, timeout=0.5, ca=certs / ca if ca else None) as client,
-          pytest.raises(errors.Error, match=says)):
+          pytest.raises(errors.Error, match=expected)):
         client.put("k", "v")
 
 
-def test_https_to_a_plain_port_is_told(tmp_path: Path) -> None:
+def test_https_to_a_plain_port_suggests_http(tmp_path: Path) -> None:
     with Cluster(tmp_path, n=1) as plain, Client(
             f"https://{HOST}:{plain.nodes[1].http}", timeout=0.5) as client:
         with pytest.raises(errors.NotProposedError, match="use http:// instead"):
@@ -83,15 +84,15 @@ def test_https_to_a_plain_port_is_told(tmp_path: Path) -> None:
         assert plain.get(1, "k").status == 404
 
 
-@pytest.mark.parametrize(("shown", "says"), [
+@pytest.mark.parametrize(("presented", "expected"), [
     (None, "it sent no certificate"),
     ("foreign/web", "unable to get local issuer certificate"),
     ("old", "certificate has expired"),
     ("new", "certificate is not yet valid"),
 ])
-def test_a_client_needs_a_good_certificate(tmp_path: Path, certs: Path, shown: str | None,
-                                           says: str) -> None:
-    """It is refused, its write is not made, and the log of the node says why."""
+def test_invalid_client_certificate_is_rejected(tmp_path: Path, certs: Path, presented: str | None,
+                                                expected: str) -> None:
+    """The write is not applied, and the node logs the reason."""
     one = Cluster(tmp_path, n=1)
     one.encrypt(certs)
     text = one.nodes[1].config.read_text()
@@ -101,17 +102,17 @@ def test_a_client_needs_a_good_certificate(tmp_path: Path, certs: Path, shown: s
         CONTEXTS[port].load_cert_chain(*pair(certs, "web"))
     with one:
         url = f"https://{HOST}:{one.nodes[1].http}"
-        # The time-out ends between two attempts. During one, the outcome would be unknown.
+        # The timeout expires between two attempts; during one, the outcome would be unknown.
         with (Client(url, timeout=1.5, ca=certs / "ca.crt",
-                     certificate=shown and pair(certs, shown)) as client,
+                     certificate=presented and pair(certs, presented)) as client,
               pytest.raises(errors.NotProposedError)):
             client.put("k", "v")
-        eventually("the log says why", lambda: says in one.nodes[1].log.read_text(), 5.0)
+        eventually("the reason is logged", lambda: expected in one.nodes[1].log.read_text(), 5.0)
         with Client(url, ca=certs / "ca.crt", certificate=pair(certs, "web")) as client:
             assert client.get("k") is None
 
 
-def test_who_says_nothing_does_not_keep_others_out(node: Cluster) -> None:
+def test_idle_connections_do_not_block_handshakes(node: Cluster) -> None:
     port = node.nodes[1].http
     silent = [socket.create_connection((HOST, port)) for _ in range(300)]
     try:
@@ -121,14 +122,14 @@ def test_who_says_nothing_does_not_keep_others_out(node: Cluster) -> None:
             each.close()
 
 
-# ------------------------------------------------------------------------------------ the files
+# ------------------------------------------------------------------------------- certificate files
 def settings(folder: Path, name: str = "n1", **more: str) -> config.Tls:
     certificate, key = pair(folder, name)
     return config.Tls(**{"certificate": str(certificate), "key": str(key),
                          "authority": str(folder / "ca.crt"), **more})
 
 
-def test_files_that_change_are_taken_when_they_are_whole(
+def test_changed_files_are_reloaded_only_when_complete(
         tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     write_certificates(tmp_path, [CertSpec("n1", (HOST,))], 30)
     identity = Identity(settings(tmp_path))
@@ -137,8 +138,8 @@ def test_files_that_change_are_taken_when_they_are_whole(
     old = certificate.read_bytes()
     write_certificates(tmp_path, [CertSpec("n1", (HOST,))], 60, force=True)
     new = certificate.read_bytes()
-    for half in (old, new[:100], b""):      # the key is new already
-        certificate.write_bytes(half)
+    for incomplete in (old, new[:100], b""):      # the key is already the new one
+        certificate.write_bytes(incomplete)
         identity.reload()
         assert identity.now is before
     assert "cannot be used" in caplog.text
@@ -151,20 +152,20 @@ def test_files_that_change_are_taken_when_they_are_whole(
     assert identity.now is later
 
 
-@pytest.mark.parametrize(("more", "says"), [
+@pytest.mark.parametrize(("more", "expected"), [
     ({"certificate": "nowhere.crt"}, "tls.certificate = nowhere.crt: No such file"),
     ({"key": "n2.key"}, "key values mismatch"),
     ({"key": "n1.crt"}, "tls.key"),
     ({"authority": "n1.key"}, "tls.authority"),
 ])
-def test_files_that_cannot_be_used_are_named(certs: Path, more: dict[str, str], says: str,
-                                             monkeypatch: pytest.MonkeyPatch) -> None:
+def test_error_names_the_unusable_file(certs: Path, more: dict[str, str], expected: str,
+                                       monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(certs)
-    with pytest.raises(errors.ConfigError, match=says):
+    with pytest.raises(errors.ConfigError, match=expected):
         Identity(settings(Path(), **more))
 
 
-def test_an_end_that_is_near_is_said(certs: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_expired_certificate_is_logged(certs: Path, caplog: pytest.LogCaptureFixture) -> None:
     Identity(settings(certs, "old")).reload()
     assert "old.crt has expired; renew it" in caplog.text
 
@@ -174,20 +175,20 @@ def test_an_end_that_is_near_is_said(certs: Path, caplog: pytest.LogCaptureFixtu
     ("*.example", "a.n1.example", False), ("*.example", "example", False),
     ("n1", "n2", False), ("n1", "n1.example", False),
 ])
-def test_a_certificate_is_for_its_hosts(known: str, host: str, good: bool) -> None:
+def test_certificate_host_name_matching(known: str, host: str, good: bool) -> None:
     assert is_for({"subjectAltName": (("DNS", known),)}, host) is good
     assert is_for({"subjectAltName": (("IP Address", "0:0:0:0:0:0:0:1"),)}, "::1")
 
 
-# ------------------------------------------------------------------------------------ the nodes
+# ------------------------------------------------------------------------------------------- peers
 @pytest.mark.long
-def test_nodes_take_only_nodes(tmp_path: Path, certs: Path) -> None:
-    """One with the certificate of another host, or of another authority, stays outside."""
+def test_peer_with_a_certificate_for_another_host_is_rejected(tmp_path: Path, certs: Path) -> None:
+    """The node rejoins with its own certificate. The Raft port also rejects plain TCP."""
     three = Cluster(tmp_path, n=3)
     three.encrypt(certs)
     third = three.nodes[3]
     good = third.config.read_text()
-    with pytest.MonkeyPatch.context() as patch:     # without the hosts of this machine
+    with pytest.MonkeyPatch.context() as patch:     # omit the loopback names
         patch.setattr(certificates, "LOOPBACK", ())
         write_certificates(certs, [CertSpec("far", ("10.1.1.1",))], 30, force=True)
     bad = good.replace("n3.crt", "far.crt").replace("n3.key", "far.key")
@@ -197,9 +198,9 @@ def test_nodes_take_only_nodes(tmp_path: Path, certs: Path) -> None:
         three.kill(3)
         third.config.write_text(bad)
         third.process = three.spawn(3)
-        said = "its certificate is for 10.1.1.1, but node 3 is at 127.0.0.1"
-        eventually("it is refused", lambda: any(
-            said in three.nodes[i].log.read_text() for i in (1, 2)), 15.0)
+        message = "its certificate is for 10.1.1.1, but node 3 is at 127.0.0.1"
+        eventually("node 3 is rejected", lambda: any(
+            message in three.nodes[i].log.read_text() for i in (1, 2)), 15.0)
         three.kill(3)
         third.config.write_text(good)
         three.start(3)
@@ -218,18 +219,19 @@ def test_nodes_take_only_nodes(tmp_path: Path, certs: Path) -> None:
 
 
 @pytest.mark.long
-def test_a_node_that_was_away_takes_one_that_joined(tmp_path: Path, certs: Path) -> None:
-    """It knows no address yet by which it could look at the certificate, and that one leads."""
+def test_restarted_node_accepts_a_leader_that_joined_while_it_was_down(tmp_path: Path,
+                                                                       certs: Path) -> None:
+    """The node does not yet know the address to verify the new leader's certificate against."""
     write_certificates(certs, [CertSpec("n4", (HOST,))], 30, force=True)
     nodes = Cluster(tmp_path, n=3)
     nodes.encrypt(certs)
     nodes.start(1, 2, 3)
 
-    def say(*words: object) -> None:
+    def command(*words: object) -> None:
         health = ",".join(f"https://{HOST}:{nodes.nodes[i].health}" for i in nodes.alive())
-        said = CliRunner().invoke(root, [
+        result = CliRunner().invoke(root, [
             *map(str, words), "--health", health, "--ca", str(certs / "ca.crt")])
-        assert said.exit_code == 0, said.output
+        assert result.exit_code == 0, result.output
 
     try:
         nodes.wait_leader()
@@ -237,8 +239,8 @@ def test_a_node_that_was_away_takes_one_that_joined(tmp_path: Path, certs: Path)
         nodes.join(4)
         nodes.encrypt(certs)
         nodes.start(4)
-        say("member", "add", 4, f"{HOST}:{nodes.nodes[4].raft}", "--promote")
-        say("transfer", "--to", 4)
+        command("member", "add", 4, f"{HOST}:{nodes.nodes[4].raft}", "--promote")
+        command("transfer", "--to", 4)
         nodes.start(3)
         nodes.wait_caught_up(3)
         assert nodes.put(3, "k", "v").status == 200
@@ -250,7 +252,7 @@ def test_a_node_that_was_away_takes_one_that_joined(tmp_path: Path, certs: Path)
         nodes.stop()
 
 
-def test_tls_13_is_spoken(node: Cluster, certs: Path) -> None:
+def test_tls_13_is_negotiated(node: Cluster, certs: Path) -> None:
     context = ssl.create_default_context(cafile=certs / "ca.crt")
     with (socket.create_connection((HOST, node.nodes[1].http)) as plain,
           context.wrap_socket(plain, server_hostname=HOST) as secure):

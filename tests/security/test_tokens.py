@@ -1,4 +1,4 @@
-"""Tokens in a cluster: they are known and forgotten by all nodes, whatever state these are in."""
+"""Tokens in a cluster: creation and revocation take effect on every node, whatever its state."""
 from __future__ import annotations
 
 import hashlib
@@ -7,7 +7,6 @@ import json
 import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -27,8 +26,8 @@ HOST = "127.0.0.1"
 SOON_S = 1.0
 
 
-class Closed:
-    """Three nodes, and the token of an admin."""
+class SecuredCluster:
+    """A three-node cluster with access control, and an admin token for it."""
 
     def __init__(self, cluster: Cluster, audit: Path) -> None:
         self.cluster = cluster
@@ -36,17 +35,17 @@ class Closed:
         own = (cluster.nodes[1].data / "admin.token").read_text().strip()
         self.admin = str(self.change("PUT", "admin", {"rights": ["admin"]}, own).json["token"])
 
-    def change(self, method: str, name: str, said: Any = None, by: str = "") -> Answer:
+    def change(self, method: str, name: str, body: Any = None, caller: str = "") -> Answer:
         return request(self.cluster.nodes[1].health, method, f"/admin/tokens/{name}".rstrip("/"),
-                       None if said is None else json.dumps(said).encode(),
-                       {"Authorization": f"Bearer {by or self.admin}"})
+                       None if body is None else json.dumps(body).encode(),
+                       {"Authorization": f"Bearer {caller or self.admin}"})
 
-    def make(self, name: str, *rights: str, prefix: str = "") -> str:
-        answer = self.change("PUT", name, {"rights": rights, "prefixes": [prefix] * bool(prefix)})
-        assert answer.status == 200, answer.body
-        token = str(answer.json["token"])
-        for node in self.cluster.nodes.values():        # which asks to repeat what came too soon
-            eventually("it is known", lambda port=node.http: status_of(
+    def create(self, name: str, *rights: str, prefix: str = "") -> str:
+        response = self.change("PUT", name, {"rights": rights, "prefixes": [prefix] * bool(prefix)})
+        assert response.status == 200, response.body
+        token = str(response.json["token"])
+        for node in self.cluster.nodes.values():  # a node returns 503 until it knows the token
+            eventually("the token is known", lambda port=node.http: status_of(
                 port, "GET", token) != 503, SOON_S)
         return token
 
@@ -55,11 +54,11 @@ class Closed:
 
 
 @pytest.fixture(scope="module")
-def closed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Closed]:
+def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SecuredCluster]:
     root = tmp_path_factory.mktemp("tokens")
     with Cluster(root, settings={"access": {
             "required": True, "audit_file": str(root / "audit")}}) as cluster:
-        yield Closed(cluster, root / "audit")
+        yield SecuredCluster(cluster, root / "audit")
 
 
 def status_of(port: int, method: str, token: str, body: bytes | None = None) -> int:
@@ -67,74 +66,74 @@ def status_of(port: int, method: str, token: str, body: bytes | None = None) -> 
 
 
 # ----------------------------------------------------------------------------------- all nodes
-def test_a_new_token_is_good_on_every_node_at_once(closed: Closed) -> None:
+def test_new_token_is_valid_on_every_node_immediately(secured: SecuredCluster) -> None:
     for number in range(20):
-        made = closed.change("PUT", f"new{number}", {"rights": ["read", "write"]})
-        token = str(made.json["token"])
-        for url in reversed(closed.urls()):
+        created = secured.change("PUT", f"new{number}", {"rights": ["read", "write"]})
+        token = str(created.json["token"])
+        for url in reversed(secured.urls()):
             with Client(url, token=token) as client:
                 client.put("k", "v")
 
 
-def test_a_node_that_was_away_takes_no_revoked_token(closed: Closed) -> None:
-    """Before its stop it knew the token as a good one."""
-    token = closed.make("gone", "read", "write", "watch")
-    port = closed.cluster.nodes[3].http
+def test_restarted_node_rejects_a_token_revoked_while_it_was_down(secured: SecuredCluster) -> None:
+    """The token was still valid when the node stopped."""
+    token = secured.create("gone", "read", "write", "watch")
+    port = secured.cluster.nodes[3].http
     assert status_of(port, "PUT", token, b"1") == 200
-    closed.cluster.terminate(3)             # after a kill it might not know that the token counts
-    assert closed.change("DELETE", "gone").status == 200
-    closed.cluster.kill(1, 2)
-    closed.cluster.start(3)
-    with ThreadPoolExecutor(2) as pool:     # they wait for a leader, who knows more than this node
-        asked = [pool.submit(status_of, port, method, token, body)
-                 for method, body in (("PUT", b"2"), ("GET", None))]
-        closed.cluster.start(1, 2)
-        assert {status.result() for status in asked} <= {401, 503}
-    closed.cluster.wait_caught_up(3)
+    secured.cluster.terminate(3)  # after a kill, it might not know that the token committed
+    assert secured.change("DELETE", "gone").status == 200
+    secured.cluster.kill(1, 2)
+    secured.cluster.start(3)
+    with ThreadPoolExecutor(2) as pool:     # the requests wait for an up-to-date leader
+        pending = [pool.submit(status_of, port, method, token, body)
+                   for method, body in (("PUT", b"2"), ("GET", None))]
+        secured.cluster.start(1, 2)
+        assert {status.result() for status in pending} <= {401, 503}
+    secured.cluster.wait_caught_up(3)
     assert status_of(port, "PUT", token, b"2") == 401
 
 
-def test_an_open_watch_ends_with_its_token(closed: Closed) -> None:
-    token = closed.make("watches", "watch", "read")
-    with (Client(closed.urls()[1], token=token, silence=5) as client,
-          client.watch(prefix="") as all):
-        assert closed.change("DELETE", "watches").status == 200
+def test_revoking_a_token_ends_its_watches(secured: SecuredCluster) -> None:
+    token = secured.create("watches", "watch", "read")
+    with (Client(secured.urls()[1], token=token, silence=5) as client,
+          client.watch(prefix="") as watch):
+        assert secured.change("DELETE", "watches").status == 200
         with pytest.raises(errors.AccessError):
-            list(all)
+            list(watch)
 
 
-def test_a_body_that_comes_late_is_too_late(closed: Closed) -> None:
-    token = closed.make("slow", "write")
-    port = closed.cluster.nodes[1].http
+def test_token_revoked_before_the_body_arrives_is_rejected(secured: SecuredCluster) -> None:
+    token = secured.create("slow", "write")
+    port = secured.cluster.nodes[1].http
     with socket.create_connection((HOST, port), timeout=10) as slow:
         slow.sendall(f"PUT /kv/slow HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {token}\r\n"
                      "Content-Length: 1\r\n\r\n".encode())
         assert status_of(port, "PUT", token, b"1") == 200
-        assert closed.change("DELETE", "slow").status == 200
+        assert secured.change("DELETE", "slow").status == 200
         slow.sendall(b"1")
         assert slow.recv(1 << 16).startswith(b"HTTP/1.1 401 ")
 
 
-def test_requests_of_one_connection_are_looked_at_each(closed: Closed) -> None:
-    reads, writes = closed.make("reads", "read"), closed.make("writes", "write")
-    connection = http.client.HTTPConnection(HOST, closed.cluster.nodes[2].http, timeout=10)
+def test_each_request_on_a_connection_is_authorized_separately(secured: SecuredCluster) -> None:
+    reads, writes = secured.create("reads", "read"), secured.create("writes", "write")
+    connection = http.client.HTTPConnection(HOST, secured.cluster.nodes[2].http, timeout=10)
     for token, method, status in ((writes, "PUT", 200), (reads, "PUT", 403), (reads, "GET", 200),
                                   (writes, "GET", 403), ("", "GET", 401), (reads, "GET", 200)):
         connection.request(method, "/kv/one", b"1" if method == "PUT" else None,
                            {"Authorization": f"Bearer {token}"} if token else {})
-        answer = connection.getresponse()
-        answer.read()
-        assert answer.status == status
+        response = connection.getresponse()
+        response.read()
+        assert response.status == status
     connection.close()
 
 
 @pytest.mark.long
-def test_without_a_leader_a_good_token_is_not_called_bad(closed: Closed) -> None:
-    token = closed.make("patient", "read")
-    closed.cluster.kill(2, 3)
+def test_valid_token_is_not_rejected_without_a_leader(secured: SecuredCluster) -> None:
+    token = secured.create("patient", "read")
+    secured.cluster.kill(2, 3)
     try:
-        port = closed.cluster.nodes[1].http
-        eventually("it has no leader", lambda: closed.cluster.check(1, "/ready") == 503, 10)
+        port = secured.cluster.nodes[1].http
+        eventually("node 1 has no leader", lambda: secured.cluster.check(1, "/ready") == 503, 10)
         assert request(port, "GET", "/kv/k?consistency=eventual",
                        headers={"Authorization": f"Bearer {token}"}).status in (200, 404)
         assert request(port, "GET", "/kv?limit=1",
@@ -142,30 +141,31 @@ def test_without_a_leader_a_good_token_is_not_called_bad(closed: Closed) -> None
         unknown = new_token("unknown")
         assert status_of(port, "GET", unknown) == 503
     finally:
-        closed.cluster.start(2, 3)
-        closed.cluster.wait_leader()
+        secured.cluster.start(2, 3)
+        secured.cluster.wait_leader()
 
 
-def test_the_audit_names_who_changed_what(closed: Closed) -> None:
-    token = closed.make("curious", "read")
-    for by in (token, closed.admin):
-        request(closed.cluster.nodes[1].health, "POST", "/admin/member/remove?id=9",
-                headers={"Authorization": f"Bearer {by}"})
-    lines = [json.loads(line) for line in closed.audit.read_text().splitlines()]
-    refused, asked = [line for line in lines if line["what"] == "/admin/member/remove?id=9"]
+def test_audit_log_records_who_changed_what(secured: SecuredCluster) -> None:
+    token = secured.create("curious", "read")
+    for caller in (token, secured.admin):
+        request(secured.cluster.nodes[1].health, "POST", "/admin/member/remove?id=9",
+                headers={"Authorization": f"Bearer {caller}"})
+    lines = [json.loads(line) for line in secured.audit.read_text().splitlines()]
+    refused, allowed = [line for line in lines if line["what"] == "/admin/member/remove?id=9"]
     assert (refused["who"], refused["status"]) == ("curious", 403)
-    assert (asked["who"], asked["status"]) in (("admin", 400), ("admin", 503))  # as who leads
-    assert token not in closed.audit.read_text()
+    # The status depends on which node is the leader.
+    assert (allowed["who"], allowed["status"]) in (("admin", 400), ("admin", 503))
+    assert token not in secured.audit.read_text()
 
 
-def test_a_name_is_given_once(closed: Closed) -> None:
-    token = closed.make("once", "read")
-    again = closed.change("PUT", "once", {"rights": ["admin"]})
+def test_token_names_are_unique(secured: SecuredCluster) -> None:
+    token = secured.create("once", "read")
+    again = secured.change("PUT", "once", {"rights": ["admin"]})
     assert (again.status, again.json["code"]) == (409, "token_exists")
-    assert status_of(closed.cluster.nodes[2].http, "PUT", token, b"1") == 403
+    assert status_of(secured.cluster.nodes[2].http, "PUT", token, b"1") == 403
 
 
-def test_a_backup_has_the_tokens(tmp_path: Path) -> None:
+def test_backup_includes_tokens(tmp_path: Path) -> None:
     record = new_record(["read"], [b"app/"], new_token("web")).encode()
 
     async def write() -> None:
@@ -185,24 +185,23 @@ def test_a_backup_has_the_tokens(tmp_path: Path) -> None:
     assert run(read()) == {b"web": record}
 
 
-# ----------------------------------------------------------------------------------- what is said
-@pytest.mark.parametrize(("said", "status"), [
+# -------------------------------------------------------------------------------------- validation
+@pytest.mark.parametrize(("body", "status"), [
     ({"rights": ["read"], "certificate": None}, 400),
     ({"rights": "read"}, 400), ({"rights": ["all"]}, 400), ({"prefixes": "app/"}, 400),
     ({"prefixes": [""]}, 400), ({"rights": ["admin"], "prefixes": ["a"]}, 400),
     ({"hash": "00"}, 400), ({"made": 1e19}, 400), ([], 400), ({"right": ["read"]}, 400),
     ({"rights": ["read"], "prefixes": ["app/"], "hash": hashlib.sha256(b"x").hexdigest()}, 200),
 ])
-def test_what_a_token_may_be(closed: Closed, said: Any, status: int) -> None:
-    answer = closed.change("PUT", "said", said)
-    assert answer.status == status, answer.body
-    with suppress(AssertionError):
-        assert closed.change("DELETE", "said").status == 200
-    names = [each["name"] for each in closed.change("GET", "").json["tokens"]]
-    assert "said" not in names
+def test_token_definition_is_validated(secured: SecuredCluster, body: Any, status: int) -> None:
+    response = secured.change("PUT", "defined", body)
+    assert response.status == status, response.body
+    secured.change("DELETE", "defined")
+    names = [each["name"] for each in secured.change("GET", "").json["tokens"]]
+    assert "defined" not in names
 
 
-def test_a_token_that_was_damaged_is_recognised() -> None:
+def test_damaged_token_is_detected() -> None:
     token = new_token("web")
     assert token_error(token) == ""
     for bad in (token[:-1], token[:20], token.replace(".", ""), token.swapcase(), f"{token}x", ""):
@@ -211,7 +210,7 @@ def test_a_token_that_was_damaged_is_recognised() -> None:
         new_record(["read"], [b""])
 
 
-def test_certificates_are_known_by_their_names() -> None:
+def test_client_certificates_are_matched_by_name() -> None:
     records = {b"secret": new_record(["admin"], [], new_token("secret")).encode(),
                b"web": new_record(["read"], [b"app/"], certificate="web.example").encode(),
                b"newer": b'{"rights": 5}'}
@@ -221,9 +220,9 @@ def test_certificates_are_known_by_their_names() -> None:
     assert find_caller(records, b"Bearer newer.x", ()) is ANONYMOUS
 
 
-def test_a_range_lies_within_a_prefix() -> None:
+def test_range_must_be_within_a_permitted_prefix() -> None:
     holder = find_caller({b"w": new_record(["read"], [b"a\xff", b"b"], certificate="w").encode()},
-                       None, ("w",))
+                         None, ("w",))
     assert holder.may_all(Permission.READ, b"a\xff", b"b")
     assert holder.may_all(Permission.READ, b"b1", b"c")
     assert not holder.may_all(Permission.READ, b"b", b"c\0")

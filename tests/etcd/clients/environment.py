@@ -1,7 +1,7 @@
-"""Virtual environments for programs of others, apart from the project's own.
+"""Creates a separate virtual environment for each third-party client.
 
-Decides where each is, what it is made with, and when it is made anew. The system's Python comes
-first, because the user who runs PostgreSQL may not be allowed to read the runner's own.
+An environment is rebuilt when its package list changes. The system Python is preferred, because the
+PostgreSQL user may not be able to read the interpreter that runs the tests.
 """
 import os
 import subprocess
@@ -12,22 +12,22 @@ from tests.support.cluster import ROOT
 
 FOLDER = ROOT / "build" / "clients"
 SYSTEM = Path("/usr/bin/python3")
-MINE = ("PYTHONPATH", "PYTHONHOME", "VIRTUAL_ENV")
+NOT_INHERITED = ("PYTHONPATH", "PYTHONHOME", "VIRTUAL_ENV")
 
 
 def interpreter(name: str, *packages: str, folder: Path = FOLDER) -> Path:
-    """The Python of the environment `name`, which has these packages; made at its first use."""
+    """Return the Python of environment `name`, creating it with these packages if needed."""
     home = folder / name
-    python, made, wanted = home / "bin" / "python", home / "packages", "\n".join(packages)
-    if not made.exists() or made.read_text() != wanted:
+    python, stamp, wanted = home / "bin" / "python", home / "packages", "\n".join(packages)
+    if not stamp.exists() or stamp.read_text() != wanted:
         base = SYSTEM if SYSTEM.exists() else Path(sys.executable)
         subprocess.run([base, "-m", "venv", "--clear", home], check=True, env=variables())
         subprocess.run([python, "-m", "pip", "install", "--quiet", *packages], check=True,
                        env=variables())
-        made.write_text(wanted)
+        stamp.write_text(wanted)
     return python
 
 
 def variables(**more: str) -> dict[str, str]:
-    """What a program of others gets of our environment, and `more`."""
-    return {name: value for name, value in os.environ.items() if name not in MINE} | more
+    """Return the environment variables for a third-party program, plus `more`."""
+    return {name: value for name, value in os.environ.items() if name not in NOT_INHERITED} | more

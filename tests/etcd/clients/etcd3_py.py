@@ -1,4 +1,4 @@
-"""etcd3-py, a client made from etcd's own description of its gateway, in a program of ordinary use.
+"""Run a typical program with etcd3-py, a client generated from etcd's gateway specification.
 
     python -m tests.etcd.clients.etcd3_py --etcd 1
 """
@@ -16,10 +16,10 @@ PROGRAM_S = 300.0
 
 
 def main() -> int:
-    chosen = options.parser("tests.etcd.clients.etcd3_py", __doc__).parse_args()
-    python = environment.interpreter("etcd3_py", *PACKAGES, folder=chosen.environments)
-    with (options.store(chosen) as (store, folder), one_port(store, folder) as port,
-          killed_leaders(store, chosen.kill_every)):
+    args = options.parser("tests.etcd.clients.etcd3_py", __doc__).parse_args()
+    python = environment.interpreter("etcd3_py", *PACKAGES, folder=args.environments)
+    with (options.store(args) as (store, folder), one_port(store, folder) as port,
+          killed_leaders(store, args.kill_every)):
         return subprocess.run([python, "-I", PROGRAM, str(port)], cwd=folder, timeout=PROGRAM_S,
                               env=environment.variables()).returncode
 

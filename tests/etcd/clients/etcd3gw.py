@@ -1,4 +1,4 @@
-"""The live tests of etcd3gw, the client of OpenStack.
+"""Run the integration tests of etcd3gw, OpenStack's etcd client.
 
     python -m tests.etcd.clients.etcd3gw --etcd 1
 """

@@ -1,7 +1,7 @@
-"""HAProxy before the nodes of a store, for a client that knows one address only.
+"""Runs HAProxy in front of a store, for clients that accept only one address.
 
-Decides which node gets a connection: the first one that listens, because one that has no leader
-yet lets requests wait for it. With one node there is no balancer.
+Connections go to the first node that is listening; a node without a leader holds requests until
+there is one. A single node needs no proxy.
 """
 import shutil
 import subprocess
@@ -29,7 +29,7 @@ listen store
 
 @contextmanager
 def one_port(store: Store, folder: Path) -> Iterator[int]:
-    """A port behind which the whole store is."""
+    """Yield a single port that reaches the whole store."""
     if len(store.urls) == 1:
         yield store.port(1)
         return
@@ -42,7 +42,7 @@ def one_port(store: Store, folder: Path) -> Iterator[int]:
     with (folder / "haproxy.log").open("ab") as log:
         process = subprocess.Popen([binary, "-db", "-f", str(config)], stdout=log, stderr=log)
     try:
-        eventually("HAProxy answers", lambda: request(front, "GET", "/version").status == 200, 5.0)
+        eventually("HAProxy is up", lambda: request(front, "GET", "/version").status == 200, 5.0)
         yield front
     finally:
         process.terminate()

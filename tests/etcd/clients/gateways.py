@@ -1,4 +1,4 @@
-"""The store under the clients: dengine nodes with their gateway for clients of etcd."""
+"""A dengine cluster with the etcd gateway enabled, as a store for third-party clients."""
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -7,7 +7,7 @@ from tests.support.cluster import Cluster, Node, free_ports
 
 
 class Gateways(Cluster):
-    """Each node has one more port, and tells clients of all of them."""
+    """A cluster in which each node has an etcd port and advertises those of all nodes."""
 
     def __init__(self, root: Path, n: int, strategy: str = "MemFirst") -> None:
         self.ports = dict(enumerate(free_ports(n), 1))

@@ -1,28 +1,30 @@
-"""Leaders of the store that die while a client works: kill -9, and a new start soon after."""
+"""Repeatedly kills and restarts the store's leader while a client is running."""
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 from tests.etcd.clients.store import Store
 
-DOWN_S = 3.0        # until the dead node is started again
+DOWN_S = 3.0        # delay before the killed node is restarted
 
 
 @contextmanager
 def killed_leaders(store: Store, every: float) -> Iterator[list[int]]:
-    """Meanwhile the leader is killed every so many seconds; yields the list of those that were.
-    At the end all nodes are up again. 0: none is killed."""
+    """Kill the leader every `every` seconds (0: never), and yield the list of killed nodes.
+
+    All nodes are running again on exit.
+    """
     killed: list[int] = []
     errors: list[BaseException] = []
-    over = threading.Event()
+    stop = threading.Event()
 
     def work() -> None:
         try:
-            while not over.wait(every):
+            while not stop.wait(every):
                 leader = store.leader()
                 store.kill(leader)
                 killed.append(leader)
-                over.wait(DOWN_S)
+                stop.wait(DOWN_S)
                 store.start(leader)
         except BaseException as error:
             errors.append(error)
@@ -33,7 +35,7 @@ def killed_leaders(store: Store, every: float) -> Iterator[list[int]]:
     try:
         yield killed
     finally:
-        over.set()
+        stop.set()
         if every:
             thread.join()
     if errors:

@@ -1,7 +1,7 @@
-"""One PostgreSQL server under Patroni: its configuration, its processes and its end.
+"""Configures, starts and stops one PostgreSQL server managed by Patroni.
 
-Decides as which user the servers run, because PostgreSQL refuses root, and what dies with a
-`kill -9` of the machine that a member stands for: Patroni and every process of PostgreSQL.
+Under root, the server runs as `postgres`, because PostgreSQL refuses to run as root. Killing a
+member simulates a machine crash: it kills Patroni and all PostgreSQL processes.
 """
 import contextlib
 import json
@@ -17,8 +17,8 @@ from tests.support.cluster import eventually, free_ports, request
 
 SCOPE = "pair"
 USER = "postgres"           # Debian's packages create it
-TTL_S, LOOP_S, RETRY_S = 20, 2, 9       # the shortest time to live that Patroni accepts
-END_S = 30.0
+TTL_S, LOOP_S, RETRY_S = 20, 2, 9       # the shortest TTL that Patroni accepts
+STOP_S = 30.0
 TRUST = ["local all all trust", "host all all 127.0.0.1/32 trust",
          "host replication all 127.0.0.1/32 trust"]
 
@@ -30,7 +30,7 @@ def binaries() -> Path:
 
 
 def settings(name: str, postgres: int, rest: int, stores: Iterable[str], folder: Path) -> str:
-    """Patroni's configuration; JSON is YAML, too."""
+    """Return Patroni's configuration as JSON, which is valid YAML."""
     return json.dumps({
         "scope": SCOPE, "name": name,
         "restapi": {"listen": f"127.0.0.1:{rest}", "connect_address": f"127.0.0.1:{rest}"},
@@ -63,7 +63,7 @@ class Member:
                 shutil.chown(path, USER, USER)
 
     def start(self) -> None:
-        """Patroni ends PostgreSQL when it is asked to end; that it is, too, if the runner dies."""
+        """Start Patroni. If the runner dies, Patroni gets SIGTERM and stops PostgreSQL."""
         identity = (["--reuid", USER, "--regid", USER, "--init-groups"]
                     if os.geteuid() == 0 else [])
         with self.log.open("ab") as log:
@@ -73,7 +73,7 @@ class Member:
                 env=environment.variables(HOME=str(self.folder)))
 
     def kill(self) -> None:
-        """kill -9 of all its processes, Patroni first, so that it starts nothing again."""
+        """Kill all processes of the member, Patroni first so that it restarts nothing."""
         assert self.process is not None
         self.process.kill()
         self.process.wait()
@@ -81,42 +81,42 @@ class Member:
         self._kill_postgres()
 
     def _kill_postgres(self) -> None:
-        """Every process of the server that the data directory names, if it still runs."""
+        """Kill the postmaster recorded in the data directory and its children, if still running."""
         file = self.folder / "data" / "postmaster.pid"
-        first = int(file.read_text().split()[0]) if file.exists() else 0
-        command = Path(f"/proc/{first}/cmdline")
+        postmaster = int(file.read_text().split()[0]) if file.exists() else 0
+        command = Path(f"/proc/{postmaster}/cmdline")
         if not command.exists() or str(self.folder).encode() not in command.read_bytes():
             return
-        family = {first, *(pid for pid, parent in running().items() if parent == first)}
-        for pid in sorted(family):          # the first one forks the others
+        family = {postmaster, *(pid for pid, parent in running().items() if parent == postmaster)}
+        for pid in sorted(family):          # the postmaster first, since it forks the others
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
-        eventually(f"{self.name} is dead", lambda: not family & running().keys(), END_S)
+        eventually(f"{self.name} is dead", lambda: not family & running().keys(), STOP_S)
 
     def end(self) -> None:
-        """SIGTERM, and SIGKILL for what does not obey."""
+        """Send SIGTERM, then SIGKILL after a timeout."""
         if self.process is None:
             return
         self.process.terminate()
         try:
-            self.process.wait(END_S)
+            self.process.wait(STOP_S)
             self.process = None
         except subprocess.TimeoutExpired:
             self.kill()
 
     def query(self, sql: str) -> str:
-        """One statement by psql; "" where the server refuses."""
+        """Run one statement with psql. Return its output, or "" if it fails."""
         done = subprocess.run(
             [binaries() / "psql", "-h", "127.0.0.1", "-p", str(self.port), "-U", USER, "-d",
-             "postgres", "-XAtqc", sql], capture_output=True, text=True, timeout=END_S)
+             "postgres", "-XAtqc", sql], capture_output=True, text=True, timeout=STOP_S)
         return done.stdout.strip()
 
     def is_synchronous(self) -> bool:
-        """Does the store name it as the replica that lacks nothing?"""
+        """Return whether the store lists this member as the synchronous replica."""
         return request(self.rest, "GET", "/sync", timeout=1.0).status == 200
 
     def control(self, *arguments: str) -> str:
-        """What patronictl says."""
+        """Run patronictl and return its output."""
         done = subprocess.run([self.programs / "patronictl", "-c", self.config, *arguments],
                               capture_output=True, text=True, timeout=60.0,
                               env=environment.variables())
@@ -125,7 +125,7 @@ class Member:
 
 
 def running() -> Mapping[int, int]:
-    """The parent of each process that has not ended."""
+    """Map the PID of each live process to its parent's PID."""
     found = {}
     for path in Path("/proc").glob("[0-9]*/stat"):
         try:

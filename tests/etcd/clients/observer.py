@@ -1,10 +1,10 @@
-"""Asks PostgreSQL servers, several times a second, which of them takes itself for the primary.
+"""Poll PostgreSQL servers several times a second to see which one acts as the primary.
 
     python -I observer.py PORT PORT
 
-A program for the environment of Patroni, which has psycopg. Prints a line of JSON whenever an
-answer has changed: the number of rounds so far, the state of each server (primary, replica or
-down), and whether there were two primaries at one moment. Ends when its standard input does.
+This runs in Patroni's environment, which has psycopg. On every change it prints a JSON line with
+the number of rounds so far, each server's state (primary, replica or down), and whether there were
+two primaries at once. It exits when standard input closes.
 """
 import json
 import select
@@ -23,7 +23,7 @@ class Server:
         self.connection: psycopg.Connection | None = None
 
     def state(self) -> str:
-        """What it says of itself now; a kept connection makes that one round trip."""
+        """Return the server's current state, in one round trip if already connected."""
         try:
             if self.connection is None:
                 self.connection = psycopg.connect(self.address, autocommit=True)
@@ -37,25 +37,27 @@ class Server:
 
 
 def two_at_once(servers: list[Server], states: list[str]) -> bool:
-    """The answers came one after the other, so the first primary is asked again: only if it is
-    still one did both lead at the moment at which the second answered."""
+    """Return whether two servers were primary at the same moment.
+
+    The servers are polled one after another, so the first primary is polled again to confirm.
+    """
     found = [server for server, state in zip(servers, states, strict=True) if state == PRIMARY]
     return len(found) > 1 and found[0].state() == PRIMARY
 
 
 def main(ports: list[str]) -> None:
     servers = [Server(port) for port in ports]
-    shown: tuple[list[str], bool] | None = None
+    printed: tuple[list[str], bool] | None = None
     rounds = 0
     while True:
         states = [server.state() for server in servers]
         now = states, two_at_once(servers, states)
         rounds += 1
-        over = bool(select.select([sys.stdin], [], [], EVERY_S)[0])
-        if now != shown or over:
+        stopping = bool(select.select([sys.stdin], [], [], EVERY_S)[0])
+        if now != printed or stopping:
             print(json.dumps({"rounds": rounds, "states": now[0], "two": now[1]}), flush=True)
-            shown = now
-        if over:
+            printed = now
+        if stopping:
             return
 
 

@@ -1,9 +1,9 @@
-"""The arguments that every runner takes: which store the client works on, and what happens to it.
+"""Command-line options shared by all client runners: which store to use and which faults.
 
-    --endpoint http://127.0.0.1:2379    nodes that run already (once for each)
-    --nodes 3                           so many dengine nodes, ended with the runner
-    --etcd 1                            or nodes of Debian's etcd, to compare
-    --kill-every 20                     kill -9 of the leader, again and again, and a new start
+    --endpoint http://127.0.0.1:2379    use a running node (repeat for each node)
+    --nodes 3                           start this many dengine nodes
+    --etcd 1                            start this many etcd nodes, for comparison
+    --kill-every 20                     kill -9 and restart the leader at this interval
 """
 import argparse
 import tempfile
@@ -18,33 +18,33 @@ from tests.etcd.clients.store import Etcd, Running, Store
 
 
 def parser(module: str, description: str | None) -> argparse.ArgumentParser:
-    made = argparse.ArgumentParser(prog=f"python -m {module}", description=description,
-                                   formatter_class=argparse.RawDescriptionHelpFormatter)
-    stores = made.add_mutually_exclusive_group(required=True)
+    result = argparse.ArgumentParser(prog=f"python -m {module}", description=description,
+                                     formatter_class=argparse.RawDescriptionHelpFormatter)
+    stores = result.add_mutually_exclusive_group(required=True)
     stores.add_argument("--endpoint", action="append", metavar="URL",
-                        help="a node that runs already; again for each further one")
-    stores.add_argument("--nodes", type=int, metavar="N", help="start N nodes of dengine")
-    stores.add_argument("--etcd", type=int, metavar="N", help="start N nodes of etcd")
-    made.add_argument("--kill-every", type=float, default=0.0, metavar="SECONDS",
-                      help="kill -9 of the leader of a store that was started here")
-    made.add_argument("--environments", type=Path, default=environment.FOLDER, metavar="FOLDER",
-                      help="where the packages of the clients are installed")
-    return made
+                        help="use a running node; repeat for each node")
+    stores.add_argument("--nodes", type=int, metavar="N", help="start N dengine nodes")
+    stores.add_argument("--etcd", type=int, metavar="N", help="start N etcd nodes")
+    result.add_argument("--kill-every", type=float, default=0.0, metavar="SECONDS",
+                        help="kill -9 the leader at this interval (not with --endpoint)")
+    result.add_argument("--environments", type=Path, default=environment.FOLDER, metavar="FOLDER",
+                        help="directory for the clients' virtual environments")
+    return result
 
 
-def chosen_store(chosen: argparse.Namespace, folder: Path) -> Store:
-    if chosen.endpoint:
-        return Running(chosen.endpoint)
-    return Dengine(folder, chosen.nodes) if chosen.nodes else Etcd(folder, chosen.etcd)
+def select_store(args: argparse.Namespace, folder: Path) -> Store:
+    if args.endpoint:
+        return Running(args.endpoint)
+    return Dengine(folder, args.nodes) if args.nodes else Etcd(folder, args.etcd)
 
 
 @contextmanager
-def store(chosen: argparse.Namespace) -> Iterator[tuple[Store, Path]]:
-    """The chosen store, and a folder that is gone afterwards."""
+def store(args: argparse.Namespace) -> Iterator[tuple[Store, Path]]:
+    """Yield the selected store and a temporary directory."""
     obey_signals()
     with tempfile.TemporaryDirectory(prefix="dengine-clients-") as name:
         folder = Path(name)
-        with chosen_store(chosen, folder) as found:
-            if chosen.kill_every and not found.is_ours:
-                raise SystemExit("--kill-every needs a store that is started here")
+        with select_store(args, folder) as found:
+            if args.kill_every and not found.is_ours:
+                raise SystemExit("--kill-every requires --nodes or --etcd")
             yield found, folder

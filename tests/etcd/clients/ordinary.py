@@ -1,8 +1,8 @@
-"""A program as users of etcd3-py write it: keys, ranges, transactions, leases, watches, locks.
+"""A typical etcd3-py program: keys, ranges, transactions, leases, watches and locks.
 
     python -I ordinary.py PORT
 
-For the environment of that client. Each use asserts what the client returns, and prints its name.
+This runs in the environment of that client. It checks each feature and prints the result.
 """
 import sys
 import threading
@@ -67,7 +67,7 @@ def leases(client: Client) -> None:
         client.put(f"{NAME}/l", "late", lease=lease.ID)
     except ErrLeaseNotFound:
         return
-    raise AssertionError("a key of a dead lease was written")
+    raise AssertionError("a put with a revoked lease succeeded")
 
 
 def expiry(client: Client) -> None:
@@ -75,7 +75,7 @@ def expiry(client: Client) -> None:
     short.grant()
     client.put(f"{NAME}/e", "short", lease=short.ID)
     gone = client.Watcher(key=f"{NAME}/e").watch_once(EventEventType.DELETE, timeout=WAIT_S)
-    assert gone is not None, "a lease that nobody keeps ends"
+    assert gone is not None, "a lease that is not renewed must expire"
 
 
 def watches(client: Client) -> None:
@@ -107,18 +107,18 @@ def locks(client: Client) -> None:
         except EtcdLockAcquireTimeout:
             pass
         else:
-            raise AssertionError("two have one lock")
+            raise AssertionError("the lock was acquired twice")
     with client.Lock(f"{NAME}/lock", lock_ttl=5) as held:
         assert held.is_acquired
 
 
-def locks_of_the_server(client: Client) -> None:
+def server_side_locks(client: Client) -> None:
     key = client.lock(f"{NAME}/named").key
     assert key.startswith(f"{NAME}/named/".encode())
     client.unlock(key)
 
 
-def upkeep(client: Client) -> None:
+def maintenance(client: Client) -> None:
     status = client.status()
     assert status.leader
     assert status.version
@@ -131,24 +131,24 @@ def upkeep(client: Client) -> None:
         client.range(f"{NAME}/u", revision=revision)
     except ErrCompacted:
         return
-    raise AssertionError("a revision can be read that was compacted")
+    raise AssertionError("a compacted revision is still readable")
 
 
-USES: list[Callable[[Client], None]] = [
-    keys, ranges, transactions, leases, expiry, watches, locks, locks_of_the_server, upkeep]
+CHECKS: list[Callable[[Client], None]] = [
+    keys, ranges, transactions, leases, expiry, watches, locks, server_side_locks, maintenance]
 
 
 def main(port: int) -> int:
     client = Client("127.0.0.1", port)
     failed = 0
-    for use in USES:
+    for check in CHECKS:
         try:
-            use(client)
-            print(f"passed {use.__name__}", flush=True)
+            check(client)
+            print(f"passed {check.__name__}", flush=True)
         except Exception as error:
             failed += 1
-            print(f"FAILED {use.__name__}: {type(error).__name__}: {error}", flush=True)
-    print(f"{len(USES) - failed} passed, {failed} failed")
+            print(f"FAILED {check.__name__}: {type(error).__name__}: {error}", flush=True)
+    print(f"{len(CHECKS) - failed} passed, {failed} failed")
     return 1 if failed else 0
 
 

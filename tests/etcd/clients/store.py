@@ -1,7 +1,6 @@
-"""The store under the clients: one that runs already, or Debian's etcd on free ports.
+"""The store that third-party clients run against: existing nodes, or etcd on free ports.
 
-Decides how its nodes are started, killed and ended, and which of them leads. It knows a node by
-its client URL and asks it what any client may ask, so all stores are judged alike.
+Nodes are inspected only through their client URLs, so etcd and dengine are treated alike.
 """
 import operator
 import shutil
@@ -16,30 +15,30 @@ from urllib.parse import urlsplit
 
 from tests.support.cluster import START_S, eventually, free_ports, request
 
-END_S = 10.0
+STOP_S = 10.0
 
 
 class Store(ABC):
-    """Nodes by id, from 1, each with the URL for its clients."""
+    """A cluster of nodes, numbered from 1, each with a client URL."""
 
     urls: dict[int, str]
 
     def port(self, i: int) -> int:
         port = urlsplit(self.urls[i]).port
-        assert port is not None, f"{self.urls[i]} names no port"
+        assert port is not None, f"{self.urls[i]} has no port"
         return port
 
     def serves(self, i: int, path: str) -> bool:
         return request(self.port(i), "GET", path, timeout=1.0).status == 200
 
     def status(self, i: int) -> tuple[str, str]:
-        """The ids of the leader that node i knows, "" for none, and of node i."""
-        answer = request(self.port(i), "POST", "/v3/maintenance/status", b"{}", timeout=1.0)
-        found = answer.json if answer.status == 200 else {"header": {}}
+        """Return the ID of the leader that node i knows ("" if none), and the ID of node i."""
+        response = request(self.port(i), "POST", "/v3/maintenance/status", b"{}", timeout=1.0)
+        found = response.json if response.status == 200 else {"header": {}}
         return found.get("leader", ""), found["header"].get("member_id", "unknown")
 
     def leader(self) -> int:
-        """Waits for one among these nodes."""
+        """Wait until one of the nodes is the leader, and return it."""
         def one() -> int:
             return next((i for i in self.urls if operator.eq(*self.status(i))), 0)
 
@@ -51,15 +50,15 @@ class Store(ABC):
 
     @abstractmethod
     def start(self, *ids: int) -> None:
-        """Starts these nodes, and waits until they are up."""
+        """Start these nodes and wait until they are up."""
 
     @abstractmethod
     def kill(self, i: int) -> None:
-        """kill -9 of node i; waits for its end."""
+        """Kill node i with SIGKILL and wait for it to exit."""
 
     @abstractmethod
     def end(self) -> None:
-        """Ends all nodes."""
+        """Stop all nodes."""
 
     def __enter__(self) -> Self:
         try:
@@ -76,7 +75,7 @@ class Store(ABC):
 
 
 class Running(Store):
-    """Nodes that somebody else started: they are asked, never killed."""
+    """Externally managed nodes, which are never killed."""
 
     def __init__(self, urls: Sequence[str]) -> None:
         self.urls = dict(enumerate(urls, 1))
@@ -87,13 +86,13 @@ class Running(Store):
 
     def start(self, *ids: int) -> None:
         for i in ids:
-            eventually(f"{self.urls[i]} answers", partial(self.serves, i, "/version"), START_S)
+            eventually(f"{self.urls[i]} responds", partial(self.serves, i, "/version"), START_S)
 
     def kill(self, i: int) -> None:
-        raise AssertionError(f"{self.urls[i]} was started by somebody else")
+        raise AssertionError(f"{self.urls[i]} is managed externally")
 
     def end(self) -> None:
-        """They stay."""
+        """Leave the nodes running."""
 
 
 class Etcd(Store):
@@ -119,7 +118,7 @@ class Etcd(Store):
                      "--initial-cluster", founders, "--logger", "zap"],
                     stdout=log, stderr=log, stdin=subprocess.DEVNULL)
         for i in ids:
-            eventually(f"etcd {i} answers", partial(self.serves, i, "/health"), START_S)
+            eventually(f"etcd {i} responds", partial(self.serves, i, "/health"), START_S)
 
     def kill(self, i: int) -> None:
         process = self.processes.pop(i)
@@ -131,7 +130,7 @@ class Etcd(Store):
             process.terminate()
         for process in self.processes.values():
             try:
-                process.wait(END_S)
+                process.wait(STOP_S)
             except subprocess.TimeoutExpired:
                 process.kill()
                 process.wait()

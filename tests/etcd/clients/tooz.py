@@ -1,8 +1,8 @@
-"""The tests of coordination of tooz, OpenStack's groups, leaders and locks, on its etcd driver.
+"""Run the coordination tests of tooz (OpenStack's groups, leaders and locks) on its etcd driver.
 
     python -m tests.etcd.clients.tooz --etcd 1
 
-As in its own settings for tests, the path of the API is /v3beta.
+As in tooz's own test settings, the API path is /v3beta.
 """
 import sys
 

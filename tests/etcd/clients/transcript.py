@@ -1,4 +1,4 @@
-"""What happened and when, in seconds since the beginning: printed, and kept in a file if asked."""
+"""A log with timestamps in seconds since the start, printed and optionally saved to a file."""
 import time
 from pathlib import Path
 from threading import Lock
@@ -10,7 +10,7 @@ class Transcript:
         if file:
             file.write_text("")
 
-    def say(self, text: str) -> None:
+    def log(self, text: str) -> None:
         at = time.monotonic() - self.begin
         with self.lock:
             for line in text.rstrip().splitlines():

@@ -1,0 +1,57 @@
+"""Runs a node with access control and creates a token for each permission."""
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from tests.support.cluster import Answer, Cluster, free_ports, request
+
+PERMISSIONS = ("read", "write", "watch", "admin", "backup")
+KEY, PREFIX = "app/a", "app/"
+
+
+class SecuredNode(NamedTuple):
+    """A running node with its ports, its tokens by name, and its log file."""
+
+    ports: dict[str, int]
+    tokens: dict[str, str]
+    log: Path
+
+
+def run_node(root: Path, required: bool) -> Iterator[SecuredNode]:
+    """Yield a node. With access control, each permission P has three tokens.
+
+    For permissions on keys, "P" is limited to PREFIX, "P-b" to "b", and "P-all" is unrestricted.
+    """
+    etcd, = free_ports(1)
+    with Cluster(root, n=1, settings={"access": {"required": required}, "etcd": {"port": etcd},
+                                      "machines": {"n": "examples.ledger:Ledger"}}) as one:
+        node = one.nodes[1]
+        ports = {"HTTP": node.http, "health": node.health, "etcd": etcd}
+        tokens: dict[str, str] = {}
+        if required:
+            tokens["local"] = (node.data / "admin.token").read_text().strip()
+            for name in ("none", *PERMISSIONS):
+                tokens[name] = create_token(node.health, tokens["local"], name, {
+                    "rights": [name] * (name != "none"),
+                    "prefixes": [PREFIX] * (name in PERMISSIONS[:3])})
+                tokens[f"{name}-all"] = create_token(node.health, tokens["local"], f"{name}-all", {
+                    "rights": [name] * (name != "none")})
+                tokens[f"{name}-b"] = create_token(node.health, tokens["local"], f"{name}-b", {
+                    "rights": [name] * (name != "none"),
+                    "prefixes": ["b"] * (name in PERMISSIONS[:3])})
+        yield SecuredNode(ports, tokens, node.log)
+
+
+def create_token(port: int, admin_token: str, name: str, body: dict[str, Any]) -> str:
+    response = token_request(port, admin_token, "PUT", name, body)
+    assert response.status == 200, response.body
+    return str(response.json["token"])
+
+
+def token_request(port: int, admin_token: str, method: str, name: str, body: Any = None) -> Answer:
+    return request(port, method, f"/admin/tokens/{name}".rstrip("/"),
+                   None if body is None else json.dumps(body).encode(),
+                   {"Authorization": f"Bearer {admin_token}"})

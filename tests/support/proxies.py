@@ -1,0 +1,63 @@
+"""Runs Nginx or HAProxy with the shipped configuration, on ports that the test chooses."""
+import os
+import re
+import shutil
+import subprocess
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from tests.support.cluster import ROOT, eventually, free_ports, request
+
+SHIPPED = [8081, 8082, 8083, 10001, 10002, 10003]
+FRONT = {"nginx": 8080, "haproxy": 8090}
+proxies = pytest.mark.parametrize("name", ["nginx", "haproxy"])
+
+
+@contextmanager
+def proxy(name: str, ports: list[int], folder: Path) -> Iterator[int]:
+    """Run the shipped configuration with `ports` in place of SHIPPED; yield the frontend port."""
+    with proxy_process(name, ports, folder) as (front, _):
+        yield front
+
+
+@contextmanager
+def proxy_process(
+    name: str, ports: list[int], folder: Path, changes: Mapping[str, str] | None = None
+) -> Iterator[tuple[int, "subprocess.Popen[bytes]"]]:
+    """Like `proxy`, but also yield the process. `changes` replaces words in the configuration."""
+    binary = shutil.which(name) or shutil.which(name, path="/usr/sbin:/usr/local/sbin")
+    if binary is None:
+        missing = f"{name} is not installed (apt install {name})"
+        if os.environ.get("DENGINE_CI") == "1":
+            pytest.fail(missing)
+        pytest.skip(missing)
+    (front,) = free_ports(1)
+    source = ROOT / "config" / {"nginx": "nginx.conf", "haproxy": "haproxy.cfg"}[name]
+    text = source.read_text()
+    for old, new in zip([FRONT[name], *SHIPPED], [front, *ports], strict=True):
+        text = re.sub(rf"\b{old}\b", str(new), text)
+    for word, other in (changes or {}).items():
+        text, count = re.subn(rf"\b{word}\b", other, text)
+        assert count, f"{source.name} has no {word}"
+    config = folder / source.name
+    config.write_text(text)
+    (folder / "logs").mkdir()
+    command = {
+        "nginx": [binary, "-p", str(folder), "-c", str(config), "-e", "stderr"],
+        "haproxy": [binary, "-f", str(config)],
+    }[name]
+    process = subprocess.Popen(command)
+    try:
+        eventually(f"{name} listens", lambda: request(front, "GET", "/kv/none").status, 5.0)
+        yield front, process
+        assert process.poll() is None, f"{name} exited with {process.returncode}"
+    finally:
+        process.terminate()
+        try:
+            process.wait(5.0)
+        finally:
+            process.kill()
+            process.wait()
