@@ -153,13 +153,13 @@ async def measure(directory: Path) -> None:
 
 
 # ---------------------------------------------------------------------------- the counter
-def counted() -> dict[str, float]:
+def counted(*program: str) -> dict[str, float]:
     """Return the instruction count of each operation, by name."""
     with tempfile.TemporaryDirectory(prefix="dengine-guard-") as scratch:
         out = Path(scratch, "out")
         command = ["valgrind", "--tool=callgrind", "--separate-threads=yes",
                    f"--callgrind-out-file={out}", f"--dump-before={MARK}",
-                   sys.executable, "-m", "tests.guard", "--measure", scratch]
+                   sys.executable, *(program or ("-m", "tests.guard", "--measure")), scratch]
         env = {name: value for name, value in os.environ.items() if not name.startswith("DENGINE")}
         env |= ENVIRONMENT
         done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, env=env,

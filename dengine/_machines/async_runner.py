@@ -372,5 +372,5 @@ def resolve(waiter: asyncio.Future[Any], value: Any, ok: bool) -> None:
         else:
             waiter.set_exception(value)
         return
-    with contextlib.suppress(RuntimeError):     # that loop is closed, so nobody is waiting
+    with contextlib.suppress(RuntimeError):     # that loop is closed, so nothing is waiting
         loop.call_soon_threadsafe(resolve, waiter, value, ok)

@@ -21,7 +21,7 @@ from click.testing import CliRunner
 import dengine
 from dengine.cli import root
 from examples.ledger import Ledger
-from tests.deploy.test_init import three_ports
+from tests.support.deployments import three_ports
 from tests.support.cluster import CONTEXTS, ROOT, START_S, Cluster, eventually
 
 TTL_S = 600

@@ -7,7 +7,7 @@ import dengine
 from dengine._security.ca import CertSpec, write_certificates
 from tests.contract.bank import Bank
 from tests.contract.blocking import Blocking, loop_in_thread, run
-from tests.deploy.test_proxies import running
+from tests.support.proxies import proxy_process
 from tests.support.cluster import Cluster, request
 
 MACHINES = {"machines": {"bank": "tests.contract.bank:Bank"}}
@@ -32,7 +32,7 @@ def plain(cluster):
 def nginx(cluster, tmp_path_factory):
     nodes = cluster.nodes.values()
     ports = [*(node.http for node in nodes), *(node.health for node in nodes)]
-    with running("nginx", ports, tmp_path_factory.mktemp("nginx")) as (front, _):
+    with proxy_process("nginx", ports, tmp_path_factory.mktemp("nginx")) as (front, _):
         yield {"endpoints": f"http://127.0.0.1:{front}"}
 
 

@@ -86,7 +86,7 @@ def test_http_answers_every_status_by_its_row() -> None:
                 client.send(request(b"GET" if row.data is Data.READ else b"PUT", b"/kv/a"))
                 await server.eventually(lambda: server.driver.submitted == 1)
                 server.driver.fail(Status[status])
-                answer = await client.answer()
+                answer = await client.response()
                 assert (answer.status, answer.code) == (row.http, row.code)
                 assert answer.json["detail"] == row.detail() + "."
 

@@ -18,7 +18,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from tests.deploy.test_proxies import proxy
+from tests.support.proxies import proxy
 from tests.life.load import Clients, Told
 from tests.support import evidence
 from tests.support.cluster import Cluster

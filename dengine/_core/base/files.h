@@ -53,7 +53,7 @@ static int open_above_limit(const char *path, int flags, int mode) {
 }
 
 /* Returns the bytes that closing this file would free, or 0 if it has a link or another reader.
- * The kernel grants a write lease only if nobody else has the file open. */
+ * The kernel grants a write lease only if no other process has the file open. */
 static long bytes_to_free(int fd) {
     struct stat st;
     if (fstat(fd, &st) || st.st_nlink != 0)
