@@ -2,9 +2,9 @@
 
     python -m tests.fuzz --seconds 600 --seed 1 [--only txn,script,etcd,client]
 
-A node must answer every request with a result or a refusal, and whatever it accepted must replay to
+A node must answer every request with a result or a rejection, and accepted requests must replay to
 the same state. A client must turn every response into a result or a dengine error. Each round has
-its own seed, and a finding names the command that repeats it.
+its own seed, and each finding is printed with the command that reproduces it.
 """
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ from dengine._server.http.handler import Request, Response
 from dengine._server.http.txn import Transactions
 from dengine.config._schema import Limits
 
-INPUTS = 300                # in one round
+INPUTS = 300                # per round
 HEADER = 25                 # bytes of a command that the node fills in
 LIMITS = Limits(value_bytes=1 << 20)
 KEYS = ["a", "a/1", "a/2", "b", "n", "é", "\0", "k" * 4095, "k" * 4096]
@@ -59,20 +59,20 @@ def mutated(rng: random.Random, data: bytes) -> bytes:
     return bytes(out)
 
 
-def bent(rng: random.Random, value: Any, chance: float) -> Any:
-    """Returns the value with some of its parts replaced or left out."""
+def perturbed(rng: random.Random, value: Any, chance: float) -> Any:
+    """Return the value with some of its parts replaced or omitted."""
     if rng.random() < chance:
         return rng.choice(ODD)
     if isinstance(value, list):
-        return [bent(rng, each, chance) for each in value]
+        return [perturbed(rng, each, chance) for each in value]
     if isinstance(value, dict):
-        return {name: bent(rng, each, chance) for name, each in value.items()
+        return {name: perturbed(rng, each, chance) for name, each in value.items()
                 if rng.random() > chance / 2}
     return value
 
 
 def body_of(rng: random.Random, value: Any) -> bytes:
-    body = json.dumps(bent(rng, value, rng.choice([0, 0, 0.02, 0.1]))).encode()
+    body = json.dumps(perturbed(rng, value, rng.choice([0, 0, 0.02, 0.1]))).encode()
     return mutated(rng, body) if rng.random() < 0.2 else body
 
 
@@ -113,14 +113,14 @@ async def txn(rng: random.Random, engine: Engine) -> bool:
 
 async def script(rng: random.Random, engine: Engine) -> bool:
     try:
-        command = build_txn(*(bent(rng, part, 0.01) for part in transaction(rng).values()))
+        command = build_txn(*(perturbed(rng, part, 0.01) for part in transaction(rng).values()))
     except errors.RequestError:
         return False
     if rng.random() < 0.3:
         command = with_idempotency_key(command, rng.randbytes(8))
     command = command[:HEADER] + mutated(rng, command[HEADER:])
     try:
-        await engine.commit(Write(command, lambda told: told))
+        await engine.commit(Write(command, lambda result: result))
     except (errors.RequestError, errors.LeaseLostError):
         return False
     return True
@@ -173,7 +173,7 @@ async def accepted(answer: Response) -> bool:
 
 async def on_node(target: Callable[[random.Random, Engine], Awaitable[bool]], rng: random.Random,
                   tally: Counter[str]) -> None:
-    """Sends a round of inputs to a new node, and opens its directory again."""
+    """Send a round of inputs to a new node, then reopen it and compare the replayed state."""
     async def state(engine: Engine) -> tuple[list[Any], int, int]:
         pin = await engine.pin()
         return ([row for row in pin.scan(part=Part.ROWS) if not row[5]], pin.revision, pin.digest())
@@ -188,9 +188,9 @@ async def on_node(target: Callable[[random.Random, Engine], Awaitable[bool]], rn
         async with Engine.open(directory) as engine:
             await engine.wait_leader(timeout=30)
             after = await state(engine)
-    assert after[0] == before[0], "the replay has other keys"
-    # A TTL may have ended since.
-    assert after == before or after[1] > before[1], "the replay has another digest"
+    assert after[0] == before[0], "the keys differ after replay"
+    # A TTL may have expired in between.
+    assert after == before or after[1] > before[1], "the digest differs after replay"
 
 
 # ---------------------------------------------------------------------------------------- client
@@ -202,7 +202,7 @@ def watched(client: Client) -> object:
 
 ITEM = {"key": "k", "value_base64": "/w==", "revision": 3}
 PROBLEM = {"code": "conflict", "detail": "No. Nothing was changed.", "revision": 3}
-# A call, and the JSON documents of a response to it, each in its frame.
+# Each call with the JSON documents of a valid response, as (framing template, document).
 CALLS: list[tuple[Callable[[Client], object], list[tuple[bytes, Any]]]] = [
     (lambda c: c.get("k"), [(b"%b", "v")]),
     (lambda c: c.entry("k"), [(b"%b", "v")]),
@@ -220,12 +220,12 @@ CALLS: list[tuple[Callable[[Client], object], list[tuple[bytes, Any]]]] = [
 
 
 def response(rng: random.Random | None, documents: list[tuple[bytes, Any]]) -> bytes:
-    """Returns a valid response, or with `rng` one that may be damaged anywhere."""
+    """Return a valid response, or with `rng` one that may be damaged anywhere."""
     status, way = 200, -1 if rng is None else rng.randrange(4)
     if rng is not None and rng.random() < 0.15:
         status, documents = rng.choice([204, 302, 404, 412, 413]), [(b"%b", PROBLEM)]
     if rng and way == 0:
-        documents = [(frame, bent(rng, value, 0.2)) for frame, value in documents]
+        documents = [(frame, perturbed(rng, value, 0.2)) for frame, value in documents]
     body = b"".join(frame % json.dumps(value).encode() for frame, value in documents)
     body = mutated(rng, body) if rng and way == 1 else body
     head = b'HTTP/1.1 %d X\r\nDengine-Revision: 3\r\nETag: "03"\r\nConnection: close\r\n' % status
@@ -235,7 +235,7 @@ def response(rng: random.Random | None, documents: list[tuple[bytes, Any]]) -> b
 
 
 def client(rng: random.Random, tally: Counter[str]) -> None:
-    """Calls a server on the loopback that damages its first response to each call."""
+    """Call a loopback server that damages its first response to each call."""
     responses: list[bytes] = []
 
     def serve() -> None:
@@ -283,7 +283,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description="Fuzzes the parsers of dengine.")
     parser.add_argument("--seconds", type=float, default=60, help="0: one round of each target")
     parser.add_argument("--seed", type=int, default=random.randrange(10**9))
-    parser.add_argument("--only", default=",".join(TARGETS), help="targets, with commas")
+    parser.add_argument("--only", default=",".join(TARGETS), help="comma-separated targets")
     options = parser.parse_args()
     tallies: dict[str, Counter[str]] = {name: Counter() for name in options.only.split(",")}
     findings: set[tuple[object, ...]] = set()

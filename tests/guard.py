@@ -1,15 +1,17 @@
-"""A guard for speed: how many instructions the core's operations take, against tests/guard.json.
+"""A performance guard that compares the instruction counts of core operations with guard.json.
 
-    python -m tests.guard               compares; fails when one takes 3 % more or less
-    python -m tests.guard --update      writes the file; its commit says why the figures changed
+    python -m tests.guard               fails if an operation takes over 3 % more instructions
+    python -m tests.guard --update      rewrites the file; explain the change in the commit
 
-It decides what is counted and how it is judged. Callgrind counts, so the figures do not depend on
-the machine's load: each operation runs n and 3n times, the difference is what 2n of them take, and
-the median of three such rounds is taken.
-They do depend on compiler, interpreter and C library: with others than the file's it says so and
-passes. The C library is made to copy and compare as on the oldest x86-64, so the processor matters
-only where it has no CRC instruction. The operations themselves are in tests/sim/work.pyx, and below
-where they need Python.
+An improvement of over 3 % passes, with a reminder to update the file.
+
+Callgrind does the counting, so the machine's load does not matter. Each operation runs n and 3n
+times, the difference gives the cost of 2n, and the median of three such rounds is used.
+
+The counts depend on the compiler, interpreter and C library, so the guard is skipped if these
+differ from the ones in the file. glibc is forced to use its baseline x86-64 routines, so the
+processor matters only if it lacks a CRC instruction. The operations are in tests/sim/work.pyx,
+except those that need Python.
 """
 import argparse
 import asyncio
@@ -27,13 +29,13 @@ from statistics import median
 
 FILE = Path(__file__).with_suffix(".json")
 TOLERANCE = 0.03
-PAYLOAD = b"p" * 256            # of a record of 288 bytes
+PAYLOAD = b"p" * 256            # gives a 288-byte record
 KEY, VALUE = b"k" * 16, b"v" * 64
 REQUEST = b"GET /kv/a HTTP/1.1\r\nHost: x\r\nUser-Agent: guard\r\nAccept: */*\r\n\r\n"
 MARK = "dengine_mark"
-ROUNDS = 3                      # the median of them counts
+ROUNDS = 3                      # the median is used
 TIMEOUT_S = 600
-# Which of its functions glibc picks, and from how many bytes on, follows from the processor.
+# Pins glibc's choice of routines and their size thresholds, which depend on the processor.
 FIXED = ":".join([
     "glibc.cpu.hwcaps=" + ",".join(f"-{name}" for name in (
         "AVX2", "AVX", "AVX512F", "AVX512VL", "AVX512BW", "ERMS", "FSRM", "SSSE3", "SSE4_1",
@@ -47,9 +49,9 @@ ENVIRONMENT = {"PYTHONHASHSEED": "0", "PYTHONDONTWRITEBYTECODE": "1", "GLIBC_TUN
 Work = Callable[[int], object]
 
 
-# ---------------------------------------------------------------------------- under the counter
+# ---------------------------------------------------------------------------- run under Callgrind
 class Transport:
-    """What an HTTP connection writes to."""
+    """A fake transport that counts the responses of an HTTP connection."""
 
     def __init__(self) -> None:
         self.answers = 0
@@ -58,11 +60,11 @@ class Transport:
         self.answers += 1
 
     def get_extra_info(self, name: str) -> None:
-        """It has no socket, and no TLS."""
+        """Report no socket and no TLS."""
 
 
 def compiled() -> Iterator[tuple[str, int, Work]]:
-    """(name, n, what does n of it), in C alone."""
+    """Yield (name, n, function that runs it n times) for the operations that run purely in C."""
     from tests.sim import work
 
     shop, applying, logging, rounds = work.Shop(), work.Applying(), work.Logging(), work.Rounds()
@@ -84,15 +86,15 @@ def compiled() -> Iterator[tuple[str, int, Work]]:
 
 
 def counter() -> Callable[[str, int, Work], None]:
-    """What counts one operation, between marks."""
+    """Return a function that runs one operation between Callgrind dump markers."""
     from tests.sim import work
 
-    # Python's allocator has free pages from here on, and each round begins at another place of
-    # each: at the edge of one, every operation would take and return it.
+    # Leave Python's allocator with free pages, and start each round at a different offset in them.
+    # At a page boundary, every operation would allocate and release a page.
     held: list[object] = [bytes(400) for _ in range(8000)][::1000]
 
     def count(name: str, n: int, operate: Work) -> None:
-        operate(n)                      # whatever happens only once has happened
+        operate(n)                      # warm up
         for _ in range(ROUNDS):
             held.extend(bytes(size) for size in range(16, 480, 16))
             print(f"{name}\t{n}", flush=True)
@@ -107,7 +109,7 @@ def counter() -> Callable[[str, int, Work], None]:
 
 
 async def measure(directory: Path) -> None:
-    """All operations, in the order of their names' listing."""
+    """Run all operations, printing their names in order."""
     import dengine
     from dengine._core.http.server import HttpServer
     from tests.sim.fake_driver import FakeTurn
@@ -116,7 +118,7 @@ async def measure(directory: Path) -> None:
     for name, n, operate in compiled():
         count(name, n, operate)
 
-    # A threshold and an interval that are not reached: the flusher has nothing to do.
+    # The threshold and the interval are never reached, so the flusher stays idle.
     lazy = {"Batch": {"threshold": 1_000_000, "interval_ms": 10_000}}
     with dengine.open(directory / "store", strategy="MemFirst", flush_policy=lazy) as store:
         store[KEY] = VALUE
@@ -152,7 +154,7 @@ async def measure(directory: Path) -> None:
     connection.connection_lost(None)
 
 
-# ---------------------------------------------------------------------------- the counter
+# ---------------------------------------------------------------------------- counting
 def counted() -> dict[str, float]:
     """Return the instruction count of each operation, by name."""
     with tempfile.TemporaryDirectory(prefix="dengine-guard-") as scratch:
@@ -178,10 +180,10 @@ def counted() -> dict[str, float]:
         return figures(done.stdout, parts)
 
 
-def figures(said: str, parts: dict[int, int]) -> dict[str, float]:
-    """A round of an operation has three parts: what came before, n of it, 3n of it."""
+def figures(output: str, parts: dict[int, int]) -> dict[str, float]:
+    """Return instructions per operation. A round has three parts: setup, n runs and 3n runs."""
     found: dict[str, list[float]] = {}
-    for number, line in enumerate(said.splitlines()):
+    for number, line in enumerate(output.splitlines()):
         name, n = line.split("\t")
         once, thrice = parts[3 * number + 2], parts[3 * number + 3]
         found.setdefault(name, []).append((thrice - once) / (2 * int(n)))
@@ -189,7 +191,7 @@ def figures(said: str, parts: dict[int, int]) -> dict[str, float]:
 
 
 def tools() -> dict[str, str]:
-    """What the figures depend on besides the code."""
+    """Return the versions of the tools that affect the counts."""
     import Cython
 
     def first_line(*command: str) -> str:
@@ -207,14 +209,14 @@ def tools() -> dict[str, str]:
 
 
 def has_crc() -> bool:
-    """Without it CRC-32C is computed from tables."""
+    """Return whether the processor has CRC instructions. Otherwise CRC-32C uses tables."""
     known = Path("/proc/cpuinfo").read_text().split()
     return {"sse4_2", "pclmulqdq"} <= {*known} or {"crc32", "pmull"} <= {*known}
 
 
-# ---------------------------------------------------------------------------- the judgement
+# ---------------------------------------------------------------------------- comparison
 def compare(before: dict[str, float], now: dict[str, float]) -> tuple[list[str], list[str]]:
-    """(the table, what is wrong). An operation that comes or goes needs the file to say so too."""
+    """Return a table and the failures. An added or removed operation is a failure too."""
     table = [f"{'operation':34} {'before':>10} {'now':>10} {'change':>8}"]
     wrong = []
     for name in {**before, **now}:
@@ -226,12 +228,12 @@ def compare(before: dict[str, float], now: dict[str, float]) -> tuple[list[str],
         if change > TOLERANCE:
             wrong.append(f"{name}: {change:+.1%} instructions")
         elif change < -TOLERANCE:
-            table[-1] += "  better: update the file, so that it stays"
+            table[-1] += "  better: update the file to keep this gain"
     return table, wrong
 
 
 def skipped(update: bool = False) -> str:
-    """Why nothing can be counted or compared here; "" if it can."""
+    """Return why the guard cannot run here, or "" if it can."""
     from tests.sim.live import COUNTED
 
     if shutil.which("valgrind") is None:
@@ -243,7 +245,7 @@ def skipped(update: bool = False) -> str:
     before, now = json.loads(FILE.read_text())["tools"], tools()
     others = [f"\n  {name} is {now.get(name)!r}, not {before.get(name)!r}"
               for name in {**before, **now} if before.get(name) != now.get(name)]
-    return f"the figures are of other tools:{''.join(others)}" if others else ""
+    return f"the baseline was recorded with other tools:{''.join(others)}" if others else ""
 
 
 def main() -> int:
@@ -263,13 +265,13 @@ def main() -> int:
     print(*table, sep="\n")
     if args.update:
         FILE.write_text(json.dumps({"tools": tools(), "instructions": now}, indent=1) + "\n")
-        print(f"guard: {FILE.name} is written: say in its commit why the figures changed")
+        print(f"guard: wrote {FILE.name}; explain in the commit why the counts changed")
         return 0
     for line in wrong:
         print(f"guard: {line}", file=sys.stderr)
     if wrong:
-        print(f"guard: worse than {TOLERANCE:.0%}: make it faster, or `make guard UPDATE=1` and "
-              "give the reason in the commit", file=sys.stderr)
+        print(f"guard: regression of over {TOLERANCE:.0%}; fix it, or run `make guard UPDATE=1` "
+              "and give the reason in the commit", file=sys.stderr)
     return 1 if wrong else 0
 
 

@@ -1,9 +1,9 @@
-"""The whole store in plain Python, and commands at random that meet in it.
+"""A reference model of the store in plain Python, and a generator of random commands.
 
-`Model` has the calls of Store, Engine and the clients that change or read keys, and says what each
-gives or raises. It decides by the rules of docs/transactions.md alone, and shares no code with the
-core. `Generator` draws commands whose keys, bounds and revisions collide; `perform` gives one to a
-model or to a store, `perform_async` to what is awaited.
+`Model` implements the key operations of Store, Engine and the clients, with the same results and
+errors. It follows docs/transactions.md and shares no code with the core. `Generator` draws commands
+whose keys, bounds and revisions collide. `perform` runs a command on a model or a blocking store,
+and `perform_async` on an asynchronous one.
 """
 from __future__ import annotations
 
@@ -25,15 +25,15 @@ from dengine.errors import ConflictError, Error, RequestError, TooLargeError
 from tests.support.evidence import note
 from tests.support.range_model import select
 
-MOST_CHANGED, MOST_WALKED, MOST_GIVEN = 10_000, 100_000, 33 << 20       # of one transaction
-DIGITS = 24                     # bytes that a number counts for, before it is known
+MAX_CHANGED, MAX_SCANNED, MAX_RETURNED = 10_000, 100_000, 33 << 20       # per transaction
+DIGITS = 24                     # bytes budgeted for the result of an add
 NUMBER = re.compile(rb"[ \t-\r]*([+-]?[0-9]+)[ \t-\r]*")
 RELATIONS: dict[str, Callable[[Any, Any], bool]] = {
     "=": lambda a, b: a == b, "!=": lambda a, b: a != b, ">": lambda a, b: a > b,
     "<": lambda a, b: a < b}
-LIFE = 50_000                   # commands between two starts of a store
+LIFE = 50_000                   # commands between restarts of the store
 Step = dict[str, dict[str, Any]]
-Bounds = tuple[bytes, bytes]    # the lowest key, and the lowest one above all; b"": there is none
+Bounds = tuple[bytes, bytes]    # inclusive start and exclusive end; an end of b"" is unbounded
 
 
 class Item(NamedTuple):
@@ -47,7 +47,7 @@ MISSING = Item(b"", 0, 0, 0)
 
 
 def number_in(value: bytes) -> int | None:
-    """A whole number of 64 bits in decimal text, or None."""
+    """Parse a decimal signed 64-bit integer, or return None."""
     found = NUMBER.fullmatch(value)
     n = int(found[1]) if found else None
     return n if n is not None and -2**63 <= n < 2**63 else None
@@ -64,7 +64,7 @@ def bounds_of(fields: dict[str, Any]) -> Bounds:
 
 
 class Model:
-    """A store. What changes keys is refused whole or done whole, at one revision."""
+    """A store in which every write applies atomically at one revision, or not at all."""
 
     def __init__(self) -> None:
         self.store: dict[bytes, Item] = {}
@@ -90,8 +90,10 @@ class Model:
 
     def write(self, changes: list[tuple[bytes, bytes | None]],
               if_revisions: dict[bytes, int] | None) -> int:
-        """A batch. Its revision is that of the store, also where nothing was there to delete; one
-        without changes is not written."""
+        """Apply a batch and return the store's revision, even if it only deleted missing keys.
+
+        An empty batch is not written and returns 0.
+        """
         if not changes:
             return 0
         for key, revision in (if_revisions or {}).items():
@@ -140,7 +142,7 @@ class Model:
         return Transaction(self).run(list(compare), list(then), list(otherwise))
 
     def transact(self, acts: list[tuple[Any, ...]]) -> list[Any]:
-        """A function that does these one after the other, and gives what it read."""
+        """Model a transaction function that performs `acts` in order and returns its reads."""
         steps: dict[bytes, bytes | None] = {}
         read = []
         for name, key, *value in acts:
@@ -158,27 +160,29 @@ class Model:
 
 
 class Transaction:
-    """One that is applied. All comparisons, those of nested ones too, see the state before it. It
-    is refused for what it may come to: what its steps before may have put counts for every range,
-    as if it all lay there."""
+    """Applies one transaction.
+
+    All comparisons, including nested ones, see the state before the transaction. Limits are checked
+    against the worst case, in which every earlier put falls inside every later range.
+    """
 
     def __init__(self, model: Model) -> None:
         self.model, self.state = model, model.store
-        self.walked = self.puts = self.changes = self.written = self.given = 0
+        self.scanned = self.puts = self.changes = self.written = self.given = 0
 
     def run(self, compare: list[Any], then: list[Step], otherwise: list[Step]) -> Outcome:
-        look_at_bounds(compare, then, otherwise)
+        validate_bounds(compare, then, otherwise)
         held, steps = self.choose(compare, then, otherwise)
-        self.weigh(steps)
+        self.estimate(steps)
         model, before = Model(), self.model.revision
         model.store, model.revision = dict(self.state), before
-        results = self.perform(model, steps, before)    # raises where a sum is none
+        results = self.perform(model, steps, before)    # raises if an add fails
         self.model.store, self.model.revision = model.store, model.revision
-        return Outcome(held, model.revision, told(results, model.revision))
+        return Outcome(held, model.revision, with_revision(results, model.revision))
 
     # ------------------------------------------------------------------------------- comparisons
     def choose(self, compare: list[Any], then: list[Any], otherwise: list[Any]) -> Any:
-        """Whether all hold, and the steps that are made; of nested ones likewise."""
+        """Return whether all comparisons hold and the chosen branch, resolving nested ones too."""
         held = all(self.holds(c) for c in compare)
         self.limit()
         return held, [("txn", self.choose(*(list(fields.get(part) or ()) for part in (
@@ -196,7 +200,7 @@ class Transaction:
         relates = RELATIONS[relation]
         keys = [c["key"]] if "key" in c else self.model.between(bounds_of(c))
         if what in ("count", "newest", "oldest"):
-            self.walked += len(keys)
+            self.scanned += len(keys)
             found = {"count": len(keys),
                      "newest": max((self.state[k].revision for k in keys), default=0),
                      "oldest": min((self.state[k].created for k in keys), default=0)}
@@ -204,7 +208,7 @@ class Transaction:
         if "key" not in c and not keys:
             return what != "value" and relates(0, wanted)
         for key in keys:
-            self.walked += "key" not in c
+            self.scanned += "key" not in c
             if what == "value":
                 if key not in self.state or not relates(self.state[key].value, wanted):
                     return False
@@ -215,13 +219,13 @@ class Transaction:
 
     # ------------------------------------------------------------------------------- limits
     def limit(self) -> None:
-        if (self.changes > MOST_CHANGED or self.walked > MOST_WALKED or self.given > MOST_GIVEN):
+        if (self.changes > MAX_CHANGED or self.scanned > MAX_SCANNED or self.given > MAX_RETURNED):
             raise TooLargeError("")
 
-    def weigh(self, steps: list[Any]) -> None:
+    def estimate(self, steps: list[Any]) -> None:
         for name, fields in steps:
             if name == "txn":
-                self.weigh(fields[1])
+                self.estimate(fields[1])
             elif name in ("put", "add"):
                 self.puts += 1
                 self.changes += 1
@@ -232,26 +236,26 @@ class Transaction:
             elif name in ("get", "entry"):
                 self.given += self.written + len(self.state.get(fields["key"], MISSING).value)
             else:
-                self.weigh_range(name, fields)
+                self.estimate_range(name, fields)
             self.limit()
 
-    def weigh_range(self, name: str, fields: dict[str, Any]) -> None:
+    def estimate_range(self, name: str, fields: dict[str, Any]) -> None:
         most = fields.get("limit") or 1 << 62
         keys = self.model.between(bounds_of(fields))[::-1 if fields.get("reverse") else 1][:most]
         found = min(most, len(keys) + self.puts)
-        self.walked += found
+        self.scanned += found
         if name == "delete_range":
             self.changes += found
         elif name != "count":
             self.given += self.written + sum(map(len, keys)) + (
                 sum(len(self.state[key].value) for key in keys) if name == "items" else 0)
 
-    # ------------------------------------------------------------------------------- steps
+    # ------------------------------------------------------------------------------- operations
     def perform(self, model: Model, steps: list[Any], before: int) -> list[Any]:
-        """What each gives; a revision is not known yet: None."""
+        """Return (name, result) for each operation. `with_revision` fills in the revisions."""
         results: list[Any] = []
         for name, fields in steps:
-            after, model.revision = model.revision, before      # all have the same
+            after, model.revision = model.revision, before      # all share one revision
             bounds = {k: v for k, v in fields.items() if v} if isinstance(fields, dict) else {}
             given: Any
             if name == "txn":
@@ -283,32 +287,32 @@ class Transaction:
         return results
 
 
-def look_at_bounds(compare: Iterable[Any], *branches: Iterable[Step]) -> None:
-    """Those of steps that are not made, too."""
+def validate_bounds(compare: Iterable[Any], *branches: Iterable[Step]) -> None:
+    """Validate all range bounds, including those in branches that are not taken."""
     for fields in (*compare, *(fields for steps in branches for step in steps
                                for fields in step.values())):
         bounds_of(fields)
         if "compare" in fields:
-            look_at_bounds(fields["compare"], fields["then"], fields.get("otherwise", ()))
+            validate_bounds(fields["compare"], fields["then"], fields.get("otherwise", ()))
 
 
-def told(results: list[Any], revision: int) -> list[Any]:
-    """What the calls of the steps' names give, now that the revision is known."""
+def with_revision(results: list[Any], revision: int) -> list[Any]:
+    """Return the results of the operations with the transaction's final revision filled in."""
     return [
         revision if name == "put" else
-        Outcome(given[0], revision, told(given[1], revision)) if name == "txn" else
+        Outcome(given[0], revision, with_revision(given[1], revision)) if name == "txn" else
         (*given[:2], revision) if name == "entry" and given is not None else given
         for name, given in results]
 
 
 # ------------------------------------------------------------------------------------- commands
 class Command(NamedTuple):
-    name: str                   # of the call
+    name: str                   # the method to call
     arguments: dict[str, Any]
 
 
 def perform(store: Any, command: Command) -> Any:
-    """What it gives; of an error its kind and, of a conflict, the revision."""
+    """Return the command's result, or the error's type and the revision of a conflict."""
     name, arguments = command
     try:
         if isinstance(store, Model):
@@ -322,15 +326,15 @@ def perform(store: Any, command: Command) -> Any:
                         b[key] = value
             return b.revision
         if name == "transact":
-            return store.transact(lambda t: [x for act in arguments["acts"] for x in acted(t, *act)
-                                             ])
+            return store.transact(
+                lambda t: [x for act in arguments["acts"] for x in apply_act(t, *act)])
         given = getattr(store, name)(**arguments)
         return list(given) if name == "items" else given
     except Error as error:
         return refusal(error)
 
 
-def acted(t: Any, name: str, key: bytes, *value: bytes) -> list[Any]:
+def apply_act(t: Any, name: str, key: bytes, *value: bytes) -> list[Any]:
     if name == "get":
         return [t.get(key)]
     if name == "items":
@@ -343,7 +347,7 @@ def acted(t: Any, name: str, key: bytes, *value: bytes) -> list[Any]:
 
 
 async def perform_async(store: Any, command: Command) -> Any:
-    """The same for an Engine and an AsyncClient."""
+    """Like `perform`, for an Engine or an AsyncClient."""
     name, arguments = command
     try:
         if name == "write":
@@ -358,7 +362,7 @@ async def perform_async(store: Any, command: Command) -> Any:
             async def function(t: Any) -> list[Any]:
                 return [await t.get(key) if name == "get" else await t.items(key)
                         for name, key, *value in arguments["acts"]
-                        if name in ("get", "items") or acted(t, name, key, *value)]
+                        if name in ("get", "items") or apply_act(t, name, key, *value)]
 
             return await store.transact(function)
         if name == "items":
@@ -373,7 +377,7 @@ def refusal(error: Error) -> tuple[type[Error], int]:
     return type(error), getattr(error, "revision", 0)
 
 
-# ------------------------------------------------------------------------------------- at random
+# ------------------------------------------------------------------------------------- generation
 KEYS = [b"a", b"a\0", b"a/", b"a/1", b"a/2", b"a/\xff", b"a0", b"b", b"b/1", "\xfc".encode(),
         b"\xc3", b"\xff", b"\xff\xff", b"n/1", b"n/2", b"n/3"]
 BOUNDS = [b"", b"a", b"a/", b"a0", b"b", b"n/", b"n/2", b"z", b"\xff", b"\xff\xff"]
@@ -387,7 +391,7 @@ STEPS = {"put": 6, "delete": 3, "add": 3, "get": 2, "entry": 1, "items": 2, "key
 
 
 class Generator:
-    """Commands for a model as it is now; many of their conditions hold."""
+    """Draws commands from the model's current state, so that many of their conditions hold."""
 
     def __init__(self, rng: random.Random, model: Model) -> None:
         self.rng, self.model = rng, model
@@ -431,7 +435,7 @@ class Generator:
         return b"%d" % self.rng.randrange(99)
 
     def seen(self, key: bytes, what: str) -> Any:
-        """What the key has, mostly."""
+        """Return a field of the key, usually with its actual value."""
         item = self.model.store.get(key, MISSING)
         if self.rng.random() < 0.8:
             return getattr(item, what)
@@ -443,7 +447,7 @@ class Generator:
                                 ("put", self.key(), self.value()), ("delete", self.key())])
 
     def range(self, fit: bool = True) -> dict[str, Any]:
-        """Some bounds; `fit`: such that a key could lie between them."""
+        """Return random range arguments. With `fit`, the bounds are almost always valid."""
         rng = self.rng
         while True:
             found: dict[str, Any] = {name: rng.choice(BOUNDS) for name in ("prefix", "start", "end")
@@ -522,11 +526,11 @@ class Generator:
 
 
 def main() -> None:
-    """A million commands at a Store, with a restart and a snapshot now and then."""
+    """Compare a Store with the model on random commands, with occasional restarts and snapshots."""
     parser = argparse.ArgumentParser("python -m tests.model", description=main.__doc__)
     parser.add_argument("--commands", type=int, default=1_000_000)
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--evidence", type=Path, help="a file that the figures are added to")
+    parser.add_argument("--evidence", type=Path, help="add the results to this file")
     a = parser.parse_args()
     model, counted, began = Model(), Counter[str](), time.monotonic()
     generator = Generator(random.Random(a.seed), model)
@@ -539,12 +543,12 @@ def main() -> None:
                     expected = perform(model, command)
                     found = perform(store, command)
                     if found != expected or store.revision != model.revision:
-                        sys.exit(f"{command}\ngave {found}\nnot  {expected}")
+                        sys.exit(f"{command}\nreturned {found}\nexpected {expected}")
                     counted[command.name] += 1
                     counted["refused"] += type(found) is tuple and isinstance(found[0], type)
                     done += 1
                 if dict(store.items()) != model.get_all():
-                    sys.exit("other keys are left")
+                    sys.exit("the store's contents differ from the model")
                 if generator.rng.random() < 0.5:
                     store.snapshot()
     note(a.evidence, {"seed": a.seed, "commands": done, "lives": -(-done // LIFE),

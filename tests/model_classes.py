@@ -1,8 +1,8 @@
-"""The model's commands at an Engine, and over HTTP at both clients.
+"""Compares Engine, Client and AsyncClient with the reference model.
 
     python -m tests.model_classes --commands 20000
 
-`python -m tests.model` does the same at a Store, with restarts and snapshots.
+`python -m tests.model` does the same for Store, with restarts and snapshots.
 """
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ from tests.support.cluster import Cluster
 from tests.support.evidence import note
 
 CLASSES = ("Engine", "Client", "AsyncClient")
-TMPFS = Path("/dev/shm")        # where syncs cost nothing: they are not what is looked at
+TMPFS = Path("/dev/shm")        # makes fsync free, since durability is not tested here
 
 
 @contextmanager
 def opened(kind: str, folder: Path) -> Iterator[Callable[[Command], Any]]:
-    """What gives a command to an empty store by that class, and says what came of it."""
+    """Yield a function that runs a command on an initially empty store through class `kind`."""
     with ExitStack() as stack:
         runner = stack.enter_context(asyncio.Runner())
         if kind == "Engine":
@@ -47,11 +47,11 @@ def opened(kind: str, folder: Path) -> Iterator[Callable[[Command], Any]]:
 
 
 def main() -> None:
-    """Commands at random at each class but Store, beside the model."""
+    """Compare every class except Store with the model on random commands."""
     parser = argparse.ArgumentParser("python -m tests.model_classes", description=main.__doc__)
-    parser.add_argument("--commands", type=int, default=20_000, help="at each class")
+    parser.add_argument("--commands", type=int, default=20_000, help="commands per class")
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--evidence", type=Path, help="a file that the figures are added to")
+    parser.add_argument("--evidence", type=Path, help="add the results to this file")
     a = parser.parse_args()
     for kind in CLASSES:
         model, began = Model(), time.monotonic()
@@ -62,7 +62,7 @@ def main() -> None:
                 command = generator.command()
                 expected, found = perform(model, command), give(command)
                 if found != expected:
-                    sys.exit(f"{kind}: {command}\ngave {found}\nnot  {expected}")
+                    sys.exit(f"{kind}: {command}\nreturned {found}\nexpected {expected}")
         note(a.evidence, {"class": kind, "seed": a.seed, "commands": a.commands,
                           "seconds": round(time.monotonic() - began), "differences": 0})
 

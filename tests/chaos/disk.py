@@ -1,9 +1,8 @@
-"""A disk that can lose its power: an ext4 image on a loop device, mounted for one node only.
+"""Simulates power cuts with an ext4 image on a loop device, mounted for a single node.
 
-It decides what a power cut is here: FS_IOC_SHUTDOWN without flushing the journal drops what was
-not synced and makes every later call on the file system fail; mounting again shows what the platter
-has. It proves the loss of what was not synced, not of a device that lies about its cache. The mount
-lives in the node's own mount namespace and its loop device ends with it.
+FS_IOC_SHUTDOWN without a journal flush drops unsynced data and makes every later call on the file
+system fail. Remounting shows what reached the disk. This does not model a device that ignores cache
+flushes. The mount and its loop device disappear with the node's mount namespace.
 """
 
 import errno
@@ -19,13 +18,13 @@ from tests.chaos.net import Network, sh
 IMAGE_BYTES = 256 << 20     # sparse; a run writes a few megabytes
 SHUTDOWN = 0x8004587D       # FS_IOC_SHUTDOWN
 NO_LOG_FLUSH = 2            # FSOP_GOING_FLAGS_NOLOGFLUSH
-FREEZE_S = 10.0             # until all threads of a process have stopped
+FREEZE_S = 10.0             # timeout for all threads of a process to stop
 UNMOUNT_S = 10.0
 POLL_S = 0.002
 
 
 class Disk:
-    """The image of node i and its mount at `mount`, as the node's processes see it."""
+    """Node i's disk image, mounted at `mount` in the node's namespace."""
 
     def __init__(self, network: Network, i: int, image: Path, mount: Path) -> None:
         self.network, self.i, self.image, self.path = network, i, image, mount
@@ -39,25 +38,25 @@ class Disk:
         self.network.inside(self.i, "mount", "-o", "loop", str(self.image), str(self.path))
 
     @property
-    def seen(self) -> str:
-        """The mount from outside of its namespace."""
+    def host_path(self) -> str:
+        """The path of the mount from outside its namespace."""
         return f"/proc/{self.network.keepers[self.i].pid}/root{self.path}"
 
     def shut_down(self) -> bool:
-        """The power goes: returns whether the file system refuses everything from now on."""
-        fd = os.open(self.seen, os.O_RDONLY | os.O_DIRECTORY)
+        """Cut the power. Return whether the file system now fails with EIO."""
+        fd = os.open(self.host_path, os.O_RDONLY | os.O_DIRECTORY)
         try:
             fcntl.ioctl(fd, SHUTDOWN, struct.pack("I", NO_LOG_FLUSH))
         finally:
             os.close(fd)
         try:
-            os.close(os.open(f"{self.seen}/probe", os.O_CREAT | os.O_WRONLY))
+            os.close(os.open(f"{self.host_path}/probe", os.O_CREAT | os.O_WRONLY))
         except OSError as error:
             return error.errno == errno.EIO
         return False
 
-    def come_back(self) -> None:
-        """The power is there again. All processes that used the disk have ended."""
+    def restore_power(self) -> None:
+        """Restore the power by remounting. All processes that used the disk must have exited."""
         deadline = time.monotonic() + UNMOUNT_S
         while True:
             try:
@@ -69,24 +68,26 @@ class Disk:
                 time.sleep(POLL_S)
         while sh("losetup", "--associated", str(self.image)):
             if time.monotonic() > deadline:
-                raise OSError(f"{self.image} keeps its loop device")
+                raise OSError(f"{self.image} is still attached to a loop device")
             time.sleep(POLL_S)
         self.mount()
 
 
 def freeze(pid: int) -> None:
-    """Stops every thread: one that is inside a sync when the power goes could be told that it
-    succeeded although its data is gone. Returns when all have stopped."""
+    """Stop every thread of the process and wait until all have stopped.
+
+    Otherwise an fsync in progress during the power cut could succeed although its data is lost.
+    """
     os.kill(pid, signal.SIGSTOP)
     deadline = time.monotonic() + FREEZE_S
     while not stopped(pid):
         if time.monotonic() > deadline:
-            raise OSError(f"process {pid} does not stop")
+            raise OSError(f"process {pid} did not stop")
         time.sleep(POLL_S)
 
 
 def stopped(pid: int) -> bool:
-    """Have all threads stopped?"""
+    """Return whether all threads of the process are stopped."""
     for task in Path(f"/proc/{pid}/task").iterdir():
         if (task / "stat").read_text().rpartition(")")[2].split()[0] not in "Tt":
             return False

@@ -1,8 +1,8 @@
-"""Carries out the faults of a plan on the nodes of a run, and says which of them took place.
+"""Injects the faults of a plan and records which of them took effect.
 
-It decides what each kind of fault does and by what evidence it counts as triggered: packets met a
-rule, all threads had stopped, the process died of SIGKILL, the disk refused everything. Faults
-overlap: a node that one of them has down is not a victim of another.
+A fault counts as triggered only with evidence: packets matched a rule, all threads stopped, the
+process died of SIGKILL, or the disk returned errors. A storm is a group of overlapping faults. A
+node that one fault has taken down is not a victim of another.
 """
 
 import asyncio
@@ -20,20 +20,20 @@ from tests.chaos.nodes import Node
 from tests.chaos.plan import Fault, Plan
 from tests.check.history import Operation
 
-WALL_US = (-3_600_000_000, -1_000_000, 1_000_000, 86_400_000_000)   # also a day ahead
+WALL_US = (-3_600_000_000, -1_000_000, 1_000_000, 86_400_000_000)   # -1 h, -1 s, +1 s, +1 day
 WALL_STEP_S = 0.3
-ANSWER_S = 15.0             # of a restarted node, before the next storm
+RESPOND_S = 15.0             # how long to wait for restarted nodes before the next storm
 LOSS_PERCENT = (3, 40)
-QUEUED = 6                  # reads that wait in the sockets of a paused node when it goes on
-QUEUED_S = 0.04             # so long before that they are sent: what others wrote is older
-PATIENCE_S = 2.0            # until such a read is answered
-OURS = 2_000_000            # process numbers of these reads, upwards
-Ask = Callable[[Node, str], Awaitable[tuple[int, dict]]]
+QUEUED = 6                  # reads queued in a paused node's sockets when it resumes
+QUEUED_S = 0.04             # sent this long before it resumes, so they follow the others' writes
+READ_TIMEOUT_S = 2.0            # timeout of a queued read
+OURS = 2_000_000            # first process number of the queued reads
+Requester = Callable[[Node, str], Awaitable[tuple[int, dict]]]
 
 
 @dataclass
-class Done:
-    """What became of a fault: when it held, on whom, and whether it really did."""
+class FaultRecord:
+    """The record of one fault: its time span, its victims, and whether it took effect."""
 
     fault: Fault
     begin_ns: int = 0
@@ -47,21 +47,24 @@ class Faults:
     plan: Plan
     nodes: dict[int, Node]
     network: Network | None
-    ask: Ask
-    done: list[Done] = field(default_factory=list)
-    trouble: list[str] = field(default_factory=list)    # of the runner: the run is void
-    forgetful: set[int] = field(default_factory=set)    # MemFirst: cut, and not known to be well
+    request: Requester
+    done: list[FaultRecord] = field(default_factory=list)
+    trouble: list[str] = field(default_factory=list)    # runner errors, which void the run
+    forgetful: set[int] = field(default_factory=set)    # MemFirst: possibly still recovering
     members: Members = field(init=False)
-    late: list[str] = field(default_factory=list)       # what was not healed in time
-    struck: int | None = None       # the node that a fault of this storm singles out
+    late: list[str] = field(default_factory=list)       # missed recovery deadlines
+    struck: int | None = None       # the node that a fault of the current storm targets
     queued: list[Operation] = field(default_factory=list)       # part of the history
 
     def __post_init__(self) -> None:
         self.members = Members(self.nodes, self.leader)
 
     async def run(self, origin_ns: int) -> None:
-        """All faults of the plan, storm by storm; a storm that lasts longer than planned, until its
-        victims answer again, shifts the later ones, so that the calm between two remains."""
+        """Inject all faults, one storm at a time.
+
+        A storm lasts until its victims respond again. If it overruns, later storms are delayed so
+        that the quiet period between them is preserved.
+        """
         for storm in self.plan.storms:
             faults = [self.plan.faults[n] for n in storm]
             async with asyncio.TaskGroup() as group:
@@ -69,12 +72,12 @@ class Faults:
                     group.create_task(self.one(fault, origin_ns))
             planned = origin_ns + int(max(f.at_s + f.lasts_s for f in faults) * 1e9)
             self.struck = None
-            self.late += [f"node {i} is no voter again" for i in await self.members.restore()]
-            await self.all_answer()
+            self.late += [f"node {i} is not a voter again" for i in await self.members.restore()]
+            await self.wait_until_responsive()
             origin_ns += max(0, time.monotonic_ns() - planned)
 
     async def one(self, fault: Fault, origin_ns: int) -> None:
-        done = Done(fault)
+        done = FaultRecord(fault)
         self.done.append(done)
         await self.until(origin_ns + int(fault.at_s * 1e9))
         until = origin_ns + int((fault.at_s + fault.lasts_s) * 1e9)
@@ -96,12 +99,12 @@ class Faults:
             self.trouble.append(f"{fault.kind}: {error}")
         done.end_ns = time.monotonic_ns()
 
-    async def all_answer(self) -> None:
-        """A fault of a node that is still starting would be none."""
-        deadline = time.monotonic() + ANSWER_S
+    async def wait_until_responsive(self) -> None:
+        """Wait until all nodes respond, because a fault on a starting node would test nothing."""
+        deadline = time.monotonic() + RESPOND_S
         while time.monotonic() < deadline:
-            answers = [await self.ask(node, "/health") for node in self.nodes.values()]
-            if all(status for status, _ in answers):
+            responses = [await self.request(node, "/health") for node in self.nodes.values()]
+            if all(status for status, _ in responses):
                 return
             await asyncio.sleep(0.02)
 
@@ -110,11 +113,11 @@ class Faults:
 
     async def leader(self) -> int | None:
         up = [n for n in self.nodes.values() if n.up]
-        answers = await asyncio.gather(*(self.ask(n, "/primary") for n in up))
-        return next((n.id for n, a in zip(up, answers, strict=True) if a[0] == 200), None)
+        responses = await asyncio.gather(*(self.request(n, "/primary") for n in up))
+        return next((n.id for n, a in zip(up, responses, strict=True) if a[0] == 200), None)
 
     # -------------------------------------------------------------------------------- kinds
-    async def links(self, done: Done, leader: int | None, rng: Random, until: int) -> None:
+    async def links(self, done: FaultRecord, leader: int | None, rng: Random, until: int) -> None:
         assert self.network is not None
         fault = done.fault
         chosen = plans.links(fault.kind, sorted(self.nodes), leader, rng)
@@ -127,8 +130,8 @@ class Faults:
         await self.until(until)
         done.triggered = self.network.end(fault.number) > 0
 
-    async def wall(self, done: Done, rng: Random, until: int) -> None:
-        done.on = "each node by its own"
+    async def wall(self, done: FaultRecord, rng: Random, until: int) -> None:
+        done.on = "each node independently"
         while time.monotonic_ns() < until:
             node = rng.choice(list(self.nodes.values()))
             if node.wall_library:
@@ -136,38 +139,38 @@ class Faults:
                 done.triggered = True
             await asyncio.sleep(WALL_STEP_S)
 
-    async def change(self, done: Done, leader: int | None, rng: Random, until: int) -> None:
-        """A change of the membership, or of who leads; the other faults may stop it half-way."""
+    async def change(self, done: FaultRecord, leader: int | None, rng: Random, until: int) -> None:
+        """Change the membership or transfer leadership. Other faults may interrupt the change."""
         if done.fault.kind == "transfer":
             done.on = str(leader)
-            done.triggered = await self.members.hand_over()
+            done.triggered = await self.members.transfer_leadership()
             return
-        up = [i for i in sorted(self.nodes) if self.strikes(i, False) and i != leader]
-        chosen = await self.may_forget([rng.choice(up)]) if up else []
+        up = [i for i in sorted(self.nodes) if self.can_strike(i, False) and i != leader]
+        chosen = await self.limit_data_loss([rng.choice(up)]) if up else []
         done.on = " ".join(map(str, chosen))
         act = {"replace": self.members.replace, "move": self.members.move}[done.fault.kind]
-        for i in [i for i in chosen if self.strikes(i, False)]:         # time has passed
+        for i in [i for i in chosen if self.can_strike(i, False)]:         # recheck after the await
             self.nodes[i].busy = True
             try:
                 done.triggered = await act(i, until)
             finally:
                 self.nodes[i].busy = False
 
-    async def strike(self, done: Done, leader: int | None, rng: Random, until: int) -> None:
-        """Pauses, kills or cuts; whoever another fault has down by now is left alone."""
+    async def strike(self, done: FaultRecord, leader: int | None, rng: Random, until: int) -> None:
+        """Pause, kill or cut the power of nodes, skipping those that another fault took down."""
         kind = done.fault.kind
-        every = kind.endswith("-all")           # also those that are paused
-        up = [i for i in sorted(self.nodes) if self.strikes(i, every)]
+        every = kind.endswith("-all")           # includes paused nodes
+        up = [i for i in sorted(self.nodes) if self.can_strike(i, every)]
         chosen = plans.victims(kind, up, len(self.nodes), leader, self.struck, rng)
         what = kind.partition("-")[0]
         if what == "cut" and self.plan.strategy == "MemFirst":
-            chosen = await self.may_forget(chosen)
+            chosen = await self.limit_data_loss(chosen)
         act = {"pause": self.pause, "kill": self.kill, "cut": self.cut}[what]
         waiting: list[tuple[Connection, Operation]] = []
         if what == "pause":
             for i in chosen:
                 waiting += await self.connect(self.nodes[i])
-            chosen = [i for i in chosen if self.strikes(i, every)]      # time has passed
+            chosen = [i for i in chosen if self.can_strike(i, every)]      # recheck after the await
         done.on = " ".join(map(str, chosen))
         held = [act(self.nodes[i]) for i in chosen]
         await self.until(until - int(QUEUED_S * 1e9))
@@ -175,24 +178,26 @@ class Faults:
         await self.until(until)
         for i, process in zip(chosen, held, strict=True):
             node = self.nodes[i]
-            if what == "pause":     # a kill of the same node may have come between
+            if what == "pause":     # the node may have been killed in the meantime
                 same = node.process is process and node.paused
-                done.triggered |= not same or node.go_on()
+                done.triggered |= not same or node.resume()
             else:
                 done.triggered |= bool(process)
                 if what == "cut":
-                    node.regain_power(rng)
+                    node.restore_power(rng)
                 node.start()
         await asyncio.gather(*reads)
 
     async def connect(self, node: Node) -> list[tuple[Connection, Operation]]:
-        """Connections that the node has accepted, for reads that it shall find when it goes on:
-        what it then believes of its lease and its leadership is old."""
+        """Open connections and prepare reads for the node to find when it resumes.
+
+        At that point its view of its lease and its leadership is stale.
+        """
         found = []
         for n in range(QUEUED):
             connection = Connection(node.host, node.http)
             warm = new(0, "get", "k0", node.id, policy="eventual")
-            await perform(connection, warm, PATIENCE_S)
+            await perform(connection, warm, READ_TIMEOUT_S)
             read = new(OURS + len(self.queued) + n, "get", f"k{n % HOT_KEYS}", node.id,
                        policy=("lease", "lease", "linearizable")[n % 3])
             found.append((connection, read))
@@ -200,10 +205,10 @@ class Faults:
         return found
 
     async def read(self, connection: Connection, op: Operation) -> None:
-        await perform(connection, op, PATIENCE_S)
+        await perform(connection, op, READ_TIMEOUT_S)
         connection.close()
 
-    def strikes(self, i: int, paused_too: bool) -> bool:
+    def can_strike(self, i: int, paused_too: bool) -> bool:
         node = self.nodes[i]
         return node.runs and (paused_too or not node.paused) and not node.busy
 
@@ -217,11 +222,14 @@ class Faults:
     def cut(self, node: Node) -> object:
         return node.lose_power()
 
-    async def may_forget(self, chosen: list[int]) -> list[int]:
-        """MemFirst keeps its word while fewer than a majority may have forgotten at one moment; so
-        does any cluster while fewer have lost their directories."""
+    async def limit_data_loss(self, chosen: list[int]) -> list[int]:
+        """Trim `chosen` so that only a minority of nodes can have lost data at the same time.
+
+        Durability is guaranteed only up to that limit, whether the loss comes from a power cut
+        under MemFirst or from a wiped directory.
+        """
         for i in list(self.forgetful):
-            _, state = await self.ask(self.nodes[i], "/health")
+            _, state = await self.request(self.nodes[i], "/health")
             if state.get("recovering") is False:
                 self.forgetful.discard(i)
         room = (len(self.nodes) - 1) // 2 - len((self.forgetful | self.members.away) - set(chosen))

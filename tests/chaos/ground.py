@@ -1,6 +1,6 @@
-"""Where a campaign on real processes lives: namespaces of its own, one temporary directory.
+"""The environment of a campaign on real processes: private namespaces and a temporary directory.
 
-It decides what this machine can do, and that nothing outlives the campaign.
+Checks that the machine supports them, and ensures that nothing outlives the campaign.
 """
 
 import contextlib
@@ -15,11 +15,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 TOOLS = ("ip", "nft", "unshare", "nsenter", "setpriv", "mount", "umount", "losetup", "mkfs.ext4")
-INSIDE = "DENGINE_CHAOS_INSIDE"         # in the environment of the process in our namespaces
+INSIDE = "DENGINE_CHAOS_INSIDE"         # environment variable, set inside our namespaces
 
 
 def missing() -> str:
-    """Why this machine cannot do all; "" if it can."""
+    """Return why namespaces or loop mounts are unavailable, or "" if both work."""
     if os.environ.get(INSIDE):
         return ""
     if os.geteuid():
@@ -38,7 +38,7 @@ def missing() -> str:
 
 @contextlib.contextmanager
 def scratch(prefix: str) -> Iterator[Path]:
-    """A directory for the runs, locked while we live. What dead runners left is removed."""
+    """Yield a locked temporary directory, after removing those left by dead runners."""
     base = Path(tempfile.gettempdir())
     for left in base.glob(f"{prefix}*"):
         with contextlib.suppress(OSError), (left / "lock").open("r") as lock:
@@ -53,8 +53,8 @@ def scratch(prefix: str) -> Iterator[Path]:
             shutil.rmtree(directory, ignore_errors=True)
 
 
-def go_inside(module: str) -> None:
-    """This process goes on as `module` in namespaces of its own, unless it is there already."""
+def enter_namespaces(module: str) -> None:
+    """Re-execute this process as `module` in private namespaces, unless it is already inside."""
     if not os.environ.get(INSIDE):
         os.environ[INSIDE] = "1"
         os.execvp("unshare", ["unshare", "--net", "--mount", "--propagation", "private",
@@ -62,7 +62,7 @@ def go_inside(module: str) -> None:
 
 
 def obey_signals() -> None:
-    """SIGINT and SIGTERM are KeyboardInterrupt: a background shell ignores the first."""
+    """Raise KeyboardInterrupt on SIGINT and SIGTERM. Background jobs ignore SIGINT by default."""
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, interrupt)
 

@@ -1,10 +1,9 @@
-"""Clients under faults: closed loops over HTTP that record what they asked and what they heard.
+"""Closed-loop HTTP clients that record every request and its result in a history.
 
     python -m tests.chaos.load SPEC.json        until SIGTERM
 
-It decides the mix of operations, when a client gives up, and what an answer states: a write that
-may have had an effect is `unknown`, never `refused`. It knows nothing of faults, leaders or Raft,
-and judges nothing.
+A write that may have taken effect is recorded as `unknown`, never as `refused`. The clients are
+unaware of faults and leaders, and do not check the results.
 """
 
 import asyncio
@@ -18,21 +17,21 @@ from random import Random
 
 import uvloop
 
-from tests.chaos.http import Answer, Connection, NotSent
+from tests.chaos.http import Connection, NotSent, Response
 from tests.check.history import Operation, Writer
 
 GIVE_UP_S = (0.1, 0.2)
 THINK_S = (0.0, 0.03)       # between two operations of a client
 BACK_OFF_S = (0.02, 0.08)   # after a failure
-AWAY = 0.25                 # of the operations go to another node than the client's own
+AWAY = 0.25                 # fraction of operations sent to a random node, not the client's own
 HOT_KEYS = 8
-ONCE = 0.15                 # of the puts go to a key that is never written again
+ONCE = 0.15                 # fraction of puts whose key is never written again
 KINDS = {"put": 34, "cas": 12, "delete": 5, "get": 49}
 POLICIES = ("linearizable", "lease", "eventual")
 
 
 class Client:
-    """One closed loop. A client that lost an answer goes on under another process number."""
+    """A closed-loop client. It takes a new process number after an unknown outcome."""
 
     def __init__(self, number: int, spec: dict, out: Writer, numbers: "itertools.count[int]"):
         self.rng = Random(f"client {spec['seed']} {number}")
@@ -73,7 +72,7 @@ class Client:
         return operation
 
     def learn(self, op: Operation) -> None:
-        """Which revision a compare-and-swap will ask for; often another client was faster."""
+        """Remember the key's revision for the next compare-and-swap, which will often conflict."""
         if op.kind == "get" or op.outcome in ("conflict", "missing"):
             self.revisions[op.key] = op.mod
         elif op.outcome == "ok":
@@ -81,13 +80,13 @@ class Client:
 
 
 def new(process: int, kind: str, key: str, node: int, **more: object) -> Operation:
-    """An operation that was not yet asked."""
+    """Return an operation that has not been sent yet."""
     return Operation(process=process, kind=kind, key=key, node=node, start=0, end=0,
                      outcome="unknown", **more)
 
 
 async def perform(connection: Connection, op: Operation, within_s: float) -> None:
-    """Asks, and fills in what came of it."""
+    """Send the operation and record its timing and outcome in `op`."""
     path = f"/kv/{op.key}" + (f"?consistency={op.policy}" if op.policy else "")
     method = {"put": "PUT", "cas": "PUT", "delete": "DELETE", "get": "GET"}[op.kind]
     headers = {"Accept": "application/octet-stream"} if op.kind == "get" else {}
@@ -95,34 +94,34 @@ async def perform(connection: Connection, op: Operation, within_s: float) -> Non
         headers = {"If-Match": f'"{op.expect}"'} if op.expect else {"If-None-Match": "*"}
     op.start = time.monotonic_ns()
     try:
-        answer = await connection.ask(method, path, (op.value or "").encode(), headers,
-                                      within_s=within_s)
+        response = await connection.request(method, path, (op.value or "").encode(), headers,
+                                            within_s=within_s)
     except NotSent:
         op.outcome = "refused"
     except (OSError, TimeoutError):
         pass
     else:
-        understand(op, answer)
+        record_outcome(op, response)
     op.end = time.monotonic_ns()
 
 
-def understand(op: Operation, answer: Answer) -> None:
-    """The outcome that an answer states; what states nothing leaves it unknown."""
-    store = int(answer.headers.get("dengine-revision", 0))
-    if answer.status == 412:
-        op.outcome, op.mod = "conflict", json.loads(answer.body)["revision"]
+def record_outcome(op: Operation, response: Response) -> None:
+    """Set the outcome of `op` from the response. An inconclusive response leaves it unknown."""
+    store = int(response.headers.get("dengine-revision", 0))
+    if response.status == 412:
+        op.outcome, op.mod = "conflict", json.loads(response.body)["revision"]
     elif op.kind == "get":
-        op.outcome = {200: "ok", 404: "missing"}.get(answer.status, "refused")
+        op.outcome = {200: "ok", 404: "missing"}.get(response.status, "refused")
         if op.outcome != "refused":
             op.revision = store
         if op.outcome == "ok":
-            op.value = answer.body.decode()
-            op.mod = int(answer.headers["etag"].strip('"'))
-    elif answer.status == 200:
-        said = json.loads(answer.body)
-        op.outcome = "ok" if said.get("deleted", 1) else "missing"
-        op.revision = said["revision"]
-    elif answer.status < 500 or json.loads(answer.body)["code"] in (
+            op.value = response.body.decode()
+            op.mod = int(response.headers["etag"].strip('"'))
+    elif response.status == 200:
+        body = json.loads(response.body)
+        op.outcome = "ok" if body.get("deleted", 1) else "missing"
+        op.revision = body["revision"]
+    elif response.status < 500 or json.loads(response.body)["code"] in (
             "not_proposed", "overloaded", "no_space"):
         op.outcome = "refused"
 
@@ -137,6 +136,6 @@ async def main(spec: dict, out: Writer) -> None:
 
 
 if __name__ == "__main__":
-    chosen = json.loads(Path(sys.argv[1]).read_text())
-    with Writer(Path(chosen["history"])) as history:
-        uvloop.run(main(chosen, history))
+    spec = json.loads(Path(sys.argv[1]).read_text())
+    with Writer(Path(spec["history"])) as history:
+        uvloop.run(main(spec, history))

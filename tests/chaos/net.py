@@ -1,24 +1,24 @@
-"""The network of a run: each node in a namespace of its own, all veths in a bridge in ours.
+"""The network of a run: one namespace per node, connected by veths to a bridge.
 
-It decides addresses and packet rules. It runs in a network namespace made for the runner alone
-(see __main__), so nothing of it exists outside, and all of it ends with the processes that hold the
-namespaces: a keeper per node, which the kernel kills when the runner ends, however it ends. Rules
-act on what one node hears from another; clients and checks at the bridge are never cut off.
+The bridge is in the runner's private network namespace (see __main__), so nothing is visible
+outside. An idle keeper process holds each node's namespaces, and the kernel kills it when the
+runner exits for any reason. Packet rules affect only traffic between nodes, so clients and health
+checks on the bridge are never cut off.
 """
 
 import re
 import subprocess
 from collections.abc import Iterable
 
-HOLD_S = 7200               # a keeper ends by itself after this
+HOLD_S = 7200               # maximum lifetime of a keeper
 COMMAND_S = 20.0
-HOST = 254                  # our last byte of an address
+HOST = 254                  # last byte of the bridge's address
 
 
-def sh(*command: str, given: str | None = None) -> str:
-    """Runs a command to its end; a failure names what it said, or that it took too long."""
+def sh(*command: str, stdin: str | None = None) -> str:
+    """Run a command and return its output. Raise OSError if it fails or times out."""
     try:
-        done = subprocess.run(command, input=given, text=True, capture_output=True,
+        done = subprocess.run(command, input=stdin, text=True, capture_output=True,
                               timeout=COMMAND_S)
     except subprocess.TimeoutExpired:
         raise TimeoutError(f"{' '.join(command)}: not within {COMMAND_S:g} s") from None
@@ -28,12 +28,12 @@ def sh(*command: str, given: str | None = None) -> str:
 
 
 class Network:
-    """A bridge and `nodes` namespaces at it. Node i has the address 10.x.y.i."""
+    """A bridge with `nodes` namespaces attached. Node i has the address 10.x.y.i."""
 
     def __init__(self, run: int, nodes: int) -> None:
         self.prefix = f"10.{run // 250 % 250 + 1}.{run % 250 + 1}"
         self.bridge = f"br{run % 1_000_000}"
-        self.veth = f"v{run % 1_000_000}-"      # the kernel takes its time to remove the last ones
+        self.veth = f"v{run % 1_000_000}-"      # per run, as the kernel removes old ones lazily
         self.keepers: dict[int, subprocess.Popen[bytes]] = {}
         self.rules: dict[int, tuple[frozenset[tuple[int, int]], str]] = {}
         try:
@@ -54,14 +54,14 @@ class Network:
         return f"{self.prefix}.{i}"
 
     def join(self, i: int) -> None:
-        """A namespace for node i, held by a process that does nothing."""
+        """Create the namespaces of node i and attach them to the bridge."""
         keeper = self.keepers[i] = subprocess.Popen(
             ["setpriv", "--pdeathsig", "KILL", "unshare", "--net", "--mount", "--propagation",
              "private", "sh", "-c", f"echo held; exec sleep {HOLD_S}"],
             stdout=subprocess.PIPE, stdin=subprocess.DEVNULL, process_group=0)
         assert keeper.stdout is not None
         if keeper.stdout.readline() != b"held\n":
-            raise OSError(f"no namespaces for node {i}")
+            raise OSError(f"cannot create namespaces for node {i}")
         sh("ip", "link", "add", f"{self.veth}{i}", "type", "veth",
            "peer", "name", "eth0", "netns", str(keeper.pid))
         sh("ip", "link", "set", f"{self.veth}{i}", "master", self.bridge, "up")
@@ -70,32 +70,34 @@ class Network:
         self.inside(i, "ip", "link", "set", "lo", "up")
 
     def enter(self, i: int) -> list[str]:
-        """What to put before a command that shall run in node i's namespaces."""
+        """Return the prefix that runs a command in node i's namespaces."""
         return ["nsenter", "-t", str(self.keepers[i].pid), "--net", "--mount"]
 
-    def inside(self, i: int, *command: str, given: str | None = None) -> str:
-        return sh(*self.enter(i), *command, given=given)
+    def inside(self, i: int, *command: str, stdin: str | None = None) -> str:
+        return sh(*self.enter(i), *command, stdin=stdin)
 
     # ------------------------------------------------------------------------------ faults
     def begin(self, number: int, links: Iterable[tuple[int, int]], action: str) -> None:
-        """Fault `number`: what these links (from, to) carry meets `action` of nftables."""
+        """Start fault `number`, which applies an nftables `action` to these links (from, to)."""
         self.rules[number] = frozenset(links), action
         self.render(to for _, to in links)
 
     def end(self, number: int) -> int:
-        """Takes the fault back; returns how many packets met it."""
+        """End the fault and return how many packets matched it."""
         links, _ = self.rules.pop(number)
         receivers = {to for _, to in links}
-        met = 0
+        matched = 0
         for i in receivers:
-            said = self.inside(i, "nft", "list", "counter", "ip", "chaos", f"f{number}")
-            met += sum(map(int, re.findall(r"packets (\d+)", said)))
+            output = self.inside(i, "nft", "list", "counter", "ip", "chaos", f"f{number}")
+            matched += sum(map(int, re.findall(r"packets (\d+)", output)))
         self.render(receivers)
-        return met
+        return matched
 
     def render(self, receivers: Iterable[int]) -> None:
-        """Replaces the rules of these nodes, each in one transaction. All faults count first:
-        what one of them drops, another may have dropped too."""
+        """Atomically replace the rules of each of these nodes.
+
+        All counters come before all actions, so a packet counts for every fault that it matches.
+        """
         for i in set(receivers):
             counters, counts, acts = [], [], []
             for number, (links, action) in self.rules.items():
@@ -107,7 +109,7 @@ class Network:
             chain = "chain in { type filter hook input priority 0; policy accept; }"
             body = "\n".join([*counters, chain])
             rules = "\n".join(f"add rule ip chaos in {r}" for r in [*counts, *acts])
-            self.inside(i, "nft", "-f", "-", given=(
+            self.inside(i, "nft", "-f", "-", stdin=(
                 f"table ip chaos {{\n{body}\n}}\nflush chain ip chaos in\n{rules}\n"))
 
     def close(self) -> None:

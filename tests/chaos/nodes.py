@@ -1,8 +1,7 @@
-"""Nodes of a run: real `dengine serve` processes, how they are started, stopped, cut and watched.
+"""Starts, stops, pauses and cuts the power of the `dengine serve` processes of a run.
 
-It decides where a node lives (a namespace and a disk of its own, or plain loopback without root)
-and keeps a journal of what was done to its process, by which the run is judged later. It knows a
-node only by its configuration, its process and its ports.
+With root, each node has its own namespaces and disk. Without root, nodes run on loopback. Each node
+keeps a journal of what was done to its process, which is used to evaluate the run.
 """
 
 import os
@@ -24,7 +23,7 @@ from tests.support.cluster import ROOT, free_ports, shipped_with
 
 HTTP, HEALTH, RAFT = 8081, 10001, 9081      # in every namespace
 BOOT_ID = "/proc/sys/kernel/random/boot_id"
-BOOT_OFFSET_S = 10_000_000                  # most that a kernel of ours says it is up
+BOOT_OFFSET_S = 10_000_000                  # maximum simulated uptime
 END_S = 15.0                                # SIGTERM to exit: HTTP drain, flush
 KILL_S = 5.0
 LOG_LINES = 15
@@ -32,8 +31,10 @@ LOG_LINES = 15
 
 @dataclass
 class Node:
-    """Node `id` at `host`. `journal` holds (monotonic ns, "start" | "wait" | "pause" | "go" |
-    "stop" | "wipe")."""
+    """Node `id` at `host`.
+
+    `journal` holds (monotonic ns, "start" | "wait" | "pause" | "go" | "stop" | "wipe").
+    """
 
     id: int
     host: str
@@ -48,11 +49,11 @@ class Node:
     paused: bool = False
     boots: int = 0
     boot_offset_s: int = 0
-    tree: Path = ROOT               # whose dengine it runs
+    tree: Path = ROOT               # the source tree that it runs from
     environment: dict[str, str] = field(default_factory=dict)
-    joining: str = ""               # its configuration for a start without a directory
-    may_leave: bool = False         # it was asked to leave the cluster: it may end by itself
-    busy: bool = False              # its membership is being changed: no other fault strikes it
+    joining: str = ""               # the configuration for rejoining with an empty directory
+    may_leave: bool = False         # its removal was requested, so it may exit
+    busy: bool = False              # a membership change is in progress, so other faults skip it
     journal: list[tuple[int, str]] = field(default_factory=list)
 
     @property
@@ -69,12 +70,12 @@ class Node:
 
     @property
     def was_paused(self) -> bool:
-        """Since its process started."""
+        """Whether the current process has ever been paused."""
         events = [what for _, what in self.journal]
         return "pause" in events[len(events) - events[::-1].index("start"):]
 
     def life(self, begin_ns: int, end_ns: int) -> int:
-        """Which of its processes ran all this time, from 1; 0: none certainly did."""
+        """Return the number, from 1, of the process that ran throughout the interval, or 0."""
         number = since = 0
         for ns, what in [*self.journal, (end_ns, "stop")]:
             if what == "start":
@@ -85,8 +86,8 @@ class Node:
                 since = 0
         return 0
 
-    def was_emptied(self, begin_ns: int, end_ns: int) -> bool:
-        """Did it lose its directory, and what it knew, between the two?"""
+    def was_wiped(self, begin_ns: int, end_ns: int) -> bool:
+        """Return whether the node's directory was wiped during the interval."""
         return any(what == "wipe" and begin_ns < ns < end_ns for ns, what in self.journal)
 
     def note(self, what: str) -> None:
@@ -94,8 +95,8 @@ class Node:
 
     # ---------------------------------------------------------------------------- processes
     def start(self, **more: str) -> None:
-        """A new process; `more` goes into its environment."""
-        assert self.process is None, f"node {self.id} runs already"
+        """Start a new process with the additional environment variables `more`."""
+        assert self.process is None, f"node {self.id} is already running"
         environment = {k: v for k, v in os.environ.items()
                        if not k.startswith("DENGINE__") or k == "DENGINE__LOG__MMAP"}
         environment |= {"PYTHONPATH": str(self.tree), **self.environment, **more}
@@ -116,7 +117,7 @@ class Node:
         self.note("start")
 
     def ended(self) -> int | None:
-        """The exit status of a process that ended by itself."""
+        """Return the exit status if the process has exited on its own."""
         return None if self.process is None else self.process.poll()
 
     def pause(self) -> None:
@@ -125,8 +126,8 @@ class Node:
         self.paused = True
         freeze(self.process.pid)
 
-    def go_on(self) -> bool:
-        """Ends a pause; returns whether all threads had been stopped until now."""
+    def resume(self) -> bool:
+        """Resume the process. Return whether all its threads were still stopped."""
         assert self.process is not None
         held = stopped(self.process.pid)
         self.process.send_signal(signal.SIGCONT)
@@ -135,7 +136,7 @@ class Node:
         return held
 
     def kill(self) -> bool:
-        """kill -9; returns whether that is what it died of."""
+        """Send SIGKILL and return whether the process died of it."""
         assert self.process is not None
         self.note("stop")
         self.process.kill()
@@ -144,7 +145,7 @@ class Node:
         return status == -signal.SIGKILL
 
     def stop(self) -> int:
-        """SIGTERM; returns the exit status, -9 where it did not obey in time."""
+        """Send SIGTERM and return the exit status, or -9 if the process had to be killed."""
         assert self.process is not None
         self.note("stop")
         self.process.terminate()
@@ -158,7 +159,7 @@ class Node:
 
     # --------------------------------------------------------------------------------- power
     def lose_power(self) -> bool:
-        """Freezes all threads, drops what is not synced, kills; returns whether it was so."""
+        """Freeze the process, drop unsynced data and kill it. Return whether that succeeded."""
         assert self.process is not None
         assert self.disk is not None
         if not self.paused:
@@ -166,20 +167,20 @@ class Node:
         cut = self.disk.shut_down()
         return self.kill() and cut
 
-    def regain_power(self, rng: Random) -> None:
-        """The disk is there again, under a kernel with another boot id and another uptime."""
+    def restore_power(self, rng: Random) -> None:
+        """Remount the disk and simulate a reboot with a new boot ID and uptime."""
         assert self.disk is not None
-        self.disk.come_back()
-        self.new_kernel(rng)
+        self.disk.restore_power()
+        self.simulate_reboot(rng)
 
-    def new_kernel(self, rng: Random) -> None:
+    def simulate_reboot(self, rng: Random) -> None:
         self.boots += 1
         boot_id = uuid.UUID(int=rng.getrandbits(128), version=4)
         (self.directory / "boot_id").write_text(f"{boot_id}\n")
         self.boot_offset_s = rng.randrange(BOOT_OFFSET_S)
 
     def wipe(self) -> None:
-        """The directory of a node that does not run is lost; it may join the cluster again."""
+        """Delete the data directory of a stopped node and configure the node to rejoin."""
         assert self.network is not None
         self.network.inside(self.id, "rm", "-rf", str(self.directory / "disk/db"))
         (self.directory / "node.toml").write_text(self.joining)
@@ -195,7 +196,7 @@ class Node:
 
 
 def build(plan: Plan, root: Path, network: Network | None) -> dict[int, Node]:
-    """The nodes of a plan under `root`, with their disks, not started."""
+    """Create the nodes of a plan and their disks under `root`, without starting them."""
     rng = Random(f"nodes {plan.seed}")
     library = wall_library(root) if network else None
     ports = free_ports(3 * plan.nodes) if network is None else []
@@ -210,7 +211,7 @@ def build(plan: Plan, root: Path, network: Network | None) -> dict[int, Node]:
                                wall_library=library)
         node.disk = Disk(network, i, root / f"n{i}.img", directory / "disk")
         (directory / "wall").write_bytes(bytes(8))
-        node.new_kernel(rng)
+        node.simulate_reboot(rng)
         network.inside(i, "mount", "--bind", str(directory / "boot_id"), BOOT_ID)
     members = [{"id": n.id, "address": f"{n.host}:{n.raft}", "role": 1, "status": 3}
                for n in nodes.values()]
@@ -236,7 +237,7 @@ def build(plan: Plan, root: Path, network: Network | None) -> dict[int, Node]:
 
 
 def wall_library(root: Path) -> Path | None:
-    """The library that shifts a node's wall clock; None without a compiler."""
+    """Build the library that shifts a node's wall clock. Return None without a compiler."""
     compiler = shutil.which("cc") or shutil.which("gcc")
     if compiler is None:
         return None

@@ -1,48 +1,48 @@
-"""What happens in a run, from its seed alone: the cluster, its load, its faults and their times.
+"""Generates the plan of a run from its seed: the cluster, the load and the fault schedule.
 
-It decides which faults overlap and which may not meet under the durability that is promised. It
-knows no processes: a fault names its victims by role ("leader", or a draw of its own seed), and
-whoever carries it out looks up who that is at the moment.
+A storm is a group of overlapping faults. Combinations that exceed the strategy's durability
+guarantee are excluded. A fault names its victims by role or by a seed, and they are resolved to
+nodes when it is injected.
 """
 
 from dataclasses import dataclass, field
 from random import Random
 
-CALM_S = (0.8, 2.0)         # between two storms: clients make progress
-SPREAD_S = (0.3, 2.4)       # from the first fault of a storm to each other: it acts alone a while
-LASTS_S = (1.0, 4.0)        # a fault, from its beginning
-OVERLAP_S = 0.4             # of the first fault of a storm and each other, at least
+CALM_S = (0.8, 2.0)         # between storms, so that clients make progress
+SPREAD_S = (0.3, 2.4)       # delay of the other faults after a storm's first fault
+LASTS_S = (1.0, 4.0)        # duration of a fault
+OVERLAP_S = 0.4             # minimum overlap of a storm's first fault with each other fault
 FIRST = ("isolate-leader", "isolate-leader", "pause-leader", "partition", "one-way")
-FIRST_OF_THESE = 0.6        # of the storms begin with what makes an old leader beside a new one
-FOCUS = 0.5                 # of the node faults strike who is struck already: the rest goes on
-FIRST_S = 0.7               # of load before the first storm
+FIRST_OF_THESE = 0.6  # fraction of storms that start with one of FIRST, leaving a stale leader
+FOCUS = 0.5                 # fraction of node faults that hit the node already targeted
+FIRST_S = 0.7               # duration of load before the first storm
 EASY_KINDS = ("pause", "kill")          # need neither namespaces nor mounts
 
-# How often each kind is drawn; all that act on links first.
+# Relative weights of the kinds of fault, network faults first.
 LINK_KINDS = {
-    "partition": 4,         # two groups that do not hear each other
-    "partial": 3,           # some pairs do not hear each other
-    "one-way": 3,           # one node is heard by all and hears nobody, or the reverse
-    "ring": 2,              # each hears two neighbours; of three nodes: one pair is cut
+    "partition": 4,         # two groups cannot reach each other
+    "partial": 3,           # some pairs cannot reach each other
+    "one-way": 3,           # one node cannot receive from some others, or cannot send to them
+    "ring": 2,              # each node reaches only its two neighbours; with three, one pair is cut
     "isolate-leader": 4,
-    "loss": 3,              # each packet from these links is lost with some probability
-    "reset": 2,             # connections of some pairs are reset as long as it lasts
+    "loss": 3,              # random packet loss on some links
+    "reset": 2,             # connections between some pairs are reset
 }
 NODE_KINDS = {
-    "pause-leader": 4,      # SIGSTOP, SIGCONT: its sockets fill meanwhile
+    "pause-leader": 4,      # SIGSTOP, then SIGCONT; its sockets fill in between
     "pause": 3,
-    "kill-leader": 3,       # kill -9, a new process at the end
+    "kill-leader": 3,       # kill -9, then a restart when the fault ends
     "kill": 3,
     "kill-all": 1,
-    "cut": 3,               # power of one node
+    "cut": 3,               # power cut of one node
     "cut-minority": 2,
-    "cut-all": 2,           # DiskFirst only: MemFirst does not promise to survive it
+    "cut-all": 2,           # DiskFirst only, because MemFirst may lose data
     "wall": 2,              # jumps of the wall clock, also backwards
 }
 MEMBER_KINDS = {
-    "replace": 3,           # a directory is lost: the node comes back with an empty one
+    "replace": 3,           # a node loses its directory and returns with an empty one
     "move": 2,              # a node is removed, and added again with an empty directory
-    "transfer": 2,          # the leader is asked to hand over
+    "transfer": 2,          # leadership transfer
 }
 SINGLE_OUT = ("isolate-leader", "pause-leader", "kill-leader")
 
@@ -51,9 +51,9 @@ SINGLE_OUT = ("isolate-leader", "pause-leader", "kill-leader")
 class Fault:
     number: int
     kind: str
-    at_s: float             # since the beginning of the load
+    at_s: float             # since the start of the load
     lasts_s: float
-    seed: int               # of the choice of its victims
+    seed: int               # for choosing its victims
 
 
 @dataclass
@@ -69,7 +69,7 @@ class Plan:
 
 
 def make(seed: int, seconds: float, easy: bool = False) -> Plan:
-    """The plan of `seed`, about `seconds` long. `easy`: only what works without root."""
+    """Return the plan for `seed`, about `seconds` long. With `easy`, no fault needs root."""
     rng = Random(f"chaos {seed}")
     nodes = rng.choice((3, 3, 3, 4, 5, 5))
     plan = Plan(seed, nodes, rng.choice(("MemFirst", "DiskFirst")), rng.randint(10, 16),
@@ -82,7 +82,7 @@ def make(seed: int, seconds: float, easy: bool = False) -> Plan:
             begin, lasts = at, rng.uniform(*LASTS_S)
             if n == 0:
                 lasts = max(lasts, SPREAD_S[1] + OVERLAP_S)
-            elif kind.endswith("-all"):     # last: it leaves the others of the storm no victim
+            elif kind.endswith("-all"):     # goes last, as it leaves no victims for the others
                 begin += SPREAD_S[1]
             else:
                 begin += rng.uniform(*SPREAD_S)
@@ -94,7 +94,7 @@ def make(seed: int, seconds: float, easy: bool = False) -> Plan:
 
 
 def settings(rng: Random) -> dict[str, object]:
-    """Time-outs as shipped or shorter, small segments and snapshots, each default policy."""
+    """Draw timeouts (default or shorter), segment and snapshot sizes, and a default read policy."""
     low, high, lease, beat = rng.choice(((600, 1200, 500, 100), (400, 800, 350, 80),
                                          (300, 600, 250, 50)))
     return {
@@ -112,7 +112,7 @@ def settings(rng: Random) -> dict[str, object]:
 
 
 def kinds_of(plan: Plan, rng: Random, easy: bool) -> list[str]:
-    """Two to four different kinds that may overlap."""
+    """Draw two to four distinct kinds of fault that may overlap."""
     weights = dict(NODE_KINDS if easy else LINK_KINDS | NODE_KINDS | MEMBER_KINDS)
     if easy:
         weights = {k: w for k, w in weights.items() if k.startswith(EASY_KINDS)}
@@ -131,7 +131,7 @@ def kinds_of(plan: Plan, rng: Random, easy: bool) -> list[str]:
 
 
 def links(kind: str, ids: list[int], leader: int | None, rng: Random) -> set[tuple[int, int]]:
-    """The directed links (from, to) that a fault of this kind acts on; never empty."""
+    """Return the directed links (from, to) that a fault of this kind affects. Never empty."""
     order = rng.sample(ids, len(ids))
     pairs = [(a, b) for n, a in enumerate(order) for b in order[n + 1:]]
     both: list[tuple[int, int]] = []
@@ -159,8 +159,10 @@ def links(kind: str, ids: list[int], leader: int | None, rng: Random) -> set[tup
 
 def victims(kind: str, up: list[int], nodes: int, leader: int | None, struck: int | None,
             rng: Random) -> list[int]:
-    """The nodes that a fault of this kind strikes, out of those that run; none: it cannot.
-    `struck`: the node that another fault of the storm singles out."""
+    """Choose the victims of a fault among the running nodes `up`, if there are any.
+
+    `struck` is the node that another fault of the storm already targets.
+    """
     if not up:
         return []
     if kind in ("pause", "kill", "cut") and struck in up and rng.random() < FOCUS:

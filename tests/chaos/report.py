@@ -1,8 +1,7 @@
-"""What a campaign of runs amounts to: lines while it runs, a table, a file of evidence.
+"""Reports a campaign: a progress line per run, a summary table and an evidence file.
 
-It decides what is counted and how campaigns are told apart in the evidence: by the last commit that
-touched the core, and by the machine's means ("namespaces" or "loopback"). Void runs are neither
-passed nor failed.
+The evidence groups runs by the last commit to the core and by environment ("namespaces" or
+"loopback"). Void runs count as neither passed nor failed.
 """
 
 from collections import Counter
@@ -14,18 +13,18 @@ from tests.support.evidence import add
 
 
 def line(verdict: Verdict) -> str:
-    """One run in one line."""
+    """Return a one-line summary of a run."""
     state = "FAILED" if verdict.violations else "void" if verdict.void else "passed"
     unknown = 100 * verdict.unknown / max(1, verdict.writes)
     return (f"seed {verdict.seed:6d}  {state:6s}  {verdict.nodes} nodes {verdict.strategy:9s}  "
             f"{verdict.operations:5d} ops  {unknown:4.1f} % unknown  "
             f"{sum(verdict.faults.values()):2d} faults, {verdict.overlapping} at once  "
-            f"away {verdict.unavailable_ms / 1000:4.1f} s, back in {verdict.serve_ms / 1000:4.1f} s"
+            f"down {verdict.unavailable_ms / 1000:4.1f} s, back in {verdict.serve_ms / 1000:4.1f} s"
             f"  {verdict.leader_changes:2d} leaders  {verdict.seconds:4.0f} s")
 
 
 def total(verdicts: list[Verdict]) -> dict[str, Any]:
-    """Sums over runs. Operations of void runs are not counted."""
+    """Return the totals of the runs. Operations of void runs are not counted."""
     counted = [v for v in verdicts if v.violations or not v.void]
     faults: Counter[str] = Counter()
     used: Counter[str] = Counter()
@@ -65,7 +64,7 @@ def table(verdicts: list[Verdict]) -> str:
         ("leader changes", f"{sums['leader_changes']}"),
         ("longest without a write", f"{sums['longest_unavailable_ms'] / 1000:.1f} s"),
         ("longest recovery", f"{sums['longest_recovery_ms'] / 1000:.1f} s"),
-        ("longest turn, sync", f"{sums['longest_turn_us'] / 1000:.1f}, "
+        ("longest step, sync", f"{sums['longest_turn_us'] / 1000:.1f}, "
                                f"{sums['longest_sync_us'] / 1000:.1f} ms"),
         ("device bytes per sync", f"{sums['sync_bytes'] / max(1, sums['syncs']):,.0f}"),
         ("stalls for space", f"{sums['log_stalls']}, {sums['log_stall_us'] / 1000:.1f} ms"),
@@ -77,5 +76,5 @@ def table(verdicts: list[Verdict]) -> str:
 
 
 def add_evidence(file: Path, verdict: Verdict, means: str, seconds: float) -> None:
-    """Adds one run to the campaign of this core in the file."""
+    """Add a run to the evidence file's campaign for the current core."""
     add(file, {"means": means, "seconds": seconds}, verdict.seed, total([verdict]))

@@ -1,8 +1,8 @@
-"""One run: a cluster under load and faults, healed, converged, and judged.
+"""One chaos run: apply load and faults, heal the cluster, let it converge, and check the results.
 
-It decides the order of a run and what makes it passed, failed or void. Bounds after the faults have
-healed: all nodes take a write within SERVE_S, and agree on revision, commit and applied within
-CONVERGE_S; /health answers within SILENCE_S at any time while the process runs.
+A run passes, fails or is void (inconclusive). After the faults have healed, every node must accept
+a write within SERVE_S, and all must converge within CONVERGE_S. While a process runs, /health must
+always respond within SILENCE_S.
 """
 
 import asyncio
@@ -17,37 +17,36 @@ from dataclasses import asdict, dataclass, field
 from itertools import pairwise
 from pathlib import Path
 
-from tests.chaos.changes import contradicted, others
-from tests.chaos.faults import Done, Faults
+from tests.chaos.changes import foreign_writes, undelivered
+from tests.chaos.faults import FaultRecord, Faults
 from tests.chaos.http import Connection
 from tests.chaos.load import new, perform
 from tests.chaos.net import Network
 from tests.chaos.nodes import Node, build
 from tests.chaos.plan import Plan
-from tests.chaos.watch import ask as ask_port
+from tests.chaos.watch import request as request_port
 from tests.check import history as histories
 from tests.check.history import Operation
 from tests.check.witness import check
 from tests.support.cluster import ROOT
 
 WRITES = ("put", "cas", "delete")
-OURS = 1_000_000            # process numbers of our own operations, upwards
-MIN_OPERATIONS = 1500       # with an answer that states an outcome
-MIN_TRIGGERED = 0.75        # of the faults
+OURS = 1_000_000            # first process number of the runner's own operations
+MIN_OPERATIONS = 1500       # with a definite outcome
+MIN_TRIGGERED = 0.75        # fraction of the faults that must take effect
 FORM_S = 30.0
-START_S = 15.0              # of a process, until its health port answers
+START_S = 15.0              # from the start of a process until its health port responds
 SERVE_S = 15.0
 CONVERGE_S = 15.0
 SILENCE_S = 3.0
 AGREED = ("revision", "keys", "term")
 SETTLED_S = 0.5
-CALM_S = 1.5                # of load after the cluster serves again
+CALM_S = 1.5                # duration of load after the cluster has recovered
 CHILD_S = 15.0
-USERS_S = 45.0              # until all that has to end is gone, and every watch has the last change
+USERS_S = 45.0              # for all TTLs to expire and all watches to see the last change
 LOOK_S = 0.1
-RESTARTS = 1                # of a node that ended by itself
-STALL_S = 1.0               # of our own watch: the machine is too slow to judge by time
-FINAL_READERS = 16
+RESTARTS = 1                # of a node that exited unexpectedly
+STALL_S = 1.0               # a longer stall of the monitor makes deadlines meaningless
 
 
 @dataclass
@@ -58,24 +57,24 @@ class Verdict:
     directory: str
     violations: list[str] = field(default_factory=list)
     void: list[str] = field(default_factory=list)
-    late: list[str] = field(default_factory=list)       # until it is settled: see settle
+    late: list[str] = field(default_factory=list)       # missed deadlines; see `settle`
     operations: int = 0             # with a definite outcome
     writes: int = 0
     unknown: int = 0                # writes
     faults: dict[str, int] = field(default_factory=dict)        # triggered, by kind
     missed: int = 0
-    overlapping: int = 0            # most faults at one moment
+    overlapping: int = 0            # maximum number of simultaneous faults
     unavailable_ms: int = 0         # longest time without an acknowledged write
     serve_ms: int = 0               # after the faults had healed
     leader_changes: int = 0
     samples: int = 0
-    longest_turn_us: int = 0        # these as the nodes tell at the end of the run
+    longest_turn_us: int = 0        # this and the next five come from /metrics at the end
     longest_sync_us: int = 0
     syncs: int = 0
     sync_bytes: int = 0             # to the device
-    log_stalls: int = 0             # waits for prepared space
+    log_stalls: int = 0             # waits for preallocation
     log_stall_us: int = 0
-    used: dict[str, int] = field(default_factory=dict)  # what watchers and holders did
+    used: dict[str, int] = field(default_factory=dict)  # counters from users.py
     seconds: float = 0.0
 
 
@@ -86,44 +85,44 @@ class Run:
         self.min_operations = min_operations
         self.nodes = build(plan, root, network)
         self.verdict = Verdict(plan.seed, plan.nodes, plan.strategy, str(root))
-        self.faults = Faults(plan, self.nodes, network, self.ask)
+        self.faults = Faults(plan, self.nodes, network, self.request)
         self.connections = {i: Connection(n.host, n.http) for i, n in self.nodes.items()}
         self.own: list[Operation] = []          # our operations, part of the history
-        # a view that all had, the last entry that anybody had then, and when that was
+        # The last state that all nodes shared, the highest log index at that time, and the time.
         self.agreed: tuple[tuple | None, int, float] = None, 0, 0.0
         self.children: list[subprocess.Popen[bytes]] = []
 
     async def go(self) -> Verdict:
-        """Carries out the run and judges it. Raises OSError where the machine refused."""
+        """Execute and evaluate the run. Raise OSError if the test environment fails."""
         begun = time.monotonic()
-        watch = self.child("watch")             # first: it notices if the machine stands still
+        watch = self.child("watch")             # started first, to detect stalls of the machine
         for node in self.nodes.values():
             node.start()
-        await self.until("the cluster forms", FORM_S, self.leads)
+        await self.until("the cluster forms", FORM_S, self.has_leader)
         load, users = self.child("load"), self.child("users")
-        monitor = asyncio.create_task(self.look_after())
+        monitor = asyncio.create_task(self.supervise())
         try:
             await self.faults.run(time.monotonic_ns())
             healed = time.monotonic()
-            if await self.until("all nodes take a write", SERVE_S, self.serves):
+            if await self.until("all nodes accept a write", SERVE_S, self.accepts_writes):
                 self.verdict.serve_ms = int((time.monotonic() - healed) * 1000)
             await asyncio.sleep(CALM_S)
             await self.end(load)
             await self.end(users, USERS_S)
-            if await self.until("all nodes agree", CONVERGE_S, self.agree):
+            if await self.until("all nodes agree", CONVERGE_S, self.has_converged):
                 await self.read_all()
             await self.read_metrics()
             await self.end(watch)
         finally:
             monitor.cancel()
         self.stop_nodes()
-        self.judge()
+        self.evaluate()
         self.verdict.seconds = round(time.monotonic() - begun, 1)
         return self.verdict
 
     # --------------------------------------------------------------------------- processes
     def child(self, module: str) -> "subprocess.Popen[bytes]":
-        """One of our own processes, ready; the kernel ends it with us."""
+        """Start a helper process and wait until it is ready. The kernel kills it when we exit."""
         spec = {
             "seed": self.plan.seed, "clients": self.plan.clients,
             "nodes": {i: (n.host, n.http) for i, n in self.nodes.items()},
@@ -151,8 +150,8 @@ class Run:
         if status:
             raise OSError(f"{child.args}: exit status {status}")
 
-    async def look_after(self) -> None:
-        """A node that ends by itself is a violation; the run goes on with a new process, once."""
+    async def supervise(self) -> None:
+        """Report nodes that exit unexpectedly as violations, and restart each once."""
         ends: Counter[int] = Counter()
         while True:
             for node in self.nodes.values():
@@ -162,7 +161,7 @@ class Run:
                     node.process = None
                 elif status is not None:
                     self.verdict.violations.append(
-                        f"node {node.id} ended by itself, status {status}:\n{node.tail()}")
+                        f"node {node.id} exited unexpectedly with status {status}:\n{node.tail()}")
                     node.note("stop")
                     node.process, node.paused = None, False
                     ends[node.id] += 1
@@ -177,7 +176,7 @@ class Run:
                 judged.append(f"node {node.id}: exit status {status} after SIGTERM:\n{node.tail()}")
 
     def close(self) -> None:
-        """Ends whatever still runs; may be called at any point."""
+        """Kill all remaining processes. Safe to call at any time."""
         for node in self.nodes.values():
             if node.process is not None:
                 node.kill()
@@ -190,25 +189,25 @@ class Run:
             connection.close()
 
     # ------------------------------------------------------------------------------ waiting
-    async def ask(self, node: Node, path: str) -> tuple[int, dict]:
-        return await ask_port(node.host, node.health, path)
+    async def request(self, node: Node, path: str) -> tuple[int, dict]:
+        return await request_port(node.host, node.health, path)
 
     async def until(self, what: str, seconds: float, probe) -> bool:
         deadline = time.monotonic() + seconds
         while not await probe():
             if time.monotonic() > deadline:
-                states = [(await self.ask(n, "/health"))[1] for n in self.nodes.values()]
+                states = [(await self.request(n, "/health"))[1] for n in self.nodes.values()]
                 self.verdict.late.append(
                     f"{what}: not within {seconds:g} s: {json.dumps(states)}")
                 return False
             await asyncio.sleep(0.02)
         return True
 
-    async def leads(self) -> bool:
+    async def has_leader(self) -> bool:
         return await self.faults.leader() is not None
 
-    async def serves(self) -> bool:
-        """Does each node take a write now?"""
+    async def accepts_writes(self) -> bool:
+        """Return whether every node accepts a write."""
         for i in self.nodes:
             op = new(OURS + len(self.own), "put", f"healed-{i}", i,
                      value=f"healed-{i}-{len(self.own)}")
@@ -218,11 +217,14 @@ class Run:
                 return False
         return True
 
-    async def agree(self) -> bool:
-        """Have all one state, for a while, and applied what anybody's log held at its beginning? A
-        write that a client gave up may wait for a slow sync, and be committed later. The clock of
-        the cluster goes on: it adds entries, and changes nothing."""
-        states = [(await self.ask(n, "/health"))[1] for n in self.nodes.values()]
+    async def has_converged(self) -> bool:
+        """Return whether the nodes have converged.
+
+        They must report the same state for SETTLED_S and have applied every entry that was in any
+        log when that period began, because an abandoned write may still commit after a slow sync.
+        Log indexes are not compared: the cluster clock keeps appending entries that change no key.
+        """
+        states = [(await self.request(n, "/health"))[1] for n in self.nodes.values()]
         views = {tuple(state.get(name) for name in AGREED) for state in states}
         view = views.pop()
         equal = not views and None not in view
@@ -236,11 +238,11 @@ class Run:
                        time.monotonic())
         return False
 
-    # ----------------------------------------------------------------------------- judgement
+    # ----------------------------------------------------------------------------- evaluation
     def history(self) -> list[Operation]:
-        """All operations, ours too, with the process of the node that answered each."""
+        """Return all operations, including the runner's, tagged with the responding process."""
         recorded = histories.read(self.root / "load.ndjson")
-        # a read that was queued in a paused node which then died was never asked
+        # A read prepared for a paused node that then died was never sent.
         ours = [op for op in [*self.own, *self.faults.queued] if op.start]
         operations = sorted([*recorded, *ours], key=lambda op: op.end)
         for n, op in enumerate(operations):
@@ -248,7 +250,7 @@ class Run:
         return operations
 
     async def read_all(self) -> None:
-        """Every key, at every node: they agree, so even a local read must be fresh."""
+        """Read every key from every node. They have converged, so local reads must be fresh too."""
         for key in sorted({op.key for op in self.history()}):
             for i, connection in self.connections.items():
                 op = new(OURS + len(self.own), "get", key, i, policy="eventual")
@@ -260,31 +262,31 @@ class Run:
                     return
 
     async def read_metrics(self) -> None:
-        """The product's own watchdogs, where no pause of ours is in them."""
+        """Collect the watchdog metrics of the nodes, except those that a pause distorted."""
         for node in (n for n in self.nodes.values() if not n.was_paused):
             connection = Connection(node.host, node.health)
             try:
-                text = (await connection.ask("GET", "/metrics", within_s=2.0)).body.decode()
+                text = (await connection.request("GET", "/metrics", within_s=2.0)).body.decode()
             except OSError:
                 continue
             finally:
                 connection.close()
             take_metrics(self.verdict, text)
 
-    def judge(self) -> None:
+    def evaluate(self) -> None:
         verdict, history = self.verdict, self.history()
         watched = json.loads((self.root / "watched.json").read_text())
         used = json.loads((self.root / "used.json").read_text())
-        whole = [*history, *others(used["own"], 2 * OURS)]
-        base = 0 if used["whole"] else None     # else nobody knows who made some of the revisions
+        whole = [*history, *foreign_writes(used["own"], 2 * OURS)]
+        base = 0 if used["whole"] else None     # after a gap, some revisions have no known writer
         histories.write(self.root / "history.ndjson", whole, base=base)
         if violation := check(whole, base=base):
             verdict.violations.append(str(violation))
-        verdict.violations += [*contradicted(history, used), *used["violations"],
+        verdict.violations += [*undelivered(history, used), *used["violations"],
                                *watched["violations"]]
         verdict.violations += [
             f"the term of node {i} fell from {high} to {low}" for i, high, low, a, b
-            in watched["falls"] if not self.nodes[i].was_emptied(a, b)]
+            in watched["falls"] if not self.nodes[i].was_wiped(a, b)]
         verdict.late += [*self.faults.late, *used["late"]]
         verdict.used = used["count"]
         for node in self.nodes.values():
@@ -300,7 +302,7 @@ class Run:
         verdict.unavailable_ms = longest_gap_ms(writes)
         self.count_faults()
         if verdict.operations < self.min_operations:
-            verdict.void.append(f"{verdict.operations} operations of {self.min_operations}")
+            verdict.void.append(f"only {verdict.operations} of {self.min_operations} operations")
         verdict.void += self.faults.trouble
         lines = [asdict(d) for d in self.faults.done]
         (self.root / "faults.json").write_text(json.dumps(lines, indent=1))
@@ -312,23 +314,25 @@ class Run:
         verdict.missed = len(self.faults.done) - len(real)
         verdict.overlapping = overlap(real)
         if len(real) < MIN_TRIGGERED * len(self.plan.faults):
-            verdict.void.append(f"{len(real)} faults of {len(self.plan.faults)} took place")
+            verdict.void.append(f"only {len(real)} of {len(self.plan.faults)} faults took effect")
         if verdict.overlapping < 2:
             verdict.void.append("no two faults overlapped")
 
 
 def settle(verdict: Verdict, stall_s: float) -> None:
-    """What was late is a violation, unless the machine stood still: then the run is void. What must
-    hold at any speed (the history, one primary, terms) is a violation either way."""
+    """Turn missed deadlines into violations, or void the run if the machine stalled.
+
+    Safety violations (the history, two primaries, decreasing terms) count either way.
+    """
     if stall_s > STALL_S:
-        verdict.void += [f"the machine stood still for {stall_s:.1f} s", *verdict.late]
+        verdict.void += [f"the machine stalled for {stall_s:.1f} s", *verdict.late]
     else:
         verdict.violations += verdict.late
     verdict.late = []
 
 
 def take_metrics(verdict: Verdict, text: str) -> None:
-    """What one node tells of itself: the longest of all nodes, the sums over all."""
+    """Merge one node's metrics into the verdict: the maximum of `longest*`, otherwise the sum."""
     for name in ("longest_turn_us", "longest_sync_us", "syncs", "sync_bytes", "log_stalls",
                  "log_stall_us"):
         found = re.search(rf"^dengine_{name}(?:_total)? ([\d.e+]+)$", text, re.M)
@@ -338,8 +342,8 @@ def take_metrics(verdict: Verdict, text: str) -> None:
         setattr(verdict, name, max(before, value) if name.startswith("longest") else before + value)
 
 
-def overlap(faults: list[Done]) -> int:
-    """Most faults that held at one moment."""
+def overlap(faults: list[FaultRecord]) -> int:
+    """Return the maximum number of simultaneous faults."""
     edges = sorted([(d.begin_ns, 1) for d in faults] + [(d.end_ns, -1) for d in faults])
     now = most = 0
     for _, step in edges:
@@ -349,13 +353,13 @@ def overlap(faults: list[Done]) -> int:
 
 
 def longest_gap_ms(writes: list[Operation]) -> int:
-    """Longest time between two acknowledged writes."""
+    """Return the longest time between two acknowledged writes."""
     moments = sorted(op.end for op in writes if op.outcome == "ok")
     return max((b - a for a, b in pairwise(moments)), default=0) // 1_000_000
 
 
 def silences(node: Node, listed: list[list[int]]) -> list[str]:
-    """Silences of the health port that no pause, kill or start excuses."""
+    """Report outages of the health port that no pause, kill or restart explains."""
     running: list[tuple[int, int]] = []
     since = None
     for ns, what in node.journal:
@@ -367,5 +371,5 @@ def silences(node: Node, listed: list[list[int]]) -> list[str]:
         for a, b in running if of == node.id else []:
             silent = (min(end, b) - max(begin, a)) / 1e9
             if silent > SILENCE_S:
-                found.append(f"/health of node {of} did not answer for {silent:.1f} s")
+                found.append(f"/health of node {of} did not respond for {silent:.1f} s")
     return found

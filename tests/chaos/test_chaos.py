@@ -1,7 +1,7 @@
-"""A short form of the chaos campaign, and whether the runner's own means do what it believes:
-a power cut loses what was not synced and nothing else, and nothing outlives the runner.
+"""Short chaos runs, and tests of the runner's fault injection and cleanup.
 
-`make chaos` is the long form. Needs root, namespaces and loop devices, but for the run on loopback.
+`make chaos` runs the full campaign. All tests but the loopback run need root, namespaces and loop
+devices.
 """
 
 import json
@@ -17,38 +17,39 @@ from tests.chaos.__main__ import PREFIX
 from tests.chaos.ground import missing
 from tests.support.cluster import ROOT, eventually
 
-WHY_NOT = missing()
-full = pytest.mark.skipif(bool(WHY_NOT) and not os.environ.get("DENGINE_CI"), reason=WHY_NOT)
-SHORT = ("--seconds", "7", "--operations", "400")       # of faults; on a busy machine too
+SKIP_REASON = missing()
+needs_root = pytest.mark.skipif(bool(SKIP_REASON) and not os.environ.get("DENGINE_CI"),
+                                reason=SKIP_REASON)
+SHORT = ("--seconds", "7", "--operations", "400")       # low enough for a busy machine
 SEEDS = {"DiskFirst, power of all": 20, "MemFirst, power of one": 33}
 RUN_S = 240.0
-TRIES = 3                       # a run is void where the machine stood still
+TRIES = 3                       # a run is void if the machine stalls
 VOID = 2
 
 
 def chaos(tmp_path: Path, *arguments: str) -> tuple[int, str, list[dict]]:
-    """(status, output, verdicts) of a campaign."""
+    """Run a campaign and return its exit status, output and verdicts."""
     results = tmp_path / "results.json"
     environment = {k: v for k, v in os.environ.items() if k != "DENGINE_CHAOS_INSIDE"}
     done = subprocess.run(
         [sys.executable, "-m", "tests.chaos", *arguments, "--results", str(results)],
         cwd=ROOT, env=environment, text=True, capture_output=True, timeout=RUN_S)
-    said = done.stdout + done.stderr
-    return done.returncode, said, json.loads(results.read_text()) if results.exists() else []
+    output = done.stdout + done.stderr
+    return done.returncode, output, json.loads(results.read_text()) if results.exists() else []
 
 
 def passed(tmp_path: Path, *arguments: str) -> list[dict]:
-    """The verdicts of a campaign that must pass; one that is void is no answer, and made again."""
+    """Run a campaign that must pass and return its verdicts. Void campaigns are retried."""
     for _ in range(TRIES):
-        status, said, verdicts = chaos(tmp_path, *arguments)
+        status, output, verdicts = chaos(tmp_path, *arguments)
         if status != VOID:
             break
-    assert status == 0, said
+    assert status == 0, output
     return verdicts
 
 
 @pytest.mark.long
-@full
+@needs_root
 @pytest.mark.parametrize("name", SEEDS)
 def test_short_run(name, tmp_path):
     verdicts = passed(tmp_path, "--seed", str(SEEDS[name]), *SHORT)
@@ -76,18 +77,18 @@ try:
     root = Path(sys.argv[1])
     disk = Disk(network, 1, root / "image", root / "mount")
     for name, synced in (("synced", True), ("late", False)):
-        fd = os.open(f"{disk.seen}/{name}", os.O_CREAT | os.O_WRONLY)
+        fd = os.open(f"{disk.host_path}/{name}", os.O_CREAT | os.O_WRONLY)
         os.write(fd, b"x" * 100_000)
         if synced:
             os.fsync(fd)
-            dir = os.open(disk.seen, os.O_RDONLY)
+            dir = os.open(disk.host_path, os.O_RDONLY)
             os.fsync(dir)
             os.close(dir)
         os.close(fd)
     assert disk.shut_down()
-    disk.come_back()
-    left = {name: len(Path(disk.seen, name).read_bytes())
-            for name in os.listdir(disk.seen) if name in ("synced", "late")}
+    disk.restore_power()
+    left = {name: len(Path(disk.host_path, name).read_bytes())
+            for name in os.listdir(disk.host_path) if name in ("synced", "late")}
     assert left.get("synced") == 100_000, left
     assert left.get("late", 0) == 0, left
 
@@ -106,8 +107,8 @@ finally:
 """
 
 
-@full
-def test_a_cut_loses_what_was_not_synced_and_rules_count_what_met_them(tmp_path):
+@needs_root
+def test_power_cut_drops_unsynced_data_and_rules_count_packets(tmp_path):
     done = subprocess.run(
         ["unshare", "--net", "--mount", "--propagation", "private", sys.executable, "-c", CUT,
          str(tmp_path)],
@@ -116,8 +117,8 @@ def test_a_cut_loses_what_was_not_synced_and_rules_count_what_met_them(tmp_path)
     assert done.returncode == 0, done.stderr
 
 
-def holding(directory: Path) -> list[str]:
-    """Processes whose command or working directory names this one, and loop devices on it."""
+def users_of(directory: Path) -> list[str]:
+    """Return the processes and loop devices that refer to `directory`."""
     found = []
     for process in Path("/proc").glob("[0-9]*"):
         try:
@@ -131,7 +132,7 @@ def holding(directory: Path) -> list[str]:
     return found + [line for line in loops.stdout.splitlines() if str(directory) in line]
 
 
-@full
+@needs_root
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
 def test_nothing_outlives_the_runner(number, tmp_path):
     environment = {**os.environ, "TMPDIR": str(tmp_path)}
@@ -141,12 +142,12 @@ def test_nothing_outlives_the_runner(number, tmp_path):
         try:
             eventually("faults", lambda: list(tmp_path.glob(f"{PREFIX}*/*/load.spec.json")), 40.0)
             (directory,) = tmp_path.glob(f"{PREFIX}*")
-            eventually("processes and mounts", lambda: holding(directory), 10.0)
+            eventually("processes and mounts", lambda: users_of(directory), 10.0)
             runner.send_signal(number)
             runner.wait(30.0)
         finally:
             runner.kill()
-    eventually("all has ended", lambda: not holding(directory), 10.0)
+    eventually("everything has exited", lambda: not users_of(directory), 10.0)
     if number == signal.SIGINT:
         assert not directory.exists()
         return

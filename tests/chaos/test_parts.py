@@ -1,5 +1,6 @@
-"""What the chaos runner believes is worth what its checks notice: plans, samples of health ports
-that contradict each other, answers that state nothing. No processes here; histories: tests/check.
+"""Unit tests of the chaos runner's plans, checks and reports. No nodes are started.
+
+The history checkers are tested in tests/check.
 """
 
 import argparse
@@ -13,10 +14,10 @@ import pytest
 
 from dengine import Change, Event
 from tests.chaos import changes, net, plan, report, run
-from tests.chaos.__main__ import one
-from tests.chaos.changes import Given
-from tests.chaos.http import Answer
-from tests.chaos.load import new, understand
+from tests.chaos.__main__ import run_seed
+from tests.chaos.changes import WatchLog
+from tests.chaos.http import Response
+from tests.chaos.load import new, record_outcome
 from tests.chaos.net import sh
 from tests.chaos.nodes import Node
 from tests.chaos.run import SILENCE_S, STALL_S, START_S, Run, Verdict, settle, silences
@@ -27,7 +28,7 @@ from tests.support import evidence
 
 
 # ------------------------------------------------------------------------------------ plans
-def test_a_seed_gives_one_plan():
+def test_plan_is_determined_by_its_seed():
     assert asdict(plan.make(7, 24)) == asdict(plan.make(7, 24))
     assert asdict(plan.make(7, 24)) != asdict(plan.make(8, 24))
 
@@ -45,7 +46,7 @@ def test_plans_have_every_fault_and_overlap():
             assert all(f.at_s < faults[0].at_s + faults[0].lasts_s for f in faults)
 
 
-def test_memfirst_is_not_cut_beyond_its_promise():
+def test_memfirst_plans_never_cut_power_to_all_nodes():
     for seed in range(200):
         p = plan.make(seed, 24)
         for storm in p.storms if p.strategy == "MemFirst" else []:
@@ -54,7 +55,7 @@ def test_memfirst_is_not_cut_beyond_its_promise():
 
 
 @pytest.mark.parametrize("kind", plan.LINK_KINDS)
-def test_faults_of_links_cut_something_and_not_everything(kind):
+def test_network_faults_select_valid_links(kind):
     for n in (3, 4, 5):
         for seed in range(50):
             ids = list(range(1, n + 1))
@@ -69,21 +70,21 @@ def test_faults_of_links_cut_something_and_not_everything(kind):
 
 # ------------------------------------------------------------------------------------ watch
 def watched(*samples: tuple[int, int, int, int]) -> list[str]:
-    """Violations after (node, term, sent, got) answers of /primary with 200."""
+    """Return the violations for these (node, term, sent, got) responses of 200 from /primary."""
     watch = Watch()
     for node, term, sent, got in samples:
         watch.take(node, "/primary", 200, {"term": term}, sent, got)
     return watch.violations
 
 
-def test_primaries_that_contradict_each_other():
+def test_conflicting_primaries_are_detected():
     assert watched((1, 3, 10, 11), (2, 4, 12, 13), (2, 4, 20, 21)) == []
-    assert watched((2, 4, 10, 20), (1, 3, 11, 30)) == []        # they overlap: no order is known
+    assert watched((2, 4, 10, 20), (1, 3, 11, 30)) == []  # concurrent, so their order is unknown
     assert watched((2, 4, 10, 20), (1, 3, 21, 22)) != []        # an old leader after a new one
     assert watched((1, 3, 10, 11), (2, 3, 12, 13)) != []        # two in one term
 
 
-def test_terms_that_fall_and_health_that_is_not_200():
+def test_decreasing_terms_and_failed_health_checks_are_detected():
     watch = Watch()
     watch.take(1, "/primary", 503, {"term": 5}, 1, 2)
     watch.take(2, "/primary", 503, {"term": 4}, 3, 4)
@@ -93,13 +94,13 @@ def test_terms_that_fall_and_health_that_is_not_200():
     assert len(watch.violations) == 1
     assert watch.falls == [(1, 5, 4, 2, 6)]
     node = Node(1, "", 0, 0, 0, Path())
-    assert not node.was_emptied(2, 6)
+    assert not node.was_wiped(2, 6)
     node.journal = [(3, "wipe")]
-    assert node.was_emptied(2, 6)
-    assert not node.was_emptied(3, 6)
+    assert node.was_wiped(2, 6)
+    assert not node.was_wiped(3, 6)
 
 
-def test_silence_is_excused_by_what_was_done_to_the_process():
+def test_health_outage_is_excused_by_pause_kill_or_start():
     second = 1_000_000_000
     start, long = int(START_S * second), int((SILENCE_S + 1) * second)
 
@@ -113,7 +114,7 @@ def test_silence_is_excused_by_what_was_done_to_the_process():
     assert len(silences(node, [[1, start + 2 * long, start + 4 * long]])) == 1
 
 
-def test_an_answer_belongs_to_the_process_that_ran_all_the_time():
+def test_response_belongs_to_the_process_that_ran_throughout():
     node = Node(1, "", 0, 0, 0, Path())
     node.journal = [(10, "start"), (20, "pause"), (30, "go"), (40, "stop"), (50, "start")]
     assert [node.life(*at) for at in ((10, 40), (15, 35), (50, 99))] == [1, 1, 2]
@@ -131,9 +132,9 @@ def test_an_answer_belongs_to_the_process_that_ran_all_the_time():
     ("get", 503, '{"code":"unavailable"}', "refused"),
     ("get", 404, '{"code":"key_not_found"}', "missing"),
 ])
-def test_only_an_answer_that_says_so_states_an_outcome(kind, status, body, outcome):
+def test_only_conclusive_responses_set_an_outcome(kind, status, body, outcome):
     op = new(1, kind, "k", 1)
-    understand(op, Answer(status, {"dengine-revision": "7"}, body.encode()))
+    record_outcome(op, Response(status, {"dengine-revision": "7"}, body.encode()))
     assert op.outcome == outcome
     assert op.mod == (3 if outcome == "conflict" else 0)
 
@@ -143,47 +144,47 @@ def event(revision: int, value: bytes | None, previous: bytes | None, key: bytes
     return Event(revision, (Change(key, value, revision, previous),))
 
 
-def given(*events: Event, **limits: bytes) -> Given:
-    found = Given(**limits)
+def log_of(*events: Event, **limits: bytes) -> WatchLog:
+    found = WatchLog(**limits)
     for each in events:
         found.take(each)
     return found
 
 
-def test_a_watch_that_leaves_out_repeats_or_turns_round_is_noticed():
+def test_missing_duplicated_and_reordered_events_are_detected():
     events = [event(1, b"a", None), event(3, b"b", b"a"), event(4, None, b"b"),
               event(6, b"c", None), event(7, b"d", b"c")]
-    assert given(*events).wrong == []
-    assert given(*events).state == {b"k": b"d"}
+    assert log_of(*events).violations == []
+    assert log_of(*events).state == {b"k": b"d"}
     for n in range(len(events) - 1):
-        assert given(*events[:n], *events[n + 1:]).wrong
-        assert given(*events[:n + 1], *events[n:]).wrong
-        assert given(*events[:n], events[n + 1], events[n], *events[n + 2:]).wrong
-    assert given(event(1, b"a", None, b"other"), prefix=b"k").wrong
+        assert log_of(*events[:n], *events[n + 1:]).violations
+        assert log_of(*events[:n + 1], *events[n:]).violations
+        assert log_of(*events[:n], events[n + 1], events[n], *events[n + 2:]).violations
+    assert log_of(event(1, b"a", None, b"other"), prefix=b"k").violations
 
 
-def test_a_watch_is_compared_with_what_was_acknowledged():
-    seen = given(event(1, b"a", None))
-    seen.read(5, {b"k": b"b"})
+def test_watch_is_compared_with_acknowledged_writes():
+    seen = log_of(event(1, b"a", None))
+    seen.resync(5, {b"k": b"b"})
     seen.take(event(7, b"c", b"b"))
     seen.compare({1: {b"k": b"a"}, 3: {b"k": b"x"}, 7: {b"k": b"c"}, 9: {b"k": b"later"}})
-    assert seen.wrong == []
+    assert seen.violations == []
     seen.compare({7: {b"k": b"c", b"l": b"c"}})
     seen.compare({6: {b"k": b"c"}})
-    assert len(seen.wrong) == 2
+    assert len(seen.violations) == 2
 
 
-def test_a_watch_that_lacks_a_part_of_a_revision_is_noticed():
+def test_incomplete_revision_in_a_watch_is_detected():
     def pair(revision: int, *keys: bytes) -> Event:
         return Event(revision, tuple(Change(key, b"v", revision, None) for key in keys))
 
-    wide = given(pair(1, b"a1", b"b1"), pair(2, b"b2"), pair(3, b"a2", b"a3"))
+    wide = log_of(pair(1, b"a1", b"b1"), pair(2, b"b2"), pair(3, b"a2", b"a3"))
 
     def contradictions(*events: Event) -> int:
-        narrow = given(*events, prefix=b"a")
-        narrow.revision = 3                     # it was told that there is nothing more until here
-        narrow.compare(wide.told_to(narrow))
-        return len(narrow.wrong)
+        narrow = log_of(*events, prefix=b"a")
+        narrow.revision = 3                     # as after a progress notification
+        narrow.compare(wide.expected_for(narrow))
+        return len(narrow.violations)
 
     assert contradictions(pair(1, b"a1"), pair(3, b"a2", b"a3")) == 0
     assert contradictions(pair(1, b"a1"), pair(3, b"a2")) == 1
@@ -191,35 +192,35 @@ def test_a_watch_that_lacks_a_part_of_a_revision_is_noticed():
     assert contradictions(pair(1, b"a1"), pair(2, b"a4"), pair(3, b"a2", b"a3")) == 1
 
 
-def test_keys_that_go_too_early_and_holders_that_overlap():
-    assert changes.early({b"a": 2.0, b"b": 2.0}, {b"a": 1.5, b"b": 2.5}) == [
-        "b'b' went 0.500 s before its time"]
-    assert changes.falls([3, 3, 7, 7, 9]) == []
-    assert changes.falls([3, 7, 3, 9]) == ["token 3 was written after 7"]
+def test_early_expiry_and_overlapping_lock_holders_are_detected():
+    assert changes.early_expiries({b"a": 2.0, b"b": 2.0}, {b"a": 1.5, b"b": 2.5}) == [
+        "b'b' expired 0.500 s early"]
+    assert changes.decreasing_tokens([3, 3, 7, 7, 9]) == []
+    assert changes.decreasing_tokens([3, 7, 3, 9]) == ["token 3 was written after 7"]
     notes = [(1, 10.0), (1, 10.5), (5, 10.7), (7, 11.0), (5, 11.2)]
-    assert changes.overlaps(notes) == ["token 5 was held for 0.200 s beside token 7"]
+    assert changes.overlaps(notes) == ["token 5 overlapped token 7 for 0.200 s"]
 
 
-def test_what_was_acknowledged_came_to_the_watches():
+def test_acknowledged_writes_must_reach_the_watches():
     def done(kind: str, revision: int, value: str | None = None) -> Operation:
         return Operation(process=1, kind=kind, key="k", value=value, outcome="ok", start=1, end=2,
                          revision=revision)
 
-    told = {"changes": {"1": {"k": "a"}, "2": {"other": "x"}, "3": {"k": None}}, "last": 3,
-            "whole": True}
-    assert changes.contradicted([done("put", 1, "a"), done("delete", 3), done("put", 4, "b")],
-                                told) == []
-    assert len(changes.contradicted([done("put", 1, "b")], told)) == 1
-    told["changes"].pop("3")
-    assert len(changes.contradicted([done("delete", 3)], told)) == 1
-    assert changes.contradicted([done("delete", 3)], {**told, "whole": False}) == []
+    known = {"changes": {"1": {"k": "a"}, "2": {"other": "x"}, "3": {"k": None}}, "last": 3,
+             "whole": True}
+    assert changes.undelivered([done("put", 1, "a"), done("delete", 3), done("put", 4, "b")],
+                               known) == []
+    assert len(changes.undelivered([done("put", 1, "b")], known)) == 1
+    known["changes"].pop("3")
+    assert len(changes.undelivered([done("delete", 3)], known)) == 1
+    assert changes.undelivered([done("delete", 3)], {**known, "whole": False}) == []
     assert check([done("put", 1, "a"), done("put", 3, "b")], base=0) is not None
-    assert check([done("put", 1, "a"), done("put", 3, "b"), *changes.others([2], 100)],
+    assert check([done("put", 1, "a"), done("put", 3, "b"), *changes.foreign_writes([2], 100)],
                  base=0) is None
 
 
 # ------------------------------------------------------------------------------------- void
-def test_what_was_late_is_void_where_the_machine_stood_still():
+def test_missed_deadline_voids_the_run_if_the_machine_stalled():
     def settled(stall_s: float, *found: str) -> Verdict:
         verdict = Verdict(1, 3, "MemFirst", "", violations=[*found], late=["too slow"])
         settle(verdict, stall_s)
@@ -228,32 +229,32 @@ def test_what_was_late_is_void_where_the_machine_stood_still():
 
     assert settled(STALL_S / 2).violations == ["too slow"]
     assert settled(STALL_S / 2).void == []
-    still = settled(STALL_S * 2)
-    assert still.violations == []
-    assert "stood still" in still.void[0]
-    assert still.void[1] == "too slow"
-    assert "void" in report.line(still)
-    stale = settled(STALL_S * 2, "a stale read")        # no pause excuses that
+    stalled = settled(STALL_S * 2)
+    assert stalled.violations == []
+    assert "stalled" in stalled.void[0]
+    assert stalled.void[1] == "too slow"
+    assert "void" in report.line(stalled)
+    stale = settled(STALL_S * 2, "a stale read")        # a stall does not excuse this
     assert stale.violations == ["a stale read"]
     assert "FAILED" in report.line(stale)
 
 
-def test_a_machine_that_stands_still_is_noticed():
-    async def stand() -> float:
+def test_machine_stall_is_detected():
+    async def stall() -> float:
         seen, end = Watch(), asyncio.Event()
         task = asyncio.create_task(pulse(seen, end))
         await asyncio.sleep(0)
-        time.sleep(0.3)                         # noqa: ASYNC251 - as if nothing ran
+        time.sleep(0.3)                         # noqa: ASYNC251 - simulates the stall
         end.set()
         await task
         return seen.stall_s
 
-    assert asyncio.run(stand()) > 0.2
+    assert asyncio.run(stall()) > 0.2
 
 
 @pytest.mark.parametrize("kept", [[], ["all nodes agree: not within 15 s"]])
-def test_a_command_that_takes_too_long_makes_a_run_void(kept, tmp_path, monkeypatch):
-    """The compiler of the clock's library, mkfs, nft: on a machine that stands still."""
+def test_command_timeout_voids_the_run(kept, tmp_path, monkeypatch):
+    """On a stalled machine, the C compiler, mkfs or nft may time out."""
     def build(*_: object) -> dict[int, Node]:
         sh("sleep", "10")
         return {}
@@ -268,14 +269,14 @@ def test_a_command_that_takes_too_long_makes_a_run_void(kept, tmp_path, monkeypa
         monkeypatch.setattr(Run, "go", go)
     else:
         monkeypatch.setattr(run, "build", build)
-    chosen = argparse.Namespace(seconds=24.0, loopback=True, operations=1)
-    verdict = one(1, tmp_path, chosen)
+    options = argparse.Namespace(seconds=24.0, loopback=True, operations=1)
+    verdict = run_seed(1, tmp_path, options)
     assert verdict.violations == []
     assert verdict.void == ["TimeoutError: sleep 10: not within 0.05 s", *kept]
 
 
 # ----------------------------------------------------------------------------------- report
-def test_void_runs_are_counted_apart_and_seeds_are_ranges():
+def test_void_runs_are_counted_separately_and_seeds_form_ranges():
     passed = Verdict(1, 3, "MemFirst", "", operations=2000, faults={"kill": 2})
     void = Verdict(2, 3, "MemFirst", "", void=["why"], operations=10)
     failed = Verdict(3, 5, "DiskFirst", "", violations=["what"], operations=2000)

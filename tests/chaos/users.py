@@ -1,10 +1,10 @@
-"""Watchers, keys and leases that end, and contenders for a lock, in one process that judges them.
+"""Exercises and checks watches, TTLs, leases and a contended lock during a chaos run.
 
-    python -m tests.chaos.users SPEC.json       until SIGTERM, and until what has to end is gone
+    python -m tests.chaos.users SPEC.json       runs until SIGTERM, then waits for TTLs to expire
 
-It decides how they use the library, which is as any program would: what fails is tried again. It
-knows no faults. Its keys begin with OWN, and the load has others. What must hold of events and of
-tokens stands in `changes.py`; of keys here, where it is known how long they were sure to be there.
+It uses the library as an application would, retrying after failures, and is unaware of faults. Its
+keys start with OWN, so they do not collide with those of the load. The checks of events and tokens
+are in `changes.py`. This module tracks the time until which each key must exist.
 """
 from __future__ import annotations
 
@@ -20,23 +20,23 @@ from random import Random
 from typing import Any
 
 from dengine import AsyncClient, errors
-from tests.chaos.changes import Given, early, falls, overlaps
+from tests.chaos.changes import WatchLog, decreasing_tokens, early_expiries, overlaps
 
 OWN = b"user/"
 BATON, HELD = OWN + b"baton", OWN + b"held"
-END = b"k~", OWN + b"~"     # written last: every watch is for one of them
+END = b"k~", OWN + b"~"     # written last; every watch covers one of them
 RANGES: list[dict[str, bytes]] = [
     {}, {}, {"prefix": b"k"}, {"start": b"k3", "end": b"l"}, {"prefix": OWN}, {"prefix": OWN}]
-WIDE = 2                    # of them are for all keys
-LEAVES = 0.002              # after so many of the events a watch is closed, and goes on elsewhere
+WIDE = 2                    # the first two ranges cover all keys
+LEAVES = 0.002              # probability, per event, of resuming the watch on a random node
 TTL_S = 2
-KEPT_S = (1.0, 8.0)         # a lease
-LOOK_S = 0.2                # at a key whose lease is held
+KEPT_S = (1.0, 8.0)         # how long a lease is held
+LOOK_S = 0.2                # interval between reads of a leased key
 PAUSE_S = (0.05, 0.4)
 CALL_S = 3.0
-SILENCE_S = 4.0             # a node tells a watch something every 3 s
-GONE_S = 10.0               # all that ends, after SIGTERM; the longest time to live is 3 s
-SEEN_S = 15.0               # the last change, by all watches
+SILENCE_S = 4.0             # a node sends progress on a watch every 3 s
+GONE_S = 10.0               # for all keys to expire after SIGTERM; the longest TTL is 3 s
+SEEN_S = 15.0               # for all watches to see the last change
 
 
 class Watcher:
@@ -44,7 +44,7 @@ class Watcher:
 
     def __init__(self, clients: list[AsyncClient], limits: dict[str, bytes], rng: Random) -> None:
         self.clients, self.limits, self.rng = clients, limits, rng
-        self.given = Given(**limits)
+        self.log = WatchLog(**limits)
         self.count: Counter[str] = Counter()
         self.gone: dict[bytes, float] = {}      # when a key was first seen to be deleted
         self.ended = self.behind = False
@@ -62,14 +62,14 @@ class Watcher:
             except errors.UnavailableError:
                 await asyncio.sleep(PAUSE_S[0])
             except errors.Error as error:
-                self.given.say(repr(error))
+                self.log.report(repr(error))
                 return
 
     async def follow(self, client: AsyncClient) -> None:
-        """Until it goes on at another node, as a program that is started again does."""
-        async with client.watch(**self.limits, since=self.given.revision, previous=True) as watch:
+        """Follow the watch, and occasionally close it as a restarting application would."""
+        async with client.watch(**self.limits, since=self.log.revision, previous=True) as watch:
             async for event in watch:
-                self.given.take(event)
+                self.log.take(event)
                 self.count["watch events"] += 1
                 for change in event.changes:
                     if change.value is None:
@@ -82,31 +82,31 @@ class Watcher:
     async def read(self, client: AsyncClient) -> None:
         found = client.items(**self.limits, consistency="linearizable")
         state = dict(await found)
-        self.given.read(found.revision, state)
+        self.log.resync(found.revision, state)
         self.behind = False
 
 
 class Holders:
-    """Those who hold keys for a while, and what they know of them."""
+    """Clients that create keys with TTLs, leases and locks, and track when each must exist."""
 
     def __init__(self, rng: Random) -> None:
         self.rng, self.end = rng, asyncio.Event()
         self.count: Counter[str] = Counter()
-        self.wrong: list[str] = []
-        self.due: dict[bytes, float] = {}       # a key is not gone before
-        self.ending: set[bytes] = set()         # gone at the end
-        self.staying: set[bytes] = set()        # there at the end
-        self.held: list[tuple[int, float]] = [] # tokens, and when each was sure to be the holder's
+        self.violations: list[str] = []
+        self.due: dict[bytes, float] = {}       # earliest time at which each key may expire
+        self.ending: set[bytes] = set()         # must be gone at the end
+        self.staying: set[bytes] = set()        # must exist at the end
+        self.held: list[tuple[int, float]] = []     # (token, time at which it was surely held)
 
     def name(self, kind: str) -> bytes:
-        """Of a new key that is to end."""
+        """Return a new key that is expected to expire."""
         self.count[f"keys {kind}"] += 1
         key = OWN + f"{kind}/{self.count[f'keys {kind}']}".encode()
         self.ending.add(key)
         return key
 
-    async def again(self, use: Callable[[AsyncClient], Awaitable[None]],
-                    client: AsyncClient) -> None:
+    async def repeat(self, use: Callable[[AsyncClient], Awaitable[None]],
+                     client: AsyncClient) -> None:
         while not self.end.is_set():
             try:
                 await use(client)
@@ -115,11 +115,11 @@ class Holders:
             except (errors.UnavailableError, TimeoutError):
                 self.count["without an answer"] += 1
             except errors.Error as error:
-                self.wrong.append(f"{use.__name__}: {error!r}")
+                self.violations.append(f"{use.__name__}: {error!r}")
             await asyncio.sleep(self.rng.uniform(*PAUSE_S))
 
     async def expire(self, client: AsyncClient) -> None:
-        """A key with a time to live. Some are written again without one, and stay."""
+        """Write a key with a TTL. Sometimes overwrite it without one, so that it must stay."""
         key, ttl = self.name("with a ttl"), self.rng.randint(1, 3)
         self.due[key] = time.monotonic() + ttl
         await client.put(key, b"ends", ttl=ttl)
@@ -128,8 +128,8 @@ class Holders:
             await client.put(key, b"stays")
             self.staying.add(key)
 
-    async def keep(self, client: AsyncClient) -> None:
-        """A lease that renews itself: its key is there as long as it is surely held."""
+    async def hold_lease(self, client: AsyncClient) -> None:
+        """Hold a lease with keep-alive, and check that its key exists until the lease is lost."""
         key = self.name("of a kept lease")
         end = time.monotonic() + self.rng.uniform(*KEPT_S)
         async with client.lease(TTL_S) as lease:
@@ -145,11 +145,11 @@ class Holders:
                 except errors.UnavailableError:
                     continue
                 if value is None and not lease.lost:
-                    self.wrong.append(f"{key!r} was gone, and {lease} was not lost")
+                    self.violations.append(f"{key!r} was deleted although {lease} was not lost")
                 self.count["looks at a held lease"] += 1
 
-    async def leave(self, client: AsyncClient) -> None:
-        """A lease without a holder: renewed for a while, then left to end with its keys."""
+    async def abandon_lease(self, client: AsyncClient) -> None:
+        """Renew a lease manually a few times, then let it expire with its keys."""
         keys = [self.name("of a left lease") for _ in range(3)]
         sent = time.monotonic()
         lease = await client._grant(TTL_S, None)
@@ -166,7 +166,7 @@ class Holders:
         self.due.update(dict.fromkeys(keys, sent + TTL_S))
 
     async def contend(self, client: AsyncClient) -> None:
-        """Writes its token as long as it has the lock, and once more when it has not."""
+        """Make fenced writes while holding the lock, and one more after releasing it."""
         async with client.lock(BATON, TTL_S, timeout=CALL_S) as lock:
             fence = lock.fence
             for _ in range(self.rng.randint(1, 10)):
@@ -181,7 +181,7 @@ class Holders:
             self.count["late writes refused"] += 1
 
     async def until_gone(self, client: AsyncClient) -> list[str]:
-        """What is there too long."""
+        """Wait for all keys to expire, and report those that do not."""
         deadline = time.monotonic() + GONE_S
         while True:
             there = set(await client.keys(OWN, consistency="linearizable"))
@@ -189,46 +189,45 @@ class Holders:
             if not left:
                 break
             if time.monotonic() > deadline:
-                return [f"{sorted(left)}: still there {GONE_S:g} s after SIGTERM"]
+                return [f"{sorted(left)} still exist {GONE_S:g} s after SIGTERM"]
             await asyncio.sleep(LOOK_S)
         self.count["keys that ended"] = len(self.ending)
         self.count["keys that stayed"] = len(self.staying)
-        self.wrong += [f"{key!r} has no time to live, and is gone" for key in self.staying - there]
+        self.violations += [f"{key!r} has no TTL but was deleted" for key in self.staying - there]
         return []
 
 
-def judge(watchers: list[Watcher], holders: Holders) -> list[str]:
-    """What must not be, at any speed of the machine."""
-    given = [watcher.given for watcher in watchers]
-    wrong = [*holders.wrong, *overlaps(holders.held)]
-    for watcher, one in zip(watchers, given, strict=True):
-        for wide in given[:WIDE]:
-            one.compare(wide.told_to(one))
-        wrong += [f"a watch of {watcher.limits}: {what}" for what in one.wrong]
-        wrong += early(watcher.gone, holders.due)
-    tokens = [int(value) for _, changes in sorted(given[0].changes.items())
+def check(watchers: list[Watcher], holders: Holders) -> list[str]:
+    """Return the safety violations, which do not depend on the machine's speed."""
+    log = [watcher.log for watcher in watchers]
+    violations = [*holders.violations, *overlaps(holders.held)]
+    for watcher, one in zip(watchers, log, strict=True):
+        for wide in log[:WIDE]:
+            one.compare(wide.expected_for(one))
+        violations += [f"a watch of {watcher.limits}: {what}" for what in one.violations]
+        violations += early_expiries(watcher.gone, holders.due)
+    tokens = [int(value) for _, changes in sorted(log[0].changes.items())
               if (value := changes.get(HELD))]
     holders.count["lock holders"] = len({*tokens})
-    return wrong + falls(tokens)
+    return violations + decreasing_tokens(tokens)
 
 
-def made(wide: list[Given]) -> dict[str, Any]:
-    """All changes of the run, by their revisions, which of them are its own, and whether none is
-    missing up to the last."""
+def summarize(wide: list[WatchLog]) -> dict[str, Any]:
+    """Summarize all changes by revision, which are ours, and whether the record has no gaps."""
     changes = {revision: {key.decode(): None if value is None else value.decode()
                           for key, value in each.items()}
-               for given in wide for revision, each in given.changes.items()}
-    last = max(given.revision for given in wide)
+               for log in wide for revision, each in log.changes.items()}
+    last = max(log.revision for log in wide)
     own = [revision for revision, each in changes.items()
            if any(key.startswith(OWN.decode()) for key in each)]
     return {"changes": changes, "own": own, "last": last,
-            "whole": all(any(given.knows(revision) for given in wide)
+            "whole": all(any(log.knows(revision) for log in wide)
                          for revision in range(1, last + 1))}
 
 
 async def finish(client: AsyncClient, watchers: list[Watcher],
                  watching: list[asyncio.Task[None]]) -> list[str]:
-    """The last change, until all watches have it. What took too long."""
+    """Write the last change and wait for all watches to see it. Return missed deadlines."""
     async with client.batch() as batch:
         for key in END:
             batch[key] = b"end"
@@ -239,11 +238,11 @@ async def finish(client: AsyncClient, watchers: list[Watcher],
     found = client.items(consistency="linearizable")
     state = dict(await found)
     for watcher in watchers:
-        if watcher.ended and found.revision == watcher.given.revision:
+        if watcher.ended and found.revision == watcher.log.revision:
             watcher.count["last states compared"] += 1
-            if watcher.given.state != {k: v for k, v in state.items() if watcher.given.fits(k)}:
-                watcher.given.say("its changes do not lead to the last state")
-    return [f"{len(slow)} watches did not come to the end in {SEEN_S:g} s"] if slow else []
+            if watcher.log.state != {k: v for k, v in state.items() if watcher.log.covers(k)}:
+                watcher.log.report("its events do not add up to the final state")
+    return [f"{len(slow)} watches did not finish within {SEEN_S:g} s"] if slow else []
 
 
 async def main(spec: dict[str, Any]) -> dict[str, Any]:
@@ -256,19 +255,20 @@ async def main(spec: dict[str, Any]) -> dict[str, Any]:
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, holders.end.set)
     print("ready", flush=True)
     watching = [asyncio.create_task(watcher.run()) for watcher in watchers]
-    uses = [holders.expire, holders.keep, holders.keep, holders.leave, *[holders.contend] * 4]
-    await asyncio.gather(*(holders.again(use, clients[n % len(clients)])
+    uses = [holders.expire, holders.hold_lease, holders.hold_lease, holders.abandon_lease,
+            *[holders.contend] * 4]
+    await asyncio.gather(*(holders.repeat(use, clients[n % len(clients)])
                            for n, use in enumerate(uses)))
     late = await holders.until_gone(clients[0])
     late += await finish(clients[0], watchers, watching)
     for client in clients:
         await client.close()
-    wrong = judge(watchers, holders)
+    violations = check(watchers, holders)
     count = sum((watcher.count for watcher in watchers), holders.count)
-    return {"violations": wrong, "late": late, "count": count,
-            **made([watcher.given for watcher in watchers[:WIDE]])}
+    return {"violations": violations, "late": late, "count": count,
+            **summarize([watcher.log for watcher in watchers[:WIDE]])}
 
 
 if __name__ == "__main__":
-    chosen = json.loads(Path(sys.argv[1]).read_text())
-    Path(chosen["used"]).write_text(json.dumps(asyncio.run(main(chosen))))
+    spec = json.loads(Path(sys.argv[1]).read_text())
+    Path(spec["used"]).write_text(json.dumps(asyncio.run(main(spec))))

@@ -1,6 +1,6 @@
-/* Shifts the wall clock of the process it is preloaded into, and no other clock: CLOCK_REALTIME has
-   no namespace. The shift in microseconds is the first 8 bytes of the file $CHAOS_WALL, which the
-   chaos runner writes at any time. Built and used by nodes.py. */
+/* An LD_PRELOAD library that shifts only the wall clock, which time namespaces cannot do. The first
+   8 bytes of the file $CHAOS_WALL hold the shift in microseconds, and the chaos runner may change
+   them at any time. Built and used by nodes.py. */
 #define _GNU_SOURCE
 #include <fcntl.h>
 #include <stdint.h>

@@ -1,11 +1,11 @@
-"""Watches the health ports of all nodes during a run, every few milliseconds.
+"""Polls the health ports of all nodes every few milliseconds during a run.
 
     python -m tests.chaos.watch SPEC.json       until SIGTERM
 
-It decides what must hold at every moment whatever the faults are: no two primaries, no term that
-falls, `/health` is 200. An answer speaks of some moment between its request and its arrival, so
-two answers contradict each other only where one ended before the other began. Which silences are
-excused by faults is not known here: all long ones are listed.
+These must hold under any fault: there is at most one primary, terms never decrease, and `/health`
+returns 200. A response describes some moment between request and arrival, so two responses conflict
+only if one arrived before the other was requested. All long outages are listed, and the runner
+decides which of them the faults explain.
 """
 
 import asyncio
@@ -20,13 +20,13 @@ import uvloop
 
 EVERY_S = 0.005
 GIVE_UP_S = 0.5
-HEALTH_EVERY = 10           # every so often /health is asked, else /primary
-SILENCE_S = 0.5             # a longer one is listed
-PULSE_S = 0.05              # of this process, to notice that the machine stood still
+HEALTH_EVERY = 10           # every nth request goes to /health, the rest to /primary
+SILENCE_S = 0.5             # longer outages are listed
+PULSE_S = 0.05              # timer interval for detecting stalls of the machine
 
 
 class Exchange(asyncio.Protocol):
-    """One request on a connection of its own; `done` holds all that was answered."""
+    """One request on its own connection. `done` resolves to the raw response."""
 
     def __init__(self, path: str) -> None:
         self.path, self.received = path, bytearray()
@@ -44,15 +44,15 @@ class Exchange(asyncio.Protocol):
             self.done.set_result(bytes(self.received))
 
 
-async def ask(host: str, port: int, path: str, within_s: float = GIVE_UP_S) -> tuple[int, dict]:
-    """(status, state) of a node; (0, {}) if it does not answer."""
+async def request(host: str, port: int, path: str, within_s: float = GIVE_UP_S) -> tuple[int, dict]:
+    """Return the HTTP status and JSON body, or (0, {}) if the node does not respond."""
     transport = None
     try:
         async with asyncio.timeout(within_s):
             transport, exchange = await asyncio.get_running_loop().create_connection(
                 lambda: Exchange(path), host, port)
-            answer = await exchange.done
-        head, _, body = answer.partition(b"\r\n\r\n")
+            response = await exchange.done
+        head, _, body = response.partition(b"\r\n\r\n")
         return int(head.split()[1]), json.loads(body)
     except (OSError, TimeoutError, ValueError, IndexError):
         return 0, {}
@@ -62,19 +62,19 @@ async def ask(host: str, port: int, path: str, within_s: float = GIVE_UP_S) -> t
 
 
 class Watch:
-    """All samples in their order of arrival, and what contradicts in them."""
+    """Checks samples for violations, in their order of arrival."""
 
     def __init__(self) -> None:
         self.samples = 0
         self.stall_s = 0.0                      # longest time that this process did not run
         self.violations: list[str] = []
-        self.falls: list[tuple[int, int, int, int, int]] = []   # node, term, and next; when, in ns
+        self.falls: list[tuple[int, int, int, int, int]] = []   # node, old, new term, from, to ns
         self.silences: list[tuple[int, int, int]] = []      # node, from, to in ns
-        self.heard: dict[int, int] = {}         # node -> when it answered last
+        self.heard: dict[int, int] = {}         # node -> time of its last response
         self.terms: dict[int, int] = {}         # node -> its last term
         self.owners: dict[int, int] = {}        # term -> the node that was primary in it
-        self.ends: list[int] = []               # when an answer showed a primary of a new term
-        self.highest: list[int] = []            # ... and that term
+        self.ends: list[int] = []  # arrival times of the first primary of each new term
+        self.highest: list[int] = []            # the corresponding terms
 
     def take(self, node: int, path: str, status: int, state: dict, sent: int, got: int) -> None:
         self.samples += 1
@@ -125,7 +125,7 @@ async def follow(watch: Watch, node: int, host: str, port: int, end: asyncio.Eve
         asked += 1
         path = "/primary" if asked % HEALTH_EVERY else "/health"
         sent = time.monotonic_ns()
-        status, state = await ask(host, port, path)
+        status, state = await request(host, port, path)
         if status:
             watch.take(node, path, status, state, sent, time.monotonic_ns())
         await asyncio.sleep(max(0.001, EVERY_S - (time.monotonic_ns() - sent) / 1e9))
@@ -148,5 +148,5 @@ async def main(spec: dict) -> dict:
 
 
 if __name__ == "__main__":
-    chosen = json.loads(Path(sys.argv[1]).read_text())
-    Path(chosen["watched"]).write_text(json.dumps(uvloop.run(main(chosen))))
+    spec = json.loads(Path(sys.argv[1]).read_text())
+    Path(spec["watched"]).write_text(json.dumps(uvloop.run(main(spec))))

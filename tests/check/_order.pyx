@@ -1,7 +1,4 @@
-"""Sorted places of operations, 16 bytes each, and a hash of values: what the replay counts with.
-
-It decides how millions of operations are kept in an order. It does not know what they are.
-"""
+"""A compact sorted index of operations (16 bytes each) and a value hash, used by `_witness`."""
 from heapq import heappop, heappush
 
 cimport cython
@@ -58,7 +55,7 @@ cdef int compare(const void *a, const void *b) noexcept nogil:
 
 
 cdef int64_t unplaced(Order needs, list lasts, Order taken) except -2:
-    """The next free rank goes to the need that must be met first."""
+    """Give each free rank to the waiting need with the earliest deadline."""
     cdef int64_t p = 0
     cdef size_t k
     cdef list waiting = []
@@ -82,7 +79,7 @@ cdef int64_t unplaced(Order needs, list lasts, Order taken) except -2:
 
 
 cdef uint64_t hash_of(str text) except? 0:
-    """FNV-1a, then mixed."""
+    """Return the FNV-1a hash of `text`, with a final mixing step."""
     cdef Py_ssize_t size, i
     cdef const char *p = PyUnicode_AsUTF8AndSize(text, &size)
     cdef uint64_t h = 0xCBF29CE484222325ULL

@@ -1,14 +1,16 @@
-"""The search for an order of one key's operations: Wing and Gong's, with Lowe's just-in-time rule.
+"""Searches for a linearization of one key's operations (Wing and Gong, with Lowe's JIT rule).
 
-It decides whether a register can have answered so: at each return, every configuration (state of
-the register, which pending operations have taken effect) is extended until the returning operation
-has. Equal configurations are kept once. It knows conditions and effects by numbers, no revisions.
+A configuration is a register state plus the set of pending operations that have taken effect. At
+each return, every configuration is extended until the returning operation has taken effect.
+Duplicates are merged. Conditions and effects are plain numbers, and revisions are not used.
 
-Rules keep it small without losing an order. A pending operation that changes nothing takes effect
-as soon as its condition holds. A write of unknown outcome whose value nobody saw takes effect only
-directly before an operation whose condition fails without it: elsewhere it may as well not have
-happened; one that waits for a value that cannot come back is forgotten, for values are unique. And
-of two configurations that differ in what they used up, one that used no more stands for both.
+These rules prune the search without losing any linearization:
+
+- A pending operation without an effect is linearized as soon as its condition holds.
+- A write with an unknown outcome and an unobserved value is linearized only directly before an
+  operation whose condition fails without it. Elsewhere it might as well not have happened.
+- Such a write is dropped if it requires a value that has been overwritten, as values are unique.
+- A configuration subsumes another that differs only in having used more unknown writes.
 """
 cimport cython
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
@@ -19,7 +21,7 @@ cdef enum:
     KEEP = 0xFFFFFFFF       # effect: none
     SLOTS = 64              # operations pending at once
     MISSING = 0             # states: no value
-    UNSEEN = 1              # a value that nobody saw
+    UNSEEN = 1              # a value that was never observed
 
 cdef struct Op:
     uint8_t condition
@@ -37,7 +39,7 @@ cdef struct Config:
 
 @cython.final
 cdef class Configs:
-    """A set of configurations, in the order in which they came."""
+    """A set of configurations in insertion order."""
     cdef Config *items
     cdef uint32_t *table        # index + 1
     cdef size_t n, size
@@ -66,7 +68,7 @@ cdef class Configs:
         return 0
 
     cdef size_t slot(self, const Config *c) noexcept:
-        """That of one which stands for c, or the empty one where c would stand."""
+        """Return the slot of a configuration that subsumes `c`, or else the free slot for `c`."""
         cdef uint64_t h = (c.done ^ <uint64_t>c.state << 40) * 0x9E3779B97F4A7C15ULL
         cdef size_t at = (h ^ h >> 29) & (self.size - 1)
         cdef const Config *d
@@ -108,11 +110,11 @@ cdef class Configs:
 
 @cython.final
 cdef class Search:
-    """Calls and returns in their order; each answers whether an order still exists."""
+    """Consumes calls and returns in time order, and tracks whether a linearization exists."""
     cdef Op pending[SLOTS]
     cdef uint64_t open          # slots that are taken
     cdef Op spare[SLOTS]        # conditional writes of unknown outcome
-    cdef uint64_t spares        # which of them are there
+    cdef uint64_t spares        # occupied slots of `spare`
     cdef uint32_t deletes, puts
     cdef set called             # effects so far
     cdef Configs now, seen, next
@@ -127,7 +129,7 @@ cdef class Search:
         self.now.add(Config(0, 0, MISSING, 0, 0, 0))
 
     def call(self, uint8_t condition, uint32_t operand, uint32_t effect) -> int:
-        """A slot for an operation that takes effect before its return; -1: too many are open."""
+        """Register a call and return its slot, or -1 if too many operations are pending."""
         cdef int slot
         for slot in range(<int>SLOTS):
             if not self.open >> slot & 1:
@@ -138,7 +140,7 @@ cdef class Search:
         return -1
 
     def maybe(self, uint8_t condition, uint32_t operand, uint32_t effect) -> bool:
-        """A write of unknown outcome that nobody saw; False: too many."""
+        """Register an unobserved write with an unknown outcome. Return False if out of slots."""
         if condition == ALWAYS:
             if effect == MISSING:
                 self.deletes += 1
@@ -154,11 +156,11 @@ cdef class Search:
         return False
 
     def states(self) -> list:
-        """In which the register may be, before what is pending."""
+        """Return the possible register states, ignoring operations yet to take effect."""
         return sorted({self.now.items[i].state for i in range(self.now.n)})
 
     def ret(self, int slot, size_t budget) -> int:
-        """1: an order exists; 0: none does; -1: the budget of steps is exceeded."""
+        """Process a return. Return 1 if still linearizable, 0 if not, or -1 if over `budget`."""
         cdef uint64_t bit = <uint64_t>1 << slot
         cdef size_t i
         cdef Config c
@@ -187,7 +189,7 @@ cdef class Search:
         return 1
 
     cdef int settle(self, Configs found) except -1:
-        """Takes what was found as what is now, without what another one stands for."""
+        """Make `found` the current set, dropping subsumed configurations."""
         cdef uint64_t forgotten = 0
         cdef size_t i
         cdef int k
@@ -204,7 +206,7 @@ cdef class Search:
         return 0
 
     cdef bint may_come(self, const Op *op, Configs found) except -1:
-        """Whether its condition can still be met: now, by what is pending, by what is to come."""
+        """Return whether the condition of `op` holds now or can still hold later."""
         cdef size_t i
         cdef int slot
         if op.condition != IS or op.operand == MISSING or op.operand not in self.called:
@@ -218,7 +220,7 @@ cdef class Search:
         return False
 
     cdef int absorb(self, Config *c) except -1:
-        """What changes nothing takes effect now, if it may."""
+        """Linearize each pending operation that has no effect and whose condition holds."""
         cdef uint64_t left = self.open & ~c.done
         cdef int slot = 0
         while left:
@@ -230,7 +232,7 @@ cdef class Search:
         return 0
 
     cdef int extend(self, Config c, uint64_t bit) except -1:
-        """Every next step: an operation that may take effect, or does after an unknown write."""
+        """Try each pending operation, directly or after an unknown write that enables it."""
         cdef uint64_t left = self.open & ~c.done
         cdef int slot = 0
         cdef int i

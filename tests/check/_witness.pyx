@@ -1,9 +1,9 @@
-"""The replay behind `witness`: which revisions explain all answers, or what contradicts.
+"""The checking algorithm behind `witness`: finds a contradiction among the reported revisions.
 
-It decides by the revisions that the answers carry: replay per key in their order, real time in one
-sweep. Writes of unknown outcome are placed where a read shows their value; others are only counted:
-there must be enough of them, begun early enough, for each effect that nothing else explains.
-It does not know files or sentences for people beyond one line; `witness` tells the story.
+Each key is replayed in revision order, and real-time order is checked in a single sweep. A write
+with an unknown outcome is placed where a read observed its value. Unobserved ones are only counted:
+enough of them must have started early enough to account for every otherwise unexplained effect.
+File handling and the formatting of violations are left to `witness`.
 """
 cimport cython
 from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
@@ -26,10 +26,10 @@ OUTCOMES = {"ok": OK, "conflict": CONFLICT, "missing": MISSING, "refused": REFUS
 cdef struct Op:
     int64_t start
     int64_t end
-    int64_t revision    # 0: not known; of a conflict, from the sweep on, the least possible one
-    int64_t mod         # of a write of unknown outcome, from the sweep on: its revision is greater
+    int64_t revision    # 0 if unknown; for a conflict, the sweep sets the lowest possible one
+    int64_t mod         # for an unknown write, the sweep sets a lower bound of its revision
     int64_t expect
-    int64_t offset      # the caller's
+    int64_t offset      # the caller's reference to the operation
     uint64_t value      # hash
     uint32_t key
     uint32_t life
@@ -39,22 +39,22 @@ cdef struct Op:
 
 
 class Found(Exception):  # noqa: N818
-    """The first contradiction: a sentence and the operations it is about."""
+    """The first contradiction. Its arguments are a message and the operations involved."""
 
 
 cdef class Replay:
-    """All operations of a history, then `check`, once."""
+    """Add all operations of a history, then call `check` once."""
     cdef Op *ops
     cdef size_t n, capacity
     cdef int64_t base                   # -1: not known
     cdef dict keys, lives
     cdef Order changes                  # with a known revision, by revision
     cdef Order of_key                   # the same by (key, revision)
-    cdef Order claims                   # revisions that conditions name and nobody acknowledged
+    cdef Order claims                   # unacknowledged revisions that conditions refer to
     cdef Order spare                    # unplaced unknown writes by (2 * key + writes, floor)
     cdef Order needs                    # (lowest revision - 1, op) of effects to be explained
-    cdef list needs_last                # of each its highest revision
-    cdef int64_t *deleted               # of each key: when an unplaced unknown delete began
+    cdef list needs_last                # the highest possible revision of each need
+    cdef int64_t *deleted               # per key: earliest start of an unknown delete
 
     def __cinit__(self, base=None):
         self.base = -1 if base is None else base
@@ -104,7 +104,7 @@ cdef class Replay:
         self.n += 1
 
     def check(self):
-        """Raises Found. The order matters: each step may rely on those before it."""
+        """Raise Found on a contradiction. Each step relies on the preceding ones."""
         self.place_reads()
         self.order_changes()
         self.order_claims()
@@ -115,7 +115,7 @@ cdef class Replay:
 
     # ------------------------------------------------------------ values
     cdef int place_reads(self) except -1:
-        """Each value that was read was written, at one revision."""
+        """Check that every value read was written, at exactly one revision."""
         cdef size_t size = 16, i, slot
         cdef uint32_t *table
         cdef Op *op
@@ -132,7 +132,7 @@ cdef class Replay:
                     while table[slot]:
                         if self.ops[table[slot] - 1].value == op.value:
                             raise ValueError(f"operations {table[slot] - 1} and {i} write the "
-                                             "same value: no history for this check")
+                                             "same value, but this check needs unique values")
                         slot = (slot + 1) & (size - 1)
                     table[slot] = <uint32_t>i + 1
             for i in range(self.n):
@@ -142,7 +142,7 @@ cdef class Replay:
                     while table[slot] and self.ops[table[slot] - 1].value != op.value:
                         slot = (slot + 1) & (size - 1)
                     if not table[slot]:
-                        raise Found("a value was read that nobody wrote", [i])
+                        raise Found("a value was read that was never written", [i])
                     self.place(<uint32_t>i, table[slot] - 1)
         finally:
             free(table)
@@ -178,14 +178,14 @@ cdef class Replay:
                 self.changes.add(0, op.revision, i)
                 self.of_key.add(op.key, op.revision, i)
                 if op.revision <= self.base:
-                    raise Found("a write has a revision from before the beginning", [i])
+                    raise Found("a write has a revision from before the history began", [i])
             elif op.kind != GET and op.outcome == OK:
                 raise Found("an acknowledged write has no revision", [i])
         self.changes.sort()
         self.of_key.sort()
         for k in range(1, self.changes.n):
             if self.changes.at[k - 1].rank == self.changes.at[k].rank:
-                raise Found("two writes have one revision",
+                raise Found("two writes have the same revision",
                             [self.changes.at[k - 1].op, self.changes.at[k].op])
         return 0
 
@@ -196,7 +196,7 @@ cdef class Replay:
         return NOBODY
 
     cdef int order_claims(self) except -1:
-        """Conditions that held, and conflicts, name revisions at which the key was written."""
+        """Collect the revisions at which conflicts and met conditions show a write to the key."""
         cdef uint32_t i, by
         cdef int64_t revision
         cdef size_t k
@@ -221,12 +221,12 @@ cdef class Replay:
             i = self.claims.at[k].op
             other = seen.setdefault(self.claims.at[k].rank, i)
             if self.ops[<uint32_t>other].key != self.ops[i].key:
-                raise Found("two keys claim one revision", [other, i])
+                raise Found("two keys claim the same revision", [other, i])
         return 0
 
     # ------------------------------------------------------------ real time
     cdef int sweep(self) except -1:
-        """What began after something ended has no smaller revision; a change, a greater one."""
+        """Check that revisions never decrease in real-time order, and that changes raise them."""
         cdef Order starts = Order(), ends = Order()
         cdef uint32_t i, j, by = NOBODY, seen_by
         cdef int64_t floor = max(<int64_t>0, self.base)
@@ -282,11 +282,11 @@ cdef class Replay:
                 raise Found("a node went back: it had a later revision before this read began",
                             [in_life, i])
         elif op.revision < floor:
-            raise Found("a stale answer: a later revision was known before it began", [by, i])
+            raise Found("a stale response: a later revision was known before it began", [by, i])
         return 0
 
     cdef int judge_conflict(self, uint32_t i, int64_t floor, uint32_t by) except -1:
-        """Gives it the least revision at which the key was as it reports, not before `floor`."""
+        """Assign the conflict the lowest revision from `floor` on at which its report was true."""
         cdef Op *op = &self.ops[i]
         cdef size_t k
         if op.expect == op.mod or op.expect == ANY and op.mod:
@@ -322,7 +322,7 @@ cdef class Replay:
         return 0
 
     cdef int walk(self) except -1:
-        """Replays each key; of all keys' contradictions the earliest is told."""
+        """Replay each key, and raise the earliest contradiction among all keys."""
         cdef Order events = Order()
         cdef uint32_t i
         cdef size_t first = 0, last
@@ -351,9 +351,9 @@ cdef class Replay:
             raise found
         return 0
 
-    # ------------------------------------------------------------ what nobody acknowledged
+    # ------------------------------------------------------------ unacknowledged writes
     cdef int fill(self) except -1:
-        """Each effect that only an unknown write explains takes a free revision of its own."""
+        """Check that each effect attributed to an unknown write can get its own free revision."""
         cdef int64_t which = unplaced(self.needs, self.needs_last, self.changes)
         if which >= 0:
             raise Found("no revision is left for the effect of an unknown write",
@@ -363,7 +363,7 @@ cdef class Replay:
         return 0
 
     cdef int fill_gaps(self) except -1:
-        """Each revision belongs to somebody: unknown writes that began early enough."""
+        """Check that each unclaimed revision has an unknown write that started early enough."""
         cdef Order spare = Order()
         cdef int64_t revision = self.base + 1
         cdef size_t k, used = 0
@@ -384,7 +384,7 @@ cdef class Replay:
 
     cdef int64_t fill_gap(self, Order spare, size_t used, int64_t revision, int64_t end,
                           uint32_t shown_by) except -1:
-        """Takes a write for each revision before `end`, which the answer `shown_by` shows."""
+        """Use one unknown write for each revision before `end`, which `shown_by` observed."""
         cdef size_t k
         cdef int64_t n
         for n in range(max(<int64_t>0, end - revision)):
@@ -397,13 +397,13 @@ cdef class Replay:
 
 @cython.final
 cdef class KeyReplay:
-    """One key from its first revision to its last."""
+    """Replays one key from its first revision to its last."""
     cdef Replay all
     cdef uint32_t key
-    cdef int64_t mod            # of the value now; 0: missing
-    cdef int64_t seen           # up to this revision it certainly was so
-    cdef uint32_t by            # who changed it last, NOBODY at first
-    cdef size_t claim           # the next one of this key
+    cdef int64_t mod            # mod_revision of the current value; 0 if missing
+    cdef int64_t seen           # the state is known to have held up to this revision
+    cdef uint32_t by            # the last operation that changed it, initially NOBODY
+    cdef size_t claim           # index of this key's next claim
     cdef size_t used[2]         # unknown deletes and writes that were needed so far
 
     def __cinit__(self, Replay all not None, uint32_t key):
@@ -431,7 +431,7 @@ cdef class KeyReplay:
         return self.claimed(INT64_MAX)
 
     cdef int claimed(self, int64_t revision) except -1:
-        """Takes what conditions say was written before `revision`."""
+        """Apply the writes up to `revision` that are known only from conditions."""
         cdef const Place *claim
         while self.claim < self.all.claims.n:
             claim = &self.all.claims.at[self.claim]
@@ -445,7 +445,7 @@ cdef class KeyReplay:
         return 0
 
     cdef int expect(self, int64_t mod, int64_t at, uint32_t op) except -1:
-        """At revision `at` the key must be so; an unknown write may have made it so."""
+        """Require the key to have `mod` at revision `at`, using an unknown write if necessary."""
         if mod == ANY:
             if self.mod == 0:
                 self.need(True, self.seen, at, op)
@@ -462,7 +462,7 @@ cdef class KeyReplay:
         return 0
 
     cdef int need(self, bint writes, int64_t first, int64_t last, uint32_t op) except -1:
-        """An unknown write or delete took effect at one of the revisions first + 1 .. last."""
+        """Require an unknown write or delete at one of the revisions first + 1 .. last."""
         cdef Order spare = self.all.spare
         cdef size_t k = spare.after(2 * self.key + writes, -1) + self.used[writes]
         what = "was not there" if writes else "was still there"

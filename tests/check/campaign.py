@@ -1,11 +1,11 @@
-"""Long histories of real clusters under kill -9, recorded and judged, with their sums as evidence.
+"""Records and checks long histories of real clusters under kill -9.
 
     python -m tests.check.campaign --histories 10 --operations 1000000 --seed 1 --from 0
 
-It decides what a run is: three nodes, MemFirst and DiskFirst in turns, sessions over HTTP, one or
-more nodes killed and restarted again and again; and what a run is worth: void with too few
-operations or too few kills, else judged by the witness as a whole and by the search on a sample of
-keys. A run that is in the evidence for this core is not repeated. What failed is kept.
+Each run has three nodes, alternates between MemFirst and DiskFirst, and repeatedly kills and
+restarts nodes. The witness checks the whole history, and the search checks a sample of keys. A run
+with too few operations or no kills is void. Runs already in the evidence for the current core are
+skipped. Failed runs are kept under logs/histories.
 """
 
 import argparse
@@ -34,10 +34,10 @@ from tests.support.evidence import commit, core, load, save
 
 NODES = 3
 CLIENTS, KEYS = 20, 8
-SEARCHED = 5000                         # keys of a history; each has at most 1,000 operations
+SEARCHED = 5000  # keys searched per history; each has at most 1,000 operations
 CALM_S, DOWN_S = (1.0, 5.0), (0.1, 1.5)
 VICTIMS, WEIGHTS = ("any", "leader", "two", "all"), (45, 35, 10, 10)
-ENOUGH = 0.9                            # of the operations that were asked for
+ENOUGH = 0.9                            # fraction of the requested operations that a run needs
 ENDINGS = (signal.SIGINT, signal.SIGTERM)
 EVIDENCE = ROOT / "tests" / "evidence" / "histories.json"
 KEPT = ROOT / "logs" / "histories"
@@ -69,7 +69,7 @@ class Run:
         return (
             f"seed {self.seed} {state}: {self.strategy}, {self.operations:,} operations in "
             f"{self.seconds:.0f} s, {self.unknown / max(1, self.operations):.2%} unknown, "
-            f"{sum(self.kills.values())} times nodes were killed, judged in "
+            f"{sum(self.kills.values())} kills, checked in "
             f"{self.checked_seconds:.0f} s with {self.searched} keys searched"
         )
 
@@ -77,7 +77,7 @@ class Run:
 # ---------------------------------------------------------------- one run
 def kill_and_restart(cluster: Cluster, lives: dict[int, int], rng: random.Random,
                      end: Event) -> Counter[str]:
-    """Until `end`; all nodes run when it returns."""
+    """Kill and restart nodes until `end` is set. All nodes are running on return."""
     kills: Counter[str] = Counter()
     while not end.wait(rng.uniform(*CALM_S)):
         kind = rng.choices(VICTIMS, WEIGHTS)[0]
@@ -89,15 +89,15 @@ def kill_and_restart(cluster: Cluster, lives: dict[int, int], rng: random.Random
         cluster.kill(*victims)
         kills[kind] += 1
         for i in victims:
-            lives[i] += 1               # before another process of this node exists
+            lives[i] += 1               # before the node's next process starts
         end.wait(rng.uniform(*DOWN_S))
         cluster.restart(*victims)
         cluster.wait_leader()
     return kills
 
 
-def heed_signals() -> None:
-    """Both end the run, and with it its nodes; a background shell ignores the first one."""
+def interrupt_on_signals() -> None:
+    """Raise KeyboardInterrupt on SIGINT and SIGTERM. Background jobs ignore SIGINT by default."""
     def interrupt(number: int, frame: object) -> None:
         raise KeyboardInterrupt
 
@@ -109,7 +109,7 @@ async def drive(cluster: Cluster, path: Path, operations: int, seed: int
                 ) -> tuple[Totals, Counter[str]]:
     task = asyncio.current_task()
     assert task is not None
-    for number in ENDINGS:              # an exception in a callback would only end a connection
+    for number in ENDINGS:              # raising in a callback would only close a connection
         asyncio.get_running_loop().add_signal_handler(number, task.cancel)
     lives = dict.fromkeys(cluster.nodes, 1)
     end = Event()
@@ -135,21 +135,21 @@ def run(seed: int, operations: int, directory: Path) -> Run:
             try:
                 totals, kills = uvloop.run(drive(cluster, path, operations, seed))
             finally:
-                heed_signals()
+                interrupt_on_signals()
     except asyncio.CancelledError:
         raise KeyboardInterrupt from None
-    except Exception as error:          # nodes that do not come back are a finding, too
+    except Exception as error:          # a node that fails to restart is a violation too
         verdict.violations.append(f"the run ended early: {error!r}")
         return verdict
     verdict.seconds = round(time.monotonic() - began, 1)
     verdict.unknown, verdict.refused = totals.of("unknown"), totals.of("refused")
     verdict.kills = dict(sorted(kills.items()))
-    verdict.violations += [f"unexpected answer: {text}" for text in totals.unexpected[:5]]
-    judge(path, verdict)
+    verdict.violations += [f"unexpected response: {text}" for text in totals.unexpected[:5]]
+    check_history(path, verdict)
     return verdict
 
 
-def judge(path: Path, verdict: Run) -> None:
+def check_history(path: Path, verdict: Run) -> None:
     began = time.monotonic()
     verdict.operations, violation = check_file(path)
     if violation:
@@ -170,7 +170,7 @@ def sampled(path: Path, seed: int) -> dict[str, list[Operation]]:
 
 # ---------------------------------------------------------------- evidence
 def summed(runs: list[dict[str, Any]]) -> dict[str, Any]:
-    """Void runs are counted, their operations are not."""
+    """Return the totals of the runs. Operations of void runs are not counted."""
     counted = [r for r in runs if not r["void"]]
     operations = sum(r["operations"] for r in counted)
     return {
@@ -185,7 +185,7 @@ def summed(runs: list[dict[str, Any]]) -> dict[str, Any]:
 
 
 class Evidence:
-    """The file: runs by the core that they ran, each campaign with its sums."""
+    """The evidence file, with runs and totals grouped by the core's commit."""
 
     def __init__(self, file: Path) -> None:
         self.file = file
@@ -207,7 +207,7 @@ class Evidence:
 
 
 def keep(directory: Path, seed: int) -> Path:
-    """Moves histories, logs and data of a run to where they stay."""
+    """Move a run's history, logs and data to logs/histories."""
     kept = KEPT / str(seed)
     shutil.rmtree(kept, ignore_errors=True)
     kept.parent.mkdir(parents=True, exist_ok=True)
@@ -216,13 +216,13 @@ def keep(directory: Path, seed: int) -> Path:
 
 
 def main() -> None:
-    heed_signals()
+    interrupt_on_signals()
     parser = argparse.ArgumentParser(description=__doc__.split("\n\n")[0])
     add = parser.add_argument
     add("--histories", type=int, default=1)
-    add("--operations", type=int, default=1_000_000, help="of each history")
-    add("--seed", type=int, default=1, help="of the first history; each next one has the next")
-    add("--from", type=int, default=0, dest="first", help="the first number of this part")
+    add("--operations", type=int, default=1_000_000, help="operations per history")
+    add("--seed", type=int, default=1, help="seed of history 0, incremented for each further one")
+    add("--from", type=int, default=0, dest="first", help="number of the first history to run")
     add("--dir", type=Path, help="parent of the temporary directories")
     add("--evidence", type=Path, default=EVIDENCE)
     options = parser.parse_args()
@@ -231,7 +231,7 @@ def main() -> None:
     for number in range(options.first, options.histories):
         seed = options.seed + number
         if evidence.has(seed, options.operations):
-            print(f"seed {seed} is in the evidence", flush=True)
+            print(f"seed {seed} is already in the evidence", flush=True)
             continue
         with tempfile.TemporaryDirectory(
                 prefix="dengine-histories-", dir=options.dir, ignore_cleanup_errors=True) as parent:
@@ -252,4 +252,4 @@ if __name__ == "__main__":
     try:
         main()
     except KeyboardInterrupt:
-        sys.exit("interrupted: the evidence has the runs before this one")
+        sys.exit("interrupted; completed runs are saved in the evidence")

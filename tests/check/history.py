@@ -1,28 +1,28 @@
-"""The format of recorded histories: ndjson, a header and then one line per operation.
+"""The NDJSON format of recorded histories: a header followed by one line per operation.
 
-It decides what is written down about an operation and how it is read back. It does not know who
-ran it, nor what makes a history right or wrong: `witness` and `search` judge.
+`witness` and `search` check histories in this format.
 
 Header: `{"dengine_history":1,"base":0,"about":{...}}`. `base` is the store's revision before the
-first operation, given only if nobody else wrote while the history was recorded; then each later
-revision must belong to an operation of this history. Keys must not exist before.
+first operation. It is set only if there were no other writers, and every later revision must then
+belong to an operation of this history. The keys must not exist beforehand.
 
-Operation, in the order in which they ended; fields that have their default are left out:
-- `process`: a client, one operation at a time; after an unknown outcome it goes on as a new one
-- `kind`: get, put, delete or cas (a put under a condition)
-- `key`, `value`: put and cas: what is written, unique in the history; get: what was read
-- `policy`: of a get: linearizable, lease or eventual
-- `expect`: the condition of a cas or delete: the key's mod_revision, 0: it must not exist,
-  -1: it must exist; null: none
-- `start`, `end`: ns of CLOCK_MONOTONIC, before it was sent and after it was answered; of an unknown
-  one, when it was given up: it may take effect later
-- `outcome`: ok; conflict: the condition did not hold; missing: no such key; refused: certainly not
-  applied, not read; unknown: may be applied once, at any time after its start, or never
-- `revision`: of an ok write its own; of a read, and of a missing delete, the store's revision at
-  that moment; 0: not told (conflict, refused, unknown)
-- `mod`: the key's mod_revision: of what was read, or what a conflict reports; 0: no such key
-- `node`: who was asked; `life`: numbers what is certainly one process of that node. In one life a
-  node never goes back, not even for eventual reads.
+Operations are ordered by end time. Fields with default values are omitted.
+- `process`: a client with one operation at a time; it takes a new number after an unknown outcome
+- `kind`: get, put, delete or cas (a conditional put)
+- `key`, `value`: the value written by a put or cas (unique in the history), or read by a get
+- `policy`: the read policy of a get: linearizable, lease or eventual
+- `expect`: the condition of a cas or delete: the key's mod_revision, 0 if the key must not exist,
+  -1 if it must exist, or null for no condition
+- `start`, `end`: CLOCK_MONOTONIC in ns, before the request and after the response. For an unknown
+  outcome, `end` is when the client gave up, and the operation may still take effect later.
+- `outcome`: ok, conflict (the condition failed), missing (no such key), refused (certainly not
+  executed) or unknown (applied at most once, at any time after `start`)
+- `revision`: the revision of a successful write, or the store's revision for a read or a delete of
+  a missing key; 0 for conflict, refused and unknown
+- `mod`: the key's mod_revision as reported by a read or a conflict; 0 if the key is missing
+- `node`: the node that received the request
+- `life`: identifies one process of that node. Within a life, the node's revision never decreases,
+  even for eventual reads.
 """
 
 from collections.abc import Iterable, Iterator
@@ -34,7 +34,7 @@ import msgspec
 
 FORMAT = 1
 ANY = -1                # as `expect`: the key must exist
-BUFFER = 1 << 20        # bytes that a writer gathers
+BUFFER = 1 << 20        # file buffer size in bytes
 Kind = Literal["get", "put", "delete", "cas"]
 Policy = Literal["", "linearizable", "lease", "eventual"]
 Outcome = Literal["ok", "conflict", "missing", "refused", "unknown"]
@@ -56,23 +56,23 @@ class Operation(msgspec.Struct, omit_defaults=True, kw_only=True, gc=False):
     life: int = 0
 
     def __str__(self) -> str:
-        """For people; times are relative where `start` is."""
-        ask = f"{self.policy} {self.kind}".strip() + f" {self.key}"
+        """Format the operation for a report. Shift its times first to make them relative."""
+        request = f"{self.policy} {self.kind}".strip() + f" {self.key}"
         if self.kind in ("put", "cas"):
-            ask += f" = {self.value}"
+            request += f" = {self.value}"
         if self.expect is not None:
-            ask += {0: " if missing", ANY: " if present"}.get(
+            request += {0: " if missing", ANY: " if present"}.get(
                 self.expect, f" if at revision {self.expect}")
-        told: str = self.outcome
+        result: str = self.outcome
         if self.kind == "get" and self.outcome == "ok":
-            told = f"{self.value} of revision {self.mod}"
+            result = f"{self.value} of revision {self.mod}"
         elif self.outcome == "conflict":
-            told = f"conflict, the key is at {self.mod}"
+            result = f"conflict, the key is at {self.mod}"
         if self.revision:
-            told += f", {'read at' if self.kind == 'get' else 'revision'} {self.revision}"
+            result += f", {'read at' if self.kind == 'get' else 'revision'} {self.revision}"
         return (
             f"{self.start / 1e6:12.3f} .. {self.end / 1e6:.3f} ms  client {self.process} at node "
-            f"{self.node} (life {self.life}): {ask} -> {told}"
+            f"{self.node} (life {self.life}): {request} -> {result}"
         )
 
 
@@ -120,13 +120,12 @@ def read_header(path: Path) -> Header:
     with path.open("rb") as file:
         header = msgspec.json.decode(file.readline(), type=Header)
     if header.dengine_history != FORMAT:
-        raise ValueError(f"{path}: format {header.dengine_history}, this is {FORMAT}")
+        raise ValueError(f"{path}: format {header.dengine_history}, expected {FORMAT}")
     return header
 
 
 def read_with_offsets(path: Path) -> Iterator[tuple[int, Operation]]:
-    """Each operation and where its line begins. A last line without its end is left out: the
-    recorder was killed."""
+    """Yield (offset, operation), skipping a partial last line left by a killed recorder."""
     read_header(path)
     decode = msgspec.json.Decoder(Operation).decode
     with path.open("rb", buffering=BUFFER) as file:

@@ -1,9 +1,8 @@
-"""Good histories: a linearizable store, its clients and its nodes, run by a seed.
+"""Generates valid histories from a seeded simulation of a linearizable store and its clients.
 
-It decides what a correct cluster may answer: each operation takes effect at one moment between its
-start and its end; one that is given up, at any later moment or never. Eventual reads are answered
-from what a node has applied, which lags; a restarted node may lag more than before. It does not
-know the checkers.
+Each operation takes effect at one moment between its start and its end. An abandoned one takes
+effect at any moment after its start, or never. Eventual reads see a node's applied state, which
+lags and may fall back after a restart. The model is independent of the checkers.
 """
 
 import random
@@ -15,20 +14,20 @@ from typing import cast
 from tests.check.history import ANY, Kind, Operation, Outcome, Policy
 
 POLICIES: tuple[Policy, ...] = ("linearizable", "lease", "eventual")
-STEP_NS = 1000          # the mean of each part of an operation
+STEP_NS = 1000          # mean duration of each phase of an operation
 GIVE_UP_NS = 4 * STEP_NS
 
 
 @dataclass
 class Store:
-    """The current state, and what each key went through."""
+    """The current state and the history of each key."""
 
     revision: int = 0
     state: dict[str, tuple[str, int]] = field(default_factory=dict)
     past: dict[str, list[tuple[int, str | None]]] = field(default_factory=dict)
 
     def apply(self, op: Operation) -> tuple[Outcome, int, int]:
-        """Outcome, revision and mod_revision, as the store answers."""
+        """Apply `op` and return its outcome, revision and mod_revision."""
         value, mod = self.state.get(op.key, (None, 0))
         if op.kind == "get":
             return ("ok" if mod else "missing"), self.revision, mod
@@ -48,7 +47,7 @@ class Store:
         return "ok", self.revision, 0
 
     def at(self, key: str, revision: int) -> tuple[str | None, int]:
-        """Value and mod_revision of a key when the store was at `revision`."""
+        """Return the value and mod_revision of `key` at `revision`."""
         past = self.past.get(key, [])
         i = bisect_right(past, revision, key=lambda change: change[0])
         if not i or past[i - 1][1] is None:
@@ -57,7 +56,7 @@ class Store:
 
 
 class Run:
-    """One history; `make` returns it in the order in which the operations ended."""
+    """Simulates one history. `make` returns its operations ordered by end time."""
 
     def __init__(self, seed: int, operations: int, clients: int = 4, keys: int = 2,
                  unknown: float = 0.04, refused: float = 0.02, nodes: int = 3) -> None:
@@ -77,7 +76,7 @@ class Run:
             self.later(0, "begin", process)
 
     def later(self, now: int, what: str, subject: object, mean: float = STEP_NS) -> None:
-        """Times are random and never equal."""
+        """Schedule an event after a random delay. Event times are never equal."""
         self.sequence += 1
         moment = now + int(self.rng.expovariate(1 / mean)) * 4096 + self.sequence % 4096
         heappush(self.heap, (moment, self.sequence, what, subject))
@@ -126,7 +125,7 @@ class Run:
         return op
 
     def restart(self, node: int) -> None:
-        """A life ends; the next may have applied less at first."""
+        """Start a new life of the node, possibly with fewer entries applied."""
         self.lives[node] += 1
         self.applied[node] = self.rng.randint(0, self.applied[node])
 
@@ -134,7 +133,7 @@ class Run:
         if op.outcome == "unknown":
             self.store.apply(op)
             return
-        if op.life != self.lives[op.node]:      # the node is gone: it was never asked
+        if op.life != self.lives[op.node]:      # the process exited before receiving the request
             op.outcome = "refused"
         elif op.policy == "eventual":
             applied = self.rng.randint(self.applied[op.node], self.store.revision)
@@ -161,5 +160,5 @@ class Run:
 
 
 def generate(seed: int, operations: int, **more: float) -> list[Operation]:
-    """The options of Run. The store is empty at first: the base is 0."""
+    """Return a valid history with base revision 0. `more` is passed to `Run`."""
     return Run(seed, operations, **more).make()  # type: ignore[arg-type]

@@ -1,9 +1,9 @@
-"""Known-bad histories: each kind of mutation takes a good one and makes one fault in it.
+"""Mutations that turn a valid history into an invalid one by injecting a single anomaly.
 
-It decides where in a history a fault of its kind contradicts for certain, whatever was concurrent
-or unknown, and changes the answers that would be different. `None`: there is no such place. The
-operations it is given are not changed. It does not know how a checker works; `SEARCHABLE` says
-which faults one can see at all without revisions, on one key, in reads that owe something.
+A mutation picks a site where its anomaly is a certain violation, whatever the concurrency and
+unknown outcomes, and adjusts the affected responses in a copy of the history. It returns None if
+there is no such site. `SEARCHABLE` lists the anomalies that are visible without revisions, on a
+single key, and without eventual reads.
 """
 
 import random
@@ -26,17 +26,17 @@ def _writes(op: Operation) -> bool:
 
 
 def _changed(op: Operation) -> bool:
-    """An acknowledged change."""
+    """Return whether `op` is an acknowledged change."""
     return op.kind != "get" and op.outcome == "ok"
 
 
 def _fresh(op: Operation, policies: Sequence[str] = ("linearizable", "lease")) -> bool:
-    """An answered read that owes the newest state."""
+    """Return whether `op` is a completed read with one of these policies."""
     return op.policy in policies and op.outcome in ("ok", "missing")
 
 
 def _replaced(ops: Sequence[Operation]) -> Iterator[tuple[Operation, Operation]]:
-    """(p, c) on one key: p wrote a value and had ended before c, acknowledged too, began."""
+    """Yield acknowledged changes (p, c) of one key, where p wrote a value before c began."""
     changes = [op for op in ops if _changed(op)]
     for p in changes:
         for c in changes:
@@ -50,7 +50,7 @@ def _show(read: Operation, value: str | None, mod: int) -> None:
 
 
 def _insert(ops: History, revision: int) -> None:
-    """Makes room: what was at `revision` or later is one later."""
+    """Free `revision` by incrementing it and all later revisions."""
     for op in ops:
         op.revision += op.revision >= revision
         op.mod += op.mod >= revision
@@ -59,7 +59,7 @@ def _insert(ops: History, revision: int) -> None:
 
 
 def _apply_late(ops: History, read: Operation, writer: Operation) -> None:
-    """The write takes effect directly before the read, at a revision of its own."""
+    """Make the write take effect directly before the read, at a new revision."""
     end = min((op.revision for op in ops if op.key == read.key and _changed(op)
                and op.revision > read.revision), default=1 << 60)
     at = read.revision + 1
@@ -83,14 +83,14 @@ def _stale(policy: str) -> Mutation:
             return None
         p, c, g = site
         _show(g, p.value, p.revision)
-        if rng.random() < 0.5:          # an old store, else a new store with an old value
+        if rng.random() < 0.5:          # also report the old store revision
             g.revision = c.revision - 1
         return mutated
     return mutate
 
 
 def _lost(kind: Callable[[Operation], bool]) -> Mutation:
-    """A change that was acknowledged is not there: what it replaced is read instead."""
+    """Lose an acknowledged change, so that reads return the value it replaced."""
 
     def mutate(ops: Sequence[Operation], rng: random.Random) -> History | None:
         mutated = [copy(op) for op in ops]
@@ -176,7 +176,7 @@ def refused_applied(ops: Sequence[Operation], rng: random.Random) -> History | N
 
 
 def inverted(ops: Sequence[Operation], rng: random.Random) -> History | None:
-    """Two puts of one key change places, and the first one stays."""
+    """Swap the order of two puts to one key, so that the first one wins."""
     mutated = [copy(op) for op in ops]
     named = {op.expect for op in mutated} | {
         op.mod for op in mutated if op.outcome == "conflict"}
@@ -248,7 +248,7 @@ def node_went_back(ops: Sequence[Operation], rng: random.Random) -> History | No
 
 
 def no_prefix(ops: Sequence[Operation], rng: random.Random) -> History | None:
-    """An eventual read misses a change, though it tells a later revision."""
+    """Make an eventual read miss a change although it reports a later revision."""
     mutated = [copy(op) for op in ops]
     site = _pick(rng, (
         (p, g) for p, c in _replaced(mutated) for g in mutated

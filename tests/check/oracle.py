@@ -1,7 +1,7 @@
-"""Oracles for tiny histories: every order is tried. Slow, plain, and independent of the checkers.
+"""Brute-force linearizability oracles for tiny histories, independent of the checkers.
 
-They decide what linearizable means for the rest: `store_explains` with revisions, for the whole
-store and its eventual reads; `register_explains` without them, for one key.
+`store_explains` checks the whole store with revisions and eventual reads. `register_explains`
+checks one key without revisions.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -12,17 +12,17 @@ State = Mapping[str, tuple[str, int]]       # key -> value, mod_revision
 
 
 def store_explains(operations: Sequence[Operation]) -> bool:
-    """Some order of all operations gives every answer, from an empty store at revision 0."""
-    return _store_order(_asked(operations), {}, 0)
+    """Return whether some order of the operations explains all responses, from an empty store."""
+    return _store_order(_executed(operations), {}, 0)
 
 
-def _asked(operations: Sequence[Operation]) -> list[Operation]:
+def _executed(operations: Sequence[Operation]) -> list[Operation]:
     return [op for op in operations if op.outcome != "refused"
             and not (op.kind == "get" and op.outcome == "unknown")]
 
 
 def _before(a: Operation, b: Operation) -> bool:
-    """Must a take effect before b? An eventual read may miss what its node has not heard of."""
+    """Return whether `a` must precede `b`. Eventual reads are ordered only within a node's life."""
     if a.outcome == "unknown" or a.end >= b.start:
         return False
     return b.policy != "eventual" or (a.node, a.life) == (b.node, b.life)
@@ -45,23 +45,23 @@ def _store_order(left: Sequence[Operation], state: State, revision: int) -> bool
 
 
 def _store_step(op: Operation, state: State, revision: int) -> tuple[State, int] | None:
-    """State and revision after the operation; None: it would have answered otherwise."""
+    """Return the state and revision after `op`, or None if its response does not match."""
     value, mod = state.get(op.key, (None, 0))
     if op.kind == "get":
-        told = (op.value, op.mod, op.revision, op.outcome)
+        result = (op.value, op.mod, op.revision, op.outcome)
         right = (value, mod, revision, "ok" if mod else "missing")
-        return (state, revision) if told == right else None
+        return (state, revision) if result == right else None
     held = op.expect is None or op.expect == mod or (op.expect == ANY and mod > 0)
     if not held:
-        outcome, told, right = "conflict", op.mod, mod
+        outcome, result, right = "conflict", op.mod, mod
     elif op.kind == "delete" and not mod:
-        outcome, told, right = "missing", op.revision, revision
+        outcome, result, right = "missing", op.revision, revision
     else:
-        outcome, told, right = "ok", op.revision, revision + 1
+        outcome, result, right = "ok", op.revision, revision + 1
     if op.outcome == "unknown":
         if outcome != "ok":
-            return None                 # it changes nothing: as if it never happened
-    elif (op.outcome, told) != (outcome, right):
+            return None                 # without an effect, it is as if it never ran
+    elif (op.outcome, result) != (outcome, right):
         return None
     if outcome != "ok":
         return state, revision
@@ -76,10 +76,12 @@ def _store_step(op: Operation, state: State, revision: int) -> tuple[State, int]
 
 # ---------------------------------------------------------------- one key, revisions hidden
 def register_explains(operations: Sequence[Operation], values: Mapping[int, str]) -> bool:
-    """Some order of one key's operations gives every answer; `values` tells which value each
-    condition names."""
-    asked = [op for op in _asked(operations) if op.policy != "eventual"]
-    return _register_order(asked, None, values)
+    """Return whether some order of one key's operations explains all responses.
+
+    `values` maps the revisions in conditions to their values.
+    """
+    sent = [op for op in _executed(operations) if op.policy != "eventual"]
+    return _register_order(sent, None, values)
 
 
 def _register_order(
@@ -103,7 +105,7 @@ def _register_order(
 
 
 def _register_answers(op: Operation, state: str | None, values: Mapping[int, str]) -> bool:
-    """Whether this outcome is possible in this state; an unknown one, that it takes effect."""
+    """Return whether the outcome is possible in `state`, treating unknown as taking effect."""
     if op.outcome == "missing":
         return state is None
     if op.expect is None:
@@ -115,7 +117,7 @@ def _register_answers(op: Operation, state: str | None, values: Mapping[int, str
     elif op.expect in values:
         held = state == values[op.expect]
     elif op.outcome == "conflict":
-        return True                     # nobody knows the value that it names
+        return True                     # the expected value is unknown
     else:
         held = state is not None
     return held != (op.outcome == "conflict")

@@ -1,9 +1,8 @@
-"""How much the checkers notice: the rate per kind of known-bad history, and false alarms.
+"""Measures the checkers' detection rate for each kind of anomaly, and their false positives.
 
     python -m tests.check.power [--histories 1000] [--seed 1]
 
-It decides how many histories are made and what a fault in the checkers is: a bad one that is missed
-by a checker that could see it, a good one that is flagged. Both end it with an error.
+Exits with an error if a checker misses an anomaly that it should detect, or flags a valid history.
 """
 
 import argparse
@@ -18,15 +17,15 @@ from tests.check.mutate import MUTATIONS, SEARCHABLE
 from tests.check.search import search_all
 from tests.check.witness import check
 
-OPERATIONS = 70         # of each history: faults must not hide among many answers
+OPERATIONS = 70         # per history; few, so that an anomaly cannot hide among them
 CLIENTS = 6
 KEYS = 2
-TRIES = 50              # histories that may have no place for a fault, for each that has one
+TRIES = 50              # maximum histories generated per history with a usable site
 
 
 @dataclass
 class Power:
-    """Of one kind of fault: how many histories had it, and who noticed."""
+    """The number of histories with one kind of anomaly, and how many each checker detected."""
 
     kind: str
     histories: int = 0
@@ -45,7 +44,7 @@ class Power:
 
 
 def good(seed: int) -> Iterator[tuple[int, list]]:
-    """Histories without end, of seeds that follow each other."""
+    """Yield valid histories for consecutive seeds, endlessly."""
     while True:
         unknown = (seed % 4) * 0.04
         yield seed, generate(seed, OPERATIONS, clients=CLIENTS, keys=KEYS, unknown=unknown,
@@ -69,7 +68,7 @@ def measure(kind: str, histories: int, seed: int) -> Power:
 
 
 def false_alarms(histories: int, seed: int) -> list[int]:
-    """The seeds of good histories that a checker does not accept."""
+    """Return the seeds of valid histories that a checker rejects."""
     found = []
     for number, history in good(seed):
         if number - seed == histories:
@@ -81,7 +80,7 @@ def false_alarms(histories: int, seed: int) -> list[int]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.split("\n\n")[0])
-    parser.add_argument("--histories", type=int, default=1000, help="of each kind")
+    parser.add_argument("--histories", type=int, default=1000, help="histories per kind of anomaly")
     parser.add_argument("--seed", type=int, default=1)
     options = parser.parse_args()
     began = time.monotonic()
@@ -90,11 +89,11 @@ def main() -> None:
     for kind in MUTATIONS:
         rows.append(measure(kind, options.histories, options.seed))
         print(rows[-1], flush=True)
-    accused = false_alarms(10 * options.histories, options.seed)
-    print(f"good histories flagged: {len(accused)} of {10 * options.histories} {accused[:5]}; "
+    flagged = false_alarms(10 * options.histories, options.seed)
+    print(f"good histories flagged: {len(flagged)} of {10 * options.histories} {flagged[:5]}; "
           f"{time.monotonic() - began:.0f} s")
-    if accused or not all(row.complete and row.histories == options.histories for row in rows):
-        sys.exit("a checker missed what it should see, or accused a good history")
+    if flagged or not all(row.complete and row.histories == options.histories for row in rows):
+        sys.exit("a checker missed an anomaly or flagged a valid history")
 
 
 if __name__ == "__main__":

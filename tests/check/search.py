@@ -1,11 +1,10 @@
-"""Linearizability of one key's operations by search, with revisions hidden: a second opinion.
+"""Checks the linearizability of single keys by search, as a cross-check of `witness`.
 
-`witness` believes the revisions in the answers; this check does not look at them, except to learn
-which value a condition names. It decides what each operation asks of a register (a condition on the
-state and an effect) and when it must have taken effect; `_search` looks for the order. Eventual
-reads are left out. Keys do not depend on each other, so each is searched alone; a history of a key
-should have at most 10 clients at once and 1,000 operations. A search that exceeds its budget says
-`unknown`, which whoever calls it must count as a failure.
+`witness` trusts the revisions in the responses. This check uses them only to resolve which value a
+condition refers to. It translates each operation into a condition and an effect on a register, and
+`_search` looks for a linearization. Eventual reads are ignored. Keys are independent and searched
+separately, and each should have at most 10 concurrent clients and 1,000 operations. A search that
+exceeds its budget returns `unknown`, which callers must treat as a failure.
 """
 
 from collections import defaultdict
@@ -40,8 +39,8 @@ class Verdict:
         return self.result == "linearizable"
 
     def __str__(self) -> str:
-        told = f"\n  {self.operation}" if self.operation else ""
-        return f"{self.result} after {self.steps} steps {self.what}{told}"
+        result = f"\n  {self.operation}" if self.operation else ""
+        return f"{self.result} after {self.steps} steps {self.what}{result}"
 
 
 def by_key(operations: Iterable[Operation]) -> dict[str, list[Operation]]:
@@ -52,7 +51,7 @@ def by_key(operations: Iterable[Operation]) -> dict[str, list[Operation]]:
 
 
 def search_all(operations: Iterable[Operation], budget: int = BUDGET) -> Verdict:
-    """The first verdict on a key that is not good, or the last."""
+    """Search every key. Return the first failing verdict, or else the last verdict."""
     verdict = Verdict("linearizable")
     for key in by_key(operations).values():
         verdict = search(key, budget)
@@ -62,7 +61,7 @@ def search_all(operations: Iterable[Operation], budget: int = BUDGET) -> Verdict
 
 
 def search(operations: Sequence[Operation], budget: int = BUDGET) -> Verdict:
-    """Whether one key's operations are linearizable."""
+    """Check whether one key's operations are linearizable."""
     key = Key(operations)
     engine, slots = Search(), {}
     for _, is_return, i in sorted(key.events):
@@ -78,10 +77,10 @@ def search(operations: Sequence[Operation], budget: int = BUDGET) -> Verdict:
         elif i in key.optional:
             if key.is_idle(op):
                 continue
-            if not engine.maybe(*key.asks(op)):
+            if not engine.maybe(*key.translate(op)):
                 return Verdict("unknown", engine.steps, "too many unknown outcomes", op)
         else:
-            slots[i] = engine.call(*key.asks(op))
+            slots[i] = engine.call(*key.translate(op))
             if slots[i] < 0:
                 return Verdict("unknown", engine.steps, "too many operations at once", op)
     return Verdict("linearizable", engine.steps)
@@ -93,19 +92,19 @@ class Key:
     def __init__(self, operations: Sequence[Operation]) -> None:
         read = [(i, op) for i, op in enumerate(operations)
                 if op.outcome != "refused" and not (op.kind == "get" and op.outcome == "unknown")]
-        asked = [(i, op) for i, op in read if op.policy != "eventual"]
+        sent = [(i, op) for i, op in read if op.policy != "eventual"]
         self.values: dict[int, str] = {}        # by the revision that conditions name
         for _, op in read:
             if op.value is not None and op.outcome == "ok":
                 self.values.setdefault(op.mod or op.revision, op.value)
         self.shown = self.when_shown([op for _, op in read])
-        named = [self.values.get(op.expect or 0) for _, op in asked]
-        named += [op.value for _, op in asked if op.kind == "get"]
+        named = [self.values.get(op.expect or 0) for _, op in sent]
+        named += [op.value for _, op in sent if op.kind == "get"]
         self.states = {v: i for i, v in enumerate(
             dict.fromkeys(v for v in named if v is not None), FIRST)}
         self.optional: set[int] = set()
         self.events: list[tuple[int, bool, int]] = []
-        for i, op in asked:
+        for i, op in sent:
             end: int | None = op.end
             if op.outcome == "unknown":
                 end = self.shown.get(op.value or "")
@@ -117,8 +116,11 @@ class Key:
         self.unseen = {operations[i].value for i in self.optional} - {None}
 
     def when_shown(self, operations: Sequence[Operation]) -> dict[str, int]:
-        """When each value had certainly been written: something that it explains has ended. A
-        compare-and-swap of unknown outcome whose value was seen shows the value that it named."""
+        """Return the time by which each value is known to have been written.
+
+        That is the end of the first operation that depends on it. If the value of a
+        compare-and-swap with an unknown outcome was observed, so was the value it expected.
+        """
         shown: dict[str, int] = {}
         swaps = {op.value: op for op in operations if op.kind == "cas" and op.outcome == "unknown"}
         for op in operations:
@@ -132,8 +134,8 @@ class Key:
                 value = self.values.get(swaps[value].expect or 0) if value in swaps else None
         return shown
 
-    def asks(self, op: Operation) -> tuple[int, int, int]:
-        """Condition, its operand, effect."""
+    def translate(self, op: Operation) -> tuple[int, int, int]:
+        """Return the operation as (condition, operand, effect)."""
         if op.kind == "get":
             return IS, self.states[op.value] if op.value is not None else MISSING, KEEP
         effect = MISSING
@@ -156,19 +158,22 @@ class Key:
         return condition, operand, effect
 
     def is_idle(self, op: Operation) -> bool:
-        """It waits for a value that nobody saw, if it was written at all: nobody misses it."""
+        """Return whether `op` expects a value that was never observed, so it can be ignored."""
         value = self.values.get(op.expect or 0)
         return value in self.unseen
 
     def named(self, op: Operation) -> tuple[int, int]:
-        """The condition that the key is at revision op.expect. Where that was only heard of in a
-        conflict its value is not known: then some value, or for a conflict anything."""
+        """Return the condition that the key is at revision `op.expect`.
+
+        If that revision was seen only in a conflict, its value is unknown. The condition then
+        weakens to "the key exists", or to no condition if `op` itself is a conflict.
+        """
         value = self.values.get(op.expect or 0)
         if value is not None:
             return IS, self.states[value]
         return (ALWAYS, 0) if op.outcome == "conflict" else (NOT, MISSING)
 
     def name(self, state: int) -> str:
-        """Of a state, for people."""
-        fixed = {MISSING: "missing", UNSEEN: "a value that nobody saw"}
+        """Return a readable name for a state."""
+        fixed = {MISSING: "missing", UNSEEN: "an unobserved value"}
         return fixed.get(state) or next(v for v, s in self.states.items() if s == state)

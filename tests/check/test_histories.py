@@ -1,5 +1,6 @@
-"""The checkers of histories: what they accuse, what they must accept, and one history of a real
-cluster. The long forms are `python -m tests.check.power` and `python -m tests.check.campaign`.
+"""Tests of the history checkers and the recorder, including one history from a real cluster.
+
+The full campaigns are `python -m tests.check.power` and `python -m tests.check.campaign`.
 """
 
 import asyncio
@@ -31,9 +32,8 @@ BAD = 30                # histories of each kind of fault
 TINY = 1500             # histories that are compared with the oracles
 
 
-class Story:
-    """Operations one after the other, unless told otherwise; an op takes 10, its successor starts
-    10 later."""
+class Builder:
+    """Builds a history. By default operations are sequential, 10 ns long and 10 ns apart."""
 
     def __init__(self) -> None:
         self.operations: list[Operation] = []
@@ -58,13 +58,13 @@ class Story:
         outcome = "ok" if mod else "missing"
         return self.add("get", outcome, value=value, mod=mod, revision=revision, **more)
 
-    def accused(self, base: int | None = 0) -> str:
+    def flagged(self, base: int | None = 0) -> str:
         violation = check(self.operations, base)
         return violation.what if violation else ""
 
 
-# ---------------------------------------------------------------- good ones
-def test_a_history_is_read_as_it_was_written(tmp_path: Path) -> None:
+# ---------------------------------------------------------------- valid histories
+def test_history_round_trips_through_a_file(tmp_path: Path) -> None:
     operations = generate(1, 200)
     path = tmp_path / "history"
     write(path, operations, base=7)
@@ -94,20 +94,20 @@ def test_good_histories_of_any_shape(seed: int, operations: int, **shape: Any) -
     assert search_all(history).good
 
 
-def test_a_long_key_of_ten_clients_is_searched_within_the_budget() -> None:
+def test_long_history_of_ten_clients_fits_the_search_budget() -> None:
     assert search_all(generate(3, 1000, clients=10, keys=1, unknown=0.03)).good
 
 
-# ---------------------------------------------------------------- bad ones
+# ---------------------------------------------------------------- invalid histories
 @pytest.mark.parametrize("kind", MUTATIONS)
-def test_faults_are_noticed(kind: str) -> None:
+def test_anomalies_are_detected(kind: str) -> None:
     measured = power.measure(kind, BAD, seed=1)
     assert measured.histories == BAD
     assert measured.complete, measured
 
 
 def perturbed(history: Sequence[Operation], rng: random.Random) -> list[Operation]:
-    """Up to two answers or times are changed: it may still be right."""
+    """Change up to two responses or times. The result may still be valid."""
     ops = [copy(op) for op in history]
     revisions = [r for op in ops for r in (op.revision, op.mod) if r] or [1]
     writes = [op for op in ops if op.kind in ("put", "cas")]
@@ -133,9 +133,9 @@ def perturbed(history: Sequence[Operation], rng: random.Random) -> list[Operatio
     return ops
 
 
-def test_the_checkers_agree_with_trying_every_order() -> None:
-    """The search exactly. The witness never accuses what an order explains; it misses only where
-    writes of unknown outcome could not be placed."""
+def test_checkers_agree_with_the_brute_force_oracles() -> None:
+    """The search agrees exactly. The witness has no false positives, and misses violations only
+    if there are writes with unknown outcomes."""
     compared: Counter[tuple[bool, bool]] = Counter()
     for seed in range(TINY):
         rng = random.Random(seed)
@@ -154,109 +154,109 @@ def test_the_checkers_agree_with_trying_every_order() -> None:
     assert compared[True, True] > TINY / 2
 
 
-def test_a_violation_is_told_as_a_story() -> None:
-    story = Story()
-    story.put("a", 1)
-    story.put("b", 2)
-    story.get("a", 1, 1, policy="lease", node=3)
-    violation = check(story.operations, 0)
+def test_violation_lists_the_operations_involved() -> None:
+    builder = Builder()
+    builder.put("a", 1)
+    builder.put("b", 2)
+    builder.get("a", 1, 1, policy="lease", node=3)
+    violation = check(builder.operations, 0)
     assert violation is not None
     what, put, get = str(violation).splitlines()
-    assert what == "a stale answer: a later revision was known before it began:"
+    assert what.startswith("a stale response")
     assert "put k = b -> ok, revision 2" in put
     assert "at node 3 (life 0): lease get k -> a of revision 1, read at 1" in get
-    found = search(story.operations)
-    assert (found.result, found.operation) == ("violation", story.operations[2])
+    found = search(builder.operations)
+    assert (found.result, found.operation) == ("violation", builder.operations[2])
 
 
 # ---------------------------------------------------------------- unknown outcomes
 def test_an_unknown_write_may_appear_once_and_late() -> None:
-    story = Story()
-    story.put("a", 1)
-    unknown = story.add("put", "unknown", value="b")
-    story.get("a", 1, 1)
-    story.get("b", 2, 2)
-    assert not story.accused()
-    story.put("c", 3)
-    story.get("b", 4, 4)
-    assert "applied twice" in story.accused()
-    assert not search(story.operations).good
+    builder = Builder()
+    builder.put("a", 1)
+    unknown = builder.add("put", "unknown", value="b")
+    builder.get("a", 1, 1)
+    builder.get("b", 2, 2)
+    assert not builder.flagged()
+    builder.put("c", 3)
+    builder.get("b", 4, 4)
+    assert "applied twice" in builder.flagged()
+    assert not search(builder.operations).good
     unknown.outcome = "refused"
-    assert "refused was applied" in story.accused()
+    assert "refused was applied" in builder.flagged()
 
 
 def test_an_unknown_write_has_no_effect_before_it_began() -> None:
-    story = Story()
-    story.get("b", 1, 1)
-    story.add("put", "unknown", value="b")
-    assert "before it began" in story.accused()
-    assert not search(story.operations).good
+    builder = Builder()
+    builder.get("b", 1, 1)
+    builder.add("put", "unknown", value="b")
+    assert "before it began" in builder.flagged()
+    assert not search(builder.operations).good
 
 
 def test_an_unknown_delete_explains_one_disappearance() -> None:
-    story = Story()
-    story.put("a", 1)
-    story.add("delete", "unknown")
-    story.get(None, 0, 2)
-    story.put("b", 3)
-    assert not story.accused()
-    assert search(story.operations).good
-    story.get(None, 0, 4)
-    assert "still there" in story.accused()
-    assert not search(story.operations).good
+    builder = Builder()
+    builder.put("a", 1)
+    builder.add("delete", "unknown")
+    builder.get(None, 0, 2)
+    builder.put("b", 3)
+    assert not builder.flagged()
+    assert search(builder.operations).good
+    builder.get(None, 0, 4)
+    assert "still there" in builder.flagged()
+    assert not search(builder.operations).good
 
 
-def test_every_revision_belongs_to_somebody_if_the_history_is_alone() -> None:
-    story = Story()
-    story.put("a", 1)
-    story.put("b", 3)
-    assert "revision 2 belongs to no write" in story.accused()
-    assert not story.accused(base=None)
-    story.add("put", "unknown", value="c", start=5)
-    assert not story.accused()
+def test_every_revision_needs_a_write_if_the_base_is_known() -> None:
+    builder = Builder()
+    builder.put("a", 1)
+    builder.put("b", 3)
+    assert "revision 2 belongs to no write" in builder.flagged()
+    assert not builder.flagged(base=None)
+    builder.add("put", "unknown", value="c", start=5)
+    assert not builder.flagged()
 
 
-def test_conflicts_are_judged_too() -> None:
-    story = Story()
-    story.put("a", 1)
-    story.put("b", 2)
-    conflict = story.add("cas", "conflict", value="c", expect=7, mod=2)
-    assert not story.accused()
+def test_conflicts_are_checked() -> None:
+    builder = Builder()
+    builder.put("a", 1)
+    builder.put("b", 2)
+    conflict = builder.add("cas", "conflict", value="c", expect=7, mod=2)
+    assert not builder.flagged()
     conflict.mod = 1
-    assert "stale conflict" in story.accused()
+    assert "stale conflict" in builder.flagged()
     conflict.mod = 0
-    assert "missing a key that was there" in story.accused()
+    assert "missing a key that was there" in builder.flagged()
     conflict.mod = conflict.expect = 2
-    assert "a condition that held" in story.accused()
-    assert not search(story.operations).good
+    assert "a condition that held" in builder.flagged()
+    assert not search(builder.operations).good
     conflict.expect = ANY
-    assert "a condition that held" in story.accused()
+    assert "a condition that held" in builder.flagged()
 
 
-def test_a_node_goes_back_only_in_another_life() -> None:
-    story = Story()
-    story.put("a", 1)
-    story.get("a", 1, 1, policy="eventual", node=2, life=1)
-    later = story.get(None, 0, 0, policy="eventual", node=2, life=2)
-    assert not story.accused()
+def test_revision_of_a_node_may_decrease_only_after_a_restart() -> None:
+    builder = Builder()
+    builder.put("a", 1)
+    builder.get("a", 1, 1, policy="eventual", node=2, life=1)
+    later = builder.get(None, 0, 0, policy="eventual", node=2, life=2)
+    assert not builder.flagged()
     later.life = 1
-    assert "a node went back" in story.accused()
+    assert "a node went back" in builder.flagged()
 
 
-def test_a_search_says_what_it_cannot_decide() -> None:
-    story = Story()
+def test_search_reports_unknown_beyond_its_limits() -> None:
+    builder = Builder()
     for i in range(65):
-        story.put(f"v{i}", i + 1, start=i, end=1000)
-    assert search(story.operations).result == "unknown"
+        builder.put(f"v{i}", i + 1, start=i, end=1000)
+    assert search(builder.operations).result == "unknown"
     assert search_all(generate(1, 300, clients=10, keys=1), budget=100).result == "unknown"
 
 
-def test_equal_values_are_no_history() -> None:
-    story = Story()
-    story.put("a", 1)
-    story.put("a", 2)
+def test_duplicate_values_are_rejected() -> None:
+    builder = Builder()
+    builder.put("a", 1)
+    builder.put("a", 2)
     with pytest.raises(ValueError, match="same value"):
-        check(story.operations)
+        check(builder.operations)
 
 
 # ---------------------------------------------------------------- the recorder
@@ -269,10 +269,10 @@ def test_equal_values_are_no_history() -> None:
     ("get", "503 Service Unavailable", '{"code":"unavailable"}', "refused"),
     ("put", "504 Gateway Timeout", '{"code":"outcome_unknown"}', "unknown"),
 ])
-def test_answers_are_written_down_as_what_they_say(
+def test_responses_map_to_outcomes(
     kind: str, status: str, body: str, outcome: str
 ) -> None:
-    op = Story().add(kind, "unknown", expect=5 if kind == "cas" else None)
+    op = Builder().add(kind, "unknown", expect=5 if kind == "cas" else None)
     answer = f"HTTP/1.1 {status}\r\nDengine-Revision: 7\r\n\r\n{body}".encode()
     assert parse_response(op, answer)
     assert op.outcome == outcome
@@ -281,7 +281,7 @@ def test_answers_are_written_down_as_what_they_say(
 
 
 @pytest.mark.parametrize("closes", [False, True])
-def test_whoever_hears_nothing_does_not_know(closes: bool, tmp_path: Path) -> None:
+def test_missing_response_is_recorded_as_unknown(closes: bool, tmp_path: Path) -> None:
     async def never(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read(10)
         if not closes:
@@ -296,15 +296,15 @@ def test_whoever_hears_nothing_does_not_know(closes: bool, tmp_path: Path) -> No
         assert totals.operations == totals.of("unknown") > 0
 
     uvloop.run(main())
-    asked = read(tmp_path / "h")
-    assert {op.outcome for op in asked} == {"unknown"}
-    assert len({op.process for op in asked}) == len(asked)
-    assert len({op.value for op in asked if op.value}) == sum(
-        op.kind in ("put", "cas") for op in asked)
+    sent = read(tmp_path / "h")
+    assert {op.outcome for op in sent} == {"unknown"}
+    assert len({op.process for op in sent}) == len(sent)
+    assert len({op.value for op in sent if op.value}) == sum(
+        op.kind in ("put", "cas") for op in sent)
 
 
 @pytest.mark.long
-def test_a_real_history_through_the_death_of_a_leader(tmp_path: Path) -> None:
+def test_real_history_across_a_leader_crash(tmp_path: Path) -> None:
     path = tmp_path / "history"
 
     async def main(cluster: Cluster) -> None:
@@ -332,7 +332,7 @@ def test_a_real_history_through_the_death_of_a_leader(tmp_path: Path) -> None:
 
 
 # ---------------------------------------------------------------- campaigns
-def test_void_runs_are_counted_apart_and_repeated(tmp_path: Path) -> None:
+def test_void_runs_are_counted_separately_and_repeated(tmp_path: Path) -> None:
     file = tmp_path / "histories.json"
     evidence = campaign.Evidence(file)
     good = campaign.Run(1, 1000, operations=1000, unknown=20, kills={"any": 2}, searched=3)

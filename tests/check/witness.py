@@ -1,15 +1,15 @@
-"""Linearizability of millions of recorded operations, by the revisions in the answers.
+"""Checks the linearizability of millions of operations, using the revisions in the responses.
 
     python -m tests.check.witness HISTORY
 
-Every acknowledged write has a revision of its own; replay in their order must explain every answer;
-and an operation that began after another had ended must not have a smaller revision. That takes
-O(n log n) time and about 120 bytes an operation. Eventual reads owe less: a state that existed,
-never an older one than the same life of the same node has shown before. It decides what is read
-from where and how a contradiction is told; `_witness` decides what is one.
+Every acknowledged write must have a unique revision, and replaying the writes in that order must
+explain every response. An operation that began after another ended must not have a lower revision.
+Eventual reads need only return a state that existed, no older than what the same process of the
+node returned before. The check takes O(n log n) time and about 120 bytes per operation. The
+algorithm is in `_witness`.
 
-What it does not prove: where a write of unknown outcome left no value that was read, only numbers
-are compared (enough such writes, begun early enough, free revisions). It never accuses falsely.
+There are no false positives, but a violation can be missed: writes with an unknown outcome whose
+value was never read are only counted (enough of them, started early enough, with free revisions).
 """
 
 import sys
@@ -29,7 +29,7 @@ except ImportError as error:        # pragma: no cover
 
 @dataclass(frozen=True)
 class Violation:
-    """What contradicts, and the operations that show it, in the order in which they began."""
+    """A description of a violation and the operations involved, ordered by start time."""
 
     what: str
     operations: Sequence[Operation]
@@ -48,7 +48,7 @@ def shifted(op: Operation, zero: int) -> Operation:
 
 
 def check(operations: Sequence[Operation], base: int | None = None) -> Violation | None:
-    """The first violation of a history in memory; None: it is linearizable."""
+    """Return the first violation of an in-memory history, or None if it is linearizable."""
     replay = Replay(base)
     for i, op in enumerate(operations):
         replay.add(op, i)
@@ -56,7 +56,7 @@ def check(operations: Sequence[Operation], base: int | None = None) -> Violation
 
 
 def check_file(path: Path) -> tuple[int, Violation | None]:
-    """How many operations were judged, and the first violation."""
+    """Return the number of operations in the file and the first violation, if any."""
     replay = Replay(read_header(path).base)
     add = replay.add
     for offset, op in read_with_offsets(path):

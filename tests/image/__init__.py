@@ -1,1 +1,1 @@
-"""The Dockerfile, built and run without a container engine: `make image`."""
+"""Builds and runs the Dockerfile without a container engine: `make image`."""

@@ -1,8 +1,8 @@
-"""`python -m tests.image`, as root on Debian: builds the image of the Dockerfile and uses it.
+"""Builds the Dockerfile's image and tests it. Run as root on Debian.
 
-Decides what the image has to do: serve as an unprivileged user who can write nothing but the
-volume, tell the health check, take settings from the environment, stop when it is asked to, and
-have its data again after that. The node has a network of its own, with nothing but loopback.
+The image must run as an unprivileged user with only the volume writable, pass its health check,
+read settings from the environment, stop on its stop signal, and keep its data across restarts. The
+node runs in a network namespace that has only loopback.
 """
 
 import argparse
@@ -21,7 +21,7 @@ from tests.support.cluster import ROOT, eventually
 
 NEEDED = {"debootstrap": "debootstrap", "ip": "iproute2", "unshare": "util-linux"}
 START_S, STOP_S = 60.0, 20.0
-# The root as a container with a read-only file system has it, and the volume in its place.
+# Mounts the root read-only, as a container engine would, with the volume inside it.
 PREPARE = """set -e
 ip link set lo up
 mount --bind "$1" "$1"
@@ -34,35 +34,36 @@ exec "$@"
 
 
 class Container:
-    """The entry point of an image, as an engine would start it: process 1, with a volume."""
+    """Runs an image's entry point as PID 1 with a volume, as a container engine would."""
 
     def __init__(self, image: Image, volume: Path, **settings: str) -> None:
         self.image = image
-        words = image.says["ENTRYPOINT"].words + image.says["CMD"].words
+        words = image.instructions["ENTRYPOINT"].words + image.instructions["CMD"].words
         inside = ["sh", "-c", PREPARE, "sh", str(image.root), str(volume),
-                  image.says["VOLUME"].text, *image.command(*words, **settings)]
+                  image.instructions["VOLUME"].text, *image.command(*words, **settings)]
         self.outer = subprocess.Popen(["unshare", "--mount", "--pid", "--net", "--fork",
                                        "--kill-child", *inside])
         self.settings = settings
 
     @property
     def node(self) -> int:
-        """0: it has not begun."""
+        """The node's process ID, or 0 if it has not started."""
         pid = self.outer.pid
         return int(Path(f"/proc/{pid}/task/{pid}/children").read_text() or 0)
 
     def run(self, *words: str) -> "subprocess.CompletedProcess[str]":
-        """What `docker exec` does."""
+        """Run a command in the container, like `docker exec`."""
         enter = ["nsenter", f"--target={self.node}", "--mount", "--net", "--pid"]
         return subprocess.run([*enter, *self.image.command(*words, **self.settings)], text=True,
                               capture_output=True, timeout=START_S)
 
     def healthy(self) -> bool:
-        assert self.outer.poll() is None, f"it ended with status {self.outer.returncode}"
-        return bool(self.node and not self.run(*self.image.says["HEALTHCHECK"].words).returncode)
+        assert self.outer.poll() is None, f"the node exited with status {self.outer.returncode}"
+        check = self.image.instructions["HEALTHCHECK"].words
+        return bool(self.node and not self.run(*check).returncode)
 
     def stop(self) -> int:
-        os.kill(self.node, signal.Signals[self.image.says["STOPSIGNAL"].text])
+        os.kill(self.node, signal.Signals[self.image.instructions["STOPSIGNAL"].text])
         return self.outer.wait(STOP_S)
 
 
@@ -79,10 +80,10 @@ def running(image: Image, volume: Path, **settings: str) -> Iterator[Container]:
 
 
 def use(image: Image, volume: Path) -> None:
-    """Two lives of one volume; the second one has other settings."""
+    """Run two containers in sequence on one volume, the second with different settings."""
     with running(image, volume) as first:
         status = Path(f"/proc/{first.node}/status").read_text().splitlines()
-        assert "Uid:\t10001\t10001\t10001\t10001" in status, "it is not the user 10001"
+        assert "Uid:\t10001\t10001\t10001\t10001" in status, "the node does not run as user 10001"
         assert first.run("dengine", "put", "key", "value").returncode == 0
         print(first.run("dengine", "status").stdout)
     moved = {"DENGINE__HTTP__HEALTH_PORT": "10009", "DENGINE_HEALTH": "http://127.0.0.1:10009"}
@@ -90,8 +91,8 @@ def use(image: Image, volume: Path) -> None:
         assert second.run("dengine", "get", "key").stdout == "value"
 
 
-def look(image: Image, debian: Path) -> None:
-    """No compiler, no pip, and how much the image has that its base has not."""
+def inspect_image(image: Image, debian: Path) -> None:
+    """Check that the image has no compiler and no pip, and print its size over the base image."""
     for tool in ("cc", "gcc", "pip"):
         found = subprocess.run([*unshared(image), *image.command("sh", "-c", f"command -v {tool}")],
                                capture_output=True, text=True).stdout
@@ -104,20 +105,20 @@ def look(image: Image, debian: Path) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.image", description=__doc__)
-    parser.add_argument("--package", default=".", help="a wheel in dist/; by default the sources")
-    parser.add_argument("--base", type=Path, help="where the base image is kept for the next time")
+    parser.add_argument("--package", default=".", help="a wheel in dist/ (default: the sources)")
+    parser.add_argument("--base", type=Path, help="directory in which to cache the base image")
     options = parser.parse_args()
     if os.geteuid() != 0:
-        sys.exit("only root may change into another root: sudo make image")
+        sys.exit("chroot requires root; run: sudo make image")
     if missing := [package for tool, package in NEEDED.items() if not shutil.which(tool)]:
         sys.exit(f"not installed: apt install {' '.join(missing)}")
     with tempfile.TemporaryDirectory(prefix="dengine-image-") as name:
         scratch = Path(name)
         debian = base(options.base or scratch / "debian")
         image = build(ROOT, debian, scratch, {"PACKAGE": options.package})
-        look(image, debian)
-        volume = scratch / "volume"     # a new volume gets what the image has in its place
-        subprocess.run(["cp", "--archive", f"{image.root}{image.says['VOLUME'].text}",
+        inspect_image(image, debian)
+        volume = scratch / "volume"     # a new volume starts as a copy of its mount point
+        subprocess.run(["cp", "--archive", f"{image.root}{image.instructions['VOLUME'].text}",
                         str(volume)], check=True)
         use(image, volume)
     print("the image works")

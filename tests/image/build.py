@@ -1,8 +1,7 @@
-"""An image as a folder: the steps of a Dockerfile, done in roots of Debian.
+"""Builds an image as a directory by executing a Dockerfile without a container engine.
 
-Decides how a step is done where there is no container engine: with chroot, in namespaces that take
-their mounts with them when they end. The base image is a Debian with Python, by debootstrap. The
-network, which a build needs, is that of this machine. Does not know what the image is for.
+Steps run under chroot, in namespaces whose mounts disappear afterwards. The base image is Debian
+with Python, created by debootstrap. The build uses the host's network.
 """
 
 import os
@@ -11,11 +10,11 @@ import subprocess
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from tests.image.dockerfile import Step, context, filled, steps
+from tests.image.dockerfile import Step, context, expand, steps
 
 DEBIAN = "bookworm"
-PACKAGES = "ca-certificates,libpython3-dev,python3-venv"        # as python:slim has them
-# What the network of this machine asks for; an engine gets them as arguments of the build.
+PACKAGES = "ca-certificates,libpython3-dev,python3-venv"        # as in python:slim
+# Network settings passed through from the host, like the build arguments of a container engine.
 NETWORK = ("http_proxy", "https_proxy", "no_proxy", "PIP_INDEX_URL", "PIP_DEFAULT_TIMEOUT")
 CERTIFICATES = "/etc/ssl/certs/ca-certificates.crt"
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -27,17 +26,17 @@ class Image:
     environment: dict[str, str] = field(default_factory=lambda: {"PATH": PATH})
     folder: str = "/"
     user: str = "0:0"
-    says: dict[str, Step] = field(default_factory=dict)     # CMD, ENTRYPOINT, EXPOSE, ...
+    instructions: dict[str, Step] = field(default_factory=dict)     # CMD, ENTRYPOINT, EXPOSE, ...
 
     def command(self, *words: str, **more: str) -> list[str]:
-        """Runs words in this root, as its user and with its environment."""
+        """Return the command that runs `words` in this root with its user and environment."""
         variables = [f"{name}={value}" for name, value in {**self.environment, **more}.items()]
         return ["chroot", f"--userspec={self.user}", "--groups=", str(self.root),
                 "env", "--ignore-environment", f"--chdir={self.folder}", *variables, *words]
 
 
 def base(folder: Path) -> Path:
-    """The base image, made once if `folder` is kept."""
+    """Create the base image in `folder` unless it exists, and return its path."""
     if not (folder / "usr").exists():
         print(f"-- debootstrap {DEBIAN}", flush=True)
         subprocess.run(["debootstrap", "--variant=minbase", f"--include={PACKAGES}", DEBIAN,
@@ -47,7 +46,7 @@ def base(folder: Path) -> Path:
 
 
 def build(checkout: Path, debian: Path, scratch: Path, arguments: dict[str, str]) -> Image:
-    """The last stage."""
+    """Build all stages and return the last."""
     stages: dict[str, Image] = {}
     given: dict[str, str] = {}
     image = Image(scratch)
@@ -66,7 +65,7 @@ def build(checkout: Path, debian: Path, scratch: Path, arguments: dict[str, str]
         elif step.name == "COPY":
             copy(image, step, checkout, stages)
         else:
-            note(image, step)
+            record(image, step)
     return image
 
 
@@ -78,7 +77,7 @@ def run(image: Image, text: str, given: dict[str, str]) -> None:
 
 
 def unshared(image: Image, *more: str) -> list[str]:
-    """Processes and mounts of its own, which end with the command."""
+    """Return the prefix that runs a command in new PID and mount namespaces."""
     return ["unshare", "--mount", "--pid", "--fork", "--kill-child", *more,
             f"--mount-proc={image.root}/proc"]
 
@@ -93,22 +92,22 @@ def copy(image: Image, step: Step, checkout: Path, stages: dict[str, Image]) -> 
         return
     sent = [path for path in context(checkout) if path.is_relative_to(checkout / source)]
     if not sent:
-        raise FileNotFoundError(f"COPY {source}: .dockerignore leaves nothing of it")
+        raise FileNotFoundError(f"COPY {source}: .dockerignore excludes all of its files")
     for path in sent:
         inner = path.relative_to(checkout / source)
         (place / inner).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(path, place / inner)
 
 
-def note(image: Image, step: Step) -> None:
-    """What changes later steps, or only how the image is run."""
+def record(image: Image, step: Step) -> None:
+    """Record an instruction that only affects later steps or how the image runs."""
     if step.name == "ENV":
         for word in step.words:
             name, _, value = word.partition("=")
-            image.environment[name] = filled(value, image.environment)
+            image.environment[name] = expand(value, image.environment)
     elif step.name == "WORKDIR":
         image.folder = step.text
         (image.root / step.text.lstrip("/")).mkdir(parents=True, exist_ok=True)
     elif step.name == "USER":
         image.user = step.text
-    image.says[step.name] = step
+    image.instructions[step.name] = step

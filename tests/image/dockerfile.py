@@ -1,8 +1,4 @@
-"""What a Dockerfile and its .dockerignore say.
-
-Decides how instructions and patterns are read; only those that ours use, and any other is an error.
-Knows nothing of how a step is done.
-"""
+"""Parses a Dockerfile and its .dockerignore. Instructions that ours does not use are errors."""
 
 import json
 import re
@@ -26,7 +22,7 @@ class Step(NamedTuple):
 
     @property
     def words(self) -> list[str]:
-        """Without its flags; of ["a", "b"], the words in it."""
+        """The arguments without flags, from either the shell form or the JSON form."""
         rest = re.sub(r"^(--\S+\s+)*(CMD\s+)?", "", self.text)
         return [*map(str, json.loads(rest))] if rest.startswith("[") else shlex.split(rest)
 
@@ -37,17 +33,17 @@ def steps(file: Path) -> Iterator[Step]:
         if line.strip():
             name, _, text = line.strip().partition(" ")
             if name not in KNOWN:
-                raise ValueError(f"{file}: {name}: nobody has taught tests/image this instruction")
+                raise ValueError(f"{file}: tests/image does not support the instruction {name}")
             yield Step(name, text.strip())
 
 
-def filled(text: str, values: Mapping[str, str]) -> str:
-    """$NAME and ${NAME}; what is not set is empty, as in a shell."""
+def expand(text: str, values: Mapping[str, str]) -> str:
+    """Expand $NAME and ${NAME}. Unset variables are empty, as in a shell."""
     return re.sub(r"\$(?:\{(\w+)\}|(\w+))", lambda m: values.get(m[1] or m[2], ""), text)
 
 
 def context(folder: Path) -> Iterator[Path]:
-    """The files that are sent to the build. The last line that fits one decides."""
+    """Yield the files of the build context. The last matching .dockerignore rule wins."""
     lines = (folder / ".dockerignore").read_text().splitlines()
     rules = [(not line.startswith("!"), pattern(line.removeprefix("!")))
              for line in lines if line and not line.startswith("#")]

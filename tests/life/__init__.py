@@ -1,1 +1,1 @@
-"""A cluster's whole life on real processes: what clients see while leaders die and are stopped."""
+"""Life cycle campaigns on real processes: what clients see during failovers and reconfiguration."""

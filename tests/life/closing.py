@@ -1,10 +1,9 @@
-"""The doors of a running cluster are closed: TLS and tokens are switched on, node by node, while
-clients write and read.
+"""Enables TLS and tokens on a running cluster, node by node, while clients read and write.
 
     python -m tests.life.closing [--writers 8] [--revoked 20]
 
-No request may fail or be lost. Then tokens are revoked: how long until each node refuses them? Exit
-status 1: a request failed, or a node took longer than a second.
+No request may fail or be lost. The campaign then revokes tokens and measures how long each node
+keeps accepting them. The exit status is 1 if a request failed or a node took longer than a second.
 """
 from __future__ import annotations
 
@@ -23,13 +22,13 @@ from dengine._security.ca import CertSpec, write_certificates
 from tests.support import evidence
 from tests.support.cluster import CONTEXTS, Cluster, request
 
-REST_S = 1.0                # of steady load between two steps
-SOON_S = 1.0                # within which a revoked token is worth nothing
+REST_S = 1.0                # duration of steady load between steps
+SOON_S = 1.0                # a revoked token must be rejected within this time
 HOST = "127.0.0.1"
 
 
 class Load:
-    """Threads that write a key each time, count it, and read it back; all with one login."""
+    """Threads that write a new key, increment a counter and read the key back, with one login."""
 
     def __init__(self, cluster: Cluster, writers: int) -> None:
         self.cluster = cluster
@@ -55,7 +54,7 @@ class Load:
                 client.put(key, key)
                 client.add("app/count")
                 if client.get(key) != key.encode():
-                    self.failed["a read without the write before it"] += 1
+                    self.failed["a stale read"] += 1
                 self.done[number] += 1
             except errors.Error as error:
                 self.failed[f"{type(error).__name__}: {error}"[:300]] += 1
@@ -63,7 +62,7 @@ class Load:
 
 
 def roll(cluster: Cluster) -> None:
-    """Each node is started again with its new file. It is asked by TLS only from then on."""
+    """Restart each node with its new configuration, and only then use TLS to reach it."""
     contexts = {node.id: {port: CONTEXTS.pop(port) for port in (node.http, node.health)
                           if port in CONTEXTS} for node in cluster.nodes.values()}
     for i in cluster.nodes:
@@ -74,15 +73,16 @@ def roll(cluster: Cluster) -> None:
     time.sleep(REST_S)
 
 
-def asked(port: int, method: str, name: str, token: str = "", body: bytes | None = None) -> Any:
-    answer = request(port, method, f"/admin/tokens/{name}", body,
-                     {"Authorization": f"Bearer {token}"} if token else {})
-    assert answer.status == 200, answer
-    return answer.json
+def token_request(port: int, method: str, name: str, token: str = "",
+                  body: bytes | None = None) -> Any:
+    response = request(port, method, f"/admin/tokens/{name}", body,
+                       {"Authorization": f"Bearer {token}"} if token else {})
+    assert response.status == 200, response
+    return response.json
 
 
 def refused_after(port: int, token: str, begun: threading.Event) -> float:
-    """Seconds from the moment at which the token was revoked."""
+    """Return the seconds from the token's revocation until the node rejects it."""
     begun.wait()
     since = time.monotonic()
     while request(port, "GET", "/kv/app%2Fcount",
@@ -104,22 +104,22 @@ def campaign(root: Path, writers: int, revoked: int) -> dict[str, Any]:
             cluster.encrypt(root / "certs", mixed=True)
             roll(cluster)
             health = cluster.nodes[1].health
-            admin = asked(health, "PUT", "admin", body=b'{"rights": ["admin"]}')["token"]
-            web = asked(health, "PUT", "web", body=b'{"rights": ["read", "write"], '
-                                                   b'"prefixes": ["app/"]}')["token"]
+            admin = token_request(health, "PUT", "admin", body=b'{"rights": ["admin"]}')["token"]
+            web = token_request(health, "PUT", "web", body=b'{"rights": ["read", "write"], '
+                                                           b'"prefixes": ["app/"]}')["token"]
             load.scheme, load.login = "https", {"ca": root / "certs" / "ca.crt", "token": web}
             time.sleep(REST_S)
             cluster.encrypt(root / "certs", access__required=True)
             roll(cluster)
             for number in range(revoked):
                 name = f"t{number}"
-                token = asked(health, "PUT", name, admin, b'{"rights": ["read"]}')["token"]
-                told = threading.Event()
+                token = token_request(health, "PUT", name, admin, b'{"rights": ["read"]}')["token"]
+                deleted = threading.Event()
                 with ThreadPoolExecutor(3) as pool:
-                    waits = [pool.submit(refused_after, node.http, token, told)
+                    waits = [pool.submit(refused_after, node.http, token, deleted)
                              for node in cluster.nodes.values()]
-                    asked(health, "DELETE", name, admin)
-                    told.set()
+                    token_request(health, "DELETE", name, admin)
+                    deleted.set()
                     took += [each.result() for each in waits]
         finally:
             load.over = True
@@ -132,10 +132,10 @@ def campaign(root: Path, writers: int, revoked: int) -> dict[str, Any]:
             for port in (node.http, node.health):
                 CONTEXTS.pop(port, None)
     writes = sum(load.done.values())
-    violations = [f"{n} requests ended with {what}" for what, n in load.failed.items()]
+    violations = [f"{n} requests failed with {what}" for what, n in load.failed.items()]
     if (count, kept) != (writes, writes):
-        violations.append(f"{writes} writes were made, {kept} are there and {count} counted")
-    violations += [f"a revoked token was good for {s:.2f} s" for s in took if s > SOON_S]
+        violations.append(f"{writes} writes succeeded, but {kept} keys exist and {count} counted")
+    violations += [f"a revoked token was accepted for {s:.2f} s" for s in took if s > SOON_S]
     return {"requests": 3 * writes, "restarts": 6, "tokens revoked": revoked,
             "refused within ms": round(max(took, default=0) * 1000), "violations": violations}
 
@@ -144,8 +144,8 @@ def main() -> int:
     parser = argparse.ArgumentParser("python -m tests.life.closing",
                                      description=__doc__.split("\n")[0])
     parser.add_argument("--writers", type=int, default=8)
-    parser.add_argument("--revoked", type=int, default=20, help="tokens")
-    parser.add_argument("--evidence", type=Path, help="a file that the results are added to")
+    parser.add_argument("--revoked", type=int, default=20, help="number of tokens to revoke")
+    parser.add_argument("--evidence", type=Path, help="add the results to this file")
     a = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="dengine-closing-") as root:
         result = campaign(Path(root), a.writers, a.revoked)

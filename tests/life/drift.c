@@ -1,6 +1,6 @@
-/* Lets all clocks of the process it is preloaded into run faster or slower, but for the wall clock:
-   $DRIFT is the rate, 1.09 say. Times at which a thread is to be woken are counted back. Built and
-   used by locks.py. */
+/* An LD_PRELOAD library that speeds up or slows down all clocks except the wall clock. $DRIFT is
+   the rate, such as 1.09. Wake-up deadlines are converted back to real time. Built and used by
+   locks.py. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
@@ -11,7 +11,7 @@
 #include <time.h>
 #include <unistd.h>
 
-#define WALL_S 1000000000               /* what is later is a time of the wall clock */
+#define WALL_S 1000000000               /* larger deadlines are wall clock times */
 
 typedef int (*on_cond)(pthread_cond_t *, pthread_mutex_t *, const struct timespec *);
 typedef int (*on_semaphore)(sem_t *, clockid_t, const struct timespec *);

@@ -1,11 +1,10 @@
-"""One watch that follows a prefix while one leader after the other is killed.
+"""Follows a prefix with one watch while successive leaders are killed.
 
     python -m tests.life.follow [--kills 100]
 
-Writers put and delete keys under the prefix, some of them two at one revision, and others beside
-it. Each change comes with the value before, so one that is missing, comes twice or out of order
-does not fit what the watch gave until then. Exit status 1: there was such a change, or an
-acknowledged write that was not given as it was made.
+Writers put and delete keys inside and outside the prefix, sometimes two at one revision. Each
+change includes the previous value, which exposes missing, duplicated and reordered changes. The
+exit status is 1 if there was such a change, or if an acknowledged write was delivered incorrectly.
 """
 from __future__ import annotations
 
@@ -19,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from dengine import Client, errors
-from tests.chaos.changes import Changes, Given
+from tests.chaos.changes import Changes, WatchLog
 from tests.support import evidence
 from tests.support.cluster import Cluster, eventually, request
 from tests.support.stats import quantile
@@ -27,62 +26,62 @@ from tests.support.stats import quantile
 PREFIX = b"followed/"
 MARK, END = PREFIX + b"mark", PREFIX + b"the end"
 WRITERS = 4
-PAUSE_S = 0.002             # of a writer: the changes of a campaign are kept in memory
-WITHIN_S = 20.0             # until a change under the next leader is seen
+PAUSE_S = 0.002             # throttles the writers, because all changes are kept in memory
+WITHIN_S = 20.0             # timeout for seeing a write made under the next leader
 
 
 class Writers:
-    """Loops that write through all nodes. `told`: what was acknowledged, by its revision."""
+    """Writers that use all nodes. `acked` holds the acknowledged changes by revision."""
 
     def __init__(self, urls: list[str]) -> None:
         self.urls = urls
-        self.told: dict[int, Changes] = {}
-        self.doubtful = 0
-        self.enough = threading.Event()
+        self.acked: dict[int, Changes] = {}
+        self.unknown = 0
+        self.stopping = threading.Event()
 
     def write(self, number: int) -> None:
         n = 0
         with Client(self.urls) as client:
-            while not self.enough.wait(PAUSE_S):
+            while not self.stopping.wait(PAUSE_S):
                 n += 1
                 try:
                     self.step(client, PREFIX + b"%d/" % number, n)
                 except errors.UnavailableError:
-                    self.doubtful += 1
+                    self.unknown += 1
 
     def step(self, client: Client, own: bytes, n: int) -> None:
-        """One write of the four kinds, in turns. The value is unique for its keys."""
+        """Make one of four kinds of write, in rotation. A key never gets the same value twice."""
         value = b"%d" % n
         if n % 4 == 0:
             client.put(b"beside " + own, value)
         elif n % 4 == 1:
             with client.batch() as batch:
                 batch[own + b"a"] = batch[own + b"b"] = value
-            self.told[batch.revision] = {own + b"a": value, own + b"b": value}
+            self.acked[batch.revision] = {own + b"a": value, own + b"b": value}
         elif n % 4 == 2:
             client.delete(own + b"b")
         else:
-            self.told[client.put(own + b"a", value)] = {own + b"a": value}
+            self.acked[client.put(own + b"a", value)] = {own + b"a": value}
 
 
-class Race:
-    """The watch and the leaders that are killed meanwhile."""
+class Campaign:
+    """Runs the watch and kills leaders."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
-        first = cluster.wait_leader()           # the watch begins there, so the first kill hits it
+        first = cluster.wait_leader()           # the watch starts there, so the first kill hits it
         health = cluster.nodes[first].health
-        eventually("all nodes are connected, as batches need it",
+        eventually("all nodes are connected, which batches require",
                    lambda: request(health, "POST", "/admin/upgrade").status == 200, WITHIN_S)
         self.urls = [f"http://127.0.0.1:{cluster.nodes[i].http}"
                      for i in sorted(cluster.nodes, key=lambda i: i != first)]
         self.writers = Writers(self.urls)
-        self.given = Given(PREFIX)
+        self.log = WatchLog(PREFIX)
         self.waits: list[float] = []
-        self.moved = 0                          # kills of the node that told the watch
+        self.moved = 0                          # kills of the node that served the watch
 
     def kill(self, client: Client) -> None:
-        """One leader; it comes back once the watch has shown a write under the next one."""
+        """Kill the leader, and restart it once the watch delivers a write under its successor."""
         leader = self.cluster.wait_leader()
         self.moved += self.cluster.metrics(leader)["watches"] > 0
         begun = time.monotonic()
@@ -90,14 +89,14 @@ class Race:
         self.cluster.wait_leader(other_than=[leader])
         value = b"%d" % len(self.waits)
         mark = client.put(MARK, value)
-        self.writers.told[mark] = {MARK: value}
-        eventually("the watch goes on", lambda: self.given.revision >= mark, WITHIN_S)
+        self.writers.acked[mark] = {MARK: value}
+        eventually("the watch resumes", lambda: self.log.revision >= mark, WITHIN_S)
         self.waits.append(time.monotonic() - begun)
         self.cluster.start(leader)
         self.cluster.wait_caught_up(leader)
 
     def run(self, kills: int) -> list[str]:
-        """What must not be."""
+        """Run the campaign and return the violations."""
         with (Client(self.urls) as client, ThreadPoolExecutor() as pool,
               client.watch(prefix=PREFIX, previous=True, timeout=WITHIN_S) as watch):
             following = pool.submit(self.follow, watch)
@@ -108,21 +107,21 @@ class Race:
                     print(f"\r{n + 1} of {kills}: {self.waits[-1]:.1f} s ", end="",
                           file=sys.stderr)
             finally:
-                self.writers.enough.set()
+                self.writers.stopping.set()
                 print(file=sys.stderr)
             for each in writing:
                 each.result()
-            self.writers.told[client.put(END, b"")] = {END: b""}
+            self.writers.acked[client.put(END, b"")] = {END: b""}
             following.result()
-            self.given.compare(self.writers.told)
-            if self.given.state != (end := dict(client.items(PREFIX))):
-                self.given.say(f"it leads to {self.given.state}, and the store has {end}")
-            return self.given.wrong
+            self.log.compare(self.writers.acked)
+            if self.log.state != (end := dict(client.items(PREFIX))):
+                self.log.report(f"the events add up to {self.log.state}, but the store has {end}")
+            return self.log.violations
 
     def follow(self, watch: Any) -> None:
-        """Raises what the watch does: TimeoutError if it gives nothing more, CompactedError."""
+        """Consume the watch until END. TimeoutError and CompactedError propagate."""
         for event in watch:
-            self.given.take(event)
+            self.log.take(event)
             if event.changes[0].key == END:
                 return
 
@@ -130,22 +129,22 @@ class Race:
 def campaign(root: Path, kills: int) -> dict[str, Any]:
     begun = time.monotonic()
     with Cluster(root / "nodes") as cluster:
-        race = Race(cluster)
-        wrong = race.run(kills)
+        race = Campaign(cluster)
+        violations = race.run(kills)
     ordered = sorted(race.waits)
     return {"leaders killed under a watch": kills, "which told it": race.moved,
-            "events": len(race.given.changes), "acknowledged": len(race.writers.told),
-            "writes without an answer": race.writers.doubtful,
+            "events": len(race.log.changes), "acknowledged": len(race.writers.acked),
+            "writes without an answer": race.writers.unknown,
             "next change after s": {name: round(quantile(ordered, q), 2) for name, q in (
                 ("p50", 0.5), ("p99", 0.99), ("max", 1))},
-            "seconds": round(time.monotonic() - begun), "violations": wrong}
+            "seconds": round(time.monotonic() - begun), "violations": violations}
 
 
 def main() -> int:
     parser = argparse.ArgumentParser("python -m tests.life.follow",
                                      description=__doc__.split("\n")[0])
-    parser.add_argument("--kills", type=int, default=100, help="of leaders, by kill -9")
-    parser.add_argument("--evidence", type=Path, help="a file that the result is added to")
+    parser.add_argument("--kills", type=int, default=100, help="number of leaders to kill -9")
+    parser.add_argument("--evidence", type=Path, help="add the result to this file")
     a = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="dengine-follow-") as root:
         result = campaign(Path(root), a.kills)

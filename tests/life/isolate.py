@@ -1,10 +1,10 @@
-"""Leaders that are cut off from the others: when the next one leads, and never two at once.
+"""Isolates leaders, measures the failover time, and checks that there are never two primaries.
 
     python -m tests.life.isolate [--times 50]           as root
 
-Each node is in a network namespace of its own. All packets between the leader and the others are
-dropped, in both directions; `/primary` of every node is asked every 5 ms, from outside. A primary
-of an older term, seen after one of a newer term, is a violation, as in tests/chaos/watch.py.
+Each node has its own network namespace. All packets between the leader and the others are dropped,
+while every node's `/primary` is polled every 5 ms from outside. As in tests/chaos/watch.py, seeing
+a primary of an older term after one of a newer term is a violation.
 """
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from tests.chaos.ground import go_inside, missing, obey_signals, scratch
+from tests.chaos.ground import enter_namespaces, missing, obey_signals, scratch
 from tests.chaos.net import Network
 from tests.chaos.nodes import Node, build
 from tests.chaos.plan import Plan
-from tests.chaos.watch import Watch, ask, follow
+from tests.chaos.watch import Watch, follow, request
 from tests.support import evidence
 from tests.support.stats import quantile
 
 FORM_S = 20.0
 NEXT_S = 10.0
-STEADY_S = 1.0              # between two isolations, all connected
-ALONE_S = 0.5               # cut off, after the next one leads
+STEADY_S = 1.0              # time with full connectivity between isolations
+ALONE_S = 0.5               # how long the isolation continues after the failover
 
 
 async def until(what: str, seconds: float, probe: Callable[[], Any]) -> Any:
@@ -39,24 +39,24 @@ async def until(what: str, seconds: float, probe: Callable[[], Any]) -> Any:
     return value
 
 
-async def primary(nodes: dict[int, Node], others_than: int = 0) -> int:
+async def primary(nodes: dict[int, Node], other_than: int = 0) -> int:
     for i, node in nodes.items():
-        if i != others_than and (await ask(node.host, node.health, "/primary"))[0] == 200:
+        if i != other_than and (await request(node.host, node.health, "/primary"))[0] == 200:
             return i
     return 0
 
 
-async def together(nodes: dict[int, Node]) -> bool:
-    """Does one lead, and do all others follow it?"""
+async def is_healthy(nodes: dict[int, Node]) -> bool:
+    """Return whether one node is the leader and all others follow it."""
     leader = await primary(nodes)
-    statuses = [(await ask(n.host, n.health, "/replica"))[0] for i, n in nodes.items()
+    statuses = [(await request(n.host, n.health, "/replica"))[0] for i, n in nodes.items()
                 if i != leader]
     return bool(leader) and set(statuses) == {200}
 
 
 async def isolate(network: Network, nodes: dict[int, Node], number: int) -> float:
-    """Seconds until another node is primary."""
-    await until("all are together", FORM_S, lambda: together(nodes))
+    """Isolate the leader and return the seconds until another node is primary."""
+    await until("the cluster is healthy", FORM_S, lambda: is_healthy(nodes))
     await asyncio.sleep(STEADY_S)
     leader = await primary(nodes)
     if not leader:
@@ -106,12 +106,12 @@ def main() -> int:
     parser = argparse.ArgumentParser("python -m tests.life.isolate",
                                      description=__doc__.split("\n")[0])
     parser.add_argument("--times", type=int, default=50)
-    parser.add_argument("--evidence", type=Path, help="a file that the result is added to")
+    parser.add_argument("--evidence", type=Path, help="add the result to this file")
     a = parser.parse_args()
     if why := missing():
         print(f"{why}: this needs namespaces")
         return 2
-    go_inside("tests.life.isolate")
+    enter_namespaces("tests.life.isolate")
     obey_signals()
     with scratch("dengine-isolate-") as root:
         result = asyncio.run(campaign(root, a.times))

@@ -1,11 +1,11 @@
-"""A lock that goes from hand to hand while whoever holds it dies or stands still, leaders too.
+"""Checks mutual exclusion of a lock while holders and leaders are killed or paused.
 
     python -m tests.life.locks [--times 100] [--seed 1]
 
-Six processes ask for one lock with a TTL of 1 s. Whoever has it writes its token with its fence,
-and notes when it was sure to hold it. Their clocks and those of the three nodes run up to 9 %
-apart.
-Exit status 1: two held it at a time, by what they noted or by the tokens that were written.
+Six processes contend for one lock with a TTL of 1 s. The holder writes its fencing token in a
+fenced write, and logs the times at which it was sure to hold the lock. The clock rates of the
+contenders and the three nodes differ by up to 9 %. The exit status is 1 if the logs or the written
+tokens show two holders at once.
 """
 from __future__ import annotations
 
@@ -24,16 +24,16 @@ from pathlib import Path
 from typing import Any
 
 from dengine import Client, errors
-from tests.chaos.changes import falls, overlaps
+from tests.chaos.changes import decreasing_tokens, overlaps
 from tests.support import evidence
 from tests.support.cluster import ROOT, Cluster, eventually
 from tests.support.stats import quantile
 
-ASKING = 6
+CONTENDERS = 6
 RATES = ("1.0", "1.045", "1.09")
 FAULTS = {"nothing": 8, "holder pauses": 5, "holder dies": 3, "leader dies": 3, "leader pauses": 1}
 PAUSES_S = (0.5, 3.0)
-WITHIN_S = 20.0             # until somebody else has the lock
+WITHIN_S = 20.0             # timeout for the lock to change holders
 HOLDER = """
 import random, sys, time
 from dengine import Client, errors
@@ -44,7 +44,7 @@ with Client(sys.argv[1]) as client, open(sys.argv[2], "a", buffering=1) as notes
             with client.lock("baton", ttl=1) as lock:
                 end = time.monotonic() + random.uniform(0.05, 0.4)
                 while time.monotonic() < end:
-                    at = time.time()            # first: it may stand still now
+                    at = time.time()            # read first: it may be paused at any point
                     if lock.lost:
                         break
                     notes.write(f"{lock.token} {at}\\n")
@@ -56,26 +56,26 @@ with Client(sys.argv[1]) as client, open(sys.argv[2], "a", buffering=1) as notes
 """
 
 
-class Race:
+class Campaign:
     def __init__(self, cluster: Cluster, seed: int) -> None:
         self.cluster, self.rng = cluster, random.Random(seed)
         self.urls = [f"http://127.0.0.1:{node.http}" for node in cluster.nodes.values()]
-        self.asking: list[subprocess.Popen[bytes]] = []
+        self.contenders: list[subprocess.Popen[bytes]] = []
         self.faults: Counter[str] = Counter()
         self.waits: list[float] = []
         self.longest: dict[str, float] = {}
 
-    def ask(self) -> None:
-        """One process more."""
-        notes = self.cluster.root / f"notes-{len(self.asking)}"
+    def add_contender(self) -> None:
+        """Start another contender."""
+        notes = self.cluster.root / f"notes-{len(self.contenders)}"
         environment = {**os.environ, "DRIFT": self.rng.choice(RATES), "PYTHONPATH": str(ROOT)}
         with notes.with_suffix(".log").open("wb") as log:
-            self.asking.append(subprocess.Popen(
+            self.contenders.append(subprocess.Popen(
                 [sys.executable, "-c", HOLDER, ",".join(self.urls), str(notes)], env=environment,
                 stdout=log, stderr=log))
 
     def holder(self, client: Client) -> tuple[int, int]:
-        """Its token and its process; zeros: nobody has it."""
+        """Return the holder's token and process ID, or zeros if the lock is free."""
         with suppress(errors.UnavailableError):
             keys = [*client.keys("baton/lock@", consistency="linearizable", timeout=1.0)]
             if waiting := [found for key in keys if (found := client.entry(key, timeout=1.0))]:
@@ -83,24 +83,24 @@ class Race:
                 return first.mod_revision, int(first.value.split()[-1])
         return 0, 0
 
-    def user(self, client: Client) -> tuple[int, int] | None:
-        """The holder, once it has written something."""
+    def active_holder(self, client: Client) -> tuple[int, int] | None:
+        """Return the holder, if it has already written its token."""
         token, pid = self.holder(client)
         with suppress(errors.UnavailableError):
             if token and client.get("held") == str(token).encode():
                 return token, pid
         return None
 
-    def strike(self, client: Client) -> None:
-        """Something happens to whoever has the lock or leads, until another one has the lock."""
+    def inject_fault(self, client: Client) -> None:
+        """Inject a fault into the holder or the leader, and wait for the lock to change holders."""
         what = self.rng.choices([*FAULTS], [*FAULTS.values()])[0]
-        token, pid = eventually("somebody uses it", lambda: self.user(client), WITHIN_S)
+        token, pid = eventually("a holder writes", lambda: self.active_holder(client), WITHIN_S)
         begun = time.monotonic()
-        again: tuple[float, int] | None = None          # when to let go on whom
+        again: tuple[float, int] | None = None          # when to resume which process
         dead = 0
         if what == "holder dies":
             os.kill(pid, signal.SIGKILL)
-            self.ask()
+            self.add_contender()
         elif what == "holder pauses":
             os.kill(pid, signal.SIGSTOP)
             again = begun + self.rng.uniform(*PAUSES_S), pid
@@ -122,7 +122,7 @@ class Race:
             return self.holder(client)[0] > token
 
         try:
-            eventually(f"{what}, then another has the lock", is_next, WITHIN_S)
+            eventually(f"the lock changes holders after '{what}'", is_next, WITHIN_S)
         finally:
             if again:
                 time.sleep(max(0.0, again[0] - time.monotonic()))
@@ -134,14 +134,14 @@ class Race:
         self.longest[what] = max(round(self.waits[-1], 2), self.longest.get(what, 0.0))
 
     def end(self) -> None:
-        for process in self.asking:
+        for process in self.contenders:
             process.kill()
-        for process in self.asking:
+        for process in self.contenders:
             process.wait()
 
 
 def start(cluster: Cluster, node: int, rng: random.Random) -> None:
-    """With a clock of its own."""
+    """Start a node with a random clock rate."""
     os.environ["DRIFT"] = rng.choice(RATES)
     try:
         cluster.start(node)
@@ -150,7 +150,7 @@ def start(cluster: Cluster, node: int, rng: random.Random) -> None:
 
 
 def written(client: Client) -> list[int]:
-    """All tokens that were written, in the order of their revisions."""
+    """Return all tokens that were written, in revision order."""
     found: list[int] = []
     with client.watch("held", since=0, timeout=1) as watch, suppress(TimeoutError):
         for event in watch:
@@ -158,24 +158,24 @@ def written(client: Client) -> list[int]:
     return found
 
 
-def campaign(root: Path, times: int, seed: int, asking: int = ASKING) -> dict[str, Any]:
+def campaign(root: Path, times: int, seed: int, contenders: int = CONTENDERS) -> dict[str, Any]:
     rng = random.Random(f"nodes {seed}")
-    library = drifting(root)
+    library = build_drift_library(root)
     before = dict(os.environ)
     if library:
         os.environ["LD_PRELOAD"] = str(library)
     cluster = Cluster(root / "nodes")
-    race = Race(cluster, seed)
+    race = Campaign(cluster, seed)
     begun = time.monotonic()
     try:
         for node in cluster.nodes:
             start(cluster, node, rng)
         cluster.wait_leader()
-        for _ in range(asking):
-            race.ask()
+        for _ in range(contenders):
+            race.add_contender()
         with Client(race.urls) as client:
             for n in range(times):
-                race.strike(client)
+                race.inject_fault(client)
                 print(f"\r{n + 1} of {times}: {race.waits[-1]:.1f} s ", end="", file=sys.stderr)
             race.end()
             tokens = written(client)
@@ -201,11 +201,11 @@ def campaign(root: Path, times: int, seed: int, asking: int = ASKING) -> dict[st
         "longest s": race.longest,
         "told that it was lost": lines.count("lost"), "writes": len(tokens),
         "seconds": round(time.monotonic() - begun),
-        "violations": overlaps(notes) + falls(tokens)}
+        "violations": overlaps(notes) + decreasing_tokens(tokens)}
 
 
-def drifting(root: Path) -> Path | None:
-    """The library that changes how fast clocks run; None without a compiler."""
+def build_drift_library(root: Path) -> Path | None:
+    """Build the library that changes the clock rate. Return None without a compiler."""
     compiler = shutil.which("cc") or shutil.which("gcc")
     if compiler is None:
         return None
@@ -218,9 +218,9 @@ def drifting(root: Path) -> Path | None:
 def main() -> int:
     parser = argparse.ArgumentParser("python -m tests.life.locks",
                                      description=__doc__.split("\n")[0])
-    parser.add_argument("--times", type=int, default=100, help="that the lock gets another holder")
+    parser.add_argument("--times", type=int, default=100, help="number of holder changes")
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--evidence", type=Path, help="a file that the result is added to")
+    parser.add_argument("--evidence", type=Path, help="add the result to this file")
     a = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="dengine-locks-") as root:
         result = campaign(Path(root), a.times, a.seed)

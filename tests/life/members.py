@@ -1,10 +1,10 @@
-"""A cluster's life: one node grows to three and to five, every node is replaced, five become three.
+"""Grows a cluster from one node to five, replaces every node, and shrinks it to three.
 
     python -m tests.life.members [--strategy DiskFirst] [--pause SECONDS]
 
-All the time clients write through all nodes that are members, each write under a key of its own and
-an Idempotency-Key; none may fail, be lost or be applied twice: at the end the revision of the store
-is the number of writes. Exit status 1: something else.
+Clients write through all members throughout, each write with a new key and an Idempotency-Key. No
+write may fail, be lost or be applied twice, so the final revision must equal the number of writes.
+The exit status is 1 otherwise.
 """
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ from tests.support import evidence
 from tests.support.cluster import Cluster
 
 CLIENTS = 16
-WITHIN_S = 60.0             # one change
-PAUSE_S = 1.0               # between two
+WITHIN_S = 60.0             # timeout of one change
+PAUSE_S = 1.0               # between changes
 
 
 class Life:
-    """The changes, one after the other; `ports` are where clients may ask now."""
+    """Performs membership changes. `ports` holds the ports that clients may currently use."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
@@ -48,18 +48,18 @@ class Life:
 
     def add(self, node: int) -> None:
         joining = self.cluster.join(node)
-        joining.process = self.cluster.spawn(node)      # it waits for a cluster to join
+        joining.process = self.cluster.spawn(node)      # it waits until it is added
         self.change("add", node, address=f"127.0.0.1:{joining.raft}", promote=1)
         wait_for_voter(node, self.health, WITHIN_S)
         self.ports.append(joining.http)
 
     def replace(self, node: int) -> None:
-        """Its directory is lost; it comes back with an empty one."""
+        """Replace the node with one that has an empty directory."""
         self.ports.remove(self.cluster.nodes[node].http)
         code = self.cluster.terminate(node)
-        assert code == 0, f"node {node} ended with {code}"
+        assert code == 0, f"node {node} exited with status {code}"
         shutil.rmtree(self.cluster.nodes[node].data)
-        self.cluster.join(node)                         # its file may say to form one alone
+        self.cluster.join(node)  # its old file may form a single-node cluster
         self.cluster.start(node)
         self.change("replace", node)
         wait_for_voter(node, self.health, WITHIN_S)
@@ -71,7 +71,7 @@ class Life:
         process = self.cluster.nodes[node].process
         assert process is not None
         code = process.wait(WITHIN_S)
-        assert code == 0, f"node {node} was removed and ended with {code}"
+        assert code == 0, f"node {node} exited with status {code} after its removal"
 
 
 async def campaign(root: Path, strategy: str, pause_s: float) -> dict[str, Any]:
@@ -90,15 +90,15 @@ async def campaign(root: Path, strategy: str, pause_s: float) -> dict[str, Any]:
                 await asyncio.to_thread(what, node)
             await asyncio.sleep(pause_s)
         finally:
-            told = await clients.stop()
+            results = await clients.stop()
             print(file=sys.stderr)
-        wrong, _ = await asyncio.to_thread(violations, cluster, told, nginx=False)
+        wrong, _ = await asyncio.to_thread(violations, cluster, results, nginx=False)
         leader = await asyncio.to_thread(cluster.wait_leader)
         rows = members(life.health, WITHIN_S)
         if [(row["id"], row["role"]) for row in rows] != [(n, "voter") for n in (1, 2, 3)]:
             wrong.append(f"the members are {rows}")
         return {"strategy": strategy, "changes": life.changes, "leader": leader,
-                "acknowledged": len(told.revisions), "repeated": told.repeated,
+                "acknowledged": len(results.revisions), "repeated": results.retries,
                 "seconds": round(time.monotonic() - begun), "violations": wrong}
 
 
@@ -107,7 +107,7 @@ def main() -> int:
                                      description=__doc__.split("\n")[0])
     parser.add_argument("--strategy", choices=["MemFirst", "DiskFirst"], default="MemFirst")
     parser.add_argument("--pause", type=float, default=PAUSE_S, help="seconds between two changes")
-    parser.add_argument("--evidence", type=Path, help="a file that the result is added to")
+    parser.add_argument("--evidence", type=Path, help="add the result to this file")
     a = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="dengine-members-") as root:
         result = asyncio.run(campaign(Path(root), a.strategy, a.pause))

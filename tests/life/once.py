@@ -1,11 +1,11 @@
-"""Exactly once: writes forwarded by followers while leaders are killed, and through Nginx.
+"""Checks that writes through followers or Nginx apply exactly once while leaders are killed.
 
     python -m tests.life.once [--writes 200000] [--kills 100] [--nginx]
 
-Each write is a key of its own and takes a revision; so at the end the revision of the store is the
-number of writes that were applied, and no two may have been told the same one. Without Nginx the
-clients ask followers only: a leader's death must be invisible; a write whose own node died is
-looked for at the end. Through Nginx every request must succeed. Exit status 1: something else.
+Each write has its own key and revision, so the final revision equals the number of applied writes,
+and no revision may be returned twice. Without Nginx, clients use only followers and must not notice
+a leader's death. A write whose own node died is looked up at the end. Through Nginx, every request
+must succeed. The exit status is 1 on any violation.
 """
 from __future__ import annotations
 
@@ -19,35 +19,35 @@ from pathlib import Path
 from typing import Any
 
 from tests.deploy.test_proxies import proxy
-from tests.life.load import Clients, Told
+from tests.life.load import Clients, Results
 from tests.support import evidence
 from tests.support.cluster import Cluster
 
 CLIENTS = 32
-BETWEEN_S = 0.3             # from one leader's return to the death of the next
+BETWEEN_S = 0.3             # from restarting one leader to killing the next
 
 
-def violations(cluster: Cluster, told: Told, nginx: bool) -> tuple[list[str], int]:
-    """What must not be; how many of the doubtful writes were applied."""
-    wrong = [f"{n} writes ended with {what}" for what, n in told.failed.items()]
+def violations(cluster: Cluster, results: Results, nginx: bool) -> tuple[list[str], int]:
+    """Return the violations, and how many writes with an unknown outcome were applied."""
+    wrong = [f"{n} writes failed with {what}" for what, n in results.failed.items()]
     leader = cluster.wait_leader()
-    found = sum(cluster.get(leader, key).status == 200 for key in told.doubtful)
-    if nginx and told.doubtful:
-        wrong.append(f"{len(told.doubtful)} requests got no answer from Nginx")
-    if len(set(told.revisions)) < len(told.revisions):
-        wrong.append(f"{len(told.revisions) - len(set(told.revisions))} revisions were told twice")
+    found = sum(cluster.get(leader, key).status == 200 for key in results.unknown)
+    if nginx and results.unknown:
+        wrong.append(f"{len(results.unknown)} requests got no response from Nginx")
+    if len(set(results.revisions)) < len(results.revisions):
+        wrong.append(f"{len(results.revisions) - len(set(results.revisions))} duplicate revisions")
     state = cluster.health(leader) or {}
-    if state.get("revision") != len(told.revisions) + found:
-        wrong.append(f"the store is at revision {state.get('revision')}, {len(told.revisions)} "
+    if state.get("revision") != len(results.revisions) + found:
+        wrong.append(f"the store is at revision {state.get('revision')}, {len(results.revisions)} "
                      f"writes were acknowledged and {found} others applied")
     return wrong, found
 
 
 async def kill_leaders(cluster: Cluster, followers: list[int], kills: int, writes: int,
-                       told: Told) -> int:
-    """Kills leaders until there were so many deaths and so many writes; how many died."""
+                       results: Results) -> int:
+    """Kill leaders until both `kills` and `writes` are reached. Return the number killed."""
     died = 0
-    while died < kills or len(told.revisions) < writes:
+    while died < kills or len(results.revisions) < writes:
         leader = await asyncio.to_thread(cluster.wait_leader)
         followers[:] = [n.http for i, n in cluster.nodes.items() if i != leader]
         await asyncio.sleep(BETWEEN_S)
@@ -58,8 +58,8 @@ async def kill_leaders(cluster: Cluster, followers: list[int], kills: int, write
         await asyncio.to_thread(cluster.wait_leader, 15.0, [leader])
         await asyncio.to_thread(cluster.start, leader)
         await asyncio.to_thread(cluster.wait_caught_up, leader)
-        print(f"\r{died} leaders died, {len(told.revisions):,} writes, {told.repeated:,} repeated",
-              end="", file=sys.stderr, flush=True)
+        print(f"\r{died} leaders killed, {len(results.revisions):,} writes, "
+              f"{results.retries:,} retries", end="", file=sys.stderr, flush=True)
     print(file=sys.stderr)
     return died
 
@@ -82,25 +82,25 @@ async def campaign(root: Path, strategy: str, writes: int, kills: int,
         begun = time.monotonic()
         clients.start()
         try:
-            died = await kill_leaders(cluster, followers, kills, writes, clients.told)
+            died = await kill_leaders(cluster, followers, kills, writes, clients.results)
         finally:
-            told = await clients.stop()
-        wrong, found = await asyncio.to_thread(violations, cluster, told, nginx)
+            results = await clients.stop()
+        wrong, found = await asyncio.to_thread(violations, cluster, results, nginx)
         return {"through": "nginx" if nginx else "followers", "strategy": strategy,
-                "leaders killed": died, "acknowledged": len(told.revisions),
-                "own node died": len(told.doubtful), "of these applied": found,
-                "not proposed, repeated": told.repeated, "seconds": round(time.monotonic() - begun),
-                "violations": wrong}
+                "leaders killed": died, "acknowledged": len(results.revisions),
+                "own node died": len(results.unknown), "of these applied": found,
+                "not proposed, repeated": results.retries,
+                "seconds": round(time.monotonic() - begun), "violations": wrong}
 
 
 def main() -> int:
     parser = argparse.ArgumentParser("python -m tests.life.once",
                                      description=__doc__.split("\n")[0])
-    parser.add_argument("--writes", type=int, default=200_000, help="at least so many")
-    parser.add_argument("--kills", type=int, default=100, help="of leaders, at least so many")
+    parser.add_argument("--writes", type=int, default=200_000, help="minimum number of writes")
+    parser.add_argument("--kills", type=int, default=100, help="minimum number of leaders to kill")
     parser.add_argument("--strategy", choices=["MemFirst", "DiskFirst"], default="MemFirst")
-    parser.add_argument("--nginx", action="store_true", help="through Nginx, with its keys")
-    parser.add_argument("--evidence", type=Path, help="a file that the result is added to")
+    parser.add_argument("--nginx", action="store_true", help="use Nginx and its idempotency keys")
+    parser.add_argument("--evidence", type=Path, help="add the result to this file")
     a = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="dengine-once-") as root:
         result = asyncio.run(campaign(Path(root), a.strategy, a.writes, a.kills, a.nginx))

@@ -1,4 +1,4 @@
-"""The campaigns of tests/life in short: they strike, they see what happens, nothing is lost."""
+"""Short runs of the life cycle campaigns."""
 from __future__ import annotations
 
 import asyncio
@@ -43,7 +43,7 @@ def test_closing(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_locks(tmp_path: Path) -> None:
-    result = locks.campaign(tmp_path, times=2, seed=116, asking=2)
+    result = locks.campaign(tmp_path, times=2, seed=116, contenders=2)
     assert result["violations"] == []
     assert result["faults"] == {"holder pauses": 1, "holder dies": 1}
     assert result["tokens"] >= 2
@@ -60,7 +60,7 @@ def test_follow(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_users_of_leases_locks_and_watches(tmp_path: Path) -> None:
-    """A process that uses all of them, while a leader is killed: it judges what it saw."""
+    """Run the workload of tests/chaos/users.py, with its own checks, while a leader is killed."""
     spec, used = tmp_path / "spec", tmp_path / "used"
     with Cluster(tmp_path / "nodes") as cluster:
         leader = cluster.wait_leader()
@@ -70,7 +70,7 @@ def test_users_of_leases_locks_and_watches(tmp_path: Path) -> None:
             i: ("127.0.0.1", node.http) for i, node in cluster.nodes.items()}}))
         users = subprocess.Popen([sys.executable, "-m", "tests.chaos.users", str(spec)], cwd=ROOT)
         try:
-            eventually("one has the lock", lambda: cluster.get(leader, "user/held").status == 200,
+            eventually("the lock is held", lambda: cluster.get(leader, "user/held").status == 200,
                        15)
             cluster.kill(leader)
             cluster.wait_leader(other_than=[leader])
@@ -90,9 +90,9 @@ def test_users_of_leases_locks_and_watches(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.skipif(bool(missing()) and not CI, reason=missing() or "it can")
+@pytest.mark.skipif(bool(missing()) and not CI, reason=missing() or "supported")
 def test_isolate() -> None:
-    """In a process of its own, which goes into namespaces."""
+    """Use a subprocess, because the campaign enters new namespaces."""
     done = subprocess.run([sys.executable, "-m", "tests.life.isolate", "--times", "1"], cwd=ROOT,
                           capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 0, done.stdout + done.stderr

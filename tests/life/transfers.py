@@ -1,10 +1,10 @@
-"""Money that moves on a state machine while its leader is killed again and again.
+"""Transfers money on a replicated state machine while leaders are killed repeatedly.
 
     python -m tests.life.transfers [--transfers 100000] [--kills 20]
 
-Each node has clients of its own, which move one coin at a time from an account to another. In the
-end the sum is what it was, and each transfer that was acknowledged happened once; one of unknown
-outcome at most once. Exit status 1: it is not so.
+Each node has its own clients, which move one coin at a time between accounts. The total must be
+unchanged, every acknowledged transfer must happen exactly once, and every transfer with an unknown
+outcome at most once. The exit status is 1 otherwise.
 """
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ from tests.support import evidence
 from tests.support.cluster import Cluster
 from tests.support.stats import quantile
 
-TASKS = 30                      # of each node
-RISEN_S = 1.0                   # between a start and the next kill, at least
+TASKS = 30                      # per node
+RISEN_S = 1.0                   # minimum time from a restart to the next kill
 MACHINES = {"machines": {"ledger": "tests.machines.ledger:Ledger"}}
 
 
@@ -33,10 +33,10 @@ class Run:
     def __init__(self, cluster: Cluster, transfers: int, kills: int) -> None:
         self.cluster, self.transfers, self.kills = cluster, transfers, kills
         self.begun = self.done = self.due = 0
-        self.reached = asyncio.Event()          # as many are done as are due
-        self.moved: Counter[int] = Counter()    # by account: acknowledged
+        self.reached = asyncio.Event()          # set when `done` reaches `due`
+        self.moved: Counter[int] = Counter()    # acknowledged transfers by account
         self.unknown: Counter[int] = Counter()
-        self.waits: list[float] = []            # of each transfer: s
+        self.waits: list[float] = []            # latency of each transfer, in seconds
 
     async def move(self, account: int, client: AsyncClient) -> None:
         ledger = client.machine("ledger")
@@ -57,7 +57,7 @@ class Run:
                 self.reached.set()
 
     async def kill(self) -> None:
-        """Each leader after an equal part of the transfers."""
+        """Kill the leader at evenly spaced transfer counts."""
         for number in range(1, self.kills + 1):
             self.due = number * self.transfers // (self.kills + 1)
             self.reached.clear()
@@ -90,12 +90,12 @@ class Run:
         total, _ = await ledger.total(consistency="linearizable")
         accounts = TASKS * len(self.cluster.nodes)
         if total != accounts * self.transfers:
-            wrong.append(f"the sum is {total}, and was {accounts * self.transfers}")
+            wrong.append(f"the total is {total}, expected {accounts * self.transfers}")
         for account in range(accounts):
             there = await ledger.balance(f"to {account}")
             least = self.moved[account]
             if not least <= there <= least + self.unknown[account]:
-                wrong.append(f"{there} coins came to account {account}, and {least} were moved")
+                wrong.append(f"account {account} received {there} coins, {least} acknowledged")
         return wrong
 
 

@@ -1,9 +1,9 @@
-"""Shows the page of a node as people get it, in Chromium: `python -m tests.page.look FOLDER`.
+"""Takes screenshots of the status page and audits it: `python -m tests.page.look FOLDER`.
 
-Three nodes run and are written to; then two are killed, and then the third. In each state this
-writes pictures in light and in dark, and lets axe (by its makers, from npm) look for what hinders
-readers. It fails if axe or the console of the browser has anything to say. `--evidence FILE` keeps
-what was found.
+Three nodes run under load, then two are killed, and then the third. In each state this saves light
+and dark screenshots from Chromium and runs the accessibility checker axe-core, installed from npm.
+It fails on axe violations, console messages or horizontal overflow. `--evidence FILE` saves the
+findings.
 """
 import json
 import shutil
@@ -31,11 +31,11 @@ axe.run({runOnly: ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa", "best
     undecided: found.incomplete.map((rule) => rule.id),
   }))"""
 DESK, PHONE = {"width": 1120}, {"width": 390, "height": 844}
-SECONDS = 280                   # of writes before the first picture, for its charts
+SECONDS = 280                   # of writes before the first screenshot, to fill the charts
 PLOTTED = "document.querySelector('.plot path').getBBox().width"        # seconds
-PAUSE_S = 0.003                 # between two of them
-SMALLER = shutil.which("pngquant")      # a third of the bytes, where it is installed
-GONE = "net::ERR_"              # what the browser says of a node that it cannot reach
+PAUSE_S = 0.003                 # between writes
+SMALLER = shutil.which("pngquant")      # optional; shrinks the files to a third
+GONE = "net::ERR_"              # Chromium's error for an unreachable node
 
 
 def main() -> int:
@@ -46,17 +46,17 @@ def main() -> int:
     options = parser.parse_args()
     options.folder.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory() as scratch:
-        looks = Looks(options.folder, axe_in(Path(scratch)))
+        audit = Audit(options.folder, axe_in(Path(scratch)))
         with Cluster(Path(scratch, "nodes")) as cluster, Browser() as browser:
-            looks.all(cluster, browser, options.seconds)
+            audit.all(cluster, browser, options.seconds)
     if options.evidence:
-        options.evidence.write_text(json.dumps(looks.found, indent=1) + "\n")
+        options.evidence.write_text(json.dumps(audit.found, indent=1) + "\n")
     return 1 if any(look["faults"] or look["console"] or look["too wide"]
-                    for look in looks.found.values()) else 0
+                    for look in audit.found.values()) else 0
 
 
-class Looks:
-    """Pictures go to `folder`, what else there is to say to `found`."""
+class Audit:
+    """Saves screenshots in `folder` and collects findings in `found`."""
 
     def __init__(self, folder: Path, axe: str) -> None:
         self.folder = folder
@@ -66,10 +66,10 @@ class Looks:
     def all(self, cluster: Cluster, browser: Browser, seconds: int) -> None:
         leader = cluster.wait_leader()
         one, another = (node for node in cluster.nodes if node != leader)
-        healthy = both(browser, cluster.nodes[leader].health, DESK)
-        phone = both(browser, cluster.nodes[one].health, PHONE)
-        alone = both(browser, cluster.nodes[one].health, DESK)
-        with written(cluster.nodes[leader].http):
+        healthy = open_themes(browser, cluster.nodes[leader].health, DESK)
+        phone = open_themes(browser, cluster.nodes[one].health, PHONE)
+        alone = open_themes(browser, cluster.nodes[one].health, DESK)
+        with writing(cluster.nodes[leader].http):
             for tab in (*healthy, *phone):
                 tab.until(f"{PLOTTED} >= {seconds}", seconds + WAIT_S)
             self.at("healthy", healthy)
@@ -96,25 +96,25 @@ class Looks:
             look = self.found[name] = {
                 **tab.run(CHECK), "console": console,
                 "too wide": tab.run("document.documentElement.scrollWidth > innerWidth")}
-            print(f"{name}: {look['passed']} rules of axe passed", *look["faults"], *console,
+            print(f"{name}: {look['passed']} axe rules passed", *look["faults"], *console,
                   sep="\n  ", flush=True)
 
 
-def both(browser: Browser, port: int, window: dict[str, int]) -> tuple[Tab, Tab]:
-    """The same page in light and in dark."""
+def open_themes(browser: Browser, port: int, window: dict[str, int]) -> tuple[Tab, Tab]:
+    """Open the page in the light and the dark theme."""
     url = f"http://127.0.0.1:{port}/"
     return browser.open(url, **window), browser.open(url, dark=True, **window)
 
 
 @contextmanager
-def written(port: int) -> Iterator[None]:
-    """Somebody writes to this node."""
-    enough = threading.Event()
+def writing(port: int) -> Iterator[None]:
+    """Write to the node continuously during the block."""
+    stopping = threading.Event()
 
     def write() -> None:
         with dengine.Client(f"http://127.0.0.1:{port}") as client, suppress(Error):
             number = 0
-            while not enough.wait(PAUSE_S):
+            while not stopping.wait(PAUSE_S):
                 number += 1
                 client.put(f"order/{number % 5000}", "x" * 200)
 
@@ -123,7 +123,7 @@ def written(port: int) -> Iterator[None]:
     try:
         yield
     finally:
-        enough.set()
+        stopping.set()
         writer.join()
 
 

@@ -1,2 +1,1 @@
-"""The promise to the released version: what it stored opens, what was written against it works, and
-both run beside each other."""
+"""Compatibility with the released versions: their data, their programs and mixed clusters."""

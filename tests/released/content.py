@@ -1,10 +1,9 @@
-"""A program of either version: fills a data directory, or says what is in one.
+"""Fills a data directory or summarizes its content. Runs under any version.
 
     PYTHONPATH=TREE python content.py fill DIRECTORY STRATEGY closed|killed
     PYTHONPATH=TREE python content.py show DIRECTORY STRATEGY
 
-Both print the same line of JSON about the same content. It uses nothing but what the released
-version has.
+Both commands print the same line of JSON for the same content. Use only the API of version 0.1.
 """
 import asyncio
 import hashlib
@@ -19,7 +18,7 @@ ROUNDS = 900
 
 
 def fill(store: dengine.Store, first: int) -> None:
-    """Several segments, batches, deletes, a snapshot, and a log that goes on behind it."""
+    """Write several segments with batches and deletes, taking a snapshot halfway."""
     for n in range(first, first + ROUNDS):
         store[f"key/{n % 250}"] = f"{n} " * 400
         if n % 100 == 50:
@@ -42,7 +41,7 @@ def content(store: dengine.Store) -> dict[str, object]:
 
 
 async def revisions(directory: str, strategy: str) -> list[int]:
-    """When some keys were changed last, as an engine alone in that directory says it."""
+    """Return the mod_revisions of a few keys, read with a single-node Engine."""
     from dengine.config import single
 
     async with dengine.Engine.open(single(directory, strategy=strategy)) as engine:
@@ -54,8 +53,8 @@ def main(what: str, directory: str, strategy: str, how: str = "closed") -> None:
     store = dengine.open(directory, strategy=strategy)
     if what == "fill":
         fill(store, store.revision)
-    said = content(store)
-    print(json.dumps(said), flush=True)
+    summary = content(store)
+    print(json.dumps(summary), flush=True)
     if how == "killed":
         os.kill(os.getpid(), signal.SIGKILL)
     store.close()

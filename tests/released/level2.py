@@ -1,4 +1,4 @@
-"""A program for version 0.2 or later: stores what level 2 added, or checks that it is there.
+"""Stores or verifies data that uses the features of cluster version 2. Needs version 0.2 or later.
 
     PYTHONPATH=TREE python level2.py fill|check DIRECTORY
 """

@@ -1,9 +1,9 @@
-"""Makes `COMMIT.tar.xz`: data directories as a released version leaves them.
+"""Creates `COMMIT.tar.xz`, an archive of data directories written by a released version.
 
     python -m tests.released.make COMMIT
 
-`content.json` in it says what each must hold, in the words of content.py. It is made once, with
-that version, and never again with a later one.
+`content.json` in the archive holds the output of content.py for each directory. Create an archive
+once, with that version, and never regenerate it with a later one.
 """
 from __future__ import annotations
 
@@ -26,23 +26,29 @@ def archive(commit: str) -> Path:
     return Path(__file__).with_name(f"{commit}.tar.xz")
 
 
+def unpacked(commit: str, where: Path, *names: str) -> Path:
+    """Extract the named directories of a released version's archive into `where`."""
+    subprocess.run(["tar", "-xf", archive(commit), "content.json", *names], cwd=where, check=True)
+    return where
+
+
 def fill(tree: Path, directory: Path, strategy: str, how: str) -> dict[str, object]:
-    """What a program of that version put into a directory before its end."""
+    """Fill a directory with the version in `tree`, and return the summary of its content."""
     done = versions.run(tree, CONTENT, "fill", directory, strategy, how)
     if done.returncode != (0 if how == "closed" else -9):
         raise AssertionError(done.stderr)
-    said: dict[str, object] = json.loads(done.stdout)
-    return said
+    summary: dict[str, object] = json.loads(done.stdout)
+    return summary
 
 
 def fill_cluster(cluster: versions.Mixed) -> dict[str, object]:
-    """Over HTTP; some writes under a key that may come again."""
+    """Fill a cluster over HTTP. Return the revisions of the writes that had an Idempotency-Key."""
     leader = cluster.wait_leader()
     for n in range(KEYS):
         answer = cluster.put(1 + n % 3, f"k{n}", f"v{n}")
         assert answer.status == 200, answer
-    asked = request(cluster.nodes[leader].health, "POST", "/admin/snapshot")
-    assert asked.status == 200, asked
+    response = request(cluster.nodes[leader].health, "POST", "/admin/snapshot")
+    assert response.status == 200, response
     assert cluster.delete(leader, "k0").status == 200
     results = {}
     for n in range(5):
@@ -56,7 +62,7 @@ def fill_cluster(cluster: versions.Mixed) -> dict[str, object]:
 
 
 def poison(where: Path, released: Path) -> None:
-    """Version 0.2 appends a transaction that its Idempotency-Key makes too large, and stops."""
+    """Crash version 0.2 with a transaction that its Idempotency-Key makes too large."""
     def send(size: int, **headers: str) -> int:
         steps = [{"put": {"key": "a", "value": "x" * 600_000}},
                  {"put": {"key": "b", "value": "y" * size}}]

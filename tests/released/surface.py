@@ -1,7 +1,8 @@
-"""What a version offers by name: settings, commands with their options, functions, errors.
+"""Prints the public surface of a version: settings, commands, options, functions and errors.
 
-    PYTHONPATH=TREE python surface.py > surface.json     of version 0.1; of 0.2: surface-0.2.json
+    PYTHONPATH=TREE python surface.py > surface.json     for 0.1; surface-0.2.json for 0.2
 """
+import importlib
 import inspect
 import json
 
@@ -11,7 +12,10 @@ import msgspec
 import dengine
 from dengine import client, config, errors
 from dengine.cli import root
-from dengine.config import _schema
+
+# The released versions have the schema at the top level.
+schema = importlib.import_module(
+    "dengine.config._schema" if hasattr(config, "__path__") else "dengine.schema")
 
 CALLABLES = {
     "dengine.open": dengine.open, "Engine": dengine.Engine, "Engine.open": dengine.Engine.open,
@@ -28,13 +32,13 @@ CALLABLES = {
 
 
 def parameters(function: object) -> list[list[object]]:
-    """[name, kind, may it be left out] of each."""
+    """Return [name, kind, optional] for each parameter."""
     found = inspect.signature(function).parameters.values()     # type: ignore[arg-type]
     return [[p.name, p.kind.name, p.default is not p.empty] for p in found]
 
 
 def commands(group: click.Command, path: str = "dengine") -> dict[str, object]:
-    """By name: how many arguments it takes, and its options."""
+    """Return the arguments and options of each command, by name."""
     found: dict[str, object] = {path: {
         "arguments": [[p.required, p.nargs] for p in group.params
                       if isinstance(p, click.Argument)],
@@ -50,12 +54,12 @@ def commands(group: click.Command, path: str = "dengine") -> dict[str, object]:
 
 
 def settings() -> dict[str, object]:
-    """By key: its default, and the numbers that it takes."""
+    """Return the default and the allowed range of each setting, by key."""
     def plain(value: object) -> object:
         return None if value is msgspec.NODEFAULT else msgspec.to_builtins(value)
 
     return {key: {"default": plain(field.default), "from": field.meta.ge, "to": field.meta.le}
-            for key, field in _schema.FIELDS.items()}
+            for key, field in schema.FIELDS.items()}
 
 
 def surface() -> dict[str, object]:

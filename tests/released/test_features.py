@@ -1,4 +1,4 @@
-"""Locks and state machines beside version 0.2, before and after the cluster rises to level 3."""
+"""Locks and state machines in a cluster mixed with version 0.2, before and after the upgrade."""
 import shutil
 import subprocess
 import sys
@@ -47,8 +47,9 @@ def upgrade(cluster):
         cluster.terminate(i)
         cluster.trees[i] = versions.THIS
         cluster.restart(i)
-    eventually("it rises", lambda: request(cluster.nodes[cluster.wait_leader()].health, "POST",
-                                           "/admin/upgrade").status == 200, SOON_S)
+    eventually("the cluster version is raised", lambda: request(
+        cluster.nodes[cluster.wait_leader()].health, "POST", "/admin/upgrade").status == 200,
+        SOON_S)
 
 
 @pytest.mark.long
@@ -72,7 +73,7 @@ def test_old_and_new_clients_exclude_each_other(cluster, old):
 
 
 @pytest.mark.long
-def test_a_machine_is_equal_on_both_versions_and_after_the_upgrade(cluster):
+def test_state_machine_agrees_across_versions_and_after_the_upgrade(cluster):
     def use(node):
         with Client(url(cluster, node), timeout=SOON_S) as client:
             calls = client.machine("ledger")

@@ -1,5 +1,6 @@
-"""What the released versions promised: their programs work, their directories open, and each runs
-beside this version. `make released` runs all of it; without it what needs their code is left out.
+"""Compatibility with the released versions: their programs, their data and mixed clusters.
+
+`make released` builds those versions and runs all tests. Without it, tests that need them skip.
 
     DENGINE_TREE=/another/checkout python -m pytest tests/released/test_released.py
 """
@@ -7,25 +8,22 @@ from __future__ import annotations
 
 import json
 import shutil
-import subprocess
-import threading
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 import dengine
-from dengine.client import Client
 from dengine.errors import BatchFullError
 from tests.released import versions
-from tests.released.make import ALONE, CONTENT, KEYS, archive, fill, fill_cluster
+from tests.released.load import Load
+from tests.released.make import ALONE, CONTENT, KEYS, fill, fill_cluster, unpacked
 from tests.support.cluster import Answer, eventually, kv_path, request
 from tests.torture.directories import contents
 
 JUMP = 1_000_000_000
 HERE = Path(__file__).parent
-# What may stand in a place of another name: a policy there is still taken (tests/client/test_client.py).
+# Renamed positional parameters. `default` still accepts a read policy; see tests/client.
 RENAMED = {("Client.get", "default"): "consistency"}
 SURFACES = {"e12d8fd": HERE / "surface.json", "72aac04": HERE / "surface-0.2.json"}
 MIB = 1 << 20
@@ -44,14 +42,8 @@ def released(commit: str) -> Path:
     return versions.RELEASED[commit]
 
 
-def unpacked(commit: str, where: Path, *names: str) -> Path:
-    """Unpacks these of the directories that a released version left."""
-    subprocess.run(["tar", "-xf", archive(commit), "content.json", *names], cwd=where, check=True)
-    return where
-
-
-def shown(tree: Path, directory: Path, strategy: str) -> tuple[Known, list[int]]:
-    """What that version says of a directory, and when some of its keys were changed."""
+def summary_of(tree: Path, directory: Path, strategy: str) -> tuple[Known, list[int]]:
+    """Return a directory's summary and sample mod_revisions, as read by the version in `tree`."""
     done = versions.run(tree, CONTENT, "show", directory, strategy)
     assert done.returncode == 0, done.stderr
     content, changed = map(json.loads, done.stdout.splitlines())
@@ -59,14 +51,14 @@ def shown(tree: Path, directory: Path, strategy: str) -> tuple[Known, list[int]]
 
 
 def agree(found: Known, left: Known) -> bool:
-    """Where the page cache may be lost, the revision says so."""
+    """Compare two summaries, ignoring revision jumps after a possible loss of the page cache."""
     return found | {"revision": found["revision"] % JUMP} == left | {
         "revision": left["revision"] % JUMP}
 
 
-# ------------------------------------------------------------------------------ in every run
-def test_every_name_is_still_there(commit: str) -> None:
-    """Settings, commands, options, functions, errors: more may come, none may go."""
+# ------------------------------------------------------------------------------ always run
+def test_public_surface_is_preserved(commit: str) -> None:
+    """Settings, commands, options, functions and errors may be added, but never removed."""
     before = json.loads(SURFACES[commit].read_text())
     done = versions.run(versions.THIS, HERE / "surface.py")
     assert done.returncode == 0, done.stderr
@@ -83,7 +75,7 @@ def test_every_name_is_still_there(commit: str) -> None:
         assert len(found["arguments"]) >= len(command["arguments"]), name
         assert not any(required for required, _ in found["arguments"][len(command["arguments"]):])
         for option, (flag, required, several) in command["options"].items():
-            assert found["options"][option] in (    # one that was required may be left out now
+            assert found["options"][option] in (    # a required option may become optional
                 [flag, required, several], [flag, False, several]), (name, option)
     for name, parameters in before["functions"].items():
         found = now["functions"][name]
@@ -99,7 +91,7 @@ def test_every_name_is_still_there(commit: str) -> None:
 
 
 @pytest.mark.long
-def test_a_program_of_the_released_version_runs(tmp_path: Path) -> None:
+def test_program_for_the_released_version_runs(tmp_path: Path) -> None:
     done = versions.run(versions.THIS, HERE / "uses.py", tmp_path)
     assert done.returncode == 0, done.stderr
     assert done.stdout.endswith("all of it works\n")
@@ -107,18 +99,18 @@ def test_a_program_of_the_released_version_runs(tmp_path: Path) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", ALONE)
-def test_a_directory_of_the_released_version_opens(commit: str, tmp_path: Path, name: str) -> None:
+def test_directory_of_the_released_version_opens(commit: str, tmp_path: Path, name: str) -> None:
     content = json.loads((unpacked(commit, tmp_path, name) / "content.json").read_text())[name]
     directory = tmp_path / name
     strategy = ALONE[name][0]
-    found, changed = shown(versions.THIS, directory, strategy)
+    found, changed = summary_of(versions.THIS, directory, strategy)
     assert agree(found, content), found
     assert changed == [760, 860, 912, 911]
-    after = fill(versions.THIS, directory, strategy, "closed")      # and it is gone on with
-    assert shown(versions.THIS, directory, strategy)[0] == after
+    after = fill(versions.THIS, directory, strategy, "closed")      # it also accepts writes
+    assert summary_of(versions.THIS, directory, strategy)[0] == after
 
 
-def test_a_store_of_level_2_stays_there_until_it_is_upgraded(tmp_path: Path) -> None:
+def test_store_stays_at_cluster_version_2_until_upgraded(tmp_path: Path) -> None:
     directory = unpacked("72aac04", tmp_path, "level2") / "level2"
     done = versions.run(versions.THIS, HERE / "level2.py", "check", directory)
     assert done.returncode == 0, done.stderr
@@ -134,7 +126,7 @@ def test_a_store_of_level_2_stays_there_until_it_is_upgraded(tmp_path: Path) -> 
     batch_of_two_mib()
 
 
-def test_a_directory_that_an_oversized_entry_stopped_opens(tmp_path: Path) -> None:
+def test_directory_with_an_oversized_entry_opens(tmp_path: Path) -> None:
     """Version 0.2 could never open it again."""
     directory = unpacked("72aac04", tmp_path, "poisoned") / "poisoned"
     for _ in range(2):
@@ -144,13 +136,13 @@ def test_a_directory_that_an_oversized_entry_stopped_opens(tmp_path: Path) -> No
     assert versions.run(versions.THIS, "-m", "dengine", "check", directory).returncode == 0
 
 
-def laid_out(kept: Path, cluster: versions.Mixed) -> None:
+def copy_directories(kept: Path, cluster: versions.Mixed) -> None:
     for i, node in cluster.nodes.items():
         shutil.copytree(kept / f"n{i}", node.data)
 
 
-def holds_all(cluster: versions.Mixed, node: int, results: dict[str, int]) -> None:
-    """Also what was said to writes that may be sent again."""
+def check_contents(cluster: versions.Mixed, node: int, results: dict[str, int]) -> None:
+    """Check the node's keys, and that retries of idempotent writes return the original results."""
     for n in range(1, KEYS):
         assert cluster.get(node, f"k{n}").json == {"value": f"v{n}"}
     assert cluster.get(node, "k0").status == 404
@@ -161,22 +153,22 @@ def holds_all(cluster: versions.Mixed, node: int, results: dict[str, int]) -> No
     assert cluster.get(node, "once").json == {"value": "4"}
 
 
-def test_a_cluster_of_the_released_version_goes_on(commit: str, tmp_path: Path) -> None:
+def test_cluster_starts_from_released_directories(commit: str, tmp_path: Path) -> None:
     (tmp_path / "kept").mkdir()
     kept = unpacked(commit, tmp_path / "kept", "n1", "n2", "n3")
     results = json.loads((kept / "content.json").read_text())["cluster"]["results"]
     cluster = versions.Mixed(tmp_path)
-    laid_out(kept, cluster)
+    copy_directories(kept, cluster)
     with cluster:
         for node in (1, 2, 3):
-            holds_all(cluster, node, results)
+            check_contents(cluster, node, results)
         assert cluster.put(1, "new", "v").status == 200
 
 
-# ------------------------------------------------------------------- beside the released version
+# ------------------------------------------------------------------- need the released builds
 @pytest.mark.long
-def test_the_program_is_one_of_the_released_version(tmp_path: Path, commit: str,
-                                                    released: Path) -> None:
+def test_program_and_surface_match_the_released_version(tmp_path: Path, commit: str,
+                                                        released: Path) -> None:
     done = versions.run(released, HERE / "uses.py", tmp_path)
     assert done.returncode == 0, done.stderr
     assert versions.run(released, HERE / "surface.py").stdout == SURFACES[commit].read_text()
@@ -185,20 +177,20 @@ def test_the_program_is_one_of_the_released_version(tmp_path: Path, commit: str,
 @pytest.mark.long
 @pytest.mark.parametrize("how", ["closed", "killed"])
 @pytest.mark.parametrize("strategy", ["DiskFirst", "MemFirst"])
-def test_each_version_opens_what_the_other_used(tmp_path: Path, released: Path, strategy: str,
-                                                how: str) -> None:
-    """Up, down and up again, in one directory; the revision does not jump without a reason."""
+def test_versions_open_each_others_directories(tmp_path: Path, released: Path, strategy: str,
+                                               how: str) -> None:
+    """Upgrade and downgrade one directory repeatedly, without a spurious revision jump."""
     directory = tmp_path / "db"
     for version, other in [(released, versions.THIS), (versions.THIS, released)] * 2:
         content = fill(version, directory, strategy, how)
-        assert shown(other, directory, strategy)[0] == content, version
+        assert summary_of(other, directory, strategy)[0] == content, version
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("strategy", ["DiskFirst", "MemFirst"])
 @pytest.mark.parametrize("majority", ["released", "this"])
-def test_both_in_one_cluster(tmp_path: Path, released: Path, majority: str, strategy: str) -> None:
-    """Each of the three leads once; one that was away gets a snapshot from the other version."""
+def test_mixed_cluster(tmp_path: Path, released: Path, majority: str, strategy: str) -> None:
+    """Each node leads once, and a lagging node installs a snapshot from the other version."""
     two, one = (released, versions.THIS) if majority == "released" else (versions.THIS, released)
     with versions.Mixed(tmp_path, {1: two, 2: one, 3: two}, strategy=strategy,
                         settings={"raft.snapshot.keep_bytes": 0}) as cluster:
@@ -214,92 +206,61 @@ def test_both_in_one_cluster(tmp_path: Path, released: Path, majority: str, stra
             cluster.kill(away)
             for n in range(30):
                 assert cluster.put(to, f"{to}/{n}", "x" * 50_000).status == 200
-            for _ in range(2):          # the log before the older one goes
+            for _ in range(2):          # compacts the log up to the older snapshot
                 assert request(cluster.nodes[to].health, "POST", "/admin/snapshot").status == 200
                 assert cluster.put(to, "between", "v").status == 200
             cluster.trees[away] = one if cluster.trees[away] == two else two
-            cluster.start(away)         # as the other version, now
+            cluster.start(away)         # now as the other version
             cluster.wait_caught_up(away)
-            holds_all(cluster, away, results)
+            check_contents(cluster, away, results)
             assert cluster.get(away, f"{to}/29", "eventual").status == 200
             installed += cluster.metrics(away)["snapshots_installed"]
-    assert installed, "no snapshot went from one version to the other"
+    assert installed, "no snapshot was transferred between the versions"
 
 
-class Load:
-    """Writers at all nodes, each with its own keys: every request must succeed."""
-
-    def __init__(self, cluster: versions.Mixed, writers: int = 2) -> None:
-        self.urls = [f"http://127.0.0.1:{node.http}" for node in cluster.nodes.values()]
-        self.stopping = threading.Event()
-        self.pool = ThreadPoolExecutor(writers)
-        self.writers = [self.pool.submit(self.write, n) for n in range(writers)]
-
-    def write(self, writer: int) -> int:
-        """Returns how many keys it has written."""
-        n = 0
-        with Client(self.urls[writer:] + self.urls[:writer], timeout=15) as client:
-            while not self.stopping.is_set():
-                client.put(f"{writer}/{n}", b"%d" % n)
-                assert client.get(f"{writer}/{n}") == b"%d" % n
-                n += 1
-        return n
-
-    def stop(self) -> None:
-        """All that was written is there, and nothing else."""
-        self.stopping.set()
-        written = [writer.result(30) for writer in self.writers]
-        self.pool.shutdown()
-        with Client(self.urls) as client:
-            for writer, count in enumerate(written):
-                assert count
-                assert dict(client.items(f"{writer}/")) == {
-                    f"{writer}/{n}".encode(): b"%d" % n for n in range(count)}
-
-
-def renew(cluster: versions.Mixed, node: int, tree: Path) -> None:
+def restart_as(cluster: versions.Mixed, node: int, tree: Path) -> None:
     assert cluster.terminate(node) == 0
     cluster.trees[node] = tree
     cluster.start(node)
     cluster.wait_caught_up(node)
-    eventually("it is ready", lambda: cluster.check(node, "/ready") == 200, 10)
+    eventually("the node is ready", lambda: cluster.check(node, "/ready") == 200, 10)
 
 
-def finish(cluster: versions.Mixed, node: int) -> Answer:
+def raise_cluster_version(cluster: versions.Mixed, node: int) -> Answer:
     return request(cluster.nodes[node].health, "POST", "/admin/upgrade")
 
 
 @pytest.mark.long
-def test_a_cluster_is_upgraded_and_taken_back_while_it_serves(tmp_path: Path, commit: str,
-                                                              released: Path) -> None:
-    """Node by node: up, back to the released version, and up again. A new operation is refused
-    while an older node is there, and works as soon as the last one is upgraded."""
+def test_rolling_upgrade_and_rollback_under_load(tmp_path: Path, commit: str,
+                                                 released: Path) -> None:
+    """Upgrade, roll back and upgrade again, node by node. Raising the cluster version is refused
+    while an older node remains, and succeeds once the last one is upgraded."""
     cluster = versions.Mixed(tmp_path, dict.fromkeys((1, 2, 3), released))
     level = versions.LEVELS[commit]
     with cluster:
-        assert level == 1 or finish(cluster, 1).status == 200
+        assert level == 1 or raise_cluster_version(cluster, 1).status == 200
         load = Load(cluster)
         for tree in (versions.THIS, released, versions.THIS):
             for node in (1, 2, 3):
                 if tree == versions.THIS and node > 1:
-                    refused = finish(cluster, node - 1)
+                    refused = raise_cluster_version(cluster, node - 1)
                     assert (refused.status, refused.json["code"]) == (501, "not_upgraded")
                     assert "node 3 runs an older version of dengine" in refused.json["detail"]
-                renew(cluster, node, tree)
+                restart_as(cluster, node, tree)
         assert {cluster.metrics(node)["level"] for node in (1, 2, 3)} == {level}
-        done = finish(cluster, 2)
+        done = raise_cluster_version(cluster, 2)
         assert (done.status, done.json["level"], done.json["level_kept_by"]) == (200, 3, [])
         load.stop()
 
 
 @pytest.mark.long
-def test_an_older_version_stays_out_after_the_switch(tmp_path: Path, released: Path) -> None:
-    """On its directory of before, which it leaves as it is; and on an empty one, where the others
-    say why."""
+def test_older_version_cannot_rejoin_after_the_upgrade(tmp_path: Path, released: Path) -> None:
+    """It exits without changing its existing directory. With an empty directory, the other nodes
+    reject it and give the reason."""
     cluster = versions.Mixed(tmp_path)
     with cluster:
         assert cluster.put(1, "k", "v").status == 200
-        assert finish(cluster, cluster.wait_leader()).status == 200
+        assert raise_cluster_version(cluster, cluster.wait_leader()).status == 200
         cluster.wait_caught_up(3)
         assert cluster.terminate(3) == 0
         node, cluster.trees[3] = cluster.nodes[3], released
@@ -309,11 +270,11 @@ def test_an_older_version_stays_out_after_the_switch(tmp_path: Path, released: P
             assert node.process.wait(15) == 1
             assert "does not know: nothing was changed" in node.log.read_text().splitlines()[-1]
             assert contents(node.data) == files
-            if not taken:                   # the log goes on behind it
+            if not taken:                   # advance the log while it is down
                 assert cluster.put(1, "k", "w").status == 200
         node.data.rename(tmp_path / "aside")
         node.process = cluster.spawn(3)
-        eventually("it is told", lambda: "it said: node 3 runs an older version of dengine"
+        eventually("it is rejected", lambda: "it said: node 3 runs an older version of dengine"
                    in node.log.read_text(), 15)
         assert cluster.terminate(3) == 0
         shutil.rmtree(node.data)
@@ -324,7 +285,8 @@ def test_an_older_version_stays_out_after_the_switch(tmp_path: Path, released: P
         assert cluster.get(3, "k").json == {"value": "w"}
 
 
-def test_a_backup_of_level_3_is_refused(tmp_path: Path, released: Path) -> None:
+def test_older_version_rejects_a_backup_of_cluster_version_3(tmp_path: Path,
+                                                             released: Path) -> None:
     with dengine.open(tmp_path / "db") as store:
         store["k"] = "v"
     saved = tmp_path / "saved"

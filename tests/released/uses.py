@@ -1,9 +1,9 @@
-"""A program written against the released version; every later one must run it as it is.
+"""A program written for version 0.1, which every later version must run unchanged.
 
     PYTHONPATH=TREE python uses.py DIRECTORY
 
-It calls what that version's documentation names, by position where that could be done, and checks
-the answers. Nothing is taken out or corrected here because a later version does otherwise.
+It calls that version's documented API, with positional arguments where they were allowed, and
+checks the results. Never adapt it to a later version.
 """
 import asyncio
 import http.client
@@ -24,7 +24,7 @@ E = TypeVar("E", bound=Exception)
 
 
 def refused(kind: type[E], call: Callable[[], object]) -> E:
-    """The error that a call must raise."""
+    """Return the error that `call` must raise."""
     try:
         call()
     except kind as error:
@@ -113,7 +113,7 @@ async def with_an_engine(directory: str) -> None:
 
 
 def with_settings(directory: str) -> str:
-    """Each key of the released version, in a file, with the value that it had by default."""
+    """Write and load a file that sets every key of version 0.1 to its default at the time."""
     with open(os.path.join(os.path.dirname(os.path.abspath(__file__)), "surface.json")) as file:
         keys = json.load(file)["settings"]
     ports = free_ports(3)

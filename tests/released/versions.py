@@ -1,9 +1,9 @@
-"""The released versions and this one, each a compiled tree, and how a program runs with one.
+"""Builds the released versions, and runs programs and nodes with any version.
 
-    python -m tests.released.versions       builds the released ones, once: some minutes
+    python -m tests.released.versions       builds the released versions once, in a few minutes
 
-This version is the checkout, or the one that $DENGINE_TREE names. The released ones are built from
-the git history; without it, only their stored directories (COMMIT.tar.xz) can be tested.
+The current version is this checkout, or the one at $DENGINE_TREE. Released versions are built from
+the git history. Without it, only their archived directories (COMMIT.tar.xz) can be tested.
 """
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from typing import Any
 
 from tests.support.cluster import ROOT, Cluster
 
-LEVELS = {"e12d8fd": 1, "72aac04": 2}        # the highest cluster level of each released commit
+LEVELS = {"e12d8fd": 1, "72aac04": 2}        # the highest cluster version of each release
 RELEASED = {commit: ROOT / "build" / "released" / commit for commit in LEVELS}
 THIS = Path(os.environ.get("DENGINE_TREE", ROOT)).resolve()
-CCACHE = "/usr/lib/ccache"      # where Debian has compilers that remember
+CCACHE = "/usr/lib/ccache"      # Debian's ccache compiler wrappers
 WAIT_S = 120.0
 
 
@@ -28,7 +28,7 @@ def is_built(commit: str) -> bool:
 
 
 def build(commit: str) -> None:
-    """Compiles the released sources as a user gets them."""
+    """Compile a released version with its default build settings."""
     tree = RELEASED[commit]
     if is_built(commit):
         return
@@ -37,8 +37,8 @@ def build(commit: str) -> None:
     packed = subprocess.run(["git", "archive", commit], cwd=ROOT, stdout=subprocess.PIPE,
                             check=False)
     if packed.returncode:
-        sys.exit(f"the history of this checkout does not reach back to {commit}: fetch all of it "
-                 "(git fetch --unshallow), or leave this out")
+        sys.exit(f"commit {commit} is not in this checkout's history; run `git fetch --unshallow`, "
+                 "or skip this step")
     subprocess.run(["tar", "-x", "--exclude=tests", "--exclude=benchmarks"], cwd=tree,
                    input=packed.stdout, check=True)
     env = {name: value for name, value in os.environ.items() if not name.startswith("DENGINE")}
@@ -54,13 +54,13 @@ def environment(tree: Path) -> dict[str, str]:
 
 
 def run(tree: Path, *words: str | Path) -> subprocess.CompletedProcess[str]:
-    """Python with that version, beside no other."""
+    """Run Python with only the version in `tree` on its path."""
     return subprocess.run([sys.executable, *map(str, words)], env=environment(tree), cwd="/",
                           capture_output=True, text=True, timeout=WAIT_S, check=False)
 
 
 class Mixed(Cluster):
-    """Each node runs the version that `trees` names, or this one."""
+    """A cluster whose nodes run the versions in `trees`, by default the current one."""
 
     def __init__(self, root: Path, trees: dict[int, Path] | None = None, **more: Any) -> None:
         super().__init__(root, **more)

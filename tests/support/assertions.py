@@ -1,5 +1,7 @@
-"""What the core asserts, in a debug build. A function that cannot raise would report that something
-does not hold, and go on: where this module was imported, it ends the process."""
+"""Aborts the process when an assertion fails in a `noexcept` function of a debug build.
+
+Cython would otherwise print the error and continue. Importing this module installs the hook.
+"""
 import os
 import sys
 from typing import Any

@@ -1,4 +1,4 @@
-"""An AsyncClient that blocks: what is tested of `Client` is tested of it by the same tests."""
+"""A blocking wrapper around `AsyncClient`, so that the tests of `Client` can run against it."""
 import asyncio
 import inspect
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
@@ -13,7 +13,7 @@ RUNS: dict[str, Callable[[Coroutine[Any, Any, Any]], Any]] = {
 
 
 class Awaited:
-    """Each call has a loop of its own, one after the other."""
+    """Runs each call to completion in a new event loop."""
 
     run = staticmethod(asyncio.run)
 

@@ -1,4 +1,4 @@
-"""Builds of another flavour, apart from the checkout, whose modules stay as they are."""
+"""Builds other flavours in a separate tree, leaving the checkout's compiled modules untouched."""
 from __future__ import annotations
 
 import fcntl
@@ -13,15 +13,17 @@ from tests.sim.live import COUNTED
 
 ROOT = Path(__file__).resolve().parents[2]
 APART = ROOT / "build" / "faults" / "tree"
-FAILING = ROOT if COUNTED else APART            # whose modules have failpoints
-PLANTED = ROOT if plant.is_planted(ROOT) else APART         # and planted bugs
+FAILING = ROOT if COUNTED else APART            # the tree that has failpoints
+PLANTED = ROOT if plant.is_planted(ROOT) else APART         # the tree that has mutants
 LEFT_OUT = shutil.ignore_patterns(".*", "build", "dist", "*.so", "__pycache__", "*.egg-info",
                                   "db", "logs", "evidence")
 
 
-def copied(tree: Path, bugs: bool = False) -> None:
-    """The checkout as it is now, without what is built; unchanged files keep their age. With
-    `bugs` the core has all planted ones."""
+def copy_sources(tree: Path, bugs: bool = False) -> None:
+    """Copy the checkout's sources to `tree`. Unchanged files keep their modification time.
+
+    With `bugs`, apply all mutant patches to the core.
+    """
     kept = set()
 
     def copy(source: str, target: str) -> str:
@@ -44,15 +46,17 @@ def copied(tree: Path, bugs: bool = False) -> None:
         made = file.suffix == ".so" or "build" in file.relative_to(tree).parts
         if file.is_file() and file not in kept and not made:
             file.unlink()
-    if (ROOT / "build" / "c").exists() and not bugs:        # translated already, but for the older
+    if (ROOT / "build" / "c").exists() and not bugs:        # reuse the generated C
         shutil.copytree(ROOT / "build" / "c", tree / "build" / "c", copy_function=copy,
                         dirs_exist_ok=True)
 
 
 def build(tree: Path, flavour: str, modules: str = "1", only: str = "") -> None:
-    """Brings a tree up to date and compiles it; `modules` of the tests, as in setup.py. If `only`
-    names modules of the core, all others are those of the checkout's release build."""
-    copied(tree, bugs=flavour == "faults")
+    """Update and compile `tree`. `modules` selects the test modules, as in setup.py.
+
+    If `only` names core modules, all others are copied from the checkout's release build.
+    """
+    copy_sources(tree, bugs=flavour == "faults")
     env = {**os.environ, "DENGINE_BUILD": flavour, "DENGINE_TESTS": modules}
     if only:
         env["DENGINE_MODULES"] = only
@@ -63,8 +67,10 @@ def build(tree: Path, flavour: str, modules: str = "1", only: str = "") -> None:
 
 
 def build_apart(tree: Path) -> None:
-    """Brings FAILING or PLANTED up to date, where it is not this checkout. They are one tree, so of
-    two campaigns that start together the second waits for the build of the first."""
+    """Update FAILING or PLANTED, unless it is this checkout.
+
+    Both are the same tree, so a lock serializes campaigns that start at the same time.
+    """
     if tree == ROOT:
         return
     tree.parent.mkdir(parents=True, exist_ok=True)
@@ -74,7 +80,7 @@ def build_apart(tree: Path) -> None:
 
 
 def why_not() -> str:
-    """What a test says that needs failpoints and has none; "": it has them."""
+    """Return the skip reason for tests that need failpoints, or "" if failpoints are built."""
     if FAILING == ROOT:
         return ""
     if not (FAILING / plant.CORE).exists():
@@ -84,7 +90,7 @@ def why_not() -> str:
 
 
 def is_current(tree: Path) -> bool:
-    """Is the core there the one here, with all planted bugs?"""
+    """Return whether `tree` holds the current core with all mutant patches applied."""
     for here in (ROOT / plant.CORE).rglob("*.p[yx][xd]"):
         patch = plant.patch_of(here.relative_to(ROOT))
         text = plant.planted(here.read_text(), patch) if patch else here.read_text()

@@ -5,9 +5,9 @@
         assert cluster.put(leader, "k", "v").status == 200
         cluster.kill(leader)
 
-Decides how nodes are configured, started, awaited and ended. It knows a node only by what a user
-sees: its configuration file, its ports and its process. Nodes are numbered by id, from 1. Every
-wait has a deadline; a failure inside the `with` prints the end of each node's log.
+Nodes are controlled as a user would control them, through their configuration files, ports and
+processes. Node IDs start at 1. Every wait has a deadline. A failure inside the `with` block prints
+the end of each node's log.
 """
 
 import http.client
@@ -32,15 +32,15 @@ from urllib.parse import quote
 
 ROOT = Path(__file__).resolve().parents[2]
 POLL_S = 0.01
-START_S = 15.0          # importing Python on a busy machine, then an election
+START_S = 15.0          # Python startup on a busy machine, plus an election
 STOP_S = 10.0
-CONTEXTS: dict[int, ssl.SSLContext] = {}        # of ports that speak TLS only
-LOG_LINES = 40          # of each node, shown when a test fails
+CONTEXTS: dict[int, ssl.SSLContext] = {}        # by port, for ports that require TLS
+LOG_LINES = 40          # printed per node when a test fails
 T = TypeVar("T")
 
 
 def eventually(what: str, probe: Callable[[], T], seconds: float) -> T:
-    """Polls until `probe` returns something true, and returns it."""
+    """Poll until `probe` returns a true value, and return that value."""
     deadline = time.monotonic() + seconds
     while not (value := probe()):
         if time.monotonic() > deadline:
@@ -51,7 +51,7 @@ def eventually(what: str, probe: Callable[[], T], seconds: float) -> T:
 
 @dataclass(frozen=True)
 class Answer:
-    """One HTTP response. `status` is 0 where the connection was refused or broke."""
+    """An HTTP response. `status` is 0 if the connection was refused or lost."""
 
     status: int
     headers: Mapping[str, str] = field(default_factory=dict)
@@ -70,7 +70,7 @@ def request(
     headers: Mapping[str, str] | None = None,
     timeout: float = 10.0,
 ) -> Answer:
-    """One request on a connection of its own; a broken connection is an answer too."""
+    """Send one request on a new connection. Connection errors return status 0."""
     connection = (
         http.client.HTTPSConnection("127.0.0.1", port, timeout=timeout, context=CONTEXTS[port])
         if port in CONTEXTS else http.client.HTTPConnection("127.0.0.1", port, timeout=timeout))
@@ -102,8 +102,10 @@ _taken: set[int] = set()
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports below the ephemeral range, so that no outgoing connection takes one while its node
-    is down, and never the same twice in one process, nor in another that tests beside it."""
+    """Return free ports, never the same one twice within or across xdist workers.
+
+    They are below the ephemeral range, so no outgoing connection takes one while a node is down.
+    """
     found: list[int] = []
     worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
     workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
@@ -122,7 +124,7 @@ def free_ports(count: int) -> list[int]:
 
 
 def toml(value: object) -> str:
-    """A TOML value; nested tables inline. JSON's scalars are TOML's too."""
+    """Format a value as TOML with inline tables. JSON scalars are valid TOML."""
     if isinstance(value, Mapping):
         return "{ " + ", ".join(f"{k} = {toml(v)}" for k, v in value.items()) + " }"
     if isinstance(value, list):
@@ -131,7 +133,7 @@ def toml(value: object) -> str:
 
 
 def shipped_with(settings: Mapping[str, object]) -> str:
-    """The shipped configuration with other values, each named by its dotted path."""
+    """Return the shipped configuration with overrides, which are keyed by dotted path."""
     config = tomllib.loads((ROOT / "config" / "n1.toml").read_text())
     for path, value in settings.items():
         *sections, key = path.split(".")
@@ -152,7 +154,7 @@ class Node:
     raft: int
     directory: Path
     process: "subprocess.Popen[bytes] | None" = None
-    joins: bool = False         # it is taken in, and founds no cluster
+    joins: bool = False         # joins an existing cluster instead of forming one
 
     @property
     def config(self) -> Path:
@@ -172,7 +174,7 @@ class Node:
 
 
 class Cluster:
-    """`n` nodes under `root`. `settings` go into each file: {"http.request_timeout_ms": 500}."""
+    """`n` nodes under `root`. `settings` apply to each: {"http.request_timeout_ms": 500}."""
 
     def __init__(
         self,
@@ -196,7 +198,7 @@ class Cluster:
         return node
 
     def _write_config(self, node: Node, founders: Iterable[Node], *others: Node) -> None:
-        """Of a node that forms the cluster, or is to join it."""
+        """Write the node's configuration, listing `founders` as voters and `others` as learners."""
         named = [(n, 1) for n in founders] + [(n, 4) for n in others]
         node.config.write_text(shipped_with({
             "cluster.node_id": node.id,
@@ -211,8 +213,10 @@ class Cluster:
         }))
 
     def encrypt(self, certs: Path, *, mixed: bool = False, **more: object) -> None:
-        """From its next start on each node speaks TLS, and has these settings: access__required.
-        Its certificate is certs/nID.crt."""
+        """Enable TLS from each node's next start, with the certificate certs/nID.crt.
+
+        `more` holds further settings, with `__` for a dot: `access__required=True`.
+        """
         more_settings = {name.replace("__", "."): value for name, value in more.items()}
         kept = self.settings
         for node in self.nodes.values():
@@ -229,7 +233,7 @@ class Cluster:
         self.settings = kept
 
     def join(self, i: int) -> Node:
-        """The files of a node that is to be taken in, or again; it is not started."""
+        """Write the configuration for node i to join or rejoin the cluster. Does not start it."""
         founders = [node for node in self.nodes.values() if node.id != i]
         node = self.nodes[i] if i in self.nodes else self._make(i)
         node.joins = True
@@ -258,7 +262,7 @@ class Cluster:
         self.stop()
 
     def spawn(self, i: int) -> "subprocess.Popen[bytes]":
-        """A process on node i's configuration, its output in node i's log."""
+        """Start a process with node i's configuration, appending its output to the node's log."""
         node = self.nodes[i]
         environment = {k: v for k, v in os.environ.items() if not k.startswith("DENGINE__")}
         environment["PYTHONPATH"] = str(ROOT)
@@ -270,13 +274,13 @@ class Cluster:
             )
 
     def start(self, *ids: int) -> None:
-        """Starts each node and waits until its health port answers."""
+        """Start the nodes and wait until their health ports respond."""
         for i in ids:
-            assert not self.nodes[i].alive, f"node {i} runs already"
+            assert not self.nodes[i].alive, f"node {i} is already running"
             self.nodes[i].process = self.spawn(i)
         for i in ids:
             probe = partial(self._started, i)
-            assert eventually(f"node {i} starts", probe, START_S) == "up", f"node {i} ended"
+            assert eventually(f"node {i} starts", probe, START_S) == "up", f"node {i} exited"
 
     restart = start
 
@@ -286,7 +290,7 @@ class Cluster:
         return "up" if self.health(i) else ""
 
     def kill(self, *ids: int) -> None:
-        """kill -9 of each, all at once, then waits for their ends."""
+        """Send SIGKILL to all the given nodes, then wait for them to exit."""
         for i in ids:
             process = self.nodes[i].process
             assert process is not None
@@ -295,7 +299,7 @@ class Cluster:
             self._reap(i)
 
     def terminate(self, i: int) -> int:
-        """SIGTERM; returns the exit code."""
+        """Send SIGTERM and return the exit status."""
         process = self.nodes[i].process
         assert process is not None
         process.terminate()
@@ -312,7 +316,7 @@ class Cluster:
             node.process = None
 
     def stop(self) -> None:
-        """Ends every process: SIGTERM first, SIGKILL for what does not obey in time."""
+        """Stop all nodes with SIGTERM, and kill those that do not exit in time."""
         running = [node.process for node in self.nodes.values() if node.process]
         for process in running:
             process.terminate()
@@ -325,7 +329,7 @@ class Cluster:
                 process.wait()
         for node in self.nodes.values():
             node.process = None
-            if node.log.exists():               # a debug build may have asserted something
+            if node.log.exists():               # look for failed assertions of a debug build
                 assert "AssertionError" not in node.log.read_text(errors="replace")
 
     def print_logs(self) -> None:
@@ -340,7 +344,7 @@ class Cluster:
         return [i for i, node in self.nodes.items() if node.alive]
 
     def check(self, i: int, path: str) -> int:
-        """The status of one path of node i's health port; 0: no answer."""
+        """Return the HTTP status of `path` on node i's health port, or 0 without a response."""
         return request(self.nodes[i].health, "GET", path, timeout=1.0).status
 
     def health(self, i: int) -> dict[str, Any] | None:
@@ -348,13 +352,13 @@ class Cluster:
         return answer.json if answer.status == 200 else None
 
     def metrics(self, i: int) -> dict[str, float]:
-        """What node i counts, by name: without labels, `dengine_` and `_total`."""
+        """Return node i's unlabelled metrics, named without `dengine_` and `_total`."""
         text = request(self.nodes[i].health, "GET", "/metrics").body.decode()
         found = re.findall(r"^dengine_(\w+?)(?:_total)? ([\d.e+-]+)$", text, re.M)
         return {name: float(value) for name, value in found}
 
     def leader(self) -> int | None:
-        """The node whose /primary is 200."""
+        """Return the node whose /primary returns 200, if any."""
         return next((i for i in self.alive() if self.check(i, "/primary") == 200), None)
 
     def wait_leader(self, seconds: float = START_S, other_than: Iterable[int] = ()) -> int:
@@ -367,7 +371,7 @@ class Cluster:
         return eventually("a leader", probe, seconds)  # type: ignore[return-value]
 
     def wait_caught_up(self, i: int, seconds: float = START_S) -> None:
-        """Until node i has applied what the leader had committed when this was called."""
+        """Wait until node i has applied everything that the leader has committed so far."""
         leader = self.health(self.wait_leader())
         assert leader is not None
         goal = leader["commit"]

@@ -1,4 +1,4 @@
-"""Engines in this process, for tests: loops with a limit, polls, three nodes with a leader."""
+"""Test helpers for in-process engines: a runner with a timeout, polling, and a 3-node cluster."""
 
 import asyncio
 import contextlib
@@ -18,7 +18,7 @@ Loop = Any  # "own" or "current"
 
 
 def run(main: Coroutine[Any, Any, T], uv: bool = True) -> T:
-    """In a new loop, with a limit; fails if a task is left behind or an error went unseen."""
+    """Run `main` in a new loop with a timeout. Fail on leaked tasks and unhandled exceptions."""
     unseen: list[dict[str, Any]] = []
 
     async def bounded() -> T:
@@ -45,15 +45,17 @@ async def until(what: str, probe: Callable[[], Any]) -> Any:
 async def three(root: Path, loop: Loop = "own", *, health: bool = False,
                 machines: Callable[[], Any] = lambda: None,
                 **settings: object) -> AsyncIterator[list[Engine]]:
-    """Three engines in this process, with a leader that all know; closed at the end. `health`: each
-    has the health port that its file names."""
+    """Yield three in-process engines once all know the leader, and close them afterwards.
+
+    With `health`, each engine listens on the health port in its configuration file.
+    """
     names = {name.replace("__", "."): value for name, value in settings.items()}
     engines = [Engine.open(node.config, loop=loop, health_port=node.health if health else None,
                            machines=machines())
                for node in Cluster(root, settings=names).nodes.values()]
     await asyncio.gather(*[e.start() for e in engines])
     try:
-        await until("a leader that all know",
+        await until("all nodes know the leader",
                     lambda: leader_of(engines) and all(e.leader for e in engines))
         yield engines
     finally:
@@ -61,7 +63,7 @@ async def three(root: Path, loop: Loop = "own", *, health: bool = False,
 
 
 def leader_of(engines: list[Engine]) -> Engine | None:
-    """The one that leads under a lease, while none names another one."""
+    """Return the engine that holds the leader lease, unless another reports a different leader."""
     for engine in engines:
         if engine.is_leader and all(e.leader in (engine.leader, None) for e in engines):
             return engine

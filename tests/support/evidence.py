@@ -1,4 +1,4 @@
-"""Files of evidence: which commit a campaign belongs to, and how a file is kept."""
+"""Reads and writes evidence files, which record campaign results by commit."""
 from __future__ import annotations
 
 import json
@@ -12,25 +12,25 @@ GIT_S = 10.0
 
 
 def commit(*paths: str) -> str:
-    """The last commit that touched these paths, abbreviated; "" outside a repository."""
+    """Return the short hash of the last commit to these paths, or "" outside a repository."""
     done = subprocess.run(["git", "log", "-1", "--format=%h", "--", *paths], cwd=ROOT, text=True,
                           capture_output=True, timeout=GIT_S, check=False)
     return done.stdout.strip()
 
 
 def core() -> str:
-    """The last commit that touched the core: totals of evidence count from it."""
+    """Return the last commit that changed the core. Totals are accumulated per such commit."""
     return commit("dengine/_core", ":!*.pyi")
 
 
 def load(file: Path) -> dict[str, Any]:
-    """What a file of evidence holds; no campaign yet where there is none."""
+    """Return the contents of an evidence file, or no campaigns if it does not exist."""
     data: dict[str, Any] = json.loads(file.read_text()) if file.exists() else {"campaigns": []}
     return data
 
 
 def save(file: Path, data: dict[str, Any]) -> None:
-    """The whole file or nothing: campaigns are interrupted."""
+    """Replace the file atomically, because campaigns may be interrupted."""
     file.parent.mkdir(parents=True, exist_ok=True)
     new = file.with_suffix(".new")
     new.write_text(json.dumps(data, indent=1) + "\n")
@@ -38,7 +38,7 @@ def save(file: Path, data: dict[str, Any]) -> None:
 
 
 def add(file: Path, head: dict[str, Any], seed: int, totals: dict[str, Any]) -> None:
-    """Adds one run to the campaign of this core and head in the file. Ranges of seeds grow."""
+    """Add a run's seed and totals to the campaign that matches the current core and `head`."""
     data, head = load(file), {"core": core(), **head}
     campaign = next((c for c in data["campaigns"]
                      if all(c.get(k) == v for k, v in head.items())), None)
@@ -52,7 +52,7 @@ def add(file: Path, head: dict[str, Any], seed: int, totals: dict[str, Any]) -> 
 
 
 def note(file: Path | None, result: dict[str, Any]) -> None:
-    """Prints a result that stands for itself, and keeps it where there is a file."""
+    """Print a standalone result, and append it to `file` if one is given."""
     for name, value in result.items():
         print(f"{name:24} {value}")
     if file:
@@ -62,7 +62,7 @@ def note(file: Path | None, result: dict[str, Any]) -> None:
 
 
 def merged(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
-    """The sum of two totals."""
+    """Combine two totals: the maximum of `longest*` fields and the sum of all others."""
     result = dict(old)
     for name, value in new.items():
         if name not in old:

@@ -1,4 +1,4 @@
-"""A small HTTP server that answers as a node does, or as a test wants."""
+"""A small HTTP server that imitates a node, with a hook for scripted failures."""
 
 import base64
 import json
@@ -12,7 +12,7 @@ from urllib.parse import parse_qsl, unquote_to_bytes
 
 
 class Peer(ThreadingHTTPServer):
-    """Holds one store. `fail` may answer a request, or drop it, in the store's place."""
+    """Serves an in-memory store. If `fail` returns True, it has handled or dropped the request."""
 
     daemon_threads = False
 
@@ -23,21 +23,21 @@ class Peer(ThreadingHTTPServer):
         self.revision = 0
         self.health: dict[str, object] = {}
         self.requests: list[str] = []
-        self.keys: list[str | None] = []        # their Idempotency-Keys
-        self.overview: dict[str, object] = {}   # /admin/status; an older node has none
+        self.keys: list[str | None] = []        # the Idempotency-Key of each request
+        self.overview: dict[str, object] = {}   # /admin/status, which older nodes lack
         self.fail: Callable[[Handler], bool] = lambda _: False
-        self.page = 2                           # items of one answer
+        self.page = 2                           # items per page
 
-    def handle_error(self, *who: Any) -> None:
-        """Clients that give up are no news."""
+    def handle_error(self, *args: Any) -> None:
+        """Ignore clients that disconnect."""
         if not isinstance(sys.exc_info()[1], ConnectionError):
-            super().handle_error(*who)
+            super().handle_error(*args)
 
 
 class Handler(BaseHTTPRequestHandler):
     server: Peer
     protocol_version = "HTTP/1.1"
-    disable_nagle_algorithm = True              # head and body are written apart
+    disable_nagle_algorithm = True              # headers and body are separate writes
 
     def answer(self, status: int, body: bytes, **headers: str) -> None:
         self.send_response(status)
@@ -57,8 +57,8 @@ class Handler(BaseHTTPRequestHandler):
         if peer.fail(self):
             return
         if self.path in ("/health", "/admin/status"):
-            said = peer.health if self.path == "/health" else peer.overview
-            self.answer(200 if said else 404, json.dumps(said).encode())
+            result = peer.health if self.path == "/health" else peer.overview
+            self.answer(200 if result else 404, json.dumps(result).encode())
             return
         path, _, query = self.path.partition("?")
         if path == "/kv" and self.command == "GET":
@@ -82,35 +82,35 @@ class Handler(BaseHTTPRequestHandler):
         outcome = {"revision": peer.revision, "deleted": int(revision > 0)}
         self.answer(200, json.dumps(outcome).encode(), Dengine_Revision=str(peer.revision))
 
-    def range(self, asked: dict[str, str]) -> None:
-        """A page, a count, or all as lines, each in a chunk of its own; the last has the revision.
-        """
-        peer, bound = self.server, {name: text.encode("latin-1") for name, text in asked.items()}
+    def range(self, params: dict[str, str]) -> None:
+        """Send a page, a count, or one NDJSON chunk per item followed by the revision."""
+        peer, bound = self.server, {name: text.encode("latin-1") for name, text in params.items()}
         keys = [key for key in sorted(peer.store) if key.startswith(bound.get("prefix", b""))
-                and key >= bound.get("start", b"") and (not asked.get("end") or key < bound["end"])]
-        keys = keys[::-1 if asked.get("reverse") else 1][:int(asked.get("limit", len(keys)))]
+                and key >= bound.get("start", b"")
+                and (not params.get("end") or key < bound["end"])]
+        keys = keys[::-1 if params.get("reverse") else 1][:int(params.get("limit", len(keys)))]
         items = [as_json("key", key) | {"revision": peer.store[key][1]}
-                 | ({} if asked.get("keys") else as_json("value", peer.store[key][0]))
+                 | ({} if params.get("keys") else as_json("value", peer.store[key][0]))
                  for key in keys]
-        said: dict[str, object] = {"revision": peer.revision}
+        result: dict[str, object] = {"revision": peer.revision}
         if self.headers["Accept"] == "application/x-ndjson":
             self.send_response(200)
             self.send_header("Dengine-Revision", str(peer.revision))
             self.send_header("Transfer-Encoding", "chunked")
             self.end_headers()
-            for line in [*items, said]:
+            for line in [*items, result]:
                 text = json.dumps(line).encode() + b"\n"
                 self.wfile.write(b"%x\r\n%b\r\n" % (len(text), text))
             self.wfile.write(b"0\r\n\r\n")
             return
-        if asked.get("count"):
-            said["count"] = len(keys)
+        if params.get("count"):
+            result["count"] = len(keys)
         else:
-            said["items"] = items[:peer.page]
+            result["items"] = items[:peer.page]
             if left := keys[peer.page:]:
-                after = keys[peer.page - 1] if asked.get("reverse") else left[0]
-                said |= as_json("next", after)
-        self.answer(200, json.dumps(said).encode(), Dengine_Revision=str(peer.revision))
+                after = keys[peer.page - 1] if params.get("reverse") else left[0]
+                result |= as_json("next", after)
+        self.answer(200, json.dumps(result).encode(), Dengine_Revision=str(peer.revision))
 
     do_GET = do_PUT = do_DELETE = do_POST = do
 

@@ -1,4 +1,4 @@
-"""Children of a test: Python programs and forks, always awaited."""
+"""Helpers that run Python programs and forks as child processes, and always reap them."""
 
 import os
 import signal
@@ -14,14 +14,14 @@ WAIT_S = 20.0
 
 
 def child(code: str, *arguments: object, **more: Any) -> "subprocess.Popen[bytes]":
-    """A Python process that runs `code` with these in sys.argv[1:]."""
+    """Start a Python process that runs `code` with `arguments` in sys.argv[1:]."""
     environment = {**os.environ, "PYTHONPATH": str(ROOT)}
     return subprocess.Popen([sys.executable, "-c", code, *map(str, arguments)], env=environment,
                             stdout=subprocess.PIPE, stderr=subprocess.PIPE, **more)
 
 
 def finish(process: "subprocess.Popen[bytes]") -> tuple[int, str, str]:
-    """Its exit status and what it said."""
+    """Wait for the process and return its exit status, stdout and stderr."""
     try:
         out, err = process.communicate(timeout=WAIT_S)
     finally:
@@ -31,7 +31,7 @@ def finish(process: "subprocess.Popen[bytes]") -> tuple[int, str, str]:
 
 @contextmanager
 def waiting_fork() -> Iterator[None]:
-    """A forked child that runs, and does nothing until the end of the block."""
+    """Keep an idle forked child alive until the end of the block."""
     reader, writer = os.pipe()
     pid = os.fork()
     if pid == 0:
@@ -49,7 +49,7 @@ def waiting_fork() -> Iterator[None]:
 
 
 def in_fork(check: Callable[[], None]) -> None:
-    """Runs `check` in a forked child; fails with what it raised."""
+    """Run `check` in a forked child, and fail if it raises or hangs."""
     reader, writer = os.pipe()
     pid = os.fork()
     if pid == 0:
@@ -62,7 +62,7 @@ def in_fork(check: Callable[[], None]) -> None:
             os._exit(0)
     os.close(writer)
     with os.fdopen(reader, "rb") as pipe:
-        said = pipe.read()
+        output = pipe.read()
     _, status = os.waitpid(pid, 0)
-    assert not said, said.decode()
-    assert status == 0, "it hung"
+    assert not output, output.decode()
+    assert status == 0, "the child hung or crashed"

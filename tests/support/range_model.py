@@ -1,4 +1,4 @@
-"""What a range of a dict is, in plain Python, and ranges at random whose bounds meet its keys."""
+"""A reference model of range reads on a dict, and random ranges whose bounds hit its keys."""
 from __future__ import annotations
 
 import random
@@ -6,7 +6,7 @@ from typing import Any
 
 Pairs = list[tuple[bytes, bytes]]
 
-# Keys that meet: prefixes of each other, the lowest and the highest bytes, text and none.
+# Keys built from these are often prefixes of each other, and include 0x00, 0xff and invalid UTF-8.
 PARTS = [b"a", b"b", b"/", b"\0", b"\xff", "ü".encode(), b"\xc3"]
 
 
@@ -19,7 +19,7 @@ def content(rng: random.Random, keys: int = 200) -> dict[bytes, bytes]:
 
 
 def arguments(rng: random.Random) -> dict[str, Any]:
-    """Of `items`, each of them often left out."""
+    """Return random arguments for `items`. Each is often omitted."""
     found: dict[str, Any] = {name: key(rng) for name in ("prefix", "start", "end")
                              if rng.random() < 0.4}
     if rng.random() < 0.4:
@@ -31,12 +31,12 @@ def arguments(rng: random.Random) -> dict[str, Any]:
 
 def select(of: dict[bytes, bytes], prefix: bytes = b"", start: bytes = b"", end: bytes = b"",
            limit: int | None = None, reverse: bool = False) -> Pairs:
-    """What `items` has to give."""
+    """Return the expected result of `items`."""
     found = [(key, value) for key, value in of.items()
              if key.startswith(prefix) and key >= start and (not end or key < end)]
     return sorted(found, reverse=reverse)[:limit]
 
 
-def after(page: Any, asked: dict[str, Any]) -> dict[str, Any]:
-    """The arguments of the next page."""
-    return {**asked, "end" if asked.get("reverse") else "start": page}
+def after(page: Any, params: dict[str, Any]) -> dict[str, Any]:
+    """Return the arguments that fetch the next page."""
+    return {**params, "end" if params.get("reverse") else "start": page}

@@ -1,4 +1,4 @@
-"""Runs a Python program on a small file system of its own."""
+"""Runs a Python program on a small private file system."""
 import os
 import subprocess
 import sys
@@ -16,8 +16,10 @@ needs_mounts = pytest.mark.skipif(bool(WHY_NOT) and not os.environ.get("DENGINE_
 
 
 def run_on_volume(folder: Path, kind: str, megabytes: int, program: str, *arguments: str) -> str:
-    """Returns what the program prints. Its first argument is the volume, whose mount ends with
-    the program's namespace."""
+    """Run the program with the volume's path as its first argument, and return its output.
+
+    The volume is mounted in the program's own namespace and disappears with it.
+    """
     volume, image = folder / "volume", folder / "image"
     volume.mkdir()
     if kind == "tmpfs":

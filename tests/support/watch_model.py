@@ -1,4 +1,4 @@
-"""What watchers are to be given, worked out in plain Python from the writes that were made."""
+"""A reference model that computes the expected watch events from a sequence of writes."""
 from __future__ import annotations
 
 import random
@@ -10,7 +10,7 @@ LETTERS = "ab/\xff"
 
 
 class Model:
-    """Every state that a store had, by its revision."""
+    """Every past state of a store, indexed by revision."""
 
     def __init__(self) -> None:
         self.states: list[dict[bytes, bytes]] = [{}]
@@ -21,7 +21,7 @@ class Model:
         return len(self.states) - 1
 
     def change(self, rng: random.Random) -> list[tuple[bytes, bytes | None]]:
-        """Some changes that are made at one revision; what changes nothing takes none."""
+        """Apply and return a random batch. A batch that changes nothing takes no revision."""
         changes = [(key_of(rng), rng.choice([None, b"", b"v" * rng.randrange(99)]))
                    for _ in range(rng.choice([1, 1, 1, 3, 30]))]
         state, touched = dict(self.states[-1]), dict[bytes, None]()
@@ -42,19 +42,19 @@ def key_of(rng: random.Random) -> bytes:
 
 
 def arguments(rng: random.Random) -> dict[str, Any]:
-    """Of `watch`."""
-    asked: dict[str, Any] = {"previous": rng.random() < 0.5}
+    """Return random arguments for `watch`."""
+    params: dict[str, Any] = {"previous": rng.random() < 0.5}
     if rng.random() < 0.3:
-        return {**asked, "key": key_of(rng)}
+        return {**params, "key": key_of(rng)}
     for name in ("prefix", "start", "end"):
         if rng.random() < 0.4:
-            asked[name] = key_of(rng)[:rng.randrange(4)]
-    return asked
+            params[name] = key_of(rng)[:rng.randrange(4)]
+    return params
 
 
 def fitting(model: Model, since: int, previous: bool = False, key: bytes | None = None,
             prefix: bytes = b"", start: bytes = b"", end: bytes = b"") -> list[Event]:
-    """All events after that revision."""
+    """Return the events that a watch with these arguments should deliver after `since`."""
     events = []
     for revision in range(since + 1, model.revision + 1):
         before, after = model.states[revision - 1:revision + 1]

@@ -1,11 +1,11 @@
-"""Torture on real processes: power cuts, kill -9, damaged files, failing disks; a campaign of runs.
+"""Runs a durability campaign on real processes: power cuts, kill -9, damaged files, failing disks.
 
-    python -m tests.torture --minutes 60            seeds 1, 2, ... of each kind in turns
+    python -m tests.torture --minutes 60            seeds 1, 2, ... of each kind in rotation
     python -m tests.torture cuts --only "MemFirst, all" --from 10 --runs 2
 
-It decides how many runs there are and what is left of them; what failed is kept under logs/torture.
-Power cuts need root, namespaces and loop devices; without them the rest is done, and it says so.
-Status: 0 all passed, 1 violations, 2 nothing was struck.
+Failed runs are kept under logs/torture. Power cuts need root, namespaces and loop devices, and are
+skipped with a notice otherwise.
+Exit status: 0 without violations, 1 with violations, 2 if no fault took effect.
 """
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from collections.abc import Iterator
 from dataclasses import asdict
 from pathlib import Path
 
-from tests.chaos.ground import go_inside, missing, obey_signals, scratch
+from tests.chaos.ground import enter_namespaces, missing, obey_signals, scratch
 from tests.chaos.net import Network
 from tests.support.builds import FAILING, ROOT, build_apart
 from tests.support.evidence import add, merged
@@ -31,12 +31,12 @@ from tests.torture.run import Run, Verdict
 
 PREFIX = "dengine-torture-"
 KEPT = ROOT / "logs" / "torture"
-# What there is, by the first word of a command; blows in a run.
+# Command-line group -> kind -> default number of faults per run.
 KINDS = {"cuts": cuts.KINDS, "kills": {"kills": 25},
          "repairs": {"repairs": 10, "only holder": 5},
          "disks": {"failed sync": 10, "stalled disk": 10, "full disk": 10}}
-STRATEGIES = ("DiskFirst", "MemFirst")      # by the seed, where the kind does not say it
-BOUND_S = 900.0             # of a run
+STRATEGIES = ("DiskFirst", "MemFirst")      # chosen by the seed, unless the kind names one
+RUN_TIMEOUT_S = 900.0             # timeout of a run
 
 
 def arguments() -> argparse.Namespace:
@@ -44,31 +44,31 @@ def arguments() -> argparse.Namespace:
                                      formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("what", nargs="*", default=[*KINDS], help=", ".join(KINDS))
     kinds = [kind for of in KINDS.values() for kind in of]
-    parser.add_argument("--only", choices=kinds, help="one kind")
-    parser.add_argument("--minutes", type=float, help="begin no run after this time")
-    parser.add_argument("--runs", type=int, help="at most so many")
+    parser.add_argument("--only", choices=kinds, help="run only this kind")
+    parser.add_argument("--minutes", type=float, help="start no new run after this time")
+    parser.add_argument("--runs", type=int, help="maximum number of runs")
     parser.add_argument("--from", type=int, default=1, dest="first", help="the first seed")
-    parser.add_argument("--blows", type=int, help="in each run")
-    parser.add_argument("--evidence", type=Path, help="a file that the totals are added to")
-    parser.add_argument("--results", type=Path, help="a file for the verdicts, as JSON")
-    chosen = parser.parse_args()
-    if unknown := set(chosen.what) - set(KINDS):
-        parser.error(f"no such torture: {', '.join(sorted(unknown))}")
-    chosen.what = [w for w in chosen.what if chosen.only is None or chosen.only in KINDS[w]]
-    if not chosen.what:
-        parser.error(f"no {chosen.only} among what was named")
-    if chosen.minutes is None:
-        chosen.runs = chosen.runs or 1
-    if "cuts" in chosen.what and (why := missing()):
-        print(f"{why}: without namespaces and mounts, no power cuts")
-        chosen.what.remove("cuts")
-    return chosen
+    parser.add_argument("--blows", type=int, help="number of faults per run")
+    parser.add_argument("--evidence", type=Path, help="add the totals to this file")
+    parser.add_argument("--results", type=Path, help="write the verdicts to this JSON file")
+    options = parser.parse_args()
+    if unknown := set(options.what) - set(KINDS):
+        parser.error(f"unknown group: {', '.join(sorted(unknown))}")
+    options.what = [w for w in options.what if options.only is None or options.only in KINDS[w]]
+    if not options.what:
+        parser.error(f"{options.only} is not in the selected groups")
+    if options.minutes is None:
+        options.runs = options.runs or 1
+    if "cuts" in options.what and (why := missing()):
+        print(f"{why}: skipping power cuts, which need namespaces and mounts")
+        options.what.remove("cuts")
+    return options
 
 
-def runs(chosen: argparse.Namespace) -> Iterator[tuple[int, str]]:
-    """(seed, kind) of each run, for ever."""
-    kinds = [k for what in chosen.what for k in KINDS[what] if chosen.only in (None, k)]
-    return ((seed, kind) for seed in itertools.count(chosen.first) for kind in kinds)
+def runs(options: argparse.Namespace) -> Iterator[tuple[int, str]]:
+    """Return an endless sequence of (seed, kind)."""
+    kinds = [k for what in options.what for k in KINDS[what] if options.only in (None, k)]
+    return ((seed, kind) for seed in itertools.count(options.first) for kind in kinds)
 
 
 def make(kind: str, seed: int, root: Path, network: Network | None) -> Run:
@@ -81,8 +81,8 @@ def make(kind: str, seed: int, root: Path, network: Network | None) -> Run:
     return of[kind](kind, seed, STRATEGIES[seed % 2], root, None)
 
 
-def one(kind: str, seed: int, root: Path, blows: int | None) -> Verdict:
-    """One run from its seed; a machine that refuses makes all of it void."""
+def run_seed(kind: str, seed: int, root: Path, blows: int | None) -> Verdict:
+    """Execute one run. An error in the test environment makes all its faults void."""
     verdict = Verdict(kind, seed, str(root))
     network = run = None
     count = blows or next(of[kind] for of in KINDS.values() if kind in of)
@@ -91,7 +91,7 @@ def one(kind: str, seed: int, root: Path, blows: int | None) -> Verdict:
         run = make(kind, seed, root, network)
 
         async def bounded() -> Verdict:
-            async with asyncio.timeout(BOUND_S):
+            async with asyncio.timeout(RUN_TIMEOUT_S):
                 return await run.go(count)
 
         verdict = asyncio.run(bounded())
@@ -111,16 +111,16 @@ def one(kind: str, seed: int, root: Path, blows: int | None) -> Verdict:
 def total(verdicts: list[Verdict]) -> dict[str, object]:
     sums: dict[str, object] = {}
     for v in verdicts:
-        said = {k: n for k, n in asdict(v).items() if k not in ("kind", "seed", "directory")}
-        said["violations"] = len(v.violations)
-        sums = merged(sums, {"runs": 1, **said})
+        fields = {k: n for k, n in asdict(v).items() if k not in ("kind", "seed", "directory")}
+        fields["violations"] = len(v.violations)
+        sums = merged(sums, {"runs": 1, **fields})
     return sums
 
 
 def line(v: Verdict) -> str:
     state = "FAILED" if v.violations else "passed" if v.blows else "void"
-    return (f"{v.kind:15} seed {v.seed:4d}  {state}  {v.blows:3d} blows, {v.void} void  "
-            f"{v.acknowledged:6d} acknowledged  lost {v.lost}  given up {v.given_up}, "
+    return (f"{v.kind:15} seed {v.seed:4d}  {state}  {v.blows:3d} faults, {v.void} void  "
+            f"{v.acknowledged:6d} acknowledged  lost {v.lost}  allowed losses {v.given_up}, "
             f"{v.longest_loss_ms} ms  back in {v.longest_back_ms / 1000:.1f} s  {v.seconds:.0f} s")
 
 
@@ -135,15 +135,15 @@ def table(verdicts: list[Verdict]) -> str:
     return "\n".join(rows)
 
 
-def campaign(chosen: argparse.Namespace, directory: Path, verdicts: list[Verdict]) -> None:
+def campaign(options: argparse.Namespace, directory: Path, verdicts: list[Verdict]) -> None:
     begun = time.monotonic()
-    for seed, kind in runs(chosen):
-        if (len(verdicts) == chosen.runs if chosen.runs is not None
-                else time.monotonic() - begun > 60 * chosen.minutes):
+    for seed, kind in runs(options):
+        if (len(verdicts) == options.runs if options.runs is not None
+            else time.monotonic() - begun > 60 * options.minutes):
             break
         root = directory / f"{kind.replace(',', '').replace(' ', '-')}-{seed}"
         root.mkdir()
-        verdict = one(kind, seed, root, chosen.blows)
+        verdict = run_seed(kind, seed, root, options.blows)
         verdicts.append(verdict)
         print(line(verdict), flush=True)
         for text in verdict.violations:
@@ -154,26 +154,26 @@ def campaign(chosen: argparse.Namespace, directory: Path, verdicts: list[Verdict
             subprocess.run(["cp", "-r", "--sparse=always", str(root), str(target)], check=True,
                            timeout=120.0)
             print(f"    kept: {target}", flush=True)
-        if chosen.evidence:
-            add(chosen.evidence, {"kind": kind}, seed, total([verdict]))
+        if options.evidence:
+            add(options.evidence, {"kind": kind}, seed, total([verdict]))
         shutil.rmtree(root, ignore_errors=True)
 
 
 def main() -> int:
-    chosen = arguments()
-    if "cuts" in chosen.what:
-        go_inside("tests.torture")
-    if "kills" in chosen.what:
+    options = arguments()
+    if "cuts" in options.what:
+        enter_namespaces("tests.torture")
+    if "kills" in options.what:
         build_apart(FAILING)
     obey_signals()
     verdicts: list[Verdict] = []
     try:
         with scratch(PREFIX) as directory:
-            campaign(chosen, directory, verdicts)
+            campaign(options, directory, verdicts)
     except KeyboardInterrupt:
         print("interrupted")
-    if chosen.results:
-        chosen.results.write_text(json.dumps([asdict(v) for v in verdicts], indent=1))
+    if options.results:
+        options.results.write_text(json.dumps([asdict(v) for v in verdicts], indent=1))
     print(table(verdicts), flush=True)
     if any(v.violations for v in verdicts):
         return 1

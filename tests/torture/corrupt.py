@@ -1,11 +1,11 @@
-"""Every small damage to a small data directory: what the real start and `dengine check` make of it.
+"""Exhaustively damages small data directories and checks startup and `dengine check` on each.
 
     python -m tests.torture.corrupt [--short] [--only NAME,…] [--workers N] [--evidence FILE]
 
-For each directory: every bit flipped, every truncation of every file, bytes and blocks added to it,
-every 512-byte block zeroed, every file removed, every file emptied. Each case runs `check`, then
-the start of a node alone: it opens, leads and applies, on a disk in memory. Exit status 1: a case
-that is silent, a crash, or one in which `check` and the start disagree.
+In each directory, every bit is flipped, every 512-byte block is zeroed, and every file is truncated
+to every length, extended, removed and emptied. Each case runs `check` and then starts a single node
+on an in-memory disk until it has applied its log. The exit status is 1 on silent data loss, on a
+crash, or if `check` and startup disagree.
 """
 from __future__ import annotations
 
@@ -36,13 +36,16 @@ VICTIMS: tuple[tuple[Strategy, str], ...] = (
     ("MemFirst", "closed"), ("MemFirst", "killed"), ("DiskFirst", "compacted"),
     ("DiskFirst", "saved"))
 M_TRIM_THRESHOLD, M_MMAP_THRESHOLD, KEPT = -1, -3, 32 << 20   # malloc.h; bytes
-SHORT_STEP = 509    # a prime: the short form takes one flip or length of so many
-EXAMPLES = 5    # kept of each kind of trouble
+SHORT_STEP = 509    # a prime; --short tests every nth bit and length
+EXAMPLES = 5    # cases reported per kind of failure
 REFUSALS = (CorruptionError, FormatError, StorageError)
 DAMAGES = ("bit", "truncated", "longer", "zeroed block", "removed", "emptied")
-# right: all is there · refused: by name, nothing changed · cut: only what nobody was told of ·
-# unproven: what somebody was told of, above the newest mark, and a note says so · silent: other
-# content without an error · crash: an error that is not the directory's
+# right:    all data is intact
+# refused:  startup raised a storage error and changed nothing
+# cut:      only unacknowledged entries were dropped
+# unproven: acknowledged entries above the sync watermark were dropped, with a warning
+# silent:   the content differs without an error
+# crash:    startup raised any other error
 OUTCOMES = ("right", "refused", "cut", "unproven", "silent", "crash")
 
 
@@ -51,7 +54,7 @@ class Damage:
     kind: str
     path: str
     at: int = 0         # bit, bytes or block
-    data: bytes | None = None   # what the file holds now; None: it is gone
+    data: bytes | None = None   # the damaged contents, or None if the file is removed
 
     def __str__(self) -> str:
         return f"{self.kind} {self.at} of {self.path.removeprefix(PATH + '/')}"
@@ -77,7 +80,7 @@ def damages(files: dict[str, bytes], step: int = 1) -> Iterator[Damage]:
 
 @dataclass
 class Table:
-    """What came of the cases, and those that need an explanation."""
+    """Counts of outcomes, and examples of failures."""
 
     cases: Counter[tuple[str, str, str]] = field(default_factory=Counter)
     trouble: dict[str, list[str]] = field(default_factory=dict)
@@ -117,17 +120,17 @@ class Table:
 
 
 class Bench:
-    """One victim on one disk."""
+    """Applies damage to one directory on a simulated disk."""
 
     def __init__(self, victim: Victim) -> None:
         self.victim = victim
         self.disk = Disk(1, CAPACITY)
-        self.disk.keep_no_memo()        # the files come from elsewhere: the boot id says enough
+        self.disk.keep_no_memo()        # the files are imported, so rely on the boot ID
         loaded(victim.files, self.disk)
         self.reader = reader_of(self.disk)
 
     def run(self, damage: Damage) -> tuple[str, Severity, str, str]:
-        """(outcome, what `check` says, how the two disagree, why) of one damage."""
+        """Return the outcome, the verdict of `check`, any disagreement between them, and why."""
         before = dict(self.victim.files)
         if damage.data is None:
             del before[damage.path]
@@ -138,7 +141,7 @@ class Bench:
         writes = self.disk.calls("write")
         checked = Verification(self.reader, PATH.encode()).verify(*names_of(self.disk)).verdict
         if self.disk.calls("write") != writes or self.disk.open_files:
-            raise AssertionError(f"{damage}: check wrote, or left a file open")
+            raise AssertionError(f"{damage}: check wrote to the disk or left a file open")
         started: Started | None = None
         try:
             started = start(self.disk, self.victim.setup, self.victim.records)
@@ -166,12 +169,12 @@ class Bench:
 
 
 def disagreement(outcome: str, checked: Severity) -> str:
-    """Between `dengine check` and the start of the same directory; "": none."""
+    """Describe how `dengine check` and startup disagree, or return "" if they agree."""
     refused = outcome in ("refused", "crash")
     if refused != (checked >= Severity.CORRUPT):
-        return f"the start: {outcome}, check: {checked.name.lower()}"
+        return f"startup: {outcome}, check: {checked.name.lower()}"
     if outcome in ("cut", "unproven") and checked != Severity.REPAIRABLE:
-        return f"the start: {outcome}, check: {checked.name.lower()}"
+        return f"startup: {outcome}, check: {checked.name.lower()}"
     return ""
 
 
@@ -186,7 +189,7 @@ def torture(victim: Victim, table: Table, step: int = 1) -> None:
         table.add(victim, damage, outcome, checked, disagrees, why)
 
 
-def shown(table: Table) -> str:
+def format_table(table: Table) -> str:
     header = ["file", "damage", *OUTCOMES]
     rows = [header, *table.rows(), ["all", "", *table.totals().values()]]
     return "\n".join(f"{row[0]:16} {row[1]:12} " + " ".join(f"{cell:>9}" for cell in row[2:])
@@ -194,8 +197,8 @@ def shown(table: Table) -> str:
 
 
 def work(name: str, step: int) -> Table:
-    """All damages of one directory."""
-    for what in (M_MMAP_THRESHOLD, M_TRIM_THRESHOLD):   # a disk is megabytes, and made per case
+    """Run all cases of one directory."""
+    for what in (M_MMAP_THRESHOLD, M_TRIM_THRESHOLD):   # each case allocates megabytes
         CDLL(None).mallopt(what, KEPT)
     strategy, how = next((s, h) for s, h in VICTIMS if f"{s}, {h}" == name)
     table = Table()
@@ -206,8 +209,8 @@ def work(name: str, step: int) -> Table:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
-    parser.add_argument("--short", action="store_true", help=f"one flip of {SHORT_STEP}")
-    parser.add_argument("--only", help="these directories, as DiskFirst-closed; by default all")
+    parser.add_argument("--short", action="store_true", help=f"flip one bit in {SHORT_STEP}")
+    parser.add_argument("--only", help="directories to test, such as DiskFirst-closed")
     parser.add_argument("--workers", type=int, default=2)
     parser.add_argument("--evidence", type=Path)
     options = parser.parse_args()
@@ -225,14 +228,14 @@ def main() -> int:
             whole.join(table)
             if options.evidence and not options.short:
                 keep(options.evidence, jobs[job], table)
-    print(shown(whole))
+    print(format_table(whole))
     for kind, cases in whole.trouble.items():
         print(f"\n{kind}", *cases, sep="\n    ")
     return 1 if whole.trouble else 0
 
 
 def keep(file: Path, directory: str, table: Table) -> None:
-    """One campaign of a directory is all there can be: it is exhaustive."""
+    """Replace the directory's previous campaign, since each campaign is exhaustive."""
     data = load(file)
     data["campaigns"] = [c for c in data["campaigns"] if c.get("directory") != directory]
     data["campaigns"].append({

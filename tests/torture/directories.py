@@ -1,9 +1,8 @@
-"""Small data directories of one node alone, as a real Store leaves them.
+"""Builds small single-node data directories with a real Store.
 
-*closed*: a clean stop, so that a mark proves all. *killed*: behind what the newest mark proves lie
-an entry that was acknowledged and is not yet proven, one that was written and acknowledged by
-nobody, and half of one. *started again*: a killed one that a Store opened, wrote to and closed, so
-that the torn half is dead.
+*closed*: stopped cleanly, so the sync watermark covers everything. *killed*: the watermark is
+followed by an acknowledged entry, an unacknowledged entry and a torn one. *started again*: a killed
+directory that was reopened, written to and closed, so the torn entry is obsolete.
 """
 from __future__ import annotations
 
@@ -24,15 +23,15 @@ from tests.sim.disk import Disk
 from tests.support.cluster import eventually
 from tests.torture.start import PATH, digests, records_of, start
 
-SEGMENT = 16 << 10      # bytes: one page of records behind header and marks
+SEGMENT = 16 << 10      # bytes: the header, the watermarks and one page of records
 VALUE = b"v" * 150
-CAPACITY = 4 << 20      # bytes of a file on a simulated disk: as large as the reserve
+CAPACITY = 4 << 20      # maximum file size on the simulated disk, enough for the reserve
 WAIT_S = 30.0
 
 
 @dataclass
 class Victim:
-    """A directory that will be damaged: its files by path, and what a start must find in it."""
+    """A directory to damage: its files by path, and what startup must recover from it."""
 
     name: str
     files: dict[str, bytes]
@@ -40,12 +39,12 @@ class Victim:
     records: list[bytes]
     digests: list[int]  # of the store after each number of records
     hard_state: tuple[int, int]  # term, vote
-    proven: int         # newest entry that a mark proves
-    acknowledged: int   # newest entry that somebody was told of
+    proven: int         # last entry that the sync watermark covers
+    acknowledged: int   # last acknowledged entry
 
     @cached_property
     def kinds(self) -> dict[str, str]:
-        """What each file is."""
+        """The kind of each file, by path."""
         used = sorted(p for p in self.files if p.endswith(".seg") and any(self.files[p]))
         kinds = dict.fromkeys(self.files, "prepared segment") | dict.fromkeys(used, "older segment")
         snapshots = sorted(p for p in self.files if p.endswith(".snap"))
@@ -55,7 +54,7 @@ class Victim:
 
 
 def small_store(path: Path, strategy: config.Strategy) -> Store:
-    """A real Store whose segments are smaller than a configuration allows."""
+    """Open a Store with smaller segments than the configuration normally allows."""
     settings = config.single(path, strategy=strategy)
     log = msgspec.structs.replace(settings.log, segment_bytes=SEGMENT)
     return Store(Directory(path), msgspec.structs.replace(settings, log=log))
@@ -67,14 +66,16 @@ def fill(store: Store, first: int, count: int) -> None:
 
 
 def contents(path: Path) -> dict[str, bytes]:
-    """`meta`, segments and snapshots, as they lie now: what kill -9 would leave. The reserve holds
-    nothing, and a start makes another."""
+    """Return `meta`, the segments and the snapshots as kill -9 would leave them.
+
+    The reserve is omitted, because it holds no data and startup recreates it.
+    """
     while True:
-        with contextlib.suppress(FileNotFoundError):    # a new segment gets its name meanwhile
-            return as_they_lie(path)
+        with contextlib.suppress(FileNotFoundError):    # a new segment may be renamed meanwhile
+            return read_files(path)
 
 
-def as_they_lie(path: Path) -> dict[str, bytes]:
+def read_files(path: Path) -> dict[str, bytes]:
     files = [path / "meta", *sorted(f for f in (path / "log").iterdir() if f.name != "reserve"),
              *sorted((path / "snapshot").iterdir())]
     return {f"{PATH}/{file.relative_to(path)}": file.read_bytes() for file in files}
@@ -87,11 +88,12 @@ def closed(path: Path, strategy: config.Strategy, puts: int) -> dict[str, bytes]
 
 
 def killed(path: Path, strategy: config.Strategy, puts: int) -> dict[str, bytes]:
-    """Marks of the moment when all was proven, records of three puts later, half of the last."""
+    """Combine the watermarks from before the last three puts with two and a half of those puts."""
     with small_store(path, strategy) as store:
         fill(store, 0, puts)
-        last = puts + 3     # behind the configuration, the switch and the first entry of the term
-        eventually("a mark proves all", lambda: scan_directory(str(path)).mark["index"] >= last, WAIT_S)
+        last = puts + 3     # after the configuration, the cluster version and the term's no-op
+        eventually("the watermark covers all entries",
+                   lambda: scan_directory(str(path)).mark["index"] >= last, WAIT_S)
         before = contents(path)
         fill(store, puts, 3)
         after = contents(path)
@@ -115,8 +117,10 @@ def started_again(path: Path, strategy: config.Strategy, puts: int) -> dict[str,
 
 
 def compacted(path: Path, strategy: config.Strategy, puts: int) -> dict[str, bytes]:
-    """Two snapshots and the log from the older one on, which begins within a segment. The files of
-    a time when the log was whole lie beside, in `whole`."""
+    """Return two snapshots and the log since the older one, which ends in mid-segment.
+
+    The files from before the compaction are saved in `WHOLE`.
+    """
     with small_store(path, strategy) as store:
         fill(store, 0, puts)
         whole = contents(path)
@@ -126,14 +130,14 @@ def compacted(path: Path, strategy: config.Strategy, puts: int) -> dict[str, byt
         fill(store, puts + 2, 2)
         eventually("the log is compacted", lambda: (store.driver.run(), status.report(
             store.driver)["first"] > 1)[1], WAIT_S)
-    eventually("its files are gone", lambda: f"{PATH}/log/{1:016x}.seg" not in contents(path),
-               WAIT_S)
+    eventually("the first segment is deleted",
+               lambda: f"{PATH}/log/{1:016x}.seg" not in contents(path), WAIT_S)
     WHOLE[path] = whole
     return contents(path)
 
 
 def saved(path: Path, strategy: config.Strategy, puts: int) -> dict[str, bytes]:
-    """A snapshot holds what the log has from its beginning on, up to the middle of a segment."""
+    """Return an uncompacted log and a snapshot that ends in the middle of a segment."""
     with small_store(path, strategy) as store:
         fill(store, 0, puts - 5)
         store.snapshot()
@@ -142,7 +146,7 @@ def saved(path: Path, strategy: config.Strategy, puts: int) -> dict[str, bytes]:
 
 
 def loaded(files: dict[str, bytes], disk: Disk) -> None:
-    """These files and no others."""
+    """Make the disk hold exactly these files."""
     for path in disk.paths():
         if path not in files:
             disk.remove(path)
@@ -160,7 +164,7 @@ def victim(where: Path, strategy: config.Strategy, how: str, puts: int) -> Victi
     loaded(files, disk)
     records = records_of(disk, setup)
     disk.kill()
-    if path in WHOLE:       # the records that are compacted, as they were
+    if path in WHOLE:       # prepend the records that compaction removed
         loaded(WHOLE.pop(path), disk)
         first = int(records[0][16:24][::-1].hex(), 16)
         records = records_of(disk, setup)[:first - 1] + records

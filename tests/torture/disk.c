@@ -1,7 +1,6 @@
-/* Makes the syncs of the process it is preloaded into fail or hang, or its disk full. The first 4
-   bytes of the file $TORTURE_DISK say how, at any time: 0 not at all, 1 the syncs of segments fail,
-   2 all syncs fail, 3 they hang until it says something else, 4 no file grows. Built and used by
-   disks.py. */
+/* An LD_PRELOAD library that injects disk faults. The first 4 bytes of the file $TORTURE_DISK hold
+   the mode, which may change at any time: 0 no faults, 1 segment syncs fail, 2 all syncs fail,
+   3 syncs hang until the mode changes, 4 no file can grow. Built and used by disks.py. */
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>

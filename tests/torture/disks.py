@@ -1,10 +1,12 @@
-"""Disks that fail, hang or are full under load, by a library that is preloaded into each node.
+"""Makes disks fail, hang or fill up under load, using a library preloaded into each node.
 
-"failed sync": the node stops by itself and is in doubt at its next start, whether it could still
-save that or not. "stalled disk": a leader whose syncs hang makes room for another one; a follower's
-slow nobody down. "full disk": one that is full costs no write; where a majority is full writes are
-refused, and taken again by themselves when there is room. None of it loses anything. It shows how a
-node takes the error, not what a kernel does to dirty pages then: that is the simulator's.
+"failed sync": the node exits and restarts as recovering, even if it could not record the failure.
+"stalled disk": a leader whose syncs hang is replaced, and a stalled follower has no effect.
+"full disk": one full disk fails no write. If a majority is full, writes are rejected until space is
+freed, and then resume automatically.
+
+No case may lose data. This tests the node's error handling. The simulator covers what a kernel does
+to dirty pages after such errors.
 """
 
 import asyncio
@@ -18,21 +20,21 @@ from pathlib import Path
 from tests.chaos.http import Connection
 from tests.chaos.net import Network, sh
 from tests.chaos.nodes import Node
-from tests.torture.cuts import TOLD
-from tests.torture.run import BACK_S, LateError, Run
+from tests.torture.cuts import LOSS_WARNING
+from tests.torture.run import RECOVER_S, DeadlineError, Run
 
-BETWEEN = 60                # writes acknowledged between two blows, and while one lasts
+BETWEEN = 60                # writes acknowledged between faults, and during each
 BETWEEN_S = 20.0
-ENDS_S = 20.0               # a node that noticed, with all who wait for it told
-AWAY_S = 10.0               # until another one leads
-FULL_S = 30.0               # until a full disk is noticed: half a segment is written
-FREE_S = 10.0               # until room is noticed
-ASK_S = 6.0                 # more than the nodes' own deadline
-STATUS = 1                  # of a node that stops on an error of its disk
+ENDS_S = 20.0               # for a node to fail its pending requests and exit
+AWAY_S = 10.0               # for another node to become leader
+FULL_S = 30.0               # for a full disk to be detected, which takes half a segment of writes
+FREE_S = 10.0               # for free space to be detected
+REQUEST_S = 6.0                 # longer than the nodes' request timeout
+STATUS = 1                  # exit status after a disk error
 
 
 class Mode(IntEnum):
-    """As in disk.c."""
+    """The modes of disk.c."""
 
     FINE = 0
     SEGMENTS_FAIL = 1
@@ -68,12 +70,13 @@ class Disks(Run):
         with file.open("r+b" if file.exists() else "w+b") as opened:
             opened.write(struct.pack("i", mode))
 
-    async def some(self, what: str) -> None:
+    async def wait_for_writes(self, what: str) -> None:
         if not await self.load.more(BETWEEN, BETWEEN_S):
-            raise LateError(f"no {BETWEEN} writes were acknowledged within {BETWEEN_S:g} s {what}")
+            raise DeadlineError(
+                f"fewer than {BETWEEN} writes were acknowledged in {BETWEEN_S:g} s {what}")
 
     async def victim(self) -> Node:
-        """Every other time the leader."""
+        """Return the leader half of the time, otherwise a random node."""
         leader = await self.leader()
         if leader and self.rng.random() < 0.5:
             return self.nodes[leader]
@@ -85,33 +88,33 @@ class Disks(Run):
 
 
 class FailedSync(Disks):
-    async def blow(self) -> None:
-        await self.some("before the sync failed")
+    async def inject_fault(self) -> None:
+        await self.wait_for_writes("before the sync failed")
         node, mode = await self.victim(), self.rng.choice((Mode.SEGMENTS_FAIL, Mode.ALL_FAIL))
-        told = node.log.read_text().count(TOLD)
+        warnings = node.log.read_text().count(LOSS_WARNING)
         assert node.process is not None
         self.set(node, mode)
         try:
             status = await asyncio.to_thread(node.process.wait, ENDS_S)
         except subprocess.TimeoutExpired:
-            raise LateError(f"node {node.id} goes on though its syncs fail") from None
+            raise DeadlineError(f"node {node.id} keeps running although its syncs fail") from None
         node.process = None
         node.note("stop")
         if status != STATUS:
             self.verdict.violations.append(f"node {node.id}: exit status {status}:\n{node.tail()}")
         self.count(mode.name.lower().replace("_", " "))
-        await self.some("after the sync failed")
+        await self.wait_for_writes("after the sync failed")
         self.set(node, Mode.FINE)
         node.start()
-        await self.back()
-        if node.log.read_text().count(TOLD) == told:
-            self.verdict.violations.append(f"node {node.id} has no doubt after a failed sync")
-        self.must_hold(await self.look())
+        await self.wait_for_recovery()
+        if node.log.read_text().count(LOSS_WARNING) == warnings:
+            self.verdict.violations.append(f"node {node.id} is not recovering after a failed sync")
+        self.report_losses(await self.verify())
 
 
 class StalledDisk(Disks):
-    async def blow(self) -> None:
-        await self.some("before the stall")
+    async def inject_fault(self) -> None:
+        await self.wait_for_writes("before the stall")
         node = await self.victim()
         led = await self.leader() == node.id
         term = (await self.health(node))["term"]
@@ -122,69 +125,70 @@ class StalledDisk(Disks):
 
             took = await self.until("another node leads", AWAY_S, other_leads)
             self.verdict.longest_back_ms = max(self.verdict.longest_back_ms, took)
-        await self.some("while the disk hangs")         # clients that ask that node wait in vain
+        await self.wait_for_writes("while the disk hangs")         # requests to that node time out
         if not led:
             states = [await self.health(n) for n in self.nodes.values() if n is not node]
             if any(s.get("term") != term for s in states):
-                self.verdict.violations.append(f"a stalled follower, node {node.id}, cost a leader")
+                self.verdict.violations.append(f"stalled follower {node.id} caused an election")
         self.count("of the leader" if led else "of a follower")
         self.set(node, Mode.FINE)
-        await self.until("the cluster is back", BACK_S, self.is_back)
-        self.must_hold(await self.look())
+        await self.until("the cluster is back", RECOVER_S, self.has_recovered)
+        self.report_losses(await self.verify())
 
 
 class FullDisk(Disks):
-    async def blow(self) -> None:
-        await self.some("before a disk was full")
+    async def inject_fault(self) -> None:
+        await self.wait_for_writes("before a disk was full")
         n = self.rng.choice((1, 2, 3))
         full = [await self.victim()]
         full += [node for node in self.nodes.values() if node is not full[0]][:n - 1]
         for node in full:
             self.set(node, Mode.FULL)
         if n == 1:
-            await self.until("the full disk is noticed", FULL_S, lambda: self.all_say(full, True))
-            await self.some("while one disk is full")
+            await self.until("the full disk is detected", FULL_S,
+                             lambda: self.all_report(full, True))
+            await self.wait_for_writes("while one disk is full")
             if await self.leader() == full[0].id:
-                self.verdict.violations.append(f"node {full[0].id} leads with a full disk")
-        else:                               # the third may never hear that it is full itself
-            await self.until("writes are refused", FULL_S, self.refuses)
-            await self.look_around()
+                self.verdict.violations.append(f"node {full[0].id} is leader with a full disk")
+        else:                               # the third node may never detect its own full disk
+            await self.until("writes are refused", FULL_S, self.rejects_writes)
+            await self.check_reads()
         self.count(f"{n} of {len(self.nodes)}")
         for node in full:
             self.set(node, Mode.FINE)
-        await self.until("room is noticed", FREE_S, lambda: self.all_say(full, False))
-        await self.some("after there was room")
-        await self.until("the cluster is back", BACK_S, self.is_back)
-        self.must_hold(await self.look())
+        await self.until("free space is detected", FREE_S, lambda: self.all_report(full, False))
+        await self.wait_for_writes("after space was freed")
+        await self.until("the cluster is back", RECOVER_S, self.has_recovered)
+        self.report_losses(await self.verify())
 
-    async def all_say(self, nodes: list[Node], full: bool) -> bool:
+    async def all_report(self, nodes: list[Node], full: bool) -> bool:
         states = [await self.health(node) for node in nodes]
         return all(s.get("disk_full") is full for s in states)
 
-    async def refuses(self) -> bool:
-        """Does every node answer a write with 507?"""
+    async def rejects_writes(self) -> bool:
+        """Return whether every node rejects a write with 507."""
         for node in self.nodes.values():
-            status, body = await self.ask(node, "PUT", b"x")
+            status, body = await self.request(node, "PUT", b"x")
             if status != 507:
                 return False
             if json.loads(body)["code"] != "no_space":
                 self.verdict.violations.append(f"node {node.id}: {body!r}")
         return True
 
-    async def look_around(self) -> None:
-        """Reads go on at every node."""
+    async def check_reads(self) -> None:
+        """Check that every node still serves reads."""
         for node in self.nodes.values():
-            status, body = await self.ask(node, "GET")
+            status, body = await self.request(node, "GET")
             if status not in (200, 404):
                 self.verdict.violations.append(
-                    f"node {node.id}, while disks are full: a read gave {status} {body!r}")
+                    f"node {node.id}, while disks are full: a read returned {status} {body!r}")
 
-    async def ask(self, node: Node, method: str, body: bytes = b"") -> tuple[int, bytes]:
-        """Status 0: no answer."""
+    async def request(self, node: Node, method: str, body: bytes = b"") -> tuple[int, bytes]:
+        """Return the status and body, with status 0 if there was no response."""
         connection = Connection(node.host, node.http)
         try:
-            answer = await connection.ask(method, "/kv/refused", body, within_s=ASK_S)
-            return answer.status, answer.body
+            response = await connection.request(method, "/kv/refused", body, within_s=REQUEST_S)
+            return response.status, response.body
         except (OSError, TimeoutError, asyncio.IncompleteReadError):
             return 0, b""
         finally:

@@ -1,8 +1,8 @@
-"""kill -9 under load, at each failpoint of the core and between them: nothing acknowledged is lost.
+"""Kills nodes under load, at every failpoint and at random, and checks that no write is lost.
 
-A failpoint kills its process the nth time it is passed, before or after a step that matters:
-`DENGINE_FAILPOINT` in the modules of `make mutants`. One that is not passed in time is void; its
-node is killed at that moment instead, which counts as a random one.
+`DENGINE_FAILPOINT` kills the process the nth time it reaches a failpoint. This needs the modules
+that `make mutants` builds. A failpoint that is not reached in time counts as void, and the node is
+killed anyway, which counts as a random kill.
 """
 
 import asyncio
@@ -15,23 +15,23 @@ from pathlib import Path
 from tests.chaos.net import Network
 from tests.chaos.nodes import Node
 from tests.support.builds import FAILING
-from tests.torture.run import LateError, Run
+from tests.torture.run import DeadlineError, Run
 
 BETWEEN = 60                # writes acknowledged between two kills
 BETWEEN_S = 20.0
-STRIKES_S = 15.0            # until the point was passed so often
-AWAY_S = 40.0               # until the log that a node needs is gone
-ALL = 0.25                  # of the kills at a random moment strike all three at once
+TRIGGER_S = 15.0            # for the failpoint to trigger
+AWAY_S = 40.0               # for the entries that a node needs to be compacted
+ALL = 0.25                  # fraction of random kills that hit all three nodes
 RANDOM = "at a random moment"
 
 
 @dataclass(frozen=True)
 class Point:
-    """`most`: the nth passage is drawn from 1 to this."""
+    """A failpoint. It triggers on the nth hit, with n drawn from 1 to `most`."""
 
     most: int
     strategies: tuple[str, ...] = ("DiskFirst", "MemFirst")
-    needs: str = ""         # what makes a node pass there: "an election", "a snapshot"
+    needs: str = ""         # what it takes to reach it: "an election" or "a snapshot"
 
 
 POINTS = {
@@ -72,9 +72,9 @@ class Kills(Run):
         for node in self.nodes.values():
             node.tree = FAILING
 
-    async def blow(self) -> None:
+    async def inject_fault(self) -> None:
         if not await self.load.more(BETWEEN, BETWEEN_S):
-            raise LateError(f"no {BETWEEN} writes were acknowledged within {BETWEEN_S:g} s")
+            raise DeadlineError(f"fewer than {BETWEEN} writes were acknowledged in {BETWEEN_S:g} s")
         name = self.waiting.pop()
         self.waiting.insert(0, name)
         point, node = POINTS[name], self.rng.choice(list(self.nodes.values()))
@@ -85,10 +85,10 @@ class Kills(Run):
         for other in [n for n in self.nodes.values() if every and n is not node]:
             other.start()
         if point.needs == "a snapshot":
-            await self.outlive(node)
+            await self.wait_for_compaction(node)
         node.start(DENGINE_FAILPOINT=f"{name}:{self.rng.randint(1, point.most)}:kill")
         led = await self.elect(node) if point.needs == "an election" else None
-        if await self.ends(node):
+        if await self.wait_for_failpoint(node):
             self.struck(name)
         else:
             node.kill()
@@ -97,28 +97,28 @@ class Kills(Run):
         node.start()
         if led:
             led.start()
-        await self.back()
-        self.must_hold(await self.look())
+        await self.wait_for_recovery()
+        self.report_losses(await self.verify())
 
     def struck(self, name: str) -> None:
         self.verdict.blows += 1
         self.verdict.by[name] = self.verdict.by.get(name, 0) + 1
 
-    async def outlive(self, node: Node) -> None:
-        """The others write until the log that this node has is gone everywhere."""
+    async def wait_for_compaction(self, node: Node) -> None:
+        """Wait until the other nodes have compacted their logs past this node's last entry."""
         had = (await self.health(self.nodes[await self.await_leader()]))["last"]
 
         async def gone() -> bool:
             states = [await self.health(n) for n in self.nodes.values() if n is not node]
             return all(s and s["first"] > had for s in states)
 
-        await self.until(f"the log goes behind entry {had}", AWAY_S, gone)
+        await self.until(f"the log is compacted past entry {had}", AWAY_S, gone)
 
     async def elect(self, node: Node) -> Node | None:
-        """Kills whoever leads, once this node follows: it must vote. Returns who was killed."""
-        deadline = time.monotonic() + STRIKES_S
+        """Kill the leader once `node` follows it, forcing a vote. Return the killed node."""
+        deadline = time.monotonic() + TRIGGER_S
         while node.ended() is None and time.monotonic() < deadline:
-            if await self.is_back() and (leader := await self.leader()) != node.id:
+            if await self.has_recovered() and (leader := await self.leader()) != node.id:
                 self.nodes[leader].kill()
                 self.struck(RANDOM)
                 return self.nodes[leader]
@@ -132,15 +132,15 @@ class Kills(Run):
         await self.until("a leader", BETWEEN_S, leads)
         return await self.leader()
 
-    async def ends(self, node: Node) -> bool:
-        """Waits until the failpoint has killed it."""
+    async def wait_for_failpoint(self, node: Node) -> bool:
+        """Wait for the failpoint to kill the node, and return whether it did."""
         assert node.process is not None
         try:
-            status = await asyncio.to_thread(node.process.wait, STRIKES_S)
+            status = await asyncio.to_thread(node.process.wait, TRIGGER_S)
         except subprocess.TimeoutExpired:
             return False
         node.process = None
         node.note("stop")
         if status != -signal.SIGKILL:
-            raise LateError(f"node {node.id} ended by itself, status {status}:\n{node.tail()}")
+            raise DeadlineError(f"node {node.id} exited with status {status}:\n{node.tail()}")
         return True

@@ -1,8 +1,8 @@
-"""Nodes of a cluster whose files go bad while they are down: they get back what they lost.
+"""Damages the files of stopped nodes and checks that the nodes recover their data.
 
-"repairs": any node, any damage that a start mends or a leader makes good. "only holder": the
-damaged node is the only one beside the leader that held the newest writes, and the leader is down:
-the two others must wait for it rather than go on without them.
+"repairs": any node gets any damage that startup or the leader can repair.
+"only holder": the newest writes are only on the damaged node and on the leader, which is down. The
+two running nodes must wait for the leader rather than continue without those writes.
 """
 
 import asyncio
@@ -13,15 +13,14 @@ from random import Random
 
 from dengine._fsck.scan import scan_directory
 from tests.chaos.nodes import Node
-from tests.torture.run import LateError, Run
+from tests.torture.run import DeadlineError, Run
 
 BETWEEN = 300               # writes acknowledged between two repairs
 BETWEEN_S = 20.0
-ALONE_S = 2.5               # more than two of the longest election time-outs
-GONE_S = 60.0               # to write two segments full, and a snapshot behind each
+ALONE_S = 2.5               # more than twice the maximum election timeout
+GONE_S = 60.0               # enough to fill two segments and take a snapshot after each
 BLOCK = 512
 PAGE = 4096
-REPAIRED = "will be fetched from the leader"
 
 
 def flip(data: bytearray, at: int, rng: Random) -> None:
@@ -44,36 +43,37 @@ def noise(data: bytearray, at: int, rng: Random) -> None:
 HOW: tuple[Callable[[bytearray, int, Random], None], ...] = (flip, zero, cut, noise)
 
 
-def harm(file: Path, at: int, how: Callable[[bytearray, int, Random], None], rng: Random) -> None:
+def damage_file(file: Path, at: int, how: Callable[[bytearray, int, Random], None],
+                rng: Random) -> None:
     data = bytearray(file.read_bytes())
     how(data, at, rng)
     file.write_bytes(data)
 
 
 class Repairs(Run):
-    async def blow(self) -> None:
+    async def inject_fault(self) -> None:
         await self.write_more()
         node = self.rng.choice(list(self.nodes.values()))
         if self.rng.random() < 0.5:
             node.kill()
         elif status := await asyncio.to_thread(node.stop):
-            raise LateError(f"node {node.id}: exit status {status} after SIGTERM")
+            raise DeadlineError(f"node {node.id}: exit status {status} after SIGTERM")
         self.damage(node, 0)
         node.start()
-        await self.back()
-        self.must_hold(await self.look())
+        await self.wait_for_recovery()
+        self.report_losses(await self.verify())
 
     async def write_more(self) -> None:
         if not await self.load.more(BETWEEN, BETWEEN_S):
-            raise LateError(f"no {BETWEEN} writes were acknowledged within {BETWEEN_S:g} s")
+            raise DeadlineError(f"fewer than {BETWEEN} writes were acknowledged in {BETWEEN_S:g} s")
 
     async def end(self) -> None:
-        """Where a snapshot holds what was damaged, the file stays until all in it is compacted."""
+        """Wait for compaction first, since damage that a snapshot covers is not repaired."""
         old = {file for root in self.logs() for file in root.glob("*.seg")}
         deadline = time.monotonic() + GONE_S
         while any(file.exists() for file in old):
             if time.monotonic() > deadline:
-                raise LateError(f"a damaged segment is still there after {GONE_S:g} s of writing")
+                raise DeadlineError(f"a damaged segment still exists after {GONE_S:g} s of writes")
             await asyncio.sleep(0.1)
         await super().end()
 
@@ -82,8 +82,10 @@ class Repairs(Run):
 
     # ------------------------------------------------------------------------------- damaging
     def damage(self, node: Node, above: int) -> None:
-        """Harms a file: a record that is proven and needed, above this entry; or, where any will
-        do, now and then another part that a start mends."""
+        """Damage a synced record that is still needed and whose index is greater than `above`.
+
+        If `above` is 0, sometimes damage another structure that startup repairs instead.
+        """
         root, rng = Path(self.data(node)), self.rng
         if not above and rng.random() < 0.3 and self.damage_other(root):
             return
@@ -99,7 +101,7 @@ class Repairs(Run):
         record = next(r for r in found.records(s, index, index) if r["type"] == "record")
         how = rng.choice(HOW)
         offset = record["offset"] + rng.randrange(32)
-        harm(root / s.name, offset, how, rng)
+        damage_file(root / s.name, offset, how, rng)
         self.count(f"{how.__name__} in a record")
 
     def damage_other(self, root: Path) -> bool:
@@ -108,13 +110,13 @@ class Repairs(Run):
         what = rng.choice(["snapshot", "header", "meta", "mark"])
         if what == "snapshot" and snapshots:
             file = rng.choice(snapshots)
-            harm(file, rng.randrange(file.stat().st_size), rng.choice(HOW), rng)
+            damage_file(file, rng.randrange(file.stat().st_size), rng.choice(HOW), rng)
         elif what == "meta":
-            harm(root / "meta", rng.randrange(2) * PAGE + rng.randrange(64), flip, rng)
+            damage_file(root / "meta", rng.randrange(2) * PAGE + rng.randrange(64), flip, rng)
         elif what in ("header", "mark"):
             file = rng.choice(sorted((root / "log").glob("*.seg")))
             at = rng.randrange(64) + (0 if what == "header" else rng.choice((1, 2)) * PAGE)
-            harm(file, at, rng.choice((flip, zero)), rng)
+            damage_file(file, at, rng.choice((flip, zero)), rng)
         else:
             return False
         self.count(f"in a {what}")
@@ -126,8 +128,9 @@ class Repairs(Run):
 
 
 class OnlyHolder(Repairs):
-    async def blow(self) -> None:
-        """Leader and one follower acknowledge; then that follower, damaged, and the third live."""
+    async def inject_fault(self) -> None:
+        """Commit on the leader and one follower, damage that follower, and start all but the
+        leader."""
         await self.write_more()
         first = await self.leader() or self.rng.choice(list(self.nodes))
         holder, third = self.rng.sample([i for i in self.nodes if i != first], 2)
@@ -135,9 +138,9 @@ class OnlyHolder(Repairs):
         self.nodes[third].kill()
         await self.write_more()
         await self.load.stop()
-        if await self.leader() == holder:   # they changed places
+        if await self.leader() == holder:   # leadership moved
             first, holder = holder, first
-        await self.until("both hold all", BETWEEN_S, self.both_hold(first, holder))
+        await self.until("both have all entries", BETWEEN_S, self.both_hold(first, holder))
         await asyncio.to_thread(self.nodes[holder].stop)
         self.nodes[first].kill()
         void = self.verdict.void
@@ -148,12 +151,12 @@ class OnlyHolder(Repairs):
         while self.verdict.void == void and time.monotonic() < deadline:
             if leader := await self.leader():
                 self.verdict.violations.append(
-                    f"node {leader} leads, though what node {holder} lost is on node {first} only")
+                    f"node {leader} is leader, but only node {first} has what node {holder} lost")
                 break
             await asyncio.sleep(0.05)
         self.nodes[first].start()
-        await self.back()
-        self.must_hold(await self.look())
+        await self.wait_for_recovery()
+        self.report_losses(await self.verify())
         self.load.start()
 
     def both_hold(self, first: int, holder: int) -> Callable[[], Awaitable[bool]]:

@@ -1,8 +1,8 @@
-"""What every run of the torture does: three nodes under load, and what must hold after each blow.
+"""The base class of torture runs: three nodes under load, and the checks after each fault.
 
-It decides when a cluster is back and what is judged then: every acknowledged write is there, the
-nodes agree byte for byte, they stop cleanly and leave whole directories. Which blow is struck, and
-what it may cost, is the business of `cuts` and `kills`.
+Every acknowledged write must be present after each fault. At the end, the nodes must hold identical
+data, stop cleanly and leave undamaged directories. Subclasses inject the faults and define which
+losses are allowed.
 """
 
 import asyncio
@@ -18,27 +18,27 @@ from tests.chaos.net import Network
 from tests.chaos.nodes import Node, build
 from tests.chaos.plan import Plan
 from tests.chaos.run import SETTLED_S
-from tests.chaos.watch import ask
+from tests.chaos.watch import request
 from tests.torture.load import Load, Loss
 
 NODES = 3
 FORM_S = 30.0
-BACK_S = 30.0           # after a blow: all answer, one leads, nobody is in doubt or behind
-LOOK_S = 60.0           # to read back what was acknowledged
+RECOVER_S = 30.0           # for all nodes to recover and catch up after a fault
+VERIFY_S = 60.0           # to read back the acknowledged writes
 AGREE_S = 30.0
 AGREED = ("commit", "applied", "last", "revision", "keys", "term")  # the first three are equal
-SMALL = {               # so that segments roll, snapshots are taken and the log goes all the time
+SMALL = {               # forces frequent segment rolls, snapshots and compactions
     "raft.snapshot.entries": 500, "raft.snapshot.keep_bytes": 0, "log.segment_bytes": 1 << 20,
 }
 
 
-class LateError(Exception):
-    """Something that must happen within a time did not."""
+class DeadlineError(Exception):
+    """A deadline was missed."""
 
 
 @dataclass
 class Verdict:
-    """One run. Blows that did not strike as they should are void."""
+    """The result of a run. `blows` counts the faults that took effect, and `void` the others."""
 
     kind: str
     seed: int
@@ -47,11 +47,11 @@ class Verdict:
     void: int = 0
     acknowledged: int = 0
     looked: int = 0             # keys that were read back
-    lost: int = 0               # acknowledged, not there, and may not be missing
-    given_up: int = 0           # of power cuts that may lose something: keys that did
-    reported: int = 0           # such cuts that the nodes told of
+    lost: int = 0               # keys that lost a write in violation of the guarantees
+    given_up: int = 0           # keys that lost a write in a power cut that allows it
+    reported: int = 0           # such power cuts that all nodes warned about
     diverged: int = 0
-    longest_loss_ms: int = 0    # from the first lost acknowledgement to the last one of all
+    longest_loss_ms: int = 0    # from the first lost acknowledgement to the last before the cut
     longest_back_ms: int = 0
     by: dict[str, int] = field(default_factory=dict)
     violations: list[str] = field(default_factory=list)
@@ -59,7 +59,7 @@ class Verdict:
 
 
 class Run:
-    """`blow` strikes, `regain` starts again what it took down."""
+    """A torture run. Subclasses implement `inject_fault`."""
 
     def __init__(self, kind: str, seed: int, strategy: str, root: Path,
                  network: Network | None) -> None:
@@ -68,8 +68,8 @@ class Run:
         self.nodes = build(Plan(seed, NODES, strategy, 0, dict(SMALL)), root, network)
         self.load = Load({i: (n.host, n.http) for i, n in self.nodes.items()}, seed)
 
-    async def blow(self) -> None:
-        """One blow, and the start of what it took down. Counts it, or counts it void."""
+    async def inject_fault(self) -> None:
+        """Inject one fault, restart the affected nodes, and count it as effective or void."""
         raise NotImplementedError
 
     async def go(self, blows: int) -> Verdict:
@@ -77,25 +77,25 @@ class Run:
         try:
             for node in self.nodes.values():
                 node.start()
-            await self.until("the cluster forms", FORM_S, self.is_back)
+            await self.until("the cluster forms", FORM_S, self.has_recovered)
             self.load.start()
             for _ in range(blows):
-                await self.blow()
+                await self.inject_fault()
                 if self.verdict.violations:
                     break
             await self.end()
-        except (LateError, ValueError) as error:
+        except (DeadlineError, ValueError) as error:
             self.verdict.violations.append(str(error))
         self.verdict.acknowledged = self.load.acknowledged
         self.verdict.seconds = round(time.monotonic() - begun, 1)
         return self.verdict
 
     async def end(self) -> None:
-        """All agree, hold everything, stop, and leave directories that are whole."""
+        """Check that all nodes agree, hold every write, stop cleanly and have undamaged files."""
         await self.load.stop()
-        await self.until("all nodes agree", AGREE_S, self.agree)
-        self.must_hold(await self.losses(list(self.load.keys)))
-        digests = {i: await self.load.digest(i, LOOK_S) for i in self.nodes}
+        await self.until("all nodes agree", AGREE_S, self.has_converged)
+        self.report_losses(await self.losses(list(self.load.keys)))
+        digests = {i: await self.load.digest(i, VERIFY_S) for i in self.nodes}
         if len(set(digests.values())) > 1:
             self.verdict.diverged += 1
             self.verdict.violations.append(f"the nodes hold different states: {digests}")
@@ -108,7 +108,7 @@ class Run:
                                         for f in found.ordered() if f.severity]
 
     def data(self, node: Node) -> str:
-        return f"{node.disk.seen}/db" if node.disk else str(node.directory / "db")
+        return f"{node.disk.host_path}/db" if node.disk else str(node.directory / "db")
 
     def close(self) -> None:
         for node in self.nodes.values():
@@ -117,27 +117,27 @@ class Run:
 
     # ------------------------------------------------------------------------------- waiting
     async def until(self, what: str, seconds: float, probe: Callable[[], Awaitable[bool]]) -> int:
-        """Returns how long it took, in ms."""
+        """Poll until `probe` succeeds and return the elapsed ms. Raise LateError on timeout."""
         begun = time.monotonic()
         while not await probe():
             if time.monotonic() - begun > seconds:
                 states = {n.id: await self.health(n) or n.tail() for n in self.nodes.values()}
-                raise LateError(f"{what}: not within {seconds:g} s: {json.dumps(states)}")
+                raise DeadlineError(f"{what}: not within {seconds:g} s: {json.dumps(states)}")
             await asyncio.sleep(0.02)
         return int((time.monotonic() - begun) * 1000)
 
     async def health(self, node: Node) -> dict:
-        return (await ask(node.host, node.health, "/health"))[1]
+        return (await request(node.host, node.health, "/health"))[1]
 
     async def leader(self) -> int:
-        """0: none."""
+        """Return the leader's ID, or 0 if there is none."""
         for node in self.nodes.values():
-            if (await ask(node.host, node.health, "/primary"))[0] == 200:
+            if (await request(node.host, node.health, "/primary"))[0] == 200:
                 return node.id
         return 0
 
-    async def is_back(self) -> bool:
-        """One leads, and all have what it had committed, without doubt."""
+    async def has_recovered(self) -> bool:
+        """Return whether there is a leader, all nodes have caught up, and none is recovering."""
         leader = await self.leader()
         if not leader:
             return False
@@ -145,8 +145,8 @@ class Run:
         states = [await self.health(n) for n in self.nodes.values()]
         return all(s and not s["recovering"] and s["applied"] >= committed for s in states)
 
-    async def agree(self) -> bool:
-        """Are all in one state, for a while, with nothing under way?"""
+    async def has_converged(self) -> bool:
+        """Return whether all nodes stay in the same state, with every entry applied."""
         views = []
         for _ in range(2):
             states = [await self.health(n) for n in self.nodes.values()]
@@ -156,23 +156,24 @@ class Run:
             await asyncio.sleep(SETTLED_S)
         return True
 
-    async def back(self) -> None:
-        took = await self.until("the cluster is back", BACK_S, self.is_back)
+    async def wait_for_recovery(self) -> None:
+        took = await self.until("the cluster is back", RECOVER_S, self.has_recovered)
         self.verdict.longest_back_ms = max(self.verdict.longest_back_ms, took)
 
-    # ------------------------------------------------------------------------------- judging
+    # ------------------------------------------------------------------------------- checks
     async def losses(self, names: list[str]) -> list[Loss]:
         self.verdict.looked += len(names)
         try:
-            return await self.load.losses(names, LOOK_S)
+            return await self.load.losses(names, VERIFY_S)
         except TimeoutError:
-            raise LateError(f"{len(names)} keys could not be read within {LOOK_S:g} s") from None
+            raise DeadlineError(
+                f"{len(names)} keys could not be read within {VERIFY_S:g} s") from None
 
-    async def look(self) -> list[Loss]:
-        """What is lost of all that was written since the last look."""
+    async def verify(self) -> list[Loss]:
+        """Verify the keys written since the last call, and return the losses."""
         names, self.load.fresh = sorted(self.load.fresh), set()
         return await self.losses(names)
 
-    def must_hold(self, losses: list[Loss]) -> None:
+    def report_losses(self, losses: list[Loss]) -> None:
         self.verdict.lost += len(losses)
         self.verdict.violations += [str(loss) for loss in losses[:5]]

@@ -1,6 +1,6 @@
-"""One start of a node alone on a fake disk: what it finds, leads with and applies.
+"""Starts a single node on a simulated disk and reports what it recovered and applied.
 
-It does not judge. The reference is what the undamaged directory holds, record by record.
+The recovered records are compared with those of the undamaged directory. Callers check the result.
 """
 from libc.stdint cimport uint64_t
 from libc.string cimport memcmp
@@ -15,38 +15,38 @@ from dengine._core.store.results cimport Results
 from dengine._core.store.writes cimport Writes
 from tests.sim.disk cimport Disk
 
-PATH = "/node"                  # of the data directory on the fake disk
+PATH = "/node"                  # the data directory on the simulated disk
 
 cdef enum:
-    TURNS = 100                 # a lone voter leads within
-    TURN_US = 100000            # the clock between two of them
+    MAX_STEPS = 100             # a single voter becomes leader within this many steps
+    STEP_US = 100000            # clock advance per step
 
 
 def reader_of(Disk disk not None) -> Reader:
-    """What `dengine check` reads with, on this disk."""
+    """Return the reader that `dengine check` uses, attached to this disk."""
     cdef Reader reader = Reader()
     reader.io = &disk.io
     return reader
 
 
 def names_of(Disk disk not None) -> tuple[bool, list[str], list[str]]:
-    """Is there a `meta`, what lies in `log` and in `snapshot`: what a start is told."""
+    """Return the inputs of startup: whether `meta` exists, and the log and snapshot file names."""
     return "meta" in disk.names(PATH), disk.names(f"{PATH}/log"), disk.names(f"{PATH}/snapshot")
 
 
 cdef class Started:
-    """What a start found, before it changed anything, and what it then applied."""
+    """The state that startup recovered before writing anything, and the result of applying it."""
     cdef readonly uint64_t last         # newest entry
     cdef readonly uint64_t term         # hard state
     cdef readonly uint64_t vote
-    cdef readonly bint same             # every record is that of the reference
-    cdef readonly uint64_t digest       # of the store, after all was applied
+    cdef readonly bint same             # every record matches the reference
+    cdef readonly uint64_t digest       # of the store, after applying all entries
     cdef readonly bint rolls            # the next record opens a segment
     cdef readonly list notes
 
 
 def start(Disk disk not None, setup, list reference not None) -> Started:
-    """Opens, leads and applies as a Store does. Raises what the start raises."""
+    """Open the node, elect it and apply its log, as a Store does. Startup errors propagate."""
     cdef Driver driver
     cdef Started found = Started()
     has_meta, names, snapshots = names_of(disk)
@@ -67,11 +67,11 @@ def start(Disk disk not None, setup, list reference not None) -> Started:
 
 
 cdef bint same_records(Driver driver, list reference) except -1:
-    """Up to the shorter one's end; padding does not count."""
+    """Compare the log with `reference` up to the end of the shorter one, ignoring padding."""
     cdef const Record *r
     cdef bytes expected
-    cdef uint64_t i
-    for i in range(driver.core.log.first(), min(driver.core.log.last, <uint64_t>len(reference)) + 1):
+    cdef uint64_t i, last = min(driver.core.log.last, <uint64_t>len(reference))
+    for i in range(driver.core.log.first(), last + 1):
         r = <const Record *>driver.core.log.record(i)
         expected = reference[i - 1]
         if r.length != <uint64_t>len(expected) or memcmp(r, <const char *>expected, r.length):
@@ -81,7 +81,7 @@ cdef bint same_records(Driver driver, list reference) except -1:
 
 cdef int lead(Driver driver, Disk disk) except -1:
     cdef int _i
-    for _i in range(TURNS):
+    for _i in range(MAX_STEPS):
         driver.run()
         if driver.core.failed is not None:
             raise driver.core.failed
@@ -90,12 +90,12 @@ cdef int lead(Driver driver, Disk disk) except -1:
         driver.core.background.run_inline()
         if driver.core.may_read(0) and driver.core.machine.applied == driver.core.raft.commit:
             return 0
-        disk.state.clock.offset_us += TURN_US
-    raise AssertionError("the node does not lead")
+        disk.state.clock.offset_us += STEP_US
+    raise AssertionError("the node did not become leader")
 
 
 def records_of(Disk disk not None, setup) -> list[bytes]:
-    """Every record that the log on this disk holds, without padding."""
+    """Return every record of the log on this disk, without padding."""
     cdef Driver driver
     cdef const char *at
     cdef uint64_t i
@@ -111,7 +111,7 @@ def records_of(Disk disk not None, setup) -> list[bytes]:
 
 
 def digests(list records not None) -> list[int]:
-    """The digest of the store after each number of records, from none to all."""
+    """Return the store's digest after each prefix of `records`, starting with the empty one."""
     cdef KV kv = KV()
     cdef Machine machine = Machine(kv, Writes(1, 1, 1, len(records), True))
     cdef Results results = Results()

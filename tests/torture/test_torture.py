@@ -1,6 +1,6 @@
 """A short form of `make torture`: power cuts, damaged files, failing disks, kill -9, under load.
 
-Power cuts need root, namespaces and loop devices; kills the modules of `make mutants`.
+Power cuts need root, namespaces and loop devices. Kills need the modules of `make mutants`.
 """
 
 import json
@@ -20,7 +20,7 @@ RUN_S = 240.0
 
 
 def torture(tmp_path: Path, what: str, kind: str, blows: int) -> dict:
-    """The verdict of one run, which must have struck and passed."""
+    """Execute one run, which must inject a fault and pass, and return its verdict."""
     results = tmp_path / "results.json"
     environment = {k: v for k, v in os.environ.items() if k != INSIDE}
     done = subprocess.run(
@@ -52,7 +52,7 @@ def test_damaged_files(tmp_path, kind, blows):
 @pytest.mark.long
 @pytest.mark.parametrize(("kind", "blows"), [("failed sync", 2), ("stalled disk", 1),
                                              ("full disk", 2)])
-def test_disks_that_fail(tmp_path, kind, blows):
+def test_failing_disks(tmp_path, kind, blows):
     assert torture(tmp_path, "disks", kind, blows)["blows"] == blows
 
 
