@@ -155,13 +155,16 @@ async def measure(directory: Path) -> None:
 
 
 # ---------------------------------------------------------------------------- counting
-def counted() -> dict[str, float]:
-    """Return the instruction count of each operation, by name."""
+def counted(*python_args: str) -> dict[str, float]:
+    """Return the instruction count of each operation, by name.
+
+    `python_args` replace the default measuring program, which is this module with --measure.
+    """
     with tempfile.TemporaryDirectory(prefix="dengine-guard-") as scratch:
         out = Path(scratch, "out")
         command = ["valgrind", "--tool=callgrind", "--separate-threads=yes",
                    f"--callgrind-out-file={out}", f"--dump-before={MARK}",
-                   sys.executable, "-m", "tests.guard", "--measure", scratch]
+                   sys.executable, *(python_args or ("-m", "tests.guard", "--measure")), scratch]
         env = {name: value for name, value in os.environ.items() if not name.startswith("DENGINE")}
         env |= ENVIRONMENT
         done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, env=env,
