@@ -23,7 +23,7 @@ from dengine._server.http.handler import MAX_JSON_VALUES, check_json_size
 from dengine.errors import RequestError, TooLargeError
 from tests.etcd.clients.gateways import Gateways
 from tests.released import versions
-from tests.released.test_released import unpacked
+from tests.released.make import unpacked
 from tests.store.test_large_values import command
 from tests.support.cluster import Answer, Cluster, eventually, free_ports, request
 

@@ -142,5 +142,5 @@ def test_chaos_takes_the_longest_and_the_sums(tmp_path: Path) -> None:
     assert sums["longest_sync_us"] == 10**9
     assert sums["syncs"] == verdict.syncs
     table = report.table([verdict])
-    for row in ("longest turn, sync", "device bytes per sync", "stalls for space"):
+    for row in ("longest step, sync", "device bytes per sync", "stalls for space"):
         assert row in table

@@ -9,7 +9,7 @@ import pytest
 
 import dengine
 from dengine.errors import BatchFullError, TooLargeError
-from tests.released.test_released import Load
+from tests.released.load import Load
 from tests.support.cluster import Cluster, eventually, free_ports, request
 
 MIB = 1 << 20
