@@ -23,7 +23,7 @@ from dengine.errors import RequestError, TooLargeError
 from tests.etcd.clients.gateways import Gateways
 from tests.etcd.harness import b64
 from tests.released import versions
-from tests.released.test_released import unpacked
+from tests.released.make import unpacked
 from tests.support.run_cli import run_cli
 from tests.support.cluster import Answer, Cluster, eventually, free_ports, request
 
