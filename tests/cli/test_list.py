@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 
 from dengine.cli import listing
 from tests.cli.invoke import dengine
-from tests.support.fake_streams import ITEM, stream
 from tests.support.cluster import ROOT
 from tests.support.fake_node import Handler, Peer
+from tests.support.fake_streams import ITEM, stream
 
 STORE = {b"a": b"one", b"b/1": b"", b"b/2": b"two\n", b"b/\xff": b"\x1b[2J", b"c": b"b'x'"}
 

@@ -21,8 +21,8 @@ from click.testing import CliRunner
 import dengine
 from dengine.cli import root
 from examples.ledger import Ledger
-from tests.support.deployments import three_ports
 from tests.support.cluster import CONTEXTS, ROOT, START_S, Cluster, eventually
+from tests.support.deployments import three_ports
 
 TTL_S = 600
 

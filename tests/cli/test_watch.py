@@ -2,8 +2,8 @@
 import pytest
 
 from tests.cli.invoke import dengine
-from tests.support.fake_streams import change_at, compacted, progress, watch_stream
 from tests.support.fake_node import Peer
+from tests.support.fake_streams import change_at, compacted, progress, watch_stream
 
 
 def test_output_format(peer: Peer) -> None:

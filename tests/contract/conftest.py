@@ -7,8 +7,8 @@ import dengine
 from dengine._security.ca import CertSpec, write_certificates
 from tests.contract.bank import Bank
 from tests.contract.blocking import Blocking, loop_in_thread, run
-from tests.support.proxies import proxy_process
 from tests.support.cluster import Cluster, request
+from tests.support.proxies import proxy_process
 
 MACHINES = {"machines": {"bank": "tests.contract.bank:Bank"}}
 VARIANTS = ["Store", "Engine", *(f"{kind}-{transport}" for transport in ("plain", "secure", "nginx")

@@ -24,8 +24,8 @@ from tests.etcd.clients.gateways import Gateways
 from tests.etcd.harness import b64
 from tests.released import versions
 from tests.released.make import unpacked
-from tests.support.run_cli import run_cli
 from tests.support.cluster import Answer, Cluster, eventually, free_ports, request
+from tests.support.run_cli import run_cli
 
 MIB = 1 << 20
 EDGE = (-1, 0, 1)

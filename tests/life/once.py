@@ -18,10 +18,10 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from tests.support.proxies import proxy
 from tests.life.load import Clients, Results
 from tests.support import evidence
 from tests.support.cluster import Cluster
+from tests.support.proxies import proxy
 
 CLIENTS = 32
 BETWEEN_S = 0.3             # from restarting one leader to killing the next
