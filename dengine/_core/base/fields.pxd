@@ -53,7 +53,7 @@ ctypedef struct Writer:
     uint8_t *end
     bint bad
 
-cdef inline void give_bytes(Writer *w, const void *p, size_t n) noexcept nogil:
+cdef inline void put_bytes(Writer *w, const void *p, size_t n) noexcept nogil:
     if n > <size_t>(w.end - w.at):
         w.bad = True
         w.at = w.end
@@ -61,17 +61,17 @@ cdef inline void give_bytes(Writer *w, const void *p, size_t n) noexcept nogil:
     memcpy(w.at, p, n)
     w.at += n
 
-cdef inline void give_u8(Writer *w, uint8_t x) noexcept nogil:
-    give_bytes(w, &x, sizeof(x))
+cdef inline void put_u8(Writer *w, uint8_t x) noexcept nogil:
+    put_bytes(w, &x, sizeof(x))
 
-cdef inline void give_u16(Writer *w, uint16_t x) noexcept nogil:
-    give_bytes(w, &x, sizeof(x))
+cdef inline void put_u16(Writer *w, uint16_t x) noexcept nogil:
+    put_bytes(w, &x, sizeof(x))
 
-cdef inline void give_u32(Writer *w, uint32_t x) noexcept nogil:
-    give_bytes(w, &x, sizeof(x))
+cdef inline void put_u32(Writer *w, uint32_t x) noexcept nogil:
+    put_bytes(w, &x, sizeof(x))
 
-cdef inline void give_u64(Writer *w, uint64_t x) noexcept nogil:
-    give_bytes(w, &x, sizeof(x))
+cdef inline void put_u64(Writer *w, uint64_t x) noexcept nogil:
+    put_bytes(w, &x, sizeof(x))
 
 cdef inline size_t padded(size_t n) noexcept nogil:
     return (n + 7) & ~<size_t>7

@@ -55,23 +55,23 @@ ctypedef struct Position:
 cpdef enum Status:              # result of a request; see dengine/_model/outcomes.py
     OK = 0
     MISSING = 1                 # a read or delete found no such key
-    CONFLICT = 2                # a compare failed: nothing was changed
+    CONFLICT = 2                # a compare failed: not applied
     NOT_PROPOSED = 3            # never reached a leader: safe to retry
     UNKNOWN = 4                 # may or may not be applied
     UNAVAILABLE = 5             # a read found no leader before its deadline
     STOPPED = 6                 # the node has stopped
     NO_SPACE = 7                # never proposed: the disks of a majority are full
-    MISMATCH = 8                # Idempotency-Key reused for another request: nothing changed
-    KEYS_FULL = 9               # too many Idempotency-Keys are stored: nothing was changed
+    MISMATCH = 8                # Idempotency-Key reused for another request: not applied
+    KEYS_FULL = 9               # too many Idempotency-Keys are stored: not applied
     OVERLOADED = 10             # too many pending requests: not started
     NO_MEMORY = 11              # not enough memory for the write: never proposed
     NOT_UPGRADED = 12           # some nodes are too old or unreachable: never proposed
-    LEASE_GONE = 13             # a put on an expired or revoked lease: nothing was changed
-    TOO_MUCH = 14               # a transaction touches too many keys: nothing was changed
-    NO_NUMBER = 15              # an increment of a non-numeric value: nothing was changed
+    LEASE_GONE = 13             # a put on an expired or revoked lease: not applied
+    TOO_MUCH = 14               # a transaction touches too many keys: not applied
+    NO_NUMBER = 15              # an increment of a non-numeric value: not applied
     TOO_LARGE = 16              # a value or the whole command exceeds its limit: never proposed
     MALFORMED = 17              # the command does not decode: never proposed
-    LOCK_KEY = 18               # a write to the key of a lock: nothing was changed
+    LOCK_KEY = 18               # a write to the key of a lock: not applied
     STATUSES                    # number of statuses
 
 
@@ -140,8 +140,8 @@ cdef class Link:
 
 
 # ---------------------------------------------------------------- interface 3: worker jobs
-cdef enum JobKind:
-    JOB_WRITE = 1               # (kinds are bit flags) pwritev `iov` at `offset`
+cdef enum JobKind:              # bit flags
+    JOB_WRITE = 1               # pwritev `iov` at `offset`
     JOB_SYNC = 2                # write a watermark, then fdatasync; covers `position`
     JOB_META = 4                # write and fdatasync one meta slot, without a watermark
     # Create `path` with `size` bytes of zeros and rename it to `to`; sets `fd`. A failure leaves no
@@ -173,7 +173,7 @@ ctypedef struct Job:
     uint64_t size               # CREATE: in and out. SYNC: fails if the file is shorter
     # CREATE: the size to zero-fill and sync instead if the file system cannot preallocate;
     # 0: always zero-fill
-    uint64_t least
+    uint64_t fallback_size
     int32_t claim               # ZEROS: Claim bits, added by driver and worker (acquire/release)
     uint64_t version            # META: the hard state's version
     void *owner                 # for the driver: the Tail that the job writes

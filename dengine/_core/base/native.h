@@ -22,8 +22,8 @@ static inline void prefetch(const void *at) {
 
 /* Prefetches the first cache lines of n bytes (`at` may be NULL). The CPU continues from there. */
 static inline void prefetch_all(const void *at, uint64_t n) {
-    enum { LINE = 64, MOST = 12 * LINE };
-    uintptr_t end = (uintptr_t)at + (n < MOST ? n : MOST);
+    enum { LINE = 64, LIMIT = 12 * LINE };
+    uintptr_t end = (uintptr_t)at + (n < LIMIT ? n : LIMIT);
     for (uintptr_t line = (uintptr_t)at & -(uintptr_t)LINE; at && line < end; line += LINE)
         prefetch((const void *)line);
 }

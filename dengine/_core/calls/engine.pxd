@@ -75,7 +75,7 @@ cdef class EngineBase:
     cdef object __weakref__
     cdef readonly Driver driver     # None before `attach`
     cdef Core core              # the driver's core
-    cdef Mailboxes post
+    cdef Mailboxes mailboxes
     cdef Mailbox last           # the most recently used mailbox
     cdef uint64_t timeout_us
     cdef uint8_t policy         # default read consistency
@@ -85,7 +85,7 @@ cdef class EngineBase:
     cdef int check(self) except -1
     cdef int submit(self, Waiter waiter, uint64_t timeout_us) except -1
     cdef object join_read_group(self, bytes k, object default, uint8_t policy)
-    cdef object begin(self, AsyncCall task, object timeout)
+    cdef object begin(self, AsyncCall call, object timeout)
     cdef object write(self, uint8_t op, bytes command, object timeout)
     cdef object write_if(self, uint8_t op, bytes command, bytes key, object revision,
                          object timeout)

@@ -7,9 +7,9 @@ from cpython.list cimport PyList_GetSlice
 from cpython.object cimport PyObject
 from libc.stdint cimport uint8_t, uint32_t
 
-from dengine._core.base.interfaces cimport (CONFLICT, EVENTUAL, LEASE, LINEARIZABLE, MISSING, OK,
-                                         STOPPED, Item, Outcome, unlikely)
 from dengine._core.base.histogram cimport count_instant
+from dengine._core.base.interfaces cimport (CONFLICT, EVENTUAL, LEASE, LINEARIZABLE, MISSING, OK,
+                                            STOPPED, Item, Outcome, unlikely)
 from dengine._core.base.stopwatch cimport coarse_us
 from dengine._core.calls.future cimport done_future, pending_future
 from dengine._core.node.queue cimport Queue, newest
@@ -23,8 +23,8 @@ from dengine._core.base.interfaces import Entry, Status
 from dengine._core.calls import writes
 from dengine._core.calls.future import run_callbacks
 from dengine._core.calls.writes import txn_result
-from dengine.errors import ArgumentError, ClosedError, Error
 from dengine._model.outcomes import conflict, failure, names_by_status
+from dengine.errors import ArgumentError, ClosedError, Error
 
 from asyncio import get_running_loop
 from sys import intern
@@ -253,9 +253,9 @@ cdef class EngineBase:
         """Start accepting calls. `node_loop` runs the driver, so its results need no wake-up."""
         self.driver = driver
         self.core = driver.core
-        if driver.post is None:
-            driver.post = Mailboxes(driver, node_loop)
-        self.post = driver.post
+        if driver.mailboxes is None:
+            driver.mailboxes = Mailboxes(driver, node_loop)
+        self.mailboxes = driver.mailboxes
         self.timeout_us = <uint64_t>(timeout * 1e6)
         self.policy = parse_policy(policy)
         self.usable = True
@@ -288,12 +288,12 @@ cdef class EngineBase:
         except RuntimeError:
             raise RuntimeError("no running event loop; call an Engine from an `async def`, or use "
                                "a blocking Store or Client") from None
-        box = self.post.mailbox_for(self.driver, loop)
+        box = self.mailboxes.mailbox_for(self.driver, loop)
         box.marker = marker
         self.last = box
         return box
 
-    cdef object begin(self, AsyncCall task, object timeout):
+    cdef object begin(self, AsyncCall call, object timeout):
         cdef uint64_t timeout_us = self.timeout_us
         if timeout is not None:
             if not 0 <= timeout < MAX_TIMEOUT_S:
@@ -301,14 +301,14 @@ cdef class EngineBase:
                                     f"{MAX_TIMEOUT_S}, not {timeout!r}")
             timeout_us = <uint64_t>(timeout * 1e6)
         self.check()
-        task.mailbox = self.mailbox()
-        task.future = pending_future(task.mailbox.loop_state)
-        self.submit(task, timeout_us)
-        return task.future
+        call.mailbox = self.mailbox()
+        call.future = pending_future(call.mailbox.loop_state)
+        self.submit(call, timeout_us)
+        return call.future
 
     cdef int submit(self, Waiter waiter, uint64_t timeout_us) except -1:
-        if unlikely(self.driver.on_results is None):      # unset on a node that only serves HTTP
-            self.driver.on_results = self.post.flush
+        if unlikely(self.driver.on_results is None):    # unset on a node that only serves HTTP
+            self.driver.on_results = self.mailboxes.flush
         self.check()                                   # again: other threads may have run meanwhile
         waiter.begun_us = self.core.io.now_us(self.core.io.ctx)
         waiter.deadline_us = waiter.begun_us + timeout_us
@@ -345,19 +345,19 @@ cdef class EngineBase:
         return future
 
     cdef object write(self, uint8_t op, bytes command, object timeout):
-        cdef AsyncCall task = AsyncCall.__new__(AsyncCall)
-        task.op = op
-        task.command = command
-        return self.begin(task, timeout)
+        cdef AsyncCall call = AsyncCall.__new__(AsyncCall)
+        call.op = op
+        call.command = command
+        return self.begin(call, timeout)
 
     cdef object write_if(self, uint8_t op, bytes command, bytes key, object revision,
                          object timeout):
-        cdef AsyncCall task = AsyncCall.__new__(AsyncCall)
-        task.op = op
-        task.command = command
-        task.key = key
-        task.argument = revision
-        return self.begin(task, timeout)
+        cdef AsyncCall call = AsyncCall.__new__(AsyncCall)
+        call.op = op
+        call.command = command
+        call.key = key
+        call.argument = revision
+        return self.begin(call, timeout)
 
     def put(self, key, value, *, if_revision=None, ttl=None, lease=None, fence=None, timeout=None):
         """Set `key` to `value`. The future resolves to the new revision.
@@ -386,11 +386,11 @@ cdef class EngineBase:
 
     def commit(self, write, *, timeout=None):
         """Submit a Write built by calls.writes. The future resolves to its result."""
-        cdef AsyncCall task = AsyncCall.__new__(AsyncCall)
-        task.op = TXN
-        task.command = write.command
-        task.argument = write.result
-        return self.begin(task, timeout)
+        cdef AsyncCall call = AsyncCall.__new__(AsyncCall)
+        call.op = TXN
+        call.command = write.command
+        call.argument = write.result
+        return self.begin(call, timeout)
 
     def batch(self, *, if_revisions=None, fence=None, timeout=None):
         """Return an atomic batch for `async with engine.batch() as b: b[key] = value`."""
@@ -421,7 +421,7 @@ cdef class EngineBase:
         cdef const Item *item
         cdef object value = default
         cdef uint64_t mod_revision = 0, revision
-        cdef AsyncCall task
+        cdef AsyncCall call
         if consistency is not None:
             policy = parse_policy(consistency)
         self.check()
@@ -438,13 +438,13 @@ cdef class EngineBase:
                 return done_future(self.mailbox().loop, value)
         if timeout is None and not as_entry:
             return self.join_read_group(k, default, policy)
-        task = AsyncCall.__new__(AsyncCall)
-        task.op = GET
-        task.policy = policy
-        task.key = k
-        task.argument = default
-        task.as_entry = as_entry
-        return self.begin(task, timeout)
+        call = AsyncCall.__new__(AsyncCall)
+        call.op = GET
+        call.policy = policy
+        call.key = k
+        call.argument = default
+        call.as_entry = as_entry
+        return self.begin(call, timeout)
 
     def pin(self, *, consistency=None, timeout=None):
         """Wait like `get`, then resolve to an immutable view of the store for multi-key reads."""

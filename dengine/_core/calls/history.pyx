@@ -15,14 +15,14 @@ from dengine.errors import CompactedError
 
 def compact(EngineBase engine not None, uint64_t revision, *, timeout=None):
     """Make revisions before `revision` unreadable. The future resolves to 0 or a CompactRefusal."""
-    cdef NumberCall task = NumberCall.__new__(NumberCall)
-    task.op = COMPACT
-    task.command = encode_compact(revision + 1)
-    return engine.begin(task, timeout)
+    cdef NumberCall call = NumberCall.__new__(NumberCall)
+    call.op = COMPACT
+    call.command = encode_compact(revision + 1)
+    return engine.begin(call, timeout)
 
 
 def position(EngineBase engine not None) -> tuple[int, int, int, int]:
-    """Return (revision, term, `Machine.compacted`, oldest revision that the history reaches)."""
+    """Return (revision, term, last compacted revision + 1 or 0, oldest readable revision)."""
     engine.check()
     return (engine.core.kv.revision, engine.core.raft.saved_term, engine.core.machine.compacted,
             engine.core.machine.history.base)

@@ -15,13 +15,17 @@ def grant(
     ttl_ms: int,
     *,
     lease: int = 0,
-    once: bytes | None = None,
+    idempotency: bytes | None = None,
     timeout: float | None = None,
 ) -> asyncio.Future[int]:
-    """Grant a lease and resolve to its ID. `once` is the request's Idempotency-Key."""
+    """Grant a lease and resolve to its ID. `idempotency` is the request's Idempotency-Key."""
 
 def revoke(
-    engine: EngineBase, lease: int, *, once: bytes | None = None, timeout: float | None = None
+    engine: EngineBase,
+    lease: int,
+    *,
+    idempotency: bytes | None = None,
+    timeout: float | None = None,
 ) -> asyncio.Future[bool]:
     """Revoke a lease and delete its keys. Resolves to whether the lease existed."""
 
@@ -73,4 +77,4 @@ def is_expiring(store: LocalStore) -> bool: ...
 def predecessor(
     driver: Driver, pin: Pin, prefix: bytes, key: bytes, token: int
 ) -> tuple[bytes | None, int, bool]:
-    """Return the fields of a Place (_recipes/locks.py) for `key` in a lock's queue."""
+    """Return the fields of a QueuePosition (_recipes/locks.py) for `key` in a lock's queue."""

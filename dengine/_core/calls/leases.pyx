@@ -48,13 +48,13 @@ cdef tuple lease_of(Machine machine, uint64_t id):
 cdef list leases_of(Machine machine, uint64_t above, uint64_t limit):
     """Return (id, TTL in ms, remaining ms, key count) of up to `limit` leases, ordered by ID."""
     cdef Cursor at
-    cdef unsigned char name[8]
+    cdef unsigned char tree_key[8]
     cdef const Item *lease
     cdef int i
     cdef list out = []
     for i in range(8):
-        name[i] = (above + 1) >> (56 - 8 * i) & 0xFF
-    lease = tree_seek(machine.leases.root, &at, <const char *>name, 8)
+        tree_key[i] = (above + 1) >> (56 - 8 * i) & 0xFF
+    lease = tree_seek(machine.leases.root, &at, <const char *>tree_key, 8)
     while lease != NULL and <uint64_t>len(out) < limit:
         out.append((id_of(lease), ttl_of(lease), remaining_ms(machine, lease), keys_of(lease)))
         lease = tree_next(&at)
@@ -83,7 +83,7 @@ cdef list ended_leases(Machine machine, bytes ids):
 
 def predecessor(Driver driver not None, Pin pin not None, bytes prefix not None, bytes key not None,
                 uint64_t token):
-    """Return the fields of a Place (_recipes/locks.py) for `key` in a lock's queue."""
+    """Return the fields of a QueuePosition (_recipes/locks.py) for `key` in a lock's queue."""
     cdef Scan scan = scan_of(pin.root, prefix, b"", None, None, False, KEYS)
     cdef const Item *item = scan.step()
     cdef const Item *found = NULL
@@ -142,102 +142,104 @@ cdef class StateRead(AsyncCall):
         return self.reader(self, self.mailbox.driver.core.machine)
 
 
-cdef object read_item(StateRead task, Machine machine):
-    return item_of(machine, task.key)
+cdef object read_item(StateRead call, Machine machine):
+    return item_of(machine, call.key)
 
 
-cdef object read_lease(StateRead task, Machine machine):
-    return lease_of(machine, task.lease)
+cdef object read_lease(StateRead call, Machine machine):
+    return lease_of(machine, call.lease)
 
 
-cdef object read_keys(StateRead task, Machine machine):
-    return machine.leases.list_keys(task.lease, b"", -1)
+cdef object read_keys(StateRead call, Machine machine):
+    return machine.leases.list_keys(call.lease, b"", -1)
 
 
-cdef object read_leases(StateRead task, Machine machine):
-    return leases_of(machine, task.lease, task.limit)
+cdef object read_leases(StateRead call, Machine machine):
+    return leases_of(machine, call.lease, call.limit)
 
 
-cdef object read_ended(StateRead task, Machine machine):
-    return ended_leases(machine, task.key)
+cdef object read_ended(StateRead call, Machine machine):
+    return ended_leases(machine, call.key)
 
 
-cdef object submit_read(EngineBase engine, StateRead task, object consistency, object timeout):
-    """Serve `task` with the same guarantees as a `get` of that consistency."""
+cdef object submit_read(EngineBase engine, StateRead call, object consistency, object timeout):
+    """Serve `call` with the same guarantees as a `get` of that consistency."""
     cdef Core core
-    task.op = GET
-    task.policy = engine.policy if consistency is None else parse_policy(consistency)
+    call.op = GET
+    call.policy = engine.policy if consistency is None else parse_policy(consistency)
     engine.check()
     core = engine.core
-    if core.may_read(task.policy):
-        value = task.reader(task, core.machine)
-        if core.may_read(task.policy):          # the process may have been paused meanwhile
+    if core.may_read(call.policy):
+        value = call.reader(call, core.machine)
+        if core.may_read(call.policy):          # the process may have been paused meanwhile
             return done_future(engine.mailbox().loop, value)
-    return engine.begin(task, timeout)
+    return engine.begin(call, timeout)
 
 
-def grant(EngineBase engine not None, uint64_t ttl_ms, *, uint64_t lease=0, bytes once=None,
+def grant(EngineBase engine not None, uint64_t ttl_ms, *, uint64_t lease=0, bytes idempotency=None,
           timeout=None):
-    """Grant a lease and resolve to its ID. `once` is the request's Idempotency-Key."""
-    cdef GrantCall task = GrantCall.__new__(GrantCall)
+    """Grant a lease and resolve to its ID. `idempotency` is the request's Idempotency-Key."""
+    cdef GrantCall call = GrantCall.__new__(GrantCall)
     cdef bytes command = encode_grant(lease, ttl_ms)
-    task.op = GRANT
-    task.lease = lease
-    task.command = command if once is None else with_idempotency_key(once, command)
-    return engine.begin(task, timeout)
+    call.op = GRANT
+    call.lease = lease
+    call.command = command if idempotency is None else with_idempotency_key(idempotency, command)
+    return engine.begin(call, timeout)
 
 
-def revoke(EngineBase engine not None, uint64_t lease, *, bytes once=None, timeout=None):
+def revoke(EngineBase engine not None, uint64_t lease, *, bytes idempotency=None, timeout=None):
     """Revoke a lease and delete its keys. Resolves to whether the lease existed."""
     cdef bytes command = encode_revoke(lease)
-    return engine.write(DELETE, command if once is None else with_idempotency_key(once, command), timeout)
+    if idempotency is not None:
+        command = with_idempotency_key(idempotency, command)
+    return engine.write(DELETE, command, timeout)
 
 
 def renew(EngineBase engine not None, ids, *, timeout=None):
     """Renew leases, and resolve to the IDs of those that no longer exist."""
-    cdef StateRead task = StateRead.__new__(StateRead)
-    task.reader = read_ended
-    task.key = pack_ids(ids)
-    task.op = GET
-    task.policy = RENEWAL
-    if not task.key:
+    cdef StateRead call = StateRead.__new__(StateRead)
+    call.reader = read_ended
+    call.key = pack_ids(ids)
+    call.op = GET
+    call.policy = RENEWAL
+    if not call.key:
         engine.check()
         return done_future(engine.mailbox().loop, [])
-    return engine.begin(task, timeout)
+    return engine.begin(call, timeout)
 
 
 def lease(EngineBase engine not None, uint64_t id, *, consistency=None, timeout=None):
     """Resolve to (id, TTL in ms, remaining ms, keys), or to None if there is no such lease."""
-    cdef StateRead task = StateRead.__new__(StateRead)
-    task.reader = read_lease
-    task.lease = id
-    return submit_read(engine, task, consistency, timeout)
+    cdef StateRead call = StateRead.__new__(StateRead)
+    call.reader = read_lease
+    call.lease = id
+    return submit_read(engine, call, consistency, timeout)
 
 
 def keys(EngineBase engine not None, uint64_t id, *, timeout=None):
     """Resolve to the keys attached to a lease; empty if there is no such lease."""
-    cdef StateRead task = StateRead.__new__(StateRead)
-    task.reader = read_keys
-    task.lease = id
-    return submit_read(engine, task, None, timeout)
+    cdef StateRead call = StateRead.__new__(StateRead)
+    call.reader = read_keys
+    call.lease = id
+    return submit_read(engine, call, None, timeout)
 
 
 def leases(EngineBase engine not None, uint64_t above, uint64_t limit, *, consistency=None,
            timeout=None):
     """Resolve to (id, TTL in ms, remaining ms, key count) of up to `limit` leases after `above`."""
-    cdef StateRead task = StateRead.__new__(StateRead)
-    task.reader = read_leases
-    task.lease = above
-    task.limit = limit
-    return submit_read(engine, task, consistency, timeout)
+    cdef StateRead call = StateRead.__new__(StateRead)
+    call.reader = read_leases
+    call.lease = above
+    call.limit = limit
+    return submit_read(engine, call, consistency, timeout)
 
 
 def item(EngineBase engine not None, key, *, consistency=None, timeout=None):
     """Resolve to (value, create_revision, mod_revision, version, lease, remaining ms), or None."""
-    cdef StateRead task = StateRead.__new__(StateRead)
-    task.reader = read_item
-    task.key = text(key)
-    return submit_read(engine, task, consistency, timeout)
+    cdef StateRead call = StateRead.__new__(StateRead)
+    call.reader = read_item
+    call.key = text(key)
+    return submit_read(engine, call, consistency, timeout)
 
 
 # ------------------------------------------------------------------------------------- Store

@@ -22,15 +22,15 @@ cdef uint64_t last_seed             # random seed of the most recent command
 
 
 cdef class MachineCall(AsyncCall):
-    cdef dict results                           # command number -> future of its result
+    cdef dict futures                           # command number -> future of its result
 
     cdef int done(self, const Outcome *outcome) except -1:
         cdef Driver driver = self.mailbox.driver
         if outcome.status == OK:                # the runner resolves the future
-            self.results[outcome.number] = self.future
+            self.futures[outcome.number] = self.future
             # The command may have run already.
             if unlikely(outcome.number <= driver.core.machine.machine_log.released):
-                driver.on_orders()
+                driver.on_commands()
             return 0
         return AsyncCall.done(self, outcome)
 
@@ -45,22 +45,22 @@ cdef class NumberCall(AsyncCall):
 def propose(EngineBase engine not None, dict results not None, bytes payload not None,
             timeout=None):
     """Propose a command, and store the returned future in `results` under the command's number."""
-    cdef MachineCall task = MachineCall.__new__(MachineCall)
-    task.op = MACHINE_COMMAND
-    task.results = results
-    task.command = encode_machine_command(payload)
-    return engine.begin(task, timeout)
+    cdef MachineCall call = MachineCall.__new__(MachineCall)
+    call.op = MACHINE_COMMAND
+    call.futures = results
+    call.command = encode_machine_command(payload)
+    return engine.begin(call, timeout)
 
 
 def propose_once(EngineBase engine not None, bytes payload not None, bytes digest=None,
                  timeout=None):
     """Propose a command, deduplicating retries by `digest`. The future resolves to its number."""
-    cdef NumberCall task = NumberCall.__new__(NumberCall)
-    task.op = MACHINE_COMMAND
-    task.command = encode_machine_command(payload)
+    cdef NumberCall call = NumberCall.__new__(NumberCall)
+    call.op = MACHINE_COMMAND
+    call.command = encode_machine_command(payload)
     if digest is not None:
-        task.command = encode_keyed(task.command, digest)
-    return engine.begin(task, timeout)
+        call.command = encode_keyed(call.command, digest)
+    return engine.begin(call, timeout)
 
 
 def propose_sync(LocalStore store not None, bytes payload not None) -> int:
@@ -105,7 +105,7 @@ def build_command(bytes key not None, bytes args not None, bint keep_result=Fals
 def attach_runner(Driver driver not None, on_commands) -> None:
     """Register the runner. The driver calls `on_commands` when new commands are available."""
     driver.core.machine.has_runner = True
-    driver.on_orders = on_commands
+    driver.on_commands = on_commands
 
 
 def stop_node(Driver driver not None, error) -> None:

@@ -19,8 +19,8 @@ import time
 from dengine._core.base.interfaces import Entry, Status
 from dengine._core.calls import writes
 from dengine._core.calls.writes import txn_result
-from dengine.errors import ClosedError, NoSpaceError, forked
 from dengine._model.outcomes import conflict, failure, names_by_status
+from dengine.errors import ClosedError, NoSpaceError, forked
 
 cdef extern from "<semaphore.h>" nogil:
     int sem_init(sem_t *, int, unsigned int)
@@ -90,14 +90,16 @@ cdef class LocalStore:
         self.waiting = []
         self.usable = True
         self.syncs = driver.core.log.strategy == DISK_FIRST
-        while not (driver.core.may_read(0) and driver.core.machine.applied == driver.core.raft.commit):
+        while not (driver.core.may_read(0)
+                   and driver.core.machine.applied == driver.core.raft.commit):
             driver.run()
             if driver.core.failed is not None:
                 self.raise_unusable()
             worker = driver.core.prealloc.blocking_worker() or driver.core.flusher
             if not worker.idle():
                 self.wait_for_worker(worker, WAIT_US)
-            elif driver.core.prealloc.full and driver.core.machine.applied == driver.core.raft.commit:
+            elif (driver.core.prealloc.full
+                  and driver.core.machine.applied == driver.core.raft.commit):
                 if driver.last_us > begun_us + DISK_FULL_TIMEOUT_US:
                     raise NoSpaceError("the disk is too full to open the store; free some space "
                                        "and try again")
@@ -338,14 +340,14 @@ cdef class LocalStore:
 
     cdef int drive(self, Call call) except -1:
         cdef Worker worker
-        cdef bint both
+        cdef bint flusher_busy
         cdef uint64_t applied = 0
         cdef int idle = 0
         while not call.finished:
             if unlikely(self.forked):           # forked in a signal handler: no flusher here
                 self.raise_unusable()
             worker = self.core.prealloc.blocking_worker()
-            both = worker is not None and not self.core.flusher.is_drained()
+            flusher_busy = worker is not None and not self.core.flusher.is_drained()
             idle += 1
             if not self.core.flusher.is_drained() or applied != self.core.machine.applied:
                 applied, idle = self.core.machine.applied, 0
@@ -355,11 +357,11 @@ cdef class LocalStore:
                 worker = self.core.flusher
             if worker is not None:
                 self.core.flusher.kick()
-                self.wait_for_worker(worker, POLL_US if both else WAIT_US)
+                self.wait_for_worker(worker, POLL_US if flusher_busy else WAIT_US)
             elif unlikely(idle > MAX_IDLE_STEPS):
                 self.pause()
             self.core.flusher.quiet = self.syncs and not self.waiting
-            if unlikely(self.driver.in_step):     # another thread needs the GIL to finish its step
+            if unlikely(self.driver.in_step):   # another thread needs the GIL to finish its step
                 with nogil:
                     sched_yield()
             self.driver.run()

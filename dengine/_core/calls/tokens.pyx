@@ -27,10 +27,10 @@ def swap(EngineBase engine not None, bytes name not None, bytes before not None,
 
 
 cdef object change(EngineBase engine, int mode, bytes name, bytes record, object timeout):
-    cdef NumberCall task = NumberCall.__new__(NumberCall)
-    task.op = TOKEN
-    task.command = encode_token(mode, name, record)
-    return engine.begin(task, timeout)
+    cdef NumberCall call = NumberCall.__new__(NumberCall)
+    call.op = TOKEN
+    call.command = encode_token(mode, name, record)
+    return engine.begin(call, timeout)
 
 
 def records(Driver driver not None) -> dict:

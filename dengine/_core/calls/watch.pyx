@@ -164,7 +164,7 @@ cdef class TaskWatcher(Watcher):
         box = self.engine.mailbox()
         waiter = (box, pending_future(box.loop_state))
         if self.engine.driver.on_results is None:
-            self.engine.driver.on_results = self.engine.post.flush
+            self.engine.driver.on_results = self.engine.mailboxes.flush
         self.waiters.append(waiter)                 # first, as another thread may run a step
         if self.registry is not None and self.wait():
             return waiter[1]

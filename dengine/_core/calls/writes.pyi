@@ -50,5 +50,6 @@ def clear(prefix: _Bytes | None, start: _Bytes | None, end: _Bytes | None,
 def chunk_limits(limit: int | None) -> Iterator[int]:
     """Yield the limit for each entry of a range delete. Stop after one that deletes fewer keys."""
 
-def txn(compare: Operations = (), then: Operations = (), otherwise: Operations = ()) -> Write[Outcome]:
+def txn(compare: Operations = (), then: Operations = (),
+        otherwise: Operations = ()) -> Write[Outcome]:
     """Build a transaction. See Store.txn."""

@@ -9,8 +9,8 @@ from typing import NamedTuple
 
 from dengine._core.base.interfaces import Entry
 from dengine._core.store import txn_builder
-from dengine.errors import RequestError
 from dengine._model.outcomes import Outcome, conflict, fence_error
+from dengine.errors import RequestError
 
 cdef extern from "Python.h":
     ctypedef struct PyObject
@@ -18,7 +18,7 @@ cdef extern from "Python.h":
         object (*tp_new)(PyTypeObject *kind, object args, PyObject *named)
     PyTypeObject PyTuple_Type
 
-DELETE_CHUNK = 10_000                   # most keys that one log entry deletes
+DELETE_CHUNK = 10_000                   # maximum keys that one log entry deletes
 
 
 class TxnResult(NamedTuple):

@@ -31,7 +31,7 @@ cdef packed struct MetaSlot:
     uint64_t node
     uint64_t incarnation        # random id of this data directory
     uint8_t boot_id[16]         # kernel boot id at the node's last start
-    uint8_t dirty               # 1: that run acknowledged writes from the page cache
+    uint8_t dirty               # 1: that run may acknowledge writes from the page cache
     uint8_t recovering          # 1: the node may have lost entries that it acknowledged
     uint16_t zero
     uint32_t zero2

@@ -3,9 +3,9 @@ from libc.stdint cimport int64_t
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcmp, memcpy, memset, strerror
 
-from dengine._core.base.interfaces cimport CACHE_INTACT, CACHE_LOST, iovec
 from dengine._core.base.crc cimport crc32c
 from dengine._core.base.fault cimport FORMAT
+from dengine._core.base.interfaces cimport CACHE_INTACT, CACHE_LOST, iovec
 from dengine._core.disk.jobs cimport is_disk_full, write_all
 
 from os import fsdecode
@@ -94,7 +94,7 @@ cdef class Meta:
             memset(&self.extension, 0, sizeof(SlotExtension))
         if not self.read_only and (
                 faults[1 - best] or slots[1 - best].sequence != self.state.sequence):
-            self.write(pages + best * PAGE, 1 - best)   # a save must start from two valid slots
+            self.write(pages + best * PAGE, 1 - best)       # a save must start from two valid slots
         memcpy(self.hard.page, pages + best * PAGE, PAGE)
         return self.init_hard_state()
 

@@ -4,8 +4,8 @@
 # Each segment has two watermark pages, which are written alternately.
 from libc.stdint cimport int32_t, int64_t, uint32_t, uint64_t
 
-from dengine._core.base.interfaces cimport PAGE, Io, Job, Position, iovec
 from dengine._core.base.histogram cimport Histogram
+from dengine._core.base.interfaces cimport PAGE, Io, Job, Position, iovec
 
 cdef enum:
     SEGMENT_DATA = 3 * PAGE     # a header and two watermarks precede the first record
@@ -39,17 +39,17 @@ ctypedef struct HardState:
     int fd                      # of the file `meta`
     bint failure_saved          # saving the recovering flag has been attempted
     char page[PAGE]             # the most recently saved slot
-    void (*set_recovering)(char *page) noexcept nogil  # turns it into the next slot, flag set
+    void (*set_recovering)(char *page) noexcept nogil   # turns it into the next slot, flag set
     const char *marker          # in-memory file to create if the flag cannot be saved
 
 ctypedef struct SyncState:
     # Owned by the thread that runs the jobs, except `written`.
     Position done               # last completed sync
     int fd                      # of the segment that contains `done`
-    # The first sync of a segment whose epoch is above `named` also syncs the directory. The driver
-    # writes `named` with release.
+    # The first sync of a segment whose epoch is above `dir_synced_epoch` also syncs the directory.
+    # The driver writes `dir_synced_epoch` with release.
     LogDirectory *log_dir
-    uint64_t named
+    uint64_t dir_synced_epoch
     bint fresh                  # `done` is not yet recorded in a watermark
     # errno of a failed write or sync, set with release by any thread, including the driver. No
     # further I/O is attempted once it is set.

@@ -2,13 +2,13 @@
 from libc.errno cimport EDQUOT, EFBIG, EIDRM, EIO, EMFILE, ENFILE, ENODATA, ENOSPC
 from libc.string cimport memcmp, memcpy, memset
 
+from dengine._core.base.crc cimport crc32c
+from dengine._core.base.fault cimport FAILPOINT
+from dengine._core.base.histogram cimport count_shared
 from dengine._core.base.interfaces cimport (CACHE_LOST, CLAIM_TAKEN, CLAIM_WRITING, JOB_CREATE,
                                             JOB_EXTEND, JOB_FREE, JOB_META, JOB_READ, JOB_REMOVE,
                                             JOB_RENAME, JOB_SYNC, JOB_UNMAP, JOB_WRITE, JOB_ZEROS,
                                             PAGE, Mapping)
-from dengine._core.base.crc cimport crc32c
-from dengine._core.base.fault cimport FAILPOINT
-from dengine._core.base.histogram cimport count_shared
 
 cdef extern from "<fcntl.h>" nogil:
     int O_WRONLY, O_RDWR, O_CREAT, O_TRUNC, O_CLOEXEC, O_NOFOLLOW
@@ -149,7 +149,8 @@ cdef int sync(Job *job, const Io *io) noexcept nogil:
             return 0
     assert job.position.epoch >= epoch, "segments must be synced in order"
     assert memcmp(&m.done, &done, sizeof(Position)) == 0, "a watermark must cover only past syncs"
-    if job.position.epoch > max(epoch, load_acquire(&m.named)):     # its name is not durable yet
+    # The name of a new segment may not be durable yet.
+    if job.position.epoch > max(epoch, load_acquire(&m.dir_synced_epoch)):
         error = FAILPOINT(b"flush.name") or sync_directory(m.log_dir, io)
         if error == EMFILE or error == ENFILE:      # the sync never started
             store_release(&m.stuck, error)
@@ -163,7 +164,7 @@ cdef int sync(Job *job, const Io *io) noexcept nogil:
         error = FAILPOINT(b"flush.sync") or -io.fdatasync(io.ctx, job.fd)
         job.took_us = io.now_us(io.ctx) - start
     if error == 0 and job.size and is_truncated(io, job.fd, job.size):
-        error = ENODATA                         # a mapped store past EOF may not fault
+        error = ENODATA                             # a mapped store past EOF may not fault
     if error == 0 and io.is_removed(io.ctx, job.fd):
         error = EIDRM
     if error == 0:
@@ -200,7 +201,7 @@ cdef bint is_disk_full(int error) noexcept nogil:
 
 cdef void fail(SyncState *m, const Io *io, int error) noexcept nogil:
     if m.hard != NULL:
-        io.set_cache_state(io.ctx, m.hard.fd, CACHE_LOST)  # in memory only, so it cannot block
+        io.set_cache_state(io.ctx, m.hard.fd, CACHE_LOST)   # in memory only, so it cannot block
     store_release(&m.failed, error)
 
 
@@ -237,11 +238,11 @@ cdef int create_file(Job *job, const Io *io) noexcept nogil:
         if job.fd < 0:
             return -job.fd
         io.unshare(io.ctx, job.fd, 0, 0)
-    if job.least:
+    if job.fallback_size:
         error = FAILPOINT(b"prepare.write") or -io.allocate(io.ctx, job.fd, 0, job.size)
         allocated = error in (0, ENOSPC, EDQUOT, EFBIG, EIO)
         if not allocated:                           # unsupported by this file system
-            error, job.size, job.least = 0, job.least, 0
+            error, job.size, job.fallback_size = 0, job.fallback_size, 0
     if error == 0 and not allocated:
         error = write_zeros(job, io, job.fd)
     error = error or rename_file(job, io, not allocated)

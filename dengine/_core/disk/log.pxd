@@ -6,12 +6,12 @@
 # are stored. Only the driver uses it, with the GIL held. Jobs for the flusher are self-contained.
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
-from dengine._core.base.interfaces cimport RECORD_HEADER, DiskSpace, Io, Job, Position, likely
 from dengine._core.base.fields cimport padded
+from dengine._core.base.interfaces cimport RECORD_HEADER, DiskSpace, Io, Job, Position, likely
 from dengine._core.disk.jobs cimport SyncState
+from dengine._core.disk.preallocation cimport Preallocator, Segment
 from dengine._core.disk.recovery cimport RecoveredLog
 from dengine._core.disk.segments cimport Segments
-from dengine._core.disk.preallocation cimport Preallocator, Segment
 from dengine._core.disk.worker cimport Worker
 
 cdef enum:

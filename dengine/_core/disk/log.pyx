@@ -8,11 +8,11 @@ from libc.errno cimport ENODATA
 from libc.stdlib cimport calloc, free
 from libc.string cimport memcmp, memcpy, memset
 
+from dengine._core.base.fault cimport FAILPOINT
+from dengine._core.base.fields cimport padded
 from dengine._core.base.interfaces cimport (DISK_FIRST, JOB_SYNC, JOB_WRITE, MEM_FIRST, PAGE,
                                             RECORD_HEADER, SPACE_AMPLE, SPACE_NONE, SPACE_RESERVE,
                                             SPACE_SPENT, iovec, likely, unlikely)
-from dengine._core.base.fault cimport FAILPOINT
-from dengine._core.base.fields cimport padded
 from dengine._core.base.memory cimport grown
 from dengine._core.base.stopwatch cimport coarse_us
 from dengine._core.disk.jobs cimport (SEGMENT_DATA, hides_truncation, is_disk_full, is_truncated,
@@ -31,7 +31,7 @@ cdef enum:
 
 cdef enum:
     TAIL_FIRST = 64 << 10       # initial capacity of a tail, in bytes
-    TAIL_KEPT = 4 << 20         # a larger buffer is freed once its records are written
+    TAIL_MAX_IDLE = 4 << 20     # a larger buffer is freed once its records are written
     SLOTS = 16                  # jobs that one write may submit
 
 cdef char ZEROS[PAGE]
@@ -139,7 +139,7 @@ cdef class Log:
             t.offset += t.size
             t.size = 0
             t.written = 0
-            if unlikely(t.capacity > TAIL_KEPT):
+            if unlikely(t.capacity > TAIL_MAX_IDLE):
                 free(t.data)
                 t.data = NULL
                 t.capacity = 0
@@ -166,7 +166,7 @@ cdef class Log:
         """Switch to the next segment. Its header is written with its first batch."""
         cdef Segment *s = self.segments.roll_to(size, self.last, self.last_term, self.last_crc)
         cdef char *page
-        store_release(&self.sync_state.named, self.prealloc.named)
+        store_release(&self.sync_state.dir_synced_epoch, self.prealloc.dir_synced_epoch)
         self.must_roll = False
         self.open_tail(s)
         page = <char *>calloc(1, PAGE)
@@ -223,7 +223,7 @@ cdef class Log:
         self.segments.truncate(to)
         t = self.oldest
         while t != NULL:
-            if not t.in_flight and t.last > to:  # never write the discarded records
+            if not t.in_flight and t.last > to:     # never write the discarded records
                 end = t.segment.end if t.segment.count else t.offset
                 t.size = end - t.offset if end > t.offset else 0
                 if t.written > t.size:
@@ -261,7 +261,7 @@ cdef class Log:
         cdef uint64_t bytes = 0
         cdef Segment *s
         cdef int _, n = 0
-        cdef bint some = False
+        cdef bint removed = False
         while n + 1 < self.segments.count and self.segments.live[n + 1].first <= to + 1:
             bytes += self.segments.live[n].size
             n += 1
@@ -279,8 +279,8 @@ cdef class Log:
             assert self.segments.live[1].first <= to + 1, "a snapshot must cover removed entries"
             assert s.epoch < self.synced_epoch, "a watermark must not refer to a removed file"
             self.segments.drop_oldest()
-            some = True
-        return some
+            removed = True
+        return removed
 
     cdef int restart(self, uint64_t index, uint64_t term, uint32_t crc) except -1:
         cdef Tail *t
@@ -328,7 +328,7 @@ cdef class Log:
         if self.strategy == DISK_FIRST or size > WRITE_INLINE:
             return self.submit(flusher, commit, now_us)
         t = self.oldest
-        while t != NULL and flusher.has_slots(2):            # for sync_before_roll, request_sync
+        while t != NULL and flusher.has_slots(2):   # for sync_before_roll, request_sync
             if t.size > t.written:
                 if unlikely(t.page != NULL):
                     self.sync_before_roll(flusher, t, commit, now_us)
@@ -407,7 +407,7 @@ cdef class Log:
         """Submit one job per tail, in order. DiskFirst syncs each before writing the next."""
         cdef Tail *t = self.oldest
         cdef Job *job
-        while t != NULL and flusher.has_slots(3):            # header, records, previous segment
+        while t != NULL and flusher.has_slots(3):   # header, records, previous segment
             if t.size > t.written:
                 self.sync_before_roll(flusher, t, commit, now_us)
                 if t.page != NULL:              # the header first, with its own offset
@@ -506,7 +506,7 @@ cdef class Log:
         job.not_before_us = now_us if urgent else now_us + self.interval_us
         job.from_us = now_us
         job.position = self.sync_state.written
-        self.late_epoch = self.sync_state.written.epoch  # it covers no other segment
+        self.late_epoch = self.sync_state.written.epoch     # it covers no other segment
         self.late = flusher.submit()
         return 0
 
@@ -595,7 +595,7 @@ cdef class Log:
         if self.strategy == DISK_FIRST:
             return self.synced
         index = self.written
-        if self.noop > self.synced:        # a no-op counts only once synced
+        if self.noop > self.synced:         # a no-op counts only once synced
             index = min(index, max(self.first_noop - 1, self.synced))
         if self.unsynced_us and now_us > self.unsynced_us + self.max_unflushed_us:
             index = min(index, self.synced)

@@ -51,7 +51,7 @@ cdef class Preallocator:
     cdef uint64_t zeroed                    # bytes of it that are zero-filled or being filled
     cdef uint64_t zeroed_from               # end of the active segment when it was requested
     cdef uint64_t zeroed_at                 # end of the active segment at the last zero-fill job
-    cdef uint64_t named                     # files up to this epoch have durable names
+    cdef uint64_t dir_synced_epoch          # files up to this epoch have durable names
     cdef Job *zeroing                       # job in flight, tagged with the epoch, or NULL
     cdef Job *creating                      # likewise
     cdef uint64_t creating_size             # size of that file; the allocator owns the job itself
@@ -112,7 +112,7 @@ cdef class Preallocator:
     cdef int on_shortage(self, int error, str what, bint needed) except -1
 
     # private
-    cdef int request_file(self, uint64_t least, const Segment *active) except -1
+    cdef int request_file(self, uint64_t min_size, const Segment *active) except -1
     cdef int init_create_job(self, Job *job, uint64_t epoch, uint64_t size, bytes old) except -1
     cdef int on_created(self, const Job *job) except -1
     cdef int zero_more(self, const Segment *active) except -1
@@ -120,13 +120,13 @@ cdef class Preallocator:
     cdef bint fits(self, size_t size) except -1
     cdef int discard(self, uint64_t epoch, int fd) except -1
     cdef int discard_prepared(self) except -1
-    cdef Segment *create_inline(self, uint64_t epoch, uint64_t size, uint64_t least,
+    cdef Segment *create_inline(self, uint64_t epoch, uint64_t size, uint64_t min_size,
                                 int *error) except? NULL
-    cdef int prepare_inline(self, uint64_t least, const Segment *active) except -1
+    cdef int prepare_inline(self, uint64_t min_size, const Segment *active) except -1
     cdef uint64_t reserve_size(self) noexcept
     cdef int extend_reserve(self) except -1
     cdef int on_extended(self, const Job *job) except -1
-    cdef Segment *take_reserve(self, uint64_t least) except NULL
+    cdef Segment *take_reserve(self, uint64_t min_size) except NULL
 
 
 cdef Segment *segment_new(uint64_t epoch, uint64_t size, int fd) except NULL

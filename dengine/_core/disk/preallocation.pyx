@@ -176,12 +176,12 @@ cdef class Preallocator:
             return self.zero_more(active)
         return 0
 
-    cdef int request_file(self, uint64_t least, const Segment *active) except -1:
+    cdef int request_file(self, uint64_t min_size, const Segment *active) except -1:
         """Have the allocator create the reserve if a full log lacks it, else the next segment."""
         cdef uint64_t epoch = 0, size
         if self.creating != NULL or self.renaming or self.io.now_us(self.io.ctx) < self.retry_us:
             return 0
-        if self.dropping_reserve and not self.background.idle():  # it would remove the new reserve
+        if self.dropping_reserve and not self.background.idle():   # it would remove the new reserve
             return 0
         self.dropping_reserve = False
         self.budget.refresh()
@@ -190,7 +190,7 @@ cdef class Preallocator:
             if not self.budget.allows(size):
                 return self.on_shortage(ENOSPC, ADD_RESERVE, False)
         else:
-            size = max(self.due_size(), least)
+            size = max(self.due_size(), min_size)
             if not self.budget.allows(size + growth(size, active)):
                 return self.on_shortage(ENOSPC, ADD_SEGMENT, False)
             epoch = self.next_epoch
@@ -200,7 +200,7 @@ cdef class Preallocator:
         self.creating_size = size
         self.init_create_job(self.creating, epoch, size, None)
         if epoch:                               # the reserve is always zero-filled
-            self.creating.least = written_size(size, least)
+            self.creating.fallback_size = written_size(size, min_size)
         self.allocator.submit()
         return self.extend_reserve() if epoch else 0
 
@@ -277,28 +277,28 @@ cdef class Preallocator:
         if job.error:
             return self.on_shortage(job.error, ADD_SEGMENT, False)
         self.retry_us = 0
-        self.needs_zeros |= job.tag != 0 and job.least == 0 and job.old == NULL
+        self.needs_zeros |= job.tag != 0 and job.fallback_size == 0 and job.old == NULL
         if job.tag == 0:
             self.reserve = segment_new(0, job.size, job.fd)
         elif job.tag + 1 == self.next_epoch:
             self.prepared = segment_new(job.tag, job.size, job.fd)
-            self.zeroed = 0 if job.least else job.size
+            self.zeroed = 0 if job.fallback_size else job.size
         else:                                   # the log has already created a later one
             self.discard(job.tag, job.fd)
         if unlikely(self.full):
             self.full = self.prepared == NULL or self.reserve == NULL
         return 0
 
-    cdef Segment *create_inline(self, uint64_t epoch, uint64_t size, uint64_t least,
+    cdef Segment *create_inline(self, uint64_t epoch, uint64_t size, uint64_t min_size,
                                 int *error) except? NULL:
         """Create a file in the calling thread. On failure, return NULL and set `error`."""
         cdef Job job
         memset(&job, 0, sizeof(job))
         self.init_create_job(&job, epoch, size, None)
-        job.least = least
+        job.fallback_size = min_size
         run(&job, self.io)
         free(job.owned)
-        self.needs_zeros |= job.least != least
+        self.needs_zeros |= job.fallback_size != min_size
         error[0] = job.error
         return NULL if job.error else segment_new(epoch, job.size, job.fd)
 
@@ -319,7 +319,7 @@ cdef class Preallocator:
         self.zeroing = self.background.slot()
         self.zeroing.kind = JOB_ZEROS
         self.zeroing.tag = s.epoch
-        if self.named < s.epoch:                # saves the flusher a directory sync
+        if self.dir_synced_epoch < s.epoch:             # saves the flusher a directory sync
             self.zeroing.log_dir = &self.log_dir
         self.zeroed_at = active.end
         self.zeroing.offset = self.zeroed
@@ -338,7 +338,7 @@ cdef class Preallocator:
         self.zeroing = NULL
         self.overwriting = False
         if job.log_dir != NULL:
-            self.named = job.tag
+            self.dir_synced_epoch = job.tag
         if job.error == 0:
             return 0
         if not job.claim & CLAIM_TAKEN:         # its allocated blocks are not usable
@@ -346,19 +346,19 @@ cdef class Preallocator:
         return self.on_shortage(job.error, ADD_SEGMENT, False)
 
     # -------------------------------------------------------------------------------- full disk
-    cdef int prepare_inline(self, uint64_t least, const Segment *active) except -1:
+    cdef int prepare_inline(self, uint64_t min_size, const Segment *active) except -1:
         """Allocate the next segment in the driver's thread, for records that cannot wait."""
         cdef uint64_t size
         cdef int error = 0
         self.budget.refresh()
-        size = max(self.due_size(), least)
+        size = max(self.due_size(), min_size)
         if (not self.full and self.reserve != NULL
                 and not self.budget.allows(size + growth(size, active))):
             self.on_shortage(ENOSPC, ADD_SEGMENT, True)
         if self.full:
             return 0
         self.next_epoch += 1
-        self.prepared = self.create_inline(self.next_epoch - 1, size, written_size(size, least),
+        self.prepared = self.create_inline(self.next_epoch - 1, size, written_size(size, min_size),
                                            &error)
         if self.prepared == NULL:
             return self.on_shortage(error, ADD_SEGMENT, True)
@@ -390,10 +390,10 @@ cdef class Preallocator:
         self.zeroed = bytes if self.needs_zeros else 0
         return 0 if self.prepared != NULL else self.on_shortage(error, ADD_SEGMENT, True)
 
-    cdef Segment *take_reserve(self, uint64_t least) except NULL:
+    cdef Segment *take_reserve(self, uint64_t min_size) except NULL:
         cdef Segment *s = self.reserve
         cdef Job *job
-        if s == NULL or s.size < least:
+        if s == NULL or s.size < min_size:
             self.check(self.full_errno, ADD_SEGMENT)
         s.epoch = self.next_epoch
         self.next_epoch += 1
@@ -470,9 +470,9 @@ cdef inline uint64_t growth(uint64_t size, const Segment *active) noexcept:
     return size + (active.size - active.end if active != NULL else 0)
 
 
-cdef inline uint64_t written_size(uint64_t size, uint64_t least) noexcept:
+cdef inline uint64_t written_size(uint64_t size, uint64_t min_size) noexcept:
     """Return the segment size to use without fallocate, when it must be zero-filled up front."""
-    return max(min(size, <uint64_t>RESERVE), least)
+    return max(min(size, <uint64_t>RESERVE), min_size)
 
 
 cdef inline uint64_t whole_pages(uint64_t size) noexcept:

@@ -1,9 +1,9 @@
 """Encodes and validates log records. See record.pxd for the layout."""
 from libc.string cimport memcpy, memset
 
-from dengine._core.base.interfaces cimport MAX_RECORD, RECORD_HEADER
 from dengine._core.base.crc cimport crc32c
 from dengine._core.base.fields cimport padded
+from dengine._core.base.interfaces cimport MAX_RECORD, RECORD_HEADER
 
 cdef enum:
     CRC_FROM = 8                # skips the crc itself and the length, which it covers implicitly

@@ -49,5 +49,5 @@ cdef RecoveredLog recover(Segments segments, list names, const Base *base, uint6
 # last segment, because no stale bytes follow the last record.
 cdef bint repair(RecoveredLog found) except -1
 # Remove stale files, or rename them if entries are missing, then sync the directory. A watermark
-# that lies in a live segment must already be on disk.
+# in a live segment must already be on disk.
 cdef int remove_stale(RecoveredLog found) except -1

@@ -11,17 +11,17 @@ from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.stdlib cimport free, malloc
 from libc.string cimport memset
 
-from dengine._core.base.interfaces cimport MAX_RECORD, PAGE, Io, iovec
 from dengine._core.base.fault cimport FAILPOINT, FORMAT
 from dengine._core.base.fields cimport padded
+from dengine._core.base.interfaces cimport MAX_RECORD, PAGE, Io, iovec
 from dengine._core.base.memory cimport grown
 from dengine._core.disk.jobs cimport SEGMENT_DATA, mark_decode, persist_failure, write_all
+from dengine._core.disk.preallocation cimport Preallocator, Segment, segment_free, segment_new
 from dengine._core.disk.record cimport (ENTRY_CONFIG, RECORD_END, RECORD_KIND, RECORD_OK, Record,
                                         record_check)
 from dengine._core.disk.segments cimport (SEGMENT_FORMAT, UNIT, SegmentHeader, chain_start,
                                           header_decode, header_encode, offset_of,
                                           segment_add_record)
-from dengine._core.disk.preallocation cimport Preallocator, Segment, segment_free, segment_new
 
 from dengine._core.disk.preallocation import segment_name
 from dengine.errors import FormatError
@@ -79,7 +79,7 @@ cdef class Recovery:
     cdef uint64_t window_at                 # its file offset, while records are read
     cdef uint64_t window_size
     cdef set unowned_fds                    # open files that no segment owns
-    cdef bint proved                        # the watermark's segment was read up to the watermark
+    cdef bint reached_mark                  # the watermark's segment was read up to the watermark
     cdef str fault                          # the first problem found in synced data
     cdef str torn                           # the note about the previous segment's torn tail
     cdef str ended                          # where and why the previous segment ended
@@ -221,7 +221,7 @@ cdef class Recovery:
         assert end == self.found.terms.last, "every entry must have a term"
         self.found.commit = min(self.found.mark.commit, end)
         # A watermark with a lower term belongs to a log that the snapshot replaced.
-        if not self.proved and mark.index > self.base.index and mark.term >= self.base.term:
+        if not self.reached_mark and mark.index > self.base.index and mark.term >= self.base.term:
             self.corrupt(self.fault or f"{self.name(mark.epoch)} is missing, but entries up to "
                          f"{mark.index} were synced to it")
         if end < known:
@@ -274,7 +274,7 @@ cdef class Recovery:
             if mark_decode(self.window, &p, &sequence) == 0 and sequence > self.found.sequence:
                 self.found.mark = p
                 self.found.sequence = sequence
-                if p.epoch >= self.prealloc.next_epoch:    # never reuse a lost file's epoch
+                if p.epoch >= self.prealloc.next_epoch:     # never reuse a lost file's epoch
                     self.prealloc.next_epoch = p.epoch + 1
         return 0
 
@@ -305,7 +305,7 @@ cdef class Recovery:
         cdef SegmentHeader h
         cdef Segment *s
         cdef int fault
-        cdef bint proven = epoch <= self.found.mark.epoch
+        cdef bint was_synced = epoch <= self.found.mark.epoch
         cdef uint64_t size = size_of(self.segments, fd)
         # Read possibly unsynced data from the disk, not from the page cache.
         if epoch >= self.found.mark.epoch:
@@ -316,16 +316,16 @@ cdef class Recovery:
         if fault == 3:
             raise FormatError(f"{self.name(epoch)} has a newer format; nothing was changed; use "
                               "the dengine version that wrote it, or a later one")
-        if (fault == 1 and newest and size >= SEGMENT_DATA and size % PAGE == 0 and not proven
+        if (fault == 1 and newest and size >= SEGMENT_DATA and size % PAGE == 0 and not was_synced
                 and is_blank(self.segments, fd, 0, size)):      # otherwise it may hold records
-            self.prealloc.prepared = segment_new(epoch, size, fd)  # zero-filled and unused
+            self.prealloc.prepared = segment_new(epoch, size, fd)   # zero-filled and unused
             self.prealloc.zeroed = size
             self.unowned_fds.discard(fd)
             return 0
         if fault == 0 and not self.is_ours(&h, epoch):
             raise FormatError(f"{self.name(epoch)} belongs to another node, cluster or log "
                               "position; move it out of the directory")
-        if fault and proven and self.rebuild_header(fd, size, &h):
+        if fault and was_synced and self.rebuild_header(fd, size, &h):
             fault = 0
             self.found.headless.add(epoch)
             self.found.notes.append(f"{segment_name(epoch)}: its header is damaged, but its "
@@ -333,12 +333,12 @@ cdef class Recovery:
                                     "rewriting the header")
         if fault or not (self.contains_anchor(&h) or self.restart_at_anchor(&h)):
             # A blank segment with a lower epoch may just be unused; the next anchor will show.
-            if proven and (fault != 1 or epoch == self.found.mark.epoch):
+            if was_synced and (fault != 1 or epoch == self.found.mark.epoch):
                 self.suspect(self.describe_gap(epoch, fault, h.anchor_index))
             elif fault != 1:
                 self.found.notes.append(f"{segment_name(epoch)} was never synced and is ignored")
             return self.mark_stale(epoch)
-        s = segment_new(epoch, h.size, fd)      # ignore bytes appended by other programs
+        s = segment_new(epoch, h.size, fd)              # ignore bytes appended by other programs
         s.format = h.format
         s.first = h.anchor_index + 1
         s.anchor_term = h.anchor_term
@@ -476,8 +476,8 @@ cdef class Recovery:
         self.ended = (f"{self.name(s.epoch)}, offset {s.end}: entry {self.found.last + 1} "
                       f"{self.describe_fault(s, fault)}")
         if s.epoch == self.found.mark.epoch:
-            self.proved = s.end >= self.found.mark.offset
-        if s.epoch == self.found.mark.epoch and not self.proved:
+            self.reached_mark = s.end >= self.found.mark.offset
+        if s.epoch == self.found.mark.epoch and not self.reached_mark:
             self.suspect(f"{self.ended}, but entries up to {self.found.mark.index} were synced")
         elif fault != RECORD_END:
             self.torn = (f"{segment_name(s.epoch)}, offset {s.end}: discarding a torn tail after "

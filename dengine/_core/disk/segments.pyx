@@ -3,16 +3,16 @@ cimport cython
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcpy, memmove
 
-from dengine._core.base.interfaces cimport (JOB_UNMAP, MAP_NEVER, PAGE, Job, Mapping, likely,
-                                            unlikely)
 from dengine._core.base.crc cimport crc32c
 from dengine._core.base.fault cimport FORMAT
 from dengine._core.base.fields cimport padded
+from dengine._core.base.interfaces cimport (JOB_UNMAP, MAP_NEVER, PAGE, Job, Mapping, likely,
+                                            unlikely)
 from dengine._core.base.memory cimport grown
 from dengine._core.base.stopwatch cimport coarse_us
 from dengine._core.disk.jobs cimport SEGMENT_DATA
-from dengine._core.disk.record cimport RECORD_OK, Record, record_check
 from dengine._core.disk.preallocation cimport segment_free
+from dengine._core.disk.record cimport RECORD_OK, Record, record_check
 
 from os import fsdecode
 

@@ -21,7 +21,7 @@ cdef class Caller:
     cdef readonly str name      # token name; "" for an unknown caller
     cdef readonly uint8_t permissions
     cdef readonly tuple prefixes        # key prefixes that the permissions apply to
-    cdef Driver driver              # for looking up leases; set by Guard.authenticate
+    cdef Driver driver          # for looking up leases; set by Guard.authenticate
 
     cpdef bint may(self, uint8_t permission, bytes key) except -1
     cdef bint equals(self, Caller other) except -1
@@ -38,8 +38,8 @@ cdef class Caller:
 @cython.final
 cdef class Guard:
     # Authenticates requests on a port with access control. The owner supplies the callbacks.
-    cdef Driver driver              # holds the token records
-    cdef object find            # (token records, Authorization or None, names) -> Caller
+    cdef Driver driver                  # holds the token records
+    cdef object find                    # (token records, Authorization or None, names) -> Caller
     cdef readonly object names_of       # transport -> names in the client certificate
     cdef readonly object on_unknown     # handles a single-key request with an unknown token
     # A partitioned or newly started node may have missed a token revocation. `is_current` means

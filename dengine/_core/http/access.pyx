@@ -28,7 +28,7 @@ port = re.compile(r":[0-9]*$")
 LOCAL = (".localhost", ".local", ".internal", ".intranet", ".lan", ".home", ".home.arpa", ".corp",
          ".private", ".test", ".svc")
 WAITERS = b"/lock@"             # follows the lock name in its keys; see dengine/_recipes/locks.py
-MAX_QUOTED = 60                     # maximum characters of a key shown in a message
+MAX_QUOTED = 60                 # maximum characters of a key shown in a message
 
 
 # ------------------------------------------------------------------------------------ tokens

@@ -18,11 +18,11 @@ cdef enum Phase:                # state of a connection's input
     HEAD = 1                    # reading the request line or headers
     BODY = 2
     ENDED = 3                   # no further input is parsed
-    LEAVING = 4                 # all responses written; waiting for the peer or the sweep to close
+    CLOSING = 4                 # all responses written; waiting for the peer or the sweep to close
 
 cdef enum Condition:
     UNCONDITIONAL = 0
-    IF_REVISION = 1  # the key's mod_revision equals `revision`; 0 means it must not exist
+    IF_REVISION = 1             # the key's mod_revision equals `revision`; 0: it must not exist
     IF_EXISTS = 2
 
 ctypedef struct Request:
@@ -122,7 +122,7 @@ cdef class RequestReader:
     cdef int end(self, int problem) except -1
     # Return the command for the write just parsed, or None with request.problem set.
     cdef bytes command(self)
-    cdef bytes script(self, bytes key, bytes value, object post)
+    cdef bytes txn_command(self, bytes key, bytes value, object post)
     cdef int store_header(self, int what, bytes value) except -1
     cdef int collect_fields(self) except -1
     cdef int check_permissions(self) except -1

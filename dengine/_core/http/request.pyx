@@ -14,24 +14,24 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes
 from libc.stdint cimport UINT64_MAX
 from libc.string cimport memchr, memcmp, memset, strncmp
 
-from dengine._core.base.interfaces cimport EVENTUAL, LEASE, LINEARIZABLE, likely, unlikely
 from dengine._core.base.digest cimport digest
+from dengine._core.base.interfaces cimport EVENTUAL, LEASE, LINEARIZABLE, likely, unlikely
 from dengine._core.http.access cimport READ, WRITE, Caller
+from dengine._core.http.body cimport read_post
+from dengine._core.http.headers cimport if_match_revision, is_valid_host, prefers_bytes
 from dengine._core.http.response cimport (BAD_CONDITION, BAD_FRAMING, BAD_HOST, BAD_IDEMPOTENCY,
                                           BAD_JSON, BAD_QUERY, BAD_REQUEST, BAD_TARGET, BAD_VERSION,
                                           BODY_TOO_LARGE, CLOSE, CODED_BODY, EMPTY_KEY, FORBIDDEN,
                                           HEADERS_TOO_LARGE, KEEP_ALIVE, KEY_TOO_LARGE,
-                                          LINE_TOO_LONG, METHOD_KEY, METHOD_KV, NONE, NOT_FOUND,
-                                          NO_EXPECTATION, NO_TOKEN, NO_UPGRADE, PART_OF_VALUE,
+                                          LINE_TOO_LONG, METHOD_KEY, METHOD_KV, NO_EXPECTATION,
+                                          NO_TOKEN, NO_UPGRADE, NONE, NOT_FOUND, PART_OF_VALUE,
                                           TOO_BUSY, VALUE_TOO_LARGE)
-from dengine._core.http.body cimport read_post
-from dengine._core.http.headers cimport is_valid_host, prefers_bytes, if_match_revision
 from dengine._core.store.command cimport (EXISTS, IS_REVISION, encode_delete, encode_delete_if,
                                           encode_keyed, encode_put, encode_put_if)
 
-from dengine._core.store.txn_builder import check_put, build_delete, build_put
-from dengine.errors import RequestError, TooLargeError
+from dengine._core.store.txn_builder import build_delete, build_put, check_put
 from dengine._model.outcomes import OUTCOMES
+from dengine.errors import RequestError, TooLargeError
 
 cdef extern from "<strings.h>" nogil:
     int strncasecmp(const char *a, const char *b, size_t n)
@@ -177,7 +177,7 @@ cdef class RequestReader:
     cdef int collect_fields(self) except -1:
         """Start collecting all headers, which Python handlers and tracing need."""
         if (not self.limits.keys or self.target != b"/kv" or self.get_method() != b"POST"
-            or self.limits.traced):
+                or self.limits.traced):
             self.fields = []
             self.has_rare = True
         return 0
@@ -362,7 +362,7 @@ cdef class RequestReader:
                     return BAD_FRAMING
                 if self.auth.hosts == 0:
                     self.auth.hosts = 1     # Host is optional in HTTP/1.0
-                    self.auth.host = None  # left over from the previous request
+                    self.auth.host = None   # left over from the previous request
                 r.expects = False
                 r.shape.persistence = KEEP_ALIVE
             elif version != "1.1":
@@ -446,7 +446,7 @@ cdef class RequestReader:
             return None
         if unlikely(self.params is not None or (
                 post is not None and (post.ttl is not UNSET or post.lease is not UNSET))):
-            command = self.script(key, value, post)
+            command = self.txn_command(key, value, post)
             if command is None:
                 return None
         elif r.kind == DELETE_KEY:
@@ -458,7 +458,7 @@ cdef class RequestReader:
         return (command if likely(self.idempotency is None)
                 else with_idempotency_key(self.idempotency, command))
 
-    cdef bytes script(self, bytes key, bytes value, object post):
+    cdef bytes txn_command(self, bytes key, bytes value, object post):
         """Build the command for a write with a TTL, lease or lock. Return None on error."""
         cdef Request *r = &self.request
         cdef object revision = None if r.condition == UNCONDITIONAL else r.revision
@@ -466,9 +466,9 @@ cdef class RequestReader:
         try:
             params = self.params or {}
             if post is not None:
-                params = {name: given
-                          for name, given in ((b"ttl", post.ttl), (b"lease", post.lease))
-                          if given is not UNSET}
+                params = {name: option
+                          for name, option in ((b"ttl", post.ttl), (b"lease", post.lease))
+                          if option is not UNSET}
             if (b"lock" in params) != (b"token" in params):
                 raise RequestError("lock and token must be given together; nothing was changed")
             if self.auth.guard is not None:
@@ -482,7 +482,7 @@ cdef class RequestReader:
             if r.kind == DELETE_KEY:
                 return build_delete(key, revision, fence, exists)
             return build_put(key, value, revision, params.get(b"ttl"), params.get(b"lease"), fence,
-                              exists)
+                             exists)
         except RequestError as error:
             self.set_problem(BAD_JSON if r.kind == POST_KEY else BAD_QUERY, error)
             return None

@@ -20,7 +20,7 @@ from dengine._core.store.command cimport DELETE, DELETE_IF, GET
 from dengine._core.store.tree cimport item_drop, item_hold
 
 from dengine._core.base.interfaces import Status
-from dengine._model.outcomes import OUTCOMES, Data, sentence, names_by_status
+from dengine._model.outcomes import OUTCOMES, Data, names_by_status, sentence
 
 SAFE = f"{sentence(Data.UNCHANGED.value)}."
 # Python before 3.13 has the pre-RFC 9110 phrases for these three.

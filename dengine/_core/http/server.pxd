@@ -4,9 +4,9 @@ from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from posix.time cimport timespec
 
 from dengine._core.base.interfaces cimport Item, Waiter
-from dengine._core.http.access cimport Authorizer, Guard, Caller
+from dengine._core.http.access cimport Authorizer, Caller, Guard
+from dengine._core.http.request cimport KINDS, Limits, RequestReader, RequestSink
 from dengine._core.http.response cimport PROBLEMS, LargeResponse, Out, Shape
-from dengine._core.http.request cimport KINDS, Limits, RequestSink, RequestReader
 from dengine._core.node.core cimport Core
 from dengine._core.node.driver cimport Driver
 
@@ -163,7 +163,7 @@ cdef class Connection(RequestSink):
 
 @cython.final
 cdef class HttpServer:
-    cdef Driver driver              # None if this port does not serve keys
+    cdef Driver driver          # None if this port does not serve keys
     cdef Core core
     cdef object loop
     cdef Out out                # output buffer of the connection being processed
@@ -176,7 +176,7 @@ cdef class HttpServer:
     cdef uint64_t sweep_us
     cdef uint64_t began_us
     cdef Limits limits          # `close_after` is set while draining
-    cdef double grace_s  # time in which idle connections may send one more request in a drain
+    cdef double grace_s         # in a drain, time for idle connections to send one more request
     cdef object grace           # timer for the grace period
     cdef bint grace_over        # the grace period has ended; idle connections are closed
     cdef uint64_t request_timeout_us

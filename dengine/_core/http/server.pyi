@@ -9,7 +9,7 @@ _Respond = Callable[["ResponseWriter"], Coroutine[None, None, None]]
 # A completed request: time its head was parsed, method, target, headers, time of the response (both
 # in Unix ns), status (0 if none was sent), code, microseconds a write waited for its commit, peer
 # address, and whether TLS was used.
-_Ended = tuple[int, bytes, bytes, list[tuple[bytes, bytes]], int, int, str, int, object, bool]
+_Trace = tuple[int, bytes, bytes, list[tuple[bytes, bytes]], int, int, str, int, object, bool]
 
 class ResponseWriter:
     """A handler's output channel. After the client disconnects, the handler's task is cancelled
@@ -112,7 +112,7 @@ class HttpServer:
         grace_ms: int = 1000,
         names: Set[str] = frozenset(),
         guard: Guard | None = None,
-        trace: Callable[[list[_Ended]], object] | None = None,
+        trace: Callable[[list[_Trace]], object] | None = None,
     ) -> None: ...
     def __call__(self) -> Connection: ...
     @property

@@ -20,19 +20,19 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdint cimport SIZE_MAX
 from libc.stdlib cimport free
 
+from dengine._core.base.histogram cimport count_instant
 from dengine._core.base.interfaces cimport (CONFLICT, LEASE_GONE, LINEARIZABLE, MAX_KEY, MAX_VALUE,
                                             MISSING, NOT_PROPOSED, NOT_UPGRADED, OK, STOPPED,
                                             Outcome, likely, unlikely)
-from dengine._core.base.histogram cimport count_instant
-from dengine._core.http.access cimport READ, WRITE, Authorizer, Guard, Caller
-from dengine._core.http.response cimport (CLOSE, CONFLICTED, FORBIDDEN, HAS_STOPPED,
-                                          HEADERS_TOO_LARGE, LARGE, NONE, NOT_CHANGED, NO_TOKEN,
-                                          TIMED_OUT, TOO_MANY_CONNECTIONS, pop_since, large, put,
-                                          put_detailed, put_not_modified, put_outcome, put_problem,
-                                          put_translated, put_explained, refresh_date)
+from dengine._core.http.access cimport READ, WRITE, Authorizer, Caller, Guard
 from dengine._core.http.headers cimport check_preconditions
-from dengine._core.http.request cimport (BODY, DELETE_KEY, ENDED, GET_KEY, HEAD, IDLE, LEAVING,
+from dengine._core.http.request cimport (BODY, CLOSING, DELETE_KEY, ENDED, GET_KEY, HEAD, IDLE,
                                          Limits, Request)
+from dengine._core.http.response cimport (CLOSE, CONFLICTED, FORBIDDEN, HAS_STOPPED,
+                                          HEADERS_TOO_LARGE, LARGE, NO_TOKEN, NONE, NOT_CHANGED,
+                                          TIMED_OUT, TOO_MANY_CONNECTIONS, large, pop_since, put,
+                                          put_detailed, put_explained, put_not_modified,
+                                          put_outcome, put_problem, put_translated, refresh_date)
 from dengine._core.store.command cimport DELETE, GET, KEYED, PUT, TXN
 
 from dengine._core.http.access import UNRESTRICTED
@@ -236,7 +236,7 @@ cdef class Connection(RequestSink):
         self.reader.auth = Authorizer.__new__(Authorizer, server.names, server.guard)
         self.reader.find = server.find
         server.update_clock()
-        self.since = self.sent_after = server.sweeps  # a TLS handshake may precede connection_made
+        self.since = self.sent_after = server.sweeps   # a TLS handshake may precede connection_made
         self.reading = True
 
     # ------------------------------------------------------------------ event loop callbacks
@@ -277,7 +277,7 @@ cdef class Connection(RequestSink):
         self.first = self.last = None
         self.transport = self.tail = None
         self.reader.close()
-        self.reader.phase = LEAVING
+        self.reader.phase = CLOSING
         self.server.forget(self)
 
     def data_received(self, bytes data not None):
@@ -302,8 +302,8 @@ cdef class Connection(RequestSink):
         """Finish the requests that arrived complete. An endless response ends here, since a
         half-close cannot be distinguished from a disconnect."""
         self.half_closed = True
-        if (self.reader.phase == LEAVING or self.first is None or self.secure
-            or self.first.writer is not None and self.first.writer.endless):
+        if (self.reader.phase == CLOSING or self.first is None or self.secure
+                or self.first.writer is not None and self.first.writer.endless):
             return False
         self.reader.phase = ENDED
         self.process()
@@ -336,7 +336,7 @@ cdef class Connection(RequestSink):
             if not self.transport.is_closing():     # otherwise it broke during a write
                 logger.exception("internal error on an HTTP connection; closing it")
             self.server.out.size = 0
-            self.reader.phase = LEAVING
+            self.reader.phase = CLOSING
             self.transport.abort()
         finally:
             self.busy = False
@@ -412,7 +412,7 @@ cdef class Connection(RequestSink):
 
     cdef int close_gracefully(self) except -1:
         """Close after the last response. Linger if unread input could make the peer lose it."""
-        self.reader.phase = LEAVING
+        self.reader.phase = CLOSING
         self.since = self.server.sweeps
         if self.lingers and not self.secure:    # TLS has its own shutdown
             if not self.reading:
@@ -455,7 +455,7 @@ cdef class Connection(RequestSink):
         if unlikely(self.reader.match is not None or self.reader.none_match is not None):
             conditions = self.reader.match, self.reader.none_match
         if (likely(self.first is None and not self.paused and self.server.out.size <= MAX_BUFFERED)
-            and self.read_now(key, r.policy, r.shape, conditions, self.reader.head)):
+                and self.read_now(key, r.policy, r.shape, conditions, self.reader.head)):
             return 0
         slot = self.add(QUEUED)
         slot.op = GET
@@ -817,7 +817,7 @@ cdef class Connection(RequestSink):
         """Enforce timeouts. None applies while the node still owes a response."""
         cdef HttpServer server = self.server
         cdef uint64_t waited = server.sweeps - self.since
-        cdef bint short_timeout = not self.paused and self.reader.phase in (HEAD, BODY, LEAVING)
+        cdef bint short_timeout = not self.paused and self.reader.phase in (HEAD, BODY, CLOSING)
         if unlikely(server.guard is not None and self.transport is not None
                     and self.first is not None and self.first.writer is not None):
             self.first.writer.check_permissions()
@@ -833,7 +833,7 @@ cdef class Connection(RequestSink):
         if self.paused and self.unacked_bytes() < self.unsent:
             self.unsent = self.unacked_bytes()
             self.since = server.sweeps      # slow, but still reading
-        elif self.paused or self.reader.phase == LEAVING:
+        elif self.paused or self.reader.phase == CLOSING:
             self.transport.abort()
         elif self.first is not None:
             return 0
@@ -862,8 +862,9 @@ cdef int put_conditional(Out *out, Shape shape, tuple conditions, uint64_t revis
 @cython.final
 cdef class HttpServer:
     def __init__(
-            self, Driver driver, *, object find=None, bint single_request=False, int default_policy=0,
-            uint64_t request_timeout_us=5000000, uint64_t idle_timeout_ms=60000,
+            self, Driver driver, *, object find=None, bint single_request=False,
+            int default_policy=0, uint64_t request_timeout_us=5000000,
+            uint64_t idle_timeout_ms=60000,
             uint64_t header_timeout_ms=10000, uint64_t stalled_timeout_ms=0,
             uint32_t max_connections=1024, uint32_t max_pipeline=64, uint32_t max_headers=64,
             uint32_t max_line_bytes=16384, uint32_t max_header_bytes=32768,

@@ -22,7 +22,7 @@ cdef class Reader:
     cdef readonly uint32_t crc
     cdef readonly uint64_t padding      # offset of the first record with non-zero padding, or 0
     cdef readonly uint64_t bad_payload  # index of the first record with an invalid payload, or 0
-    cdef readonly uint64_t bad_payload_at  # its offset
+    cdef readonly uint64_t bad_payload_at   # its offset
     cdef readonly bint newer            # that payload has a newer format
 
     cdef int get(self, int fd, char *to, size_t n, uint64_t offset) except -1

@@ -2,9 +2,9 @@
 from libc.stdlib cimport free, malloc
 from libc.string cimport memset, strerror
 
-from dengine._core.base.interfaces cimport MAX_RECORD, PAGE as PAGE_BYTES, RECORD_HEADER, Position
 from dengine._core.base.crc cimport crc32c
 from dengine._core.base.fields cimport padded
+from dengine._core.base.interfaces cimport MAX_RECORD, PAGE as PAGE_BYTES, RECORD_HEADER, Position
 from dengine._core.base.kernel cimport kernel
 from dengine._core.disk.hard_state cimport EXTENSION_AT, MetaSlot, SlotExtension, slot_decode
 from dengine._core.disk.jobs cimport SEGMENT_DATA as DATA_AT, MarkPage, mark_decode
@@ -13,8 +13,8 @@ from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_RENEW
 from dengine._core.disk.segments cimport UNIT, SegmentHeader, header_decode
 from dengine._core.raft.members cimport Members, members_decode
 from dengine._core.snapshot.file cimport SnapshotReader
-from dengine._core.store.command cimport (BATCH, COMPACT, GRANT, LEVEL, MACHINE_COMMAND, PUT, PUT_IF,
-                                          REGISTER, REVOKE, UPGRADE, TOKEN, TXN, Command,
+from dengine._core.store.command cimport (BATCH, COMPACT, GRANT, LEVEL, MACHINE_COMMAND, PUT,
+                                          PUT_IF, REGISTER, REVOKE, TOKEN, TXN, UPGRADE, Command,
                                           command_decode, jump_decode, renewal_decode,
                                           switch_decode, take_change, tick_decode)
 
@@ -31,6 +31,7 @@ PAGE, SEGMENT_DATA = PAGE_BYTES, DATA_AT
 SLOT_BYTES, HEADER_BYTES, MARK_BYTES = sizeof(MetaSlot), sizeof(SegmentHeader), sizeof(MarkPage)
 # Where the optional extension lies within a meta slot.
 EXTENSION_START, EXTENSION_END = EXTENSION_AT, EXTENSION_AT + sizeof(SlotExtension)
+# These names appear in the output of `dengine log`, so they must not change.
 KINDS = {1: "noop", 2: "command", 3: "config", 4: "tick", 5: "switch", 6: "renewal", 7: "switch"}
 OPS = {1: "put", 2: "delete", 3: "put_if", 4: "delete_if", 5: "batch", 6: "txn", 7: "grant",
        8: "revoke", 9: "compact", 10: "order", 11: "token", 15: "rise", 16: "register"}
@@ -41,7 +42,7 @@ cdef class Reader:
 
     def __cinit__(self):
         self.io = kernel()
-        self.window = <char *>malloc(MAX_RECORD + UNIT)      # untouched pages cost no memory
+        self.window = <char *>malloc(MAX_RECORD + UNIT)     # untouched pages cost no memory
         if self.window == NULL:
             raise MemoryError
 

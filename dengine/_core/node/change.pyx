@@ -53,7 +53,7 @@ def change(Driver driver not None, str what not None, uint64_t node, bytes addre
 
 
 cdef int require_leader(Driver driver) except -1:
-    """Require a leader that has committed in its term and has no change pending (D 4.1)."""
+    """Require a leader that has committed in its term and has no change pending."""
     cdef Core core = driver.core
     cdef uint64_t leader = core.raft.known_leader()
     if core.raft.role != LEADER:

@@ -26,8 +26,8 @@ cdef class ClusterVersion:
     cdef uint64_t retry_us                  # earliest time for a follower's next request
 
     # Try to raise the version for writes that need `level`. Return WAITING, or the Status that
-    # refuses them. With NOT_UPGRADED, `core.lacking` names the blocking members. `leader` is the
-    # leader's slot, or -1 if no leader is connected or this node is the leader.
+    # refuses them. With NOT_UPGRADED, `core.upgrade_error` names the blocking members. `leader` is
+    # the leader's slot, or -1 if no leader is connected or this node is the leader.
     cdef int request(self, uint8_t level, int leader, uint64_t now_us) except -1
     # Called by the leader during bootstrap. Append a switch if all members support `first`, and
     # return the number of entries appended.
@@ -37,7 +37,7 @@ cdef class ClusterVersion:
     # Handle a follower's RISE frame. It only gets a response on refusal; otherwise it learns of the
     # switch from its log.
     cdef int on_request(self, int slot, const Frame *f, uint64_t now_us) except -1
-    # Handle the leader's HELD frame by setting `core.lacking`. Return None or a protocol error.
+    # Handle the leader's HELD frame and set `core.upgrade_error`. Return None or a protocol error.
     cdef object on_refusal(self, const Frame *f)
 
     # private

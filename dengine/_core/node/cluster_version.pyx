@@ -2,8 +2,8 @@
 cimport cython
 from libc.stdint cimport uint32_t
 
-from dengine._core.base.interfaces cimport NOT_UPGRADED, NO_SPACE
 from dengine._core.base.fields cimport Reader, read_from, take_u8, take_u32, take_u64
+from dengine._core.base.interfaces cimport NO_SPACE, NOT_UPGRADED
 from dengine._core.disk.log cimport SMALL
 from dengine._core.disk.record cimport ENTRY_SWITCH, ENTRY_SWITCH3
 from dengine._core.raft.members cimport OTHER_SELF
@@ -28,7 +28,7 @@ cdef class ClusterVersion:
         if leader < 0:
             return WAITING
         if core.contacts[leader].level < level:         # the leader would not understand RISE
-            core.lacking = refusal_message(self.blockers(level))
+            core.upgrade_error = refusal_message(self.blockers(level))
             return NOT_UPGRADED
         if now_us >= self.retry_us:
             self.retry_us = now_us + RETRY_US
@@ -46,7 +46,7 @@ cdef class ClusterVersion:
             return WAITING
         missing = self.blockers(level)
         if missing:
-            core.lacking = refusal_message(missing)
+            core.upgrade_error = refusal_message(missing)
             return NOT_UPGRADED
         if not core.log.can_append(SMALL, False):
             return NO_SPACE
@@ -113,7 +113,7 @@ cdef class ClusterVersion:
             missing.append((take_u64(&r), take_u8(&r)))
         if r.bad or r.at != r.end:
             return "malformed HELD frame"
-        self.core.lacking = refusal_message(missing)
+        self.core.upgrade_error = refusal_message(missing)
         self.retry_us = 0                       # retry promptly: other writes may be queued
         return None
 
@@ -124,5 +124,5 @@ cdef str describe_blocker(uint8_t why):
 
 cdef str refusal_message(list missing):
     """Return the error message for an operation that needs a higher cluster version."""
-    who = ", ".join([f"node {node} {describe_blocker(why)}" for node, why in missing])
-    return f"this operation requires all nodes to be upgraded and connected: {who}"
+    reasons = ", ".join([f"node {node} {describe_blocker(why)}" for node, why in missing])
+    return f"this operation requires all nodes to be upgraded and connected: {reasons}"

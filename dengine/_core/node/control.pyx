@@ -93,7 +93,7 @@ def close(Driver driver not None):
         core.meta.close()
         driver.loop = None
         driver.run()                            # completes the remaining waiters
-        driver.snapshots.on_snapshot = core.transfer.has_space = None  # break reference cycles
+        driver.snapshots.on_snapshot = core.transfer.has_space = None   # break reference cycles
 
 
 cdef int flush_log(Driver driver) except -1:
@@ -102,7 +102,7 @@ cdef int flush_log(Driver driver) except -1:
     cdef Worker worker
     cdef uint64_t number, now = core.io.now_us(core.io.ctx)
     while (core.raft.version == core.raft.saved and core.log.synced < core.log.last
-           and load_acquire(&core.log.sync_state.stuck) == 0):        # disk full: not acknowledged
+           and load_acquire(&core.log.sync_state.stuck) == 0):         # disk full: not acknowledged
         core.log.write(core.flusher, core.raft.commit, now)
         core.flusher.hurry()
         worker = core.prealloc.blocking_worker() or core.flusher

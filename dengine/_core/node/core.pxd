@@ -28,7 +28,7 @@ ctypedef struct Contact:        # a peer's connection state and handshake fields
     uint64_t nonce              # identifies its process
     uint64_t config             # index of the latest configuration that it claims to be in
     uint64_t level              # highest cluster version that it supports
-    bint dismissed              # it has been notified of its removal
+    bint removal_sent           # it has been notified of its removal
     uint64_t number             # incremented for each main connection
     uint64_t bulk_number        # incremented for each bulk connection
 
@@ -37,7 +37,7 @@ cdef class Core:
     cdef const Io *io
     cdef readonly Meta meta
     cdef Log log
-    cdef Preallocator prealloc                      # the log's preallocation and free space
+    cdef Preallocator prealloc              # the log's preallocation and free space
     cdef Worker flusher
     cdef Worker background
     cdef readonly Checkpoint checkpoint
@@ -48,7 +48,7 @@ cdef class Core:
     cdef Machine machine
     cdef Reads reads
     cdef Results results
-    cdef readonly Watchers watchers                 # local watches
+    cdef readonly Watchers watchers         # local watches
     cdef Members members                    # from the log, or the bootstrap configuration
     cdef readonly bint alone                # this node is the only member
     cdef Contact contacts[MAX_MEMBERS]
@@ -57,7 +57,7 @@ cdef class Core:
     cdef list bulks                         # bulk connections for snapshots: Link or None, by slot
     cdef list bulk_boxes                    # Outbox, by slot
     cdef readonly object failed             # the exception that stopped the node, or None
-    cdef str lacking                        # why an operation was last refused with NOT_UPGRADED
+    cdef str upgrade_error                  # why an operation was last refused with NOT_UPGRADED
     # For a follower with a full disk: the leader's commit index, the time since which it has been
     # stuck below the leader's last index, and the size of the entries most recently dropped.
     cdef uint64_t stalled_commit

@@ -16,7 +16,7 @@ cdef class Core:
         self.links = [None] * MAX_MEMBERS
         self.bulks = [None] * MAX_MEMBERS
         self.bulk_boxes = [Outbox() for _ in range(MAX_MEMBERS)]
-        self.lacking = ""
+        self.upgrade_error = ""
         memset(self.contacts, 0, sizeof(self.contacts))
         memset(&self.members, 0, sizeof(self.members))
 
@@ -34,7 +34,7 @@ cdef class Core:
     cdef str error_detail(self, int status):
         if status == UNKNOWN and self.prealloc is not None and self.prealloc.full:
             return "the disk filled up before the write was confirmed"
-        return self.lacking if status == NOT_UPGRADED else ""
+        return self.upgrade_error if status == NOT_UPGRADED else ""
 
     cdef int slot_by_id(self, uint64_t node) noexcept:
         return slot_in(&self.members, node)

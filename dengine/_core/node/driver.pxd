@@ -5,8 +5,8 @@
 # entries and delivers results. The driver only sequences this work. It all runs under the GIL.
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
-from dengine._core.base.interfaces cimport Job, Waiter, Work
 from dengine._core.base.histogram cimport Histogram
+from dengine._core.base.interfaces cimport Job, Waiter, Work
 from dengine._core.base.stopwatch cimport Stopwatch
 from dengine._core.node.core cimport Core
 from dengine._core.node.membership cimport Membership
@@ -46,9 +46,9 @@ cdef class Driver:
     cdef public object loop                 # asyncio loop that runs steps; None: the caller does
     cdef unsigned long thread               # the loop's thread
     cdef public object on_results           # called once after each batch of results, or None
-    cdef public object post                 # receives the results; shared by all of a node's APIs
-    cdef public object on_orders            # called when state machines have new commands
-    cdef MachineLog orders                      # the command log at the time of that call
+    cdef public object mailboxes            # calls.engine.Mailboxes, shared by a node's APIs
+    cdef public object on_commands          # called when state machines have new commands
+    cdef MachineLog machine_log             # the log that it was last called for
     cdef public object on_fatal             # called with the error that stopped the node, or None
     cdef public object on_role              # called when role, term or leader changes, or None
     cdef uint64_t committed                 # commit index at startup
@@ -78,8 +78,8 @@ cdef class Driver:
     cdef void detect_pause(self, uint64_t now_us) noexcept
     cdef int deliver_results(self) except -1
     cdef int reap(self, uint64_t now_us) except -1
-    cdef int take_flushed(self, uint64_t now_us) except -1
-    cdef int take_prepared(self, uint64_t now_us) except -1
+    cdef int reap_flusher(self, uint64_t now_us) except -1
+    cdef int reap_background(self, uint64_t now_us) except -1
     cdef int end_snapshot(self, uint64_t now_us) except -1
     cdef int count_durable(self, uint64_t now_us) except -1
     cdef int tick(self, uint64_t now_us) except -1

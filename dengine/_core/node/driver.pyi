@@ -12,7 +12,7 @@ class Driver:
 
     loop: asyncio.AbstractEventLoop | None
     on_results: Callable[[], None] | None
-    on_orders: Callable[[], object] | None
+    on_commands: Callable[[], object] | None
     on_fatal: Callable[[Exception], None] | None
     on_role: Callable[[], None] | None
     def snapshot_ended(self, work: Work) -> None:

@@ -7,17 +7,17 @@ from libc.string cimport strerror
 
 from os import fsdecode
 
-from dengine._core.base.interfaces cimport (JOB_META, JOB_READ, JOB_WRITE, JOB_ZEROS, PAGE,
-                                         NO_SPACE, SPACE_AMPLE, SPACE_NONE, SPACE_RESERVE, STOPPED,
-                                         DiskSpace, Link, likely, unlikely)
 from dengine._core.base.fault cimport FAILPOINT
-from dengine._core.base.histogram cimport count as count_time, count_instant
+from dengine._core.base.histogram cimport count_instant, count as count_time
+from dengine._core.base.interfaces cimport (JOB_META, JOB_READ, JOB_WRITE, JOB_ZEROS, NO_SPACE,
+                                            PAGE, SPACE_AMPLE, SPACE_NONE, SPACE_RESERVE, STOPPED,
+                                            DiskSpace, Link, likely, unlikely)
 from dengine._core.base.stopwatch cimport start_stopwatch, stop_stopwatch
 from dengine._core.disk.budget cimport is_due
 from dengine._core.disk.jobs cimport fail, load_acquire
+from dengine._core.disk.preallocation cimport FULL_RETRY_US, is_shortage
 from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_NOOP, Record,
                                         records_check)
-from dengine._core.disk.preallocation cimport FULL_RETRY_US, is_shortage
 from dengine._core.disk.worker cimport has_finished_job
 from dengine._core.node.queue cimport push
 from dengine._core.raft.members cimport encode_members
@@ -45,6 +45,7 @@ cdef enum:
     TICK_US = 1000              # minimum tick interval of a single node, which sends no heartbeats
 
 
+cdef str SAVE_HARD_STATE = "written (saving the hard state)"    # "the log could not be ..."
 cdef object STOPPING = InvariantError("the node is stopping after an error; see its log")
 
 
@@ -98,14 +99,15 @@ cdef class Driver:
         start_stopwatch(&self.stopwatch, core.io, now, core.prealloc.blocked_us)
         try:
             if likely(core.failed is None):
-                # Paused for a quarter of the retention? The request itself may take up half.
+                # Detect a pause of over a quarter of the idempotency retention. The request itself
+                # may use up another half.
                 if unlikely(now - self.began_us > 250 * requests.retention_ms and self.began_us):
                     requests.after_pause(now)
                 self.began_us = now
                 self.detect_pause(now)
                 self.reap(now)
                 if self.skip_ticks == 0 and (now >= self.tick_due_us or core.prealloc.full
-                                             or core.raft.room != SPACE_AMPLE):
+                                             or core.raft.disk_space != SPACE_AMPLE):
                     self.tick(now)
                 requests.take_inbox(now)
                 if core.kv.hint_size:
@@ -113,11 +115,11 @@ cdef class Driver:
                 if unlikely(core.transfer.requesting):
                     self.snapshots.serve_pieces(now)
                 if unlikely(core.transfer.unusable.index):
-                    self.snapshots.renew(now)
+                    self.snapshots.retake(now)
                 if unlikely(self.membership.in_progress):
                     self.membership.advance_change(now)
-                if unlikely(self.membership.has_guests):
-                    self.membership.dismiss(now)
+                if unlikely(self.membership.has_non_members):
+                    self.membership.notify_removed(now)
                 more = self.ready(now) and self.ready(now)
                 more |= self.apply()
                 if unlikely(core.machine.level != self.seen_level):
@@ -151,7 +153,7 @@ cdef class Driver:
         self.deliver_results()
         if more or requests.inbox.count:
             self.schedule()
-        if unlikely(len(self.snapshots.begun) != 0):
+        if unlikely(len(self.snapshots.unstarted) != 0):
             self.snapshots.start_threads()
         return 0
 
@@ -171,12 +173,12 @@ cdef class Driver:
         if unlikely(core.kv.torn):
             core.results.refuse_reads(STOPPED)
         delivered = core.results.deliver(self.last_us)
-        if unlikely(core.machine.machine_log is not self.orders
+        if unlikely(core.machine.machine_log is not self.machine_log
                     or core.machine.machine_log.count != core.machine.machine_log.released):
-            self.orders = core.machine.machine_log
-            self.orders.released = self.orders.count
-            if self.on_orders is not None:
-                self.on_orders()
+            self.machine_log = core.machine.machine_log
+            self.machine_log.released = self.machine_log.count
+            if self.on_commands is not None:
+                self.on_commands()
         if unlikely(core.watchers.waiting):
             delivered += core.watchers.notify() if core.failed is None else core.watchers.wake_all()
             if self.is_cut_off():
@@ -196,31 +198,31 @@ cdef class Driver:
     cdef int reap(self, uint64_t now_us) except -1:
         """Process the jobs that the workers have finished."""
         if has_finished_job(self.core.flusher.ring):
-            self.take_flushed(now_us)
+            self.reap_flusher(now_us)
         if unlikely(load_acquire(&self.core.flusher.ring.failed)):
             self.core.prealloc.check(<int>self.core.flusher.ring.failed, "synced")
         if unlikely(has_finished_job(self.core.prealloc.allocator.ring)):
             self.core.prealloc.reap()
         if unlikely(has_finished_job(self.core.background.ring)):
-            self.take_prepared(now_us)
+            self.reap_background(now_us)
         if unlikely(self.core.checkpoint.writer is not None and self.core.checkpoint.writer.ended):
             self.end_snapshot(now_us)
         if unlikely(self.core.transfer.loader is not None and self.core.transfer.loader.ended):
             self.snapshots.install(now_us)
         return self.count_durable(now_us) if self.core.raft.durable < self.core.log.written else 0
 
-    cdef int take_flushed(self, uint64_t now_us) except -1:
+    cdef int reap_flusher(self, uint64_t now_us) except -1:
         cdef Core core = self.core
         cdef Job *job = core.flusher.take()
         while job != NULL:
             if job.kind & JOB_META:
                 if unlikely(job.error and load_acquire(&core.log.sync_state.stuck)):
-                    core.prealloc.on_shortage(job.error, "kept beside its hard state", True)
+                    core.prealloc.on_shortage(job.error, SAVE_HARD_STATE, True)
                     core.raft.save_again()
                     core.flusher.free_slot()
                     job = core.flusher.take()
                     continue
-                core.prealloc.check(job.error, "kept beside its hard state")
+                core.prealloc.check(job.error, SAVE_HARD_STATE)
                 if job.owned == NULL:           # slot 0
                     core.raft.persisted(job.version, 0, 0, now_us)
             else:
@@ -229,7 +231,7 @@ cdef class Driver:
             job = core.flusher.take()
         return 0
 
-    cdef int take_prepared(self, uint64_t now_us) except -1:
+    cdef int reap_background(self, uint64_t now_us) except -1:
         cdef Core core = self.core
         cdef Job *job = core.background.take()
         while job != NULL:
@@ -252,8 +254,8 @@ cdef class Driver:
         cdef Core core = self.core
         core.checkpoint.end(now_us)
         core.prealloc.budget.refresh()
-        if core.prealloc.full or not core.prealloc.budget.fits_two_snapshots(self.snapshots.next_snapshot(),
-                                                              self.snapshots.segment_size()):
+        if core.prealloc.full or not core.prealloc.budget.fits_two_snapshots(
+                self.snapshots.next_snapshot(), self.snapshots.segment_size()):
             core.checkpoint.keep_newest_only()
             core.checkpoint.retry_us = min(core.checkpoint.retry_us, now_us + FULL_RETRY_US // 4)
         self.snapshots.needs_space(now_us)      # reserve space for the next snapshot
@@ -277,7 +279,7 @@ cdef class Driver:
                 core.log.unsynced_us or now_us, core.prealloc.stalled_us or now_us, self.saved_us)
         elif core.raft.role == LEADER:
             self.tick_due_us = now_us + TICK_US
-        if unlikely(core.prealloc.full or core.raft.room != SPACE_AMPLE):
+        if unlikely(core.prealloc.full or core.raft.disk_space != SPACE_AMPLE):
             self.check_disk_space(now_us)
         core.raft.tick(now_us)
         if unlikely(core.raft.full_slots) and core.raft.role == LEADER:
@@ -288,13 +290,13 @@ cdef class Driver:
     cdef int check_disk_space(self, uint64_t now_us) except -1:
         """Update Raft and the warnings when the disk is full or has just recovered."""
         cdef Core core = self.core
-        cdef DiskSpace room = core.log.update_disk_space()
-        if room != SPACE_AMPLE and core.raft.room == SPACE_AMPLE:
+        cdef DiskSpace disk_space = core.log.update_disk_space()
+        if disk_space != SPACE_AMPLE and core.raft.disk_space == SPACE_AMPLE:
             core.prealloc.full_count += 1
             self.full_us = now_us
             core.checkpoint.keep_newest_only()
-            core.prealloc.budget.due_us = 0       # a snapshot may free space
-        if room == SPACE_NONE and core.alone:
+            core.prealloc.budget.due_us = 0         # a snapshot may free space
+        if disk_space == SPACE_NONE and core.alone:
             self.retract()
         # Delay the warning, because a snapshot may free space in a moment.
         if self.full_reported != core.prealloc.full and len(core.notes) < NOTES and (
@@ -302,13 +304,14 @@ cdef class Driver:
             self.full_reported = core.prealloc.full
             core.notes.append(
                 f"{fsdecode(core.prealloc.directory)}: disk is full "
-                f"({strerror(core.prealloc.full_errno).decode()}); the log is using its reserve, and writes "
-                "are refused unless a majority has free space; free some space (no restart needed)"
+                f"({strerror(core.prealloc.full_errno).decode()}); the log is using its reserve, "
+                "and writes are refused unless a majority has free space; free some space (no "
+                "restart needed)"
                 if core.prealloc.full else
                 f"{fsdecode(core.prealloc.directory)}: disk space is available again")
-        if core.alone and room > SPACE_RESERVE:  # a single node must stay leader regardless
-            room = SPACE_RESERVE
-        return core.raft.room_changed(room)
+        if core.alone and disk_space > SPACE_RESERVE:   # a single node must stay leader regardless
+            disk_space = SPACE_RESERVE
+        return core.raft.set_disk_space(disk_space)
 
     cdef int retract(self) except -1:
         """Refuse the writes that a single node appended but could not write to its full disk.
@@ -506,7 +509,7 @@ cdef class Driver:
                 continue                        # a due heartbeat is still sent, without entries
             m.count = n
             try:
-                crc = core.log.crc_at(m.index)          # reads the file if the entry is old
+                crc = core.log.crc_at(m.index)  # reads the file if the entry is old
             except StorageError:
                 return self.on_unreadable(slot, m.index, m.index, "cannot be read")
             box.append(&m, crc)
@@ -621,8 +624,8 @@ cdef class Driver:
         cdef uint64_t next, last, count
         cdef const char *records
         cdef int n = 0
-        if unlikely(machine.machine_log.backlog_bytes > MAX_BACKLOG_BYTES):      # the consumer will call resume()
-            return False
+        if unlikely(machine.machine_log.backlog_bytes > MAX_BACKLOG_BYTES):
+            return False                        # the state machine runner will call resume()
         assert end <= core.raft.commit, "applied an uncommitted entry"
         if machine.applied == end:
             return False

@@ -14,7 +14,7 @@ cdef object receive(Driver driver, int slot, const Frame *f)
 # Report progress on a frame that takes longer than a heartbeat interval to arrive. Heartbeats and
 # their responses are queued behind it, so the progress counts as contact instead.
 cdef int receiving(Driver driver, int slot, const FrameHeader *h) except -1
-cdef int hello(Driver driver, uint64_t to, Hello *out) noexcept  # fill in this node's handshake
+cdef int hello(Driver driver, uint64_t to, Hello *out) noexcept     # fill in this node's handshake
 cdef int slot_for(Driver driver, const Hello *h) except -2      # -1: unknown node
 cdef bint is_removed(Driver driver, int slot, const Hello *h) noexcept
 cdef bint is_outdated(Driver driver, int slot, const Hello *h) noexcept

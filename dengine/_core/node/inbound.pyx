@@ -9,25 +9,25 @@ from cpython.ref cimport PyObject
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
-from dengine._core.base.interfaces cimport (LEVEL2_COMMAND, NOT_UPGRADED, NO_SPACE, OK, PAGE,
-                                         RECORD_HEADER, unlikely)
 from dengine._core.base.fields cimport Reader, padded, read_from, take_bytes, take_u32, take_u64
+from dengine._core.base.interfaces cimport (LEVEL2_COMMAND, NO_SPACE, NOT_UPGRADED, OK, PAGE,
+                                            RECORD_HEADER, unlikely)
 from dengine._core.disk.log cimport SMALL, space_for
 from dengine._core.disk.record cimport ENTRY_CONFIG, Record, record_check
-from dengine._core.node.core cimport Core
 from dengine._core.node.cluster_version cimport WAITING, level_in
+from dengine._core.node.core cimport Core
 from dengine._core.node.reads cimport TICKET_BITS
 from dengine._core.node.requests cimport RETRY_DELAY_US
 from dengine._core.raft.members cimport VOTER
 from dengine._core.raft.messages cimport DIVERGED, LEADER, REJECTED, RUNS, TERM_MAX, Message, Run
 from dengine._core.raft.quorum cimport Config, config_from
 from dengine._core.raft.raft cimport NO_CUT
-from dengine._core.raft.wire cimport (FRAME_APPEND, FRAME_BYE, FRAME_DURABLE, FRAME_FETCH,
-                                      FRAME_FORWARD, FRAME_GRANTED, FRAME_HEARD, FRAME_HELD,
-                                      FRAME_HELLO, FRAME_NAMED, FRAME_OFFER, FRAME_PIECE,
-                                      FRAME_PING, FRAME_READ, FRAME_REFUSED, FRAME_RENEW,
-                                      FRAME_RISE, FRAME_TIMEOUT_NOW, FRAME_VOTE, LEASE_READ,
-                                      NO_ROOM, OUTDATED, PROTOCOL, RECEIVING, REMOVED, Outbox,
+from dengine._core.raft.wire cimport (DISK_FULL, FRAME_APPEND, FRAME_BYE, FRAME_DURABLE,
+                                      FRAME_FETCH, FRAME_FORWARD, FRAME_GRANTED, FRAME_HEARD,
+                                      FRAME_HELD, FRAME_HELLO, FRAME_NAMED, FRAME_OFFER,
+                                      FRAME_PIECE, FRAME_PING, FRAME_READ, FRAME_REFUSED,
+                                      FRAME_RENEW, FRAME_RISE, FRAME_TIMEOUT_NOW, FRAME_VOTE,
+                                      LEASE_READ, OUTDATED, PROTOCOL, RECEIVING, REMOVED, Outbox,
                                       PieceFields, append_decode, message_decode, piece_decode)
 from dengine._core.snapshot.transfer cimport Offer
 from dengine._core.store.command cimport (LEVEL, REGISTER, Command, command_decode, level_of,
@@ -48,7 +48,7 @@ cdef int hello(Driver driver, uint64_t to, Hello *out) noexcept:
     out.last = max(core.log.last, core.meta.state.known)    # a lost log must not look empty
     out.start = core.meta.start
     out.nonce = core.writes.nonce
-    out.config = driver.membership.named
+    out.config = driver.membership.own_config
     out.level = LEVEL
     out.bulk = False
     return 0
@@ -89,9 +89,9 @@ cdef bint is_too_old(Driver driver, const Hello *h) noexcept:
 cdef bint is_duplicate(Driver driver, int slot, const Hello *h) noexcept:
     """Return whether a member with the sender's id is connected from a different directory."""
     cdef Core core = driver.core
-    cdef uint64_t named = core.members.incarnation[slot]
-    return (core.contacts[slot].up and named == core.contacts[slot].incarnation != h.incarnation
-            and named != 0)
+    cdef uint64_t expected = core.members.incarnation[slot]
+    return (core.contacts[slot].up and expected == core.contacts[slot].incarnation != h.incarnation
+            and expected != 0)
 
 
 cdef str on_bye(Driver driver, int slot, const Frame *f):
@@ -120,7 +120,7 @@ cdef int check_bye(Driver driver, int slot, const Frame *f, uint64_t config) exc
             f"{core.members.id[slot]} knows of a later start; this node's vote is lost, but "
             "acknowledged writes are safe; restore the latest directory, or move the `meta` file "
             "away and run `dengine rejoin`"))
-    if f.flags & REMOVED and 0 < driver.membership.named and driver.membership.named < config:
+    if f.flags & REMOVED and 0 < driver.membership.own_config < config:
         driver.stop(RemovedError(
             f"node {core.meta.state.node} was removed from the cluster or replaced; its directory "
             "is no longer needed and can be deleted; to bring the node back, start it with an "
@@ -140,7 +140,7 @@ cdef int link_up(Driver driver, int slot, Link link, const Hello *h) except -1:
     core.contacts[slot].nonce = h.nonce
     core.contacts[slot].config = h.config
     core.contacts[slot].level = h.level
-    core.contacts[slot].dismissed = False
+    core.contacts[slot].removal_sent = False
     core.contacts[slot].number += 1
     driver.membership.send_named(slot)          # it may have changed since the handshake
     if driver.membership.counts(slot):
@@ -328,7 +328,8 @@ cdef int drop_if_full(Driver driver, Message *m, size_t size, uint64_t now) exce
         core.raft.dropping = False              # the leader will resend them
     if m.count == 0 or not (cut or m.index + m.count > core.raft.last):
         return 0
-    if not core.log.can_append(size, cut) and not (needed and core.log.can_append_urgent(size, cut)):
+    if not core.log.can_append(size, cut) and not (
+            needed and core.log.can_append_urgent(size, cut)):
         core.raft.dropping = True
         core.dropped_bytes = size
         core.stalled_us = now if needed else core.stalled_us
@@ -383,14 +384,14 @@ cdef object on_forward(Driver driver, int slot, const Frame *f, uint64_t now):
     cdef Command c
     cdef uint32_t n, _, size
     cdef const char *command
-    cdef bint leads = (core.raft.role == LEADER and not core.raft.begin
-                       and not core.raft.transfer_target and not driver.requests.short_of_memory
-                       and (core.raft.commit < core.raft.noop or core.raft.accepts_writes(now)))
+    cdef bint accepts = (core.raft.role == LEADER and not core.raft.begin
+                         and not core.raft.transfer_target and not driver.requests.short_of_memory
+                         and (core.raft.commit < core.raft.noop or core.raft.accepts_writes(now)))
     cdef list refused = []
     cdef size_t total = 0
     cdef uint32_t taken = 0
     cdef bint deletes = core.prealloc.full
-    cdef int room = WAITING
+    cdef int status = WAITING
     read_from(&r, f.body, f.size)
     n = take_u32(&r)
     for _ in range(n):                          # validate all before appending any
@@ -408,17 +409,17 @@ cdef object on_forward(Driver driver, int slot, const Frame *f, uint64_t now):
     if r.bad or r.at != r.end:
         return "malformed FORWARD frame"
     cdef bint registers = n == 1 and c.op == REGISTER
-    if leads and driver.requests.affords(total) and core.log.can_append(
+    if accepts and driver.requests.fits_budget(total) and core.log.can_append(
             SMALL if registers else space_for(total), False):
-        room = OK
-    elif leads:
-        room = driver.requests.check_space_for_deletes(total) if deletes else NO_SPACE
+        status = OK
+    elif accepts:
+        status = driver.requests.check_space_for_deletes(total) if deletes else NO_SPACE
     read_from(&r, f.body, f.size)
     take_u32(&r)
     for _ in range(n):
         size = take_u32(&r)
         command = take_bytes(&r, size)
-        if room == OK and (registers or driver.requests.has_space_for(command, size)):
+        if status == OK and (registers or driver.requests.has_space_for(command, size)):
             driver.requests.append(command, size)
             taken += 1
         else:
@@ -427,7 +428,7 @@ cdef object on_forward(Driver driver, int slot, const Frame *f, uint64_t now):
     if taken:
         core.raft.propose(taken)
         core.raft.want(slot, core.raft.last)
-    return refuse(driver, slot, 0 if room == WAITING else NO_ROOM, refused) if refused else None
+    return refuse(driver, slot, 0 if status == WAITING else DISK_FULL, refused) if refused else None
 
 
 cdef object refuse(Driver driver, int slot, uint8_t why, list sequences):
@@ -454,7 +455,7 @@ cdef object on_refused(Driver driver, const Frame *f):
     for _ in range(n):
         if r.bad:
             break
-        waiter = driver.core.writes.refused(take_u64(&r), f.flags & NO_ROOM)
+        waiter = driver.core.writes.refused(take_u64(&r), f.flags & DISK_FULL)
         if waiter != NULL:
             driver.core.results.add(waiter, NO_SPACE, 0)
     return "malformed REFUSED frame" if r.bad or r.at != r.end else None
@@ -563,7 +564,7 @@ cdef object on_offer(Driver driver, int slot, const Frame *f, uint64_t now):
     if core.transfer.on_offer(&offer, core.raft.commit, now):
         driver.snapshots.fetch_piece()
     elif core.transfer.complete() and core.transfer.loader is None and not core.transfer.writing:
-        driver.snapshots.begin_load()         # it was downloaded before the restart
+        driver.snapshots.begin_load()                   # it was downloaded before the restart
     return None
 
 

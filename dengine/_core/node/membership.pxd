@@ -16,10 +16,10 @@ cdef class Membership:
     cdef bytes address                      # this node's address from its settings, or None
     # (index, payload) of the latest configurations in the log, ascending. The last one is active.
     cdef list configs
-    cdef uint64_t named                     # index of the latest that includes this node; 0: none
+    cdef uint64_t own_config                # index of the latest that includes this node; 0: none
     cdef bint in_progress                   # a change has further steps for the leader to take
-    cdef bint has_guests                    # a non-member peer occupies a slot
-    # Catch-up rounds of learners awaiting promotion (D 4.2.1), by slot.
+    cdef bint has_non_members               # a non-member peer occupies a slot
+    # Catch-up rounds of learners awaiting promotion (dissertation 4.2.1), by slot.
     cdef uint64_t catch_up_term             # the term in which the rounds are valid
     cdef uint64_t catch_up_to[MAX_MEMBERS]  # index at which the current round ends
     cdef uint64_t catch_up_us[MAX_MEMBERS]  # when it began
@@ -34,7 +34,7 @@ cdef class Membership:
     cdef bint counts(self, int slot) noexcept
     # Return whether to process the peer's requests. It may be in a configuration not yet seen here.
     cdef bint accepts_from(self, int slot) noexcept
-    # Send `named` to the peer if it is connected.
+    # Send `own_config` to the peer if it is connected.
     cdef int send_named(self, int slot) except -1
     # Forget the peer's connection without closing it.
     cdef int unlink(self, int slot) except -1
@@ -49,7 +49,7 @@ cdef class Membership:
     cdef bint may_change(self) noexcept
     cdef int change(self, Members *next) except -1
     cdef int advance_change(self, uint64_t now_us) except -1
-    cdef int dismiss(self, uint64_t now_us) except -1
+    cdef int notify_removed(self, uint64_t now_us) except -1
 
     # private
     cdef int free_slots(self, const Members *next) except -1

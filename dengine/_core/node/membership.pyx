@@ -77,10 +77,10 @@ cdef class Membership:
         assert core.members.min_timeout_ms == self.min_timeout_ms, "election timeouts differ"
         self.on_members_changed(changed, config[0])
         if core.members.flags[slot_in(&core.members, core.meta.state.node)]:
-            self.named = config[0]
-        elif self.named > <uint64_t>config[0]:          # that entry was truncated
-            self.named = 0
-        core.raft.excluded = 0 < self.named < <uint64_t>config[0]
+            self.own_config = config[0]
+        elif self.own_config > <uint64_t>config[0]:     # that entry was truncated
+            self.own_config = 0
+        core.raft.excluded = 0 < self.own_config < <uint64_t>config[0]
         for i in range(core.members.count):
             self.send_named(i)
         return 0
@@ -92,7 +92,7 @@ cdef class Membership:
         if not core.contacts[slot].up:
             return 0
         box.begin(FRAME_NAMED, 0, core.raft.term)
-        box.put_u64(self.named)
+        box.put_u64(self.own_config)
         return box.end()
 
     cdef int on_members_changed(self, uint64_t changed, uint64_t index) except -1:
@@ -102,10 +102,11 @@ cdef class Membership:
         cdef uint64_t own = core.meta.state.node
         cdef Config config
         cdef int i, others = 0
-        self.has_guests = False
+        self.has_non_members = False
         for i in range(core.members.count):
             others += core.members.flags[i] and core.members.id[i] != own
-            self.has_guests |= core.members.flags[i] == 0 and core.members.id[i] not in (0, own)
+            self.has_non_members |= (core.members.flags[i] == 0
+                                     and core.members.id[i] not in (0, own))
         if index or core.raft.config.count:     # otherwise the cluster is not bootstrapped yet
             config_from(&config, &core.members)
             core.raft.adopt(&config, index, now)
@@ -154,21 +155,21 @@ cdef class Membership:
         """Disconnect non-members until there are enough slots for the members of `next`."""
         cdef Core core = self.core
         cdef uint64_t own = core.meta.state.node, node
-        cdef int i, short = core.members.count - MAX_MEMBERS
+        cdef int i, shortfall = core.members.count - MAX_MEMBERS
         for i in range(next.count):
             node = local_id(next, i, own, core.meta.state.incarnation)
-            short += slot_in(&core.members, node) < 0
+            shortfall += slot_in(&core.members, node) < 0
         for i in range(core.members.count):
-            short -= core.members.id[i] == 0
+            shortfall -= core.members.id[i] == 0
         for i in range(core.members.count):
             node = core.members.id[i]
-            if short <= 0:
+            if shortfall <= 0:
                 break
             if node in (0, OTHER_SELF, own, core.raft.leader) or slot_in(next, node) >= 0:
                 continue
             self.disconnect(i)
             core.members.id[i] = 0
-            short -= 1
+            shortfall -= 1
         return 0
 
     cdef int disconnect(self, int slot) except -1:
@@ -201,7 +202,7 @@ cdef class Membership:
         (<Outbox>self.core.bulk_boxes[slot]).clear()
         return 0
 
-    cdef int dismiss(self, uint64_t now_us) except -1:
+    cdef int notify_removed(self, uint64_t now_us) except -1:
         """Notify peers whose removal is committed, and free their slots once they disconnect."""
         cdef Core core = self.core
         cdef uint64_t own = core.meta.state.node
@@ -215,8 +216,8 @@ cdef class Membership:
                 core.members.id[i] = 0
                 left = True
             elif (core.contacts[i].config < core.raft.config_index <= core.raft.commit
-                    and not core.contacts[i].dismissed):
-                core.contacts[i].dismissed = True
+                  and not core.contacts[i].removal_sent):
+                core.contacts[i].removal_sent = True
                 box = <Outbox>core.boxes[i]
                 box.begin(FRAME_BYE, REMOVED, 0)
                 box.put_u64(core.raft.config_index)

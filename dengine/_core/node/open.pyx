@@ -77,7 +77,7 @@ cdef int open_log(Driver driver, bytes directory, list names, list snapshots,
     identify(driver, found, directory, setup)       # may raise; nothing has been modified yet
     core.checkpoint.sync_directory()
     if found.corrupt:
-        if setup.repair:                        # do not report the lost entries again
+        if setup.repair:                            # do not report the lost entries again
             core.meta.state.known = min(core.meta.state.known, core.log.last)
         core.meta.mark_recovering()
     core.log.activate(found)
@@ -109,7 +109,7 @@ cdef int open_log(Driver driver, bytes directory, list names, list snapshots,
 
 
 cdef RecoveredLog read_log(Driver driver, bytes directory, list names, list snapshots, object setup,
-                    list notes):
+                           list notes):
     cdef Core core = driver.core
     cdef Segments segments = Segments()
     cdef RecoveredLog found
@@ -118,7 +118,7 @@ cdef RecoveredLog read_log(Driver driver, bytes directory, list names, list snap
     driver.membership.min_timeout_ms = setup.min_timeout_ms
     core.alone = len(setup.members) == 1        # overridden by the log's configuration
     core.checkpoint = Checkpoint()
-    core.checkpoint.stagger = 159 * (setup.node - 1) % 256    # 0, 0.62, 0.24, 0.86, 0.48, ...
+    core.checkpoint.stagger = 159 * (setup.node - 1) % 256  # 0, 0.62, 0.24, 0.86, 0.48, ...
     core.kv = core.checkpoint.open(core.io, directory + b"/snapshot", snapshots,
                                    core.meta.state.cluster, core.background, notes, setup.progress)
     core.checkpoint.entries = setup.snapshot_entries
@@ -187,8 +187,8 @@ cdef int handle_lost_entries(Driver driver, RecoveredLog found, object setup) ex
     """Handle lost synced entries. Raise if no other voter has them, unless repairing."""
     cdef Core core = driver.core
     cdef bint sole = not core.log.shared if driver.membership.configs else core.alone
-    cdef bint reads = setup.repair and not setup.from_directory   # inspecting; no node is started
-    if sole and found.mark.shared and not reads:
+    cdef bint inspecting = setup.repair and not setup.from_directory    # no node is started
+    if sole and found.mark.shared and not inspecting:
         raise CorruptionError(
             f"{found.fault}; the entry that lists the other voters is lost too; nothing was "
             "changed; start this node with an empty directory and run `dengine member replace`")
@@ -214,7 +214,7 @@ cdef int open_state(Driver driver, RecoveredLog found, object setup) except -1:
     driver.committed = core.raft.commit
     set_initial_members(driver, setup)
     if driver.membership.configs:
-        driver.membership.named = last_config_with_self(driver)
+        driver.membership.own_config = last_config_with_self(driver)
         driver.membership.adopt(driver.membership.configs.pop())
     elif core.alone:
         config_from(&config, &core.members)
@@ -224,7 +224,7 @@ cdef int open_state(Driver driver, RecoveredLog found, object setup) except -1:
 
 cdef uint64_t last_config_with_self(Driver driver) except? 0:
     """Return the index of the latest known configuration that includes this node, or 0."""
-    cdef uint64_t named = 0
+    cdef uint64_t own_config = 0
     cdef Members m
     cdef int slot
     for index, payload in driver.membership.configs:
@@ -232,8 +232,8 @@ cdef uint64_t last_config_with_self(Driver driver) except? 0:
         if members_decode(payload, len(payload), &m) == 0:
             slot = slot_in(&m, driver.core.meta.state.node)
             if slot >= 0 and m.incarnation[slot] == driver.core.meta.state.incarnation:
-                named = index
-    return named
+                own_config = index
+    return own_config
 
 
 cdef bint is_alone(Driver driver, bytes directory, bint from_directory) except -1:
@@ -255,7 +255,7 @@ cdef bint is_alone(Driver driver, bytes directory, bint from_directory) except -
             f"{core.meta.state.cluster:016x}, which has the voters "
             f"{', '.join([str(m.id[i]) for i in range(m.count)])}; its data is untouched; open it "
             "with Engine or dengine serve, using that node's configuration")
-    driver.membership.min_timeout_ms = m.min_timeout_ms  # the default may have changed
+    driver.membership.min_timeout_ms = m.min_timeout_ms     # the default may have changed
     return True
 
 

@@ -32,7 +32,7 @@ cdef class Peer(Link):
     cdef size_t rest_capacity
     cdef readonly uint64_t opened_us
     cdef uint64_t sent_us       # time of the last write
-    cdef uint64_t heard_us      # time of the last read
+    cdef uint64_t received_us   # time of the last read
     cdef uint64_t progress_us   # when the incomplete frame began or progress was last reported
 
     cdef int feed(self, const char *p, size_t n) except -1

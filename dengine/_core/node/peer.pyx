@@ -54,7 +54,7 @@ cdef class Peer(Link):
         self.on_up = on_up
         self.on_lost = on_lost
         self.opened_us = driver.core.io.now_us(driver.core.io.ctx)
-        self.heard_us = self.opened_us
+        self.received_us = self.opened_us
         self.sent_us = self.opened_us
 
     def __dealloc__(self):
@@ -76,7 +76,7 @@ cdef class Peer(Link):
     def data_received(self, bytes data not None):
         if self.closed:
             return
-        self.heard_us = self.core.io.now_us(self.core.io.ctx)
+        self.received_us = self.core.io.now_us(self.core.io.ctx)
         self.feed(PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
 
     def eof_received(self):
@@ -99,7 +99,7 @@ cdef class Peer(Link):
         cdef ssize_t used
         cdef uint32_t length
         if self.rest_size == 0:
-            self.progress_us = self.heard_us
+            self.progress_us = self.received_us
             used = self.process_frames(p, n)
             if used >= 0 and <size_t>used < n and not self.closed:
                 self.buffer_rest(p + used, n - used)
@@ -124,9 +124,9 @@ cdef class Peer(Link):
     cdef int report_progress(self) except -1:
         """Report that an incomplete frame is growing, at most once per heartbeat interval."""
         if (self.bulk or self.rest_size < sizeof(FrameHeader)
-                or self.heard_us < self.progress_us + self.core.raft.opt.heartbeat_us):
+                or self.received_us < self.progress_us + self.core.raft.opt.heartbeat_us):
             return 0
-        self.progress_us = self.heard_us
+        self.progress_us = self.received_us
         return inbound.receiving(self.driver, self.slot, <const FrameHeader *>self.rest)
 
     cdef int buffer_rest(self, const char *p, size_t n) except -1:
@@ -157,7 +157,7 @@ cdef class Peer(Link):
             else:
                 why = self.handshake(&f)
             if why is not None:
-                # Do not answer a BYE, or the peer would log its own reason quoted back.
+                # Do not respond to a BYE, or the peer would log its own reason quoted back.
                 self.refuse(why, 0, fault != FRAME_OK or f.kind != FRAME_BYE)
                 break
             at += used
@@ -316,7 +316,7 @@ cdef class Peer(Link):
         cdef Outbox box
         if self.closed:
             return
-        if now > self.heard_us + silent_us:
+        if now > self.received_us + silent_us:
             self.on_event(self, f"nothing received for {silent_us // 1000} ms")
             self.close()
         elif self.up and now > self.sent_us + ping_us:

@@ -30,7 +30,7 @@ ctypedef struct Group:          # reads that share a ticket
 
 
 cdef class Reads:
-    cdef Group **groups        # oldest first
+    cdef Group **groups                     # oldest first
     cdef size_t count
     cdef size_t capacity
     cdef size_t waiting                     # reads in all groups
@@ -39,7 +39,7 @@ cdef class Reads:
     cdef Group *open_group[3]   # not yet sent, for LINEARIZABLE, LEASE and RENEWAL
 
     cdef int add(self, Waiter waiter) except -1
-    cdef void close_groups(self) noexcept                      # later reads start new groups
+    cdef void close_groups(self) noexcept                       # later reads start new groups
     cdef void granted(self, uint64_t ticket, uint64_t index) noexcept
     cdef void refused(self, uint64_t ticket) noexcept           # mark for retry
     # `leases` is whether any lease exists. Return whether some renewals must be resent because

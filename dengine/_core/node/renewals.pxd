@@ -18,7 +18,7 @@ cdef class Renewals:
     cdef uint64_t *ids
     cdef size_t count
     cdef size_t capacity
-    cdef RenewalRequest *requests  # oldest first
+    cdef RenewalRequest *requests   # oldest first
     cdef size_t waiting
     cdef size_t requests_capacity
     cdef uint64_t term          # the term in which the requests arrived

@@ -5,8 +5,8 @@
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport Waiter
-from dengine._core.node.core cimport Core
 from dengine._core.node.cluster_version cimport ClusterVersion
+from dengine._core.node.core cimport Core
 from dengine._core.node.queue cimport Queue
 from dengine._core.node.reads cimport Group
 from dengine._core.node.renewals cimport Renewals
@@ -66,7 +66,7 @@ cdef class Requests:
     cdef bint has_space_for(self, const char *command, size_t n) noexcept
     # Return OK, WAITING or NO_SPACE for n bytes of deletes when the full log has no segment left.
     cdef int check_space_for_deletes(self, size_t n) except -1
-    cdef bint affords(self, size_t n) noexcept                  # n bytes fit in the disk budget
+    cdef bint fits_budget(self, size_t n) noexcept              # n bytes fit in the disk budget
     cdef bint may_propose(self, uint64_t now_us) noexcept
     cdef uint64_t ticket(self, int slot, uint64_t own) noexcept
     cdef int deliver_grant(self, const Grant *g) except -1

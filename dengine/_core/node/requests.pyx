@@ -5,9 +5,10 @@ from cpython.ref cimport PyObject
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
-from dengine._core.base.interfaces cimport (LEASE, LEVEL2_COMMAND, MALFORMED, MAX_COMMAND, MAX_VALUE,
-                                         NOT_PROPOSED, NO_MEMORY, NO_SPACE, OK, OVERLOADED, RENEWAL,
-                                         TOO_LARGE, UNAVAILABLE, UNKNOWN, likely, unlikely)
+from dengine._core.base.interfaces cimport (LEASE, LEVEL2_COMMAND, MALFORMED, MAX_COMMAND,
+                                            MAX_VALUE, NO_MEMORY, NO_SPACE, NOT_PROPOSED, OK,
+                                            OVERLOADED, RENEWAL, TOO_LARGE, UNAVAILABLE, UNKNOWN,
+                                            likely, unlikely)
 from dengine._core.base.memory cimport HEADROOM, can_allocate, has_reserve
 from dengine._core.disk.log cimport SMALL, fits_in_active, has_file_for, space_for
 from dengine._core.disk.record cimport ENTRY_COMMAND, ENTRY_TICK
@@ -20,8 +21,8 @@ from dengine._core.raft.quorum cimport slot_of
 from dengine._core.raft.wire cimport (FRAME_ENTRIES, FRAME_FORWARD, FRAME_GRANTED, FRAME_READ,
                                       FRAME_RENEW, LEASE_READ, Outbox)
 from dengine._core.store.clock cimport Clock
-from dengine._core.store.command cimport (GET, KEYED, LEVEL, MACHINE_COMMAND, UPGRADE, TOKEN, Command,
-                                          carries_time, command_decode, encode_register,
+from dengine._core.store.command cimport (GET, KEYED, LEVEL, MACHINE_COMMAND, TOKEN, UPGRADE,
+                                          Command, carries_time, command_decode, encode_register,
                                           encode_tick, level_of, only_deletes, stamp_time)
 from dengine._core.store.tree cimport bytes_unused
 
@@ -29,7 +30,7 @@ cdef enum:
     EXPIRE_US = 50000           # interval between deadline checks
     REGISTER_US = 500000        # retry interval for session registration
     READ_US = 1000000           # time allowed for draining the sockets after a pause
-    MEMORY_CHECK_BYTES = 1 << 20  # log bytes written between memory checks
+    MEMORY_CHECK_BYTES = 1 << 20    # log bytes written between memory checks
     COPIES = 4                  # in-memory copies of a large command: log, item, frames to peers
     FULL_TICK_US = 10000000     # tick interval on a full disk while nothing expires
 
@@ -91,7 +92,7 @@ cdef class Requests:
             return self.core.results.add_status(waiter, NOT_PROPOSED)
         if unlikely(self.backlog.count >= self.waiting_writes
                     or self.backlog_bytes >= self.waiting_bytes
-                    or (n > LEVEL2_COMMAND and self.backlog_bytes      # keep space for small ones
+                    or (n > LEVEL2_COMMAND and self.backlog_bytes       # keep space for small ones
                         and self.backlog_bytes + n >= self.waiting_bytes - LEVEL2_COMMAND)):
             return self.core.results.add_status(waiter, OVERLOADED)
         push(&self.backlog, waiter)
@@ -189,18 +190,18 @@ cdef class Requests:
         """On the leader, advance the replicated clock while anything can expire."""
         cdef Core core = self.core
         cdef Clock clock = core.machine.clock
-        cdef bint ends = (core.machine.idempotency.count() != 0 or core.machine.leases.count != 0
-                          or self.renewals.count != 0)
+        cdef bint can_expire = (core.machine.idempotency.count() != 0
+                                or core.machine.leases.count != 0 or self.renewals.count != 0)
         cdef bint overdue = core.machine.overdue
         core.machine.overdue = False
-        if not ends and core.machine.applied >= self.stamped:
+        if not can_expire and core.machine.applied >= self.stamped:
             clock.stop()
             return 0
         if (core.machine.applied < core.raft.noop or not core.raft.has_valid_lease(now_us)
                 or core.raft.transfer_target):
             clock.stop()
             return 0
-        if not ends or not (clock.is_due(now_us) or overdue) or self.may_skip_tick(now_us):
+        if not can_expire or not (clock.is_due(now_us) or overdue) or self.may_skip_tick(now_us):
             return 0
         return self.append_tick(now_us)
 
@@ -301,13 +302,14 @@ cdef class Requests:
         cdef PyObject *next = front(&self.backlog)
         return (not self.core.prealloc.full and self.core.raft.full_slots == 0
                 and self.core.writes.unsent == self.core.writes.next
-                and fits_in_active(self.core.log, space_for(PyBytes_GET_SIZE((<Waiter>next).command))))
+                and fits_in_active(self.core.log,
+                                   space_for(PyBytes_GET_SIZE((<Waiter>next).command))))
 
     cdef int check_space(self) except -1:
         """Return OK, WAITING or NO_SPACE for the next write."""
         cdef Core core = self.core
         cdef bytes command = oldest(&self.backlog).command
-        if not self.affords(PyBytes_GET_SIZE(command)):
+        if not self.fits_budget(PyBytes_GET_SIZE(command)):
             return NO_SPACE
         if not has_file_for(core.log, PyBytes_GET_SIZE(command)):
             return WAITING
@@ -319,9 +321,9 @@ cdef class Requests:
         # If its disk became full just now, the leader may still step down for a node with space.
         return NO_SPACE if core.raft.no_space() else WAITING
 
-    cdef bint affords(self, size_t n) noexcept:
+    cdef bint fits_budget(self, size_t n) noexcept:
         return n <= LEVEL2_COMMAND or self.core.prealloc.can_afford(space_for(n),
-                                                               self.core.log.segments.active())
+                                                                    self.core.log.segments.active())
 
     cdef int check_space_for_deletes(self, size_t n) except -1:
         cdef Core core = self.core
@@ -417,7 +419,8 @@ cdef class Requests:
             return 0
         self.register_due_us = now_us + REGISTER_US
         command = encode_register(core.writes.node, core.writes.incarnation, core.writes.nonce)
-        if core.raft.role == LEADER and (core.raft.transfer_target or not core.log.can_append(SMALL, False)):
+        if core.raft.role == LEADER and (core.raft.transfer_target
+                                         or not core.log.can_append(SMALL, False)):
             return 0
         if core.raft.role == LEADER:
             core.log.append(core.raft.term, ENTRY_COMMAND, command, len(command))

@@ -12,12 +12,12 @@ from dengine._core.disk.hard_state cimport Meta
 from dengine._core.disk.log cimport Log
 from dengine._core.disk.recovery cimport RecoveredLog
 from dengine._core.node.core cimport Core
-from dengine._core.node.open cimport identify, open_meta, read_log
 from dengine._core.node.driver cimport Driver
+from dengine._core.node.open cimport identify, open_meta, read_log
 from dengine._core.raft.members cimport (VOTER, VOTER_OLD, Members, encode_members, fill_member,
                                          members_decode)
-from dengine._core.snapshot.metadata cimport engine_decode, engine_encode, format_of
 from dengine._core.snapshot.file cimport SnapshotHeader, SnapshotReader, SnapshotWriter
+from dengine._core.snapshot.metadata cimport engine_decode, engine_encode, format_of
 from dengine._core.store.kv cimport KV
 from dengine._core.store.machine cimport JUMP, Machine
 from dengine._core.store.writes cimport Writes
@@ -104,7 +104,7 @@ def recover(bytes directory not None, list names not None, list snapshots not No
         read(driver, directory, names, snapshots, setup)
         machine = core.machine
         machine.applied = core.checkpoint.base.index
-        machine.has_runner = True                     # the application runs the state machines later
+        machine.has_runner = True                    # the application runs the state machines later
         while machine.applied < core.log.last:
             machine.apply(core.log.record(machine.applied + 1), core.results)
             progress(1)

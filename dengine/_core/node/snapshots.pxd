@@ -12,12 +12,12 @@ cdef class Snapshots:
     cdef Membership membership
     cdef uint64_t keep_bytes                # log bytes kept beyond snapshots for lagging peers
     cdef uint64_t unreadable                # last log entry that could not be read back
-    cdef uint64_t renew_us                  # earliest time to retake a snapshot that was unusable
+    cdef uint64_t retake_us                 # earliest time to retake a snapshot that was unusable
     cdef uint64_t help_due_us               # earliest time to take one for a full follower
-    # Called with a Work (or None). The callback starts a thread that steps the Work and then calls
-    # snapshot_ended. It runs after the step, because starting a thread blocks and releases the GIL.
+    # Optional callback. It starts a thread that steps the given Work and then calls snapshot_ended.
+    # It runs after the step, because starting a thread blocks and releases the GIL.
     cdef public object on_snapshot
-    cdef list begun                         # Works not yet passed to on_snapshot
+    cdef list unstarted                     # Works not yet passed to on_snapshot
 
     cdef uint64_t next_snapshot(self) noexcept      # estimated maximum size of a snapshot taken now
     cdef uint64_t segment_size(self) noexcept       # size of the largest segment to expect
@@ -28,7 +28,7 @@ cdef class Snapshots:
     cdef int compact(self, uint64_t now_us) except -1
     cdef int skip_to_snapshot(self, uint64_t to) except -1
     cdef int help_full_followers(self, uint64_t now_us) except -1
-    cdef int renew(self, uint64_t now_us) except -1
+    cdef int retake(self, uint64_t now_us) except -1
     cdef int request_newer(self) except -1
     cdef bint is_fetching(self, int slot, uint64_t now_us) noexcept
     cdef int offer_snapshot(self, int slot) except -1

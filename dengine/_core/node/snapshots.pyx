@@ -5,18 +5,18 @@ from os import fsdecode
 from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memset
 
-from dengine._core.base.interfaces cimport MAX_MEMBERS, PAGE
 from dengine._core.base.fault cimport FAILPOINT
+from dengine._core.base.interfaces cimport MAX_MEMBERS, PAGE
 from dengine._core.disk.budget cimport Budget
 from dengine._core.disk.log cimport SMALL, fits_in_active
-from dengine._core.disk.record cimport ENTRY_NOOP
 from dengine._core.disk.preallocation cimport Segment
+from dengine._core.disk.record cimport ENTRY_NOOP
 from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.wire cimport FRAME_FETCH, FRAME_OFFER, FRAME_PIECE, Outbox, PieceFields
-from dengine._core.snapshot.metadata cimport engine_decode, engine_encode, format_of
 from dengine._core.snapshot.file cimport SNAPSHOT_ENGINE, SnapshotHeader
 from dengine._core.snapshot.items cimport ITEM_HEADER
 from dengine._core.snapshot.leases cimport LEASE_BYTES
+from dengine._core.snapshot.metadata cimport engine_decode, engine_encode, format_of
 from dengine._core.snapshot.transfer cimport Loader, Offer, Piece, Source
 from dengine._core.store.idempotency cimport CachedResult
 from dengine._core.store.kv cimport KV, free_detached_kv
@@ -27,12 +27,12 @@ from dengine.errors import StorageError
 
 cdef enum:
     SLOTS = 5                   # worker jobs for an install: the store, its leases, two snapshots
-    ABANDON_US = 60000000       # abandon a transfer this long after the last chunk request
-    RENEW_US = 600000000        # minimum interval between retakes of an unusable snapshot
-    HELP_INTERVAL_US = 10000000  # minimum interval between snapshots for a full follower
+    ABANDON_US = 60000000       # abandon a transfer this long after the last piece request
+    RETAKE_US = 600000000       # minimum interval between retakes of an unusable snapshot
+    HELP_INTERVAL_US = 10000000     # minimum interval between snapshots for a full follower
     IN_FLIGHT = 32 << 20        # bytes that a leader may append before it learns of a full disk
     NEW_FILE = 1 << 20          # free bytes that a file system may need to create a file
-    LEASE_SIZE = 2 * LEASE_BYTES  # approximate size of a lease in a snapshot; some have a key
+    LEASE_SIZE = 2 * LEASE_BYTES    # approximate size of a lease in a snapshot; some have a key
     FIXED_SIZE = 16 << 10       # snapshot overhead: header, configuration and padding
     USEFUL = 8                  # a snapshot taken for space must free 1/USEFUL of its own size
     FULL_CHECK_US = 50000       # interval between free space checks on a full disk
@@ -44,7 +44,7 @@ cdef class Snapshots:
     def __cinit__(self, Core core not None, Membership membership not None):
         self.core = core
         self.membership = membership
-        self.begun = []
+        self.unstarted = []
 
     cdef uint64_t next_snapshot(self) noexcept:
         """Assume the compression ratio of the latest snapshot, plus a safety margin."""
@@ -53,7 +53,8 @@ cdef class Snapshots:
             core.kv.bytes + ITEM_HEADER * core.kv.count
             + sizeof(CachedResult) * core.machine.idempotency.count()
             + LEASE_SIZE * core.machine.leases.count
-            + len(core.machine.machine_log.state) + core.machine.machine_log.size + core.machine.tokens.size
+            + len(core.machine.machine_log.state) + core.machine.machine_log.size
+            + core.machine.tokens.size
             + SNAPSHOT_ENGINE // MAX_MEMBERS * core.machine.sessions.count + FIXED_SIZE)
         if core.checkpoint.raw < RATIO_MIN_BYTES or core.checkpoint.size > core.checkpoint.raw:
             return raw
@@ -67,17 +68,18 @@ cdef class Snapshots:
         cdef Core core = self.core
         cdef Budget budget = core.prealloc.budget
         cdef uint64_t next = self.next_snapshot(), segment = self.segment_size()
-        cdef uint64_t there = 0, was_free = budget.free
+        cdef uint64_t written = 0, was_free = budget.free
         if core.checkpoint.writer is not None:
-            there = min(next, core.checkpoint.writer.size)
+            written = min(next, core.checkpoint.writer.size)
         budget.floor = 0 if core.alone else <uint64_t>IN_FLIGHT
-        budget.reserve(next - there, segment + core.log.segments.bytes_after(core.machine.applied),
-                    core.checkpoint.writer is None and core.background.idle(),
-                    core.log.bytes_written, now_us)     # unapplied entries will become data too
+        budget.reserve(next - written,
+                       segment + core.log.segments.bytes_after(core.machine.applied),
+                       core.checkpoint.writer is None and core.background.idle(),
+                       core.log.bytes_written, now_us)     # unapplied entries will become data too
         if core.prealloc.full:
             budget.due_us = now_us + FULL_CHECK_US
             if budget.free > was_free and not core.prealloc.dropping_reserve:
-                core.prealloc.retry_us = 0        # space was freed, so the log can retry now
+                core.prealloc.retry_us = 0              # space was freed, so the log can retry now
         if (core.checkpoint.writer is not None or now_us < core.checkpoint.retry_us
                 or core.machine.applied <= core.checkpoint.base.index
                 or core.machine.applied < min(core.checkpoint.replayed, core.log.last)):
@@ -119,7 +121,8 @@ cdef class Snapshots:
             return 0                            # a download might have the same file name
         if core.raft.version != core.raft.saved:
             return 0                            # save the term before its snapshot
-        if not core.background.idle() and self.next_snapshot() + NEW_FILE > core.prealloc.budget.refresh():
+        if (not core.background.idle()
+                and self.next_snapshot() + NEW_FILE > core.prealloc.budget.refresh()):
             return 0                            # obsolete files are still being deleted
         memset(&h, 0, sizeof(h))
         h.format = format_of(core.machine)
@@ -138,19 +141,19 @@ cdef class Snapshots:
         core.checkpoint.writer.leases = core.machine.leases.pin()
         core.checkpoint.writer.commands = core.machine.machine_log.pin()
         core.checkpoint.writer.tokens = core.machine.tokens.encode()
-        self.begun.append(core.checkpoint.writer)
+        self.unstarted.append(core.checkpoint.writer)
         return 0
 
     cdef int start_threads(self) except -1:
         cdef Work work
-        while self.begun:
-            work = self.begun.pop(0)
+        while self.unstarted:
+            work = self.unstarted.pop(0)
             if work.ended or self.on_snapshot is None:      # closed in the meantime
                 continue
             try:
                 self.on_snapshot(work)
             except BaseException:               # from a signal handler; it may not have started
-                self.begun.append(work)
+                self.unstarted.append(work)
                 raise
         return 0
 
@@ -202,7 +205,7 @@ cdef class Snapshots:
         Such a follower cannot reach the deletes that come after the entries that it dropped.
         """
         cdef Core core = self.core
-        cdef uint64_t lacks, match
+        cdef uint64_t missing, match
         cdef int i
         if now_us < self.help_due_us or core.machine.applied < core.raft.noop:
             return 0
@@ -210,14 +213,14 @@ cdef class Snapshots:
             match = core.raft.peers[i].match
             if not core.raft.peers[i].dropping or match >= core.machine.applied:
                 continue
-            lacks = core.log.segments.bytes_after(max(match, core.raft.peers[i].next - 1)) + (
+            missing = core.log.segments.bytes_after(max(match, core.raft.peers[i].next - 1)) + (
                 core.checkpoint.size if core.raft.peers[i].compacted else 0)
-            if 2 * self.next_snapshot() < lacks:
+            if 2 * self.next_snapshot() < missing:
                 self.help_due_us = now_us + HELP_INTERVAL_US
                 return self.skip_to_snapshot(core.machine.applied - 1)
         return 0
 
-    cdef int renew(self, uint64_t now_us) except -1:
+    cdef int retake(self, uint64_t now_us) except -1:
         """Retake the latest snapshot because it reaches a follower corrupted.
 
         The follower's disk may be at fault instead of this one, so retakes are rate-limited.
@@ -226,9 +229,9 @@ cdef class Snapshots:
         cdef bint newest = (core.transfer.unusable.index == core.checkpoint.base.index
                             and core.transfer.unusable.header_crc == core.checkpoint.header_crc)
         core.transfer.unusable.index = 0
-        if not newest or core.raft.role != LEADER or now_us < self.renew_us:
+        if not newest or core.raft.role != LEADER or now_us < self.retake_us:
             return 0
-        self.renew_us = now_us + RENEW_US
+        self.retake_us = now_us + RETAKE_US
         core.notes.append(
             f"{fsdecode(core.checkpoint.directory)}: the snapshot at entry "
             f"{core.checkpoint.base.index} reaches a follower corrupted; taking a new one; check "
@@ -251,8 +254,8 @@ cdef class Snapshots:
         Always False on a full disk, which needs the space of deleted files that are still open.
         """
         cdef Core core = self.core
-        return (core.raft.role == LEADER and not core.prealloc.full and slot < core.raft.config.count
-                and core.members.flags[slot] != 0
+        return (core.raft.role == LEADER and not core.prealloc.full
+                and slot < core.raft.config.count and core.members.flags[slot] != 0
                 and core.raft.peers[slot].match < core.checkpoint.base.index
                 and (core.raft.peers[slot].up
                      or now_us < core.transfer.sources[slot].requested_us + ABANDON_US))
@@ -272,7 +275,7 @@ cdef class Snapshots:
         return box.end()
 
     cdef int fetch_piece(self) except -1:
-        """Request the next chunk of the offered snapshot from the leader."""
+        """Request the next piece of the offered snapshot from the leader."""
         cdef Core core = self.core
         cdef int slot = core.slot_by_id(core.raft.leader)
         cdef Outbox box
@@ -288,12 +291,12 @@ cdef class Snapshots:
     cdef int serve_pieces(self, uint64_t now_us) except -1:
         cdef Core core = self.core
         cdef int slot = core.transfer.serve(now_us, core.raft.last)
-        cdef PieceFields *asked
+        cdef PieceFields *request
         if slot < 0:
             return 0
-        asked = &core.transfer.sources[slot].request
-        return self.queue_piece(slot, core.transfer.sources[slot].number, asked.index,
-                               asked.header_crc, asked.offset, b"", 0)
+        request = &core.transfer.sources[slot].request
+        return self.queue_piece(slot, core.transfer.sources[slot].number, request.index,
+                                request.header_crc, request.offset, b"", 0)
 
     cdef int send_piece(self, const Job *job) except -1:
         cdef Piece *p = self.core.transfer.on_read(job)
@@ -318,9 +321,9 @@ cdef class Snapshots:
         """Verify and load the fully downloaded snapshot in a thread."""
         cdef Core core = self.core
         if core.transfer.offer.index <= core.raft.commit:
-            return core.transfer.cancel()     # the log has caught up in the meantime
+            return core.transfer.cancel()       # the log has caught up in the meantime
         if self.on_snapshot is not None:
-            self.begun.append(core.transfer.load())
+            self.unstarted.append(core.transfer.load())
         return 0
 
     cdef int install(self, uint64_t now_us) except -1:

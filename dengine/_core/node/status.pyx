@@ -1,11 +1,11 @@
 """Read-only status of a node and its cluster."""
 from libc.stdint cimport int64_t, uint64_t
 
-from dengine._core.base.interfaces cimport MEM_FIRST
 from dengine._core.base.histogram cimport Histogram, histogram_to_dict
+from dengine._core.base.interfaces cimport MEM_FIRST
 from dengine._core.disk.jobs cimport copy_acquire, load_acquire
-from dengine._core.node.core cimport Core
 from dengine._core.node.cluster_version cimport describe_blocker
+from dengine._core.node.core cimport Core
 from dengine._core.node.driver cimport Driver
 from dengine._core.raft.members cimport OTHER_SELF, PROMOTING, VOTER, VOTER_OLD, Members, is_joint
 from dengine._core.raft.messages cimport FOLLOWER, LEADER
@@ -60,7 +60,8 @@ cdef dict latency(Driver driver):
     cdef Core core = driver.core
     cdef Histogram syncs
     copy_acquire(&syncs, &core.log.sync_state.took, sizeof(Histogram))
-    return {"put": histogram_to_dict(&core.results.writes), "read": histogram_to_dict(&core.results.reads),
+    return {"put": histogram_to_dict(&core.results.writes),
+            "read": histogram_to_dict(&core.results.reads),
             "sync": histogram_to_dict(&syncs), "apply": histogram_to_dict(&driver.applies)}
 
 
@@ -199,7 +200,7 @@ def members(Driver driver not None) -> list:
     """Return the address, role, connection state and match index of each member, sorted by id."""
     cdef Core core = driver.core
     cdef const Members *m = &core.members
-    cdef bint leads = core.raft.role == LEADER
+    cdef bint is_leader = core.raft.role == LEADER
     cdef int i
     cdef list out = []
     for i in range(m.count):
@@ -210,7 +211,7 @@ def members(Driver driver not None) -> list:
             "id": m.id[i], "address": m.address[i][:m.address_size[i]].decode(errors="replace"),
             "role": role_of(m.flags[i]), "promoting": bool(m.flags[i] & PROMOTING),
             "connected": own or (core.contacts[i].up and driver.membership.counts(i)),
-            "match": core.raft.durable if own else core.raft.peers[i].match if leads else None})
+            "match": core.raft.durable if own else core.raft.peers[i].match if is_leader else None})
     return sorted(out, key=lambda row: row["id"])
 
 

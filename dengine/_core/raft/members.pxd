@@ -57,7 +57,7 @@ cdef int64_t assign_slots(Members *now, const Members *next, uint64_t own,
 # ---------------------------------------------- membership change steps (dissertation, chapter 4)
 cdef bint is_sole_voter(const Members *m, uint64_t node, uint64_t incarnation) noexcept
 cdef bint is_joint(const Members *m) noexcept
-cdef bint is_changing(const Members *m) noexcept    # the leader has further steps to take
+cdef bint is_changing(const Members *m) noexcept            # the leader has further steps to take
 cdef int make_voter(Members *m, int slot) except -1         # promote through a joint config
 cdef int remove_member(Members *m, int slot) except -1      # joint config, except for a learner
 # Remove the member, then re-add its id for an empty data directory. A voter is promoted again.

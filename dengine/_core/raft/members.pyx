@@ -5,9 +5,9 @@ This module only computes configurations. It does not depend on the log or on Ra
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.string cimport memcpy
 
-from dengine._core.base.fields cimport (Reader, Writer, give_bytes, give_u8, give_u16, give_u32,
-                                        give_u64, read_from, take_bytes, take_u8, take_u16,
-                                        take_u32, take_u64)
+from dengine._core.base.fields cimport (Reader, Writer, put_bytes, put_u8, put_u16, put_u32,
+                                        put_u64, read_from, take_bytes, take_u8, take_u16, take_u32,
+                                        take_u64)
 
 from dengine.errors import InvariantError
 
@@ -30,16 +30,16 @@ cdef bytes encode_members(const Members *m):
     w.at = <uint8_t *>PyBytes_AS_STRING(out)
     w.end = w.at + n
     w.bad = False
-    give_u16(&w, CONFIG_VERSION)
-    give_u16(&w, <uint16_t>members)
-    give_u32(&w, m.min_timeout_ms)
+    put_u16(&w, CONFIG_VERSION)
+    put_u16(&w, <uint16_t>members)
+    put_u32(&w, m.min_timeout_ms)
     i = next_member(m, 0)
     while i >= 0:
-        give_u64(&w, m.id[i])
-        give_u64(&w, m.incarnation[i])
-        give_u8(&w, m.flags[i])
-        give_u16(&w, m.address_size[i])
-        give_bytes(&w, m.address[i], m.address_size[i])
+        put_u64(&w, m.id[i])
+        put_u64(&w, m.incarnation[i])
+        put_u8(&w, m.flags[i])
+        put_u16(&w, m.address_size[i])
+        put_bytes(&w, m.address[i], m.address_size[i])
         i = next_member(m, m.id[i])
     return out
 

@@ -68,7 +68,7 @@ ctypedef struct Options:
     uint64_t id
     uint64_t seed
     uint64_t heartbeat_us
-    uint64_t min_timeout_us     # election_timeout_min; must be the same on all members
-    uint64_t timeout_us         # election_timeout_max
+    uint64_t min_timeout_us     # minimum election timeout; must be the same on all members
+    uint64_t timeout_us         # maximum election timeout
     uint64_t lease_us
     bint recovering             # this node may have lost entries that it acknowledged

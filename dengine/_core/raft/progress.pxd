@@ -32,5 +32,5 @@ ctypedef struct Progress:       # one per slot
 cdef void begin_term(Progress *p, uint64_t next) noexcept           # reset for a new term
 cdef bint has_window(const Progress *p) noexcept                    # entries may be sent now
 cdef void in_flight(Progress *p, uint64_t count, uint64_t size) noexcept        # record an append
-cdef void acknowledged(Progress *p, uint64_t index) noexcept  # durable on the peer up to index
+cdef void acknowledged(Progress *p, uint64_t index) noexcept       # durable on the peer up to index
 cdef void reset_inflight(Progress *p) noexcept                      # assume in-flight appends lost

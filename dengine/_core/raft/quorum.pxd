@@ -13,8 +13,8 @@ ctypedef struct Config:
 
 cdef void config_from(Config *to, const Members *m) noexcept nogil
 cdef int slot_of(const Config *c, uint64_t node) noexcept nogil             # -1: not a member
-cdef bint is_voter(const Config *c, uint64_t node) noexcept nogil          # in either half
-cdef bint stays_voter(const Config *c, uint64_t node) noexcept nogil       # in the incoming half
+cdef bint is_voter(const Config *c, uint64_t node) noexcept nogil           # in either half
+cdef bint stays_voter(const Config *c, uint64_t node) noexcept nogil        # in the incoming half
 cdef int voters_below(const Config *c, uint64_t node) noexcept nogil        # rank by id
 cdef bint sole_voter(const Config *c, uint64_t node) noexcept nogil
 # Return the highest x such that value[slot] >= x holds for a quorum.

@@ -51,7 +51,7 @@ cdef class Raft:
     cdef readonly bint recovering           # may have lost acknowledged entries; votes are flagged
     cdef public bint stalled                # the disk is too slow: do not lead or campaign
     cdef bint excluded                      # the latest configuration removes this node
-    cdef DiskSpace room                      # free space on the local disk
+    cdef DiskSpace disk_space               # free space on the local disk
     cdef bint dropping                      # entries were dropped for lack of space; sets DROPPED
     cdef uint32_t full_slots                # members with a full disk, including this node
 
@@ -130,7 +130,7 @@ cdef class Raft:
     # election or the leader's step-down, but does not extend the lease.
     cdef void in_contact(self, int slot, uint64_t now_us) noexcept
     cdef int compact(self, uint64_t to) except -1           # entries up to `to` were compacted
-    cdef int room_changed(self, DiskSpace room) except -1    # free space on the local disk
+    cdef int set_disk_space(self, DiskSpace disk_space) except -1   # free space on the local disk
     cdef int save_again(self) except -1
     cdef void reset_peer(self, int slot) noexcept           # the slot may have a new incarnation
 

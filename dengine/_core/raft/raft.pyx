@@ -100,10 +100,10 @@ cdef class Raft:
             elif sole_voter(&self.config, self.opt.id):
                 if self.config.count > 1 and now_us >= self.heartbeat_due_us:
                     self.mark_due()             # there may be learners
-            elif (now_us > self.confirmed_us + self.opt.timeout_us        # D 6.2
+            elif (now_us > self.confirmed_us + self.opt.timeout_us  # D 6.2
                   and not self.has_active_quorum(now_us)):
                 self.become_follower(self.term, 0, now_us)
-            elif self.room != SPACE_AMPLE and self.has_successor_with_space():
+            elif self.disk_space != SPACE_AMPLE and self.has_successor_with_space():
                 self.become_follower(self.term, 0, now_us)
             elif self.transfer_target and now_us >= self.transfer_deadline_us:
                 self.abort_transfer(now_us)
@@ -111,7 +111,7 @@ cdef class Raft:
                 self.mark_due()
             return 0
         if (now_us >= self.election_due_us
-                and not (self.stalled or self.diverged or self.room >= SPACE_SPENT)
+                and not (self.stalled or self.diverged or self.disk_space >= SPACE_SPENT)
                 and self.is_promotable()):
             self.campaign(0 if sole_voter(&self.config, self.opt.id) else PRE, now_us)
         return 0
@@ -210,7 +210,7 @@ cdef class Raft:
     cdef void reset_election(self, uint64_t now_us) noexcept:
         self.election_due_us = now_us + self.opt.min_timeout_us + (
             self.random_below(self.opt.timeout_us - self.opt.min_timeout_us))
-        if self.room != SPACE_AMPLE:             # let nodes with free space campaign first
+        if self.disk_space != SPACE_AMPLE:              # let nodes with free space campaign first
             self.election_due_us += self.opt.timeout_us
 
     cdef bint is_promotable(self) noexcept:
@@ -324,7 +324,7 @@ cdef class Raft:
         cdef Message reply
         if m.term > self.term and not in_lease and not pre:
             self.become_follower(m.term, 0, now_us)
-        up_to_date = (m.index_term > self.terms.last_term()  # R 5.4.1
+        up_to_date = (m.index_term > self.terms.last_term()     # R 5.4.1
                       or (m.index_term == self.terms.last_term() and m.index >= self.last))
         granted = not in_lease and up_to_date and m.term >= self.term and not self.diverged
         if pre:
@@ -351,7 +351,7 @@ cdef class Raft:
         cdef bint current = (m.term == self.term and m.index == self.last
                              and m.index_term == self.terms.last_term())
         if (not current or self.role == LEADER or not is_voter(&self.config, self.opt.id)
-                or self.stalled or self.diverged or self.room >= SPACE_SPENT):
+                or self.stalled or self.diverged or self.disk_space >= SPACE_SPENT):
             return 0
         return self.campaign(FORCED, now_us)
 
@@ -414,7 +414,7 @@ cdef class Raft:
         self.reset_election(now_us)
         reply.term = self.term
         reply.round = m.round
-        if unlikely(self.room != SPACE_AMPLE):
+        if unlikely(self.disk_space != SPACE_AMPLE):
             reply.flags = FULL | (DROPPED if self.dropping else 0)
         if m.flags & DIVERGED:
             self.diverged = True
@@ -449,7 +449,7 @@ cdef class Raft:
         for i in range(self.config.count):
             begin_term(&self.peers[i], self.last + 1)
         self.full_slots = 0
-        if self.room != SPACE_AMPLE:
+        if self.disk_space != SPACE_AMPLE:
             self.full_slots = <uint32_t>1 << slot_of(&self.config, self.opt.id)
 
     cdef void set_config(self, const Config *config) noexcept:
@@ -567,10 +567,10 @@ cdef class Raft:
         elif not m.flags & DROPPED and p.dropping and m.round >= p.backoff:
             p.dropping = False
 
-    cdef int room_changed(self, DiskSpace room) except -1:
+    cdef int set_disk_space(self, DiskSpace disk_space) except -1:
         cdef int slot = slot_of(&self.config, self.opt.id)
-        cdef bint full = room != SPACE_AMPLE
-        self.room = room
+        cdef bint full = disk_space != SPACE_AMPLE
+        self.disk_space = disk_space
         self.dropping = self.dropping and full
         if slot >= 0:
             self.full_slots &= ~(<uint32_t>1 << slot)
@@ -579,7 +579,7 @@ cdef class Raft:
 
     cdef bint no_space(self) noexcept:
         return self.full_slots != 0 and (
-            self.room != SPACE_AMPLE or not quorum_has(&self.config, ~self.full_slots))
+            self.disk_space != SPACE_AMPLE or not quorum_has(&self.config, ~self.full_slots))
 
     cdef bint has_successor_with_space(self) noexcept:
         """Return whether another voter is fully caught up and has free disk space."""
@@ -722,9 +722,10 @@ cdef class Raft:
         return self.config.id[best] if best >= 0 else 0
 
     cdef bint is_better_target(self, int a, int b) noexcept:
-        cdef bint room = self.full_slots >> b & 1 and not self.full_slots >> a & 1
-        cdef bint none = self.full_slots >> a & 1 and not self.full_slots >> b & 1
-        return room or (not none and self.peers[a].match > self.peers[b].match)
+        cdef bint only_a_has_space = self.full_slots >> b & 1 and not self.full_slots >> a & 1
+        cdef bint only_b_has_space = self.full_slots >> a & 1 and not self.full_slots >> b & 1
+        return only_a_has_space or (
+            not only_b_has_space and self.peers[a].match > self.peers[b].match)
 
     cdef bint is_target_caught_up(self) noexcept:
         """Return whether the target has the whole log and has not been sent TimeoutNow yet."""

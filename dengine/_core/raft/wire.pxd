@@ -16,15 +16,16 @@
 #                                                          flags REJECTED DIVERGED FULL DROPPED
 #    DURABLE   u64 index up to which the follower's log is durable
 #    FORWARD   u32 count, then for each command u32 length + bytes, with session fields set
-#    REFUSED   u32 count, then u64 sequence of each write that was not proposed  flags NO_ROOM
+#    REFUSED   u32 count, then u64 sequence of each write that was not proposed
+#                                                                               flags DISK_FULL
 #    READ      read index request: u64 ticket                                    flags LEASE_READ
 #    GRANTED   read index response: u64 ticket, u64 index                        flags REJECTED
 #    PING      with RECEIVING: an append from the leader of `term` is still arriving
 #    BYE       reason for closing, as text. With REMOVED, a u64 configuration index comes first.
 #                                                                        flags OUTDATED REMOVED
 #    OFFER     snapshot offer: u64 index, u64 index term, u32 last crc, u32 header crc, u64 size
-#    FETCH     snapshot chunk request: u64 index, u32 header crc, u64 offset
-#    PIECE     snapshot chunk: u64 index, u32 header crc, u64 offset, data (empty: file is gone)
+#    FETCH     snapshot piece request: u64 index, u32 header crc, u64 offset
+#    PIECE     snapshot piece: u64 index, u32 header crc, u64 offset, data (empty: file is gone)
 #    TIMEOUT_NOW  u64 last index, u64 last term. The leader gave up its lease: campaign now.
 #    NAMED     u64 updated value of the configuration index in HELLO
 #    RENEW     u64 ticket, then u64 lease ids. The response is GRANTED.
@@ -73,7 +74,7 @@ cdef enum FrameKind:            # 2 to 6, and 16, are raft's MessageKind
 
 cdef enum:
     LEASE_READ = 1              # flag of FRAME_READ
-    NO_ROOM = 1                 # flag of FRAME_REFUSED: no disk space (default: not the leader)
+    DISK_FULL = 1               # flag of FRAME_REFUSED: no disk space (default: not the leader)
     RECEIVING = 1               # flag of FRAME_PING
     BULK = 1                    # flag of FRAME_HELLO
     OUTDATED = 1                # flag of FRAME_BYE: the recipient runs on a stale copy of its data
@@ -155,7 +156,7 @@ cdef class Outbox:
     # Open an APPEND frame. The caller adds the records and calls end().
     cdef int append(self, const Message *m, uint32_t prev_crc) except -1
     cdef int hello(self, const Hello *h) except -1
-    cdef int gather(self) noexcept                               # fill parts; return the count
+    cdef int gather(self) noexcept                              # fill parts; return the count
     cdef void clear(self) noexcept
     cdef int reserve(self, size_t n) except -1
 

@@ -25,7 +25,7 @@ cdef class Checkpoint:
     # Keeps the nodes of a cluster from all taking snapshots at once. Delays this node's first
     # snapshot, and so all later ones, by this many 256ths of both thresholds.
     cdef uint64_t stagger
-    cdef uint64_t wait  # current thresholds in 256ths: 256, plus `stagger` at first
+    cdef uint64_t wait                      # thresholds in 256ths: 256, plus `stagger` at first
     cdef uint64_t size                      # of the newest file; also a floor for `bytes`
     cdef uint64_t raw                       # its uncompressed size; 0: unknown
     cdef uint32_t header_crc                # of that file
@@ -56,7 +56,7 @@ cdef class Checkpoint:
     cdef bint due(self, uint64_t applied, uint64_t last, uint64_t written,
                   uint64_t now_us) noexcept
     # Start a snapshot. The caller fills in the header fields that describe the last entry.
-    cdef int begin(self, SnapshotHeader *header, KV kv, bytes engine, PinnedResults responses,
+    cdef int begin(self, SnapshotHeader *header, KV kv, bytes engine, PinnedResults cached_results,
                    uint64_t written) except -1
     cdef int end(self, uint64_t now_us) except -1
     # When disk space is low, keep only the newest snapshot and the log after it.

@@ -95,12 +95,12 @@ cdef class Checkpoint:
             applied - self.base.index >= self.entries * self.wait // 256
             or written - self.written >= max(self.bytes, self.size) * self.wait // 256)
 
-    cdef int begin(self, SnapshotHeader *header, KV kv, bytes engine, PinnedResults responses,
+    cdef int begin(self, SnapshotHeader *header, KV kv, bytes engine, PinnedResults cached_results,
                    uint64_t written) except -1:
         cdef SnapshotWriter writer = SnapshotWriter()
         self.requested = False
         self.begun = written
-        writer.open(self.io, self.directory, header, engine, responses, kv.pin())
+        writer.open(self.io, self.directory, header, engine, cached_results, kv.pin())
         writer.old = [snapshot_name(i) for i in self.indexes[SNAPSHOTS_KEPT - 1:]]
         self.writer = writer
         return 0
@@ -108,7 +108,7 @@ cdef class Checkpoint:
     cdef int end(self, uint64_t now_us) except -1:
         cdef SnapshotWriter writer = self.writer
         self.writer = None
-        if writer.index <= self.base.index and writer.complete:      # a newer one was installed
+        if writer.index <= self.base.index and writer.complete:     # a newer one was installed
             return self.discard(writer.index)
         if not writer.complete:
             self.failed += 1
@@ -141,7 +141,7 @@ cdef class Checkpoint:
         assert offer.index > self.base.index, "only older snapshots may be replaced"
         for index in self.indexes:
             self.remove(index)
-        self.wait = 256 + (self.stagger or 128)  # stay out of phase with the leader
+        self.wait = 256 + (self.stagger or 128)     # stay out of phase with the leader
         self.indexes = [offer.index]
         self.keep = offer.index
         self.base.index = self.base.newest = offer.index
@@ -157,7 +157,7 @@ cdef class Checkpoint:
         return self.remove(index) if index not in self.indexes else 0
 
     cdef int remove(self, uint64_t index) except -1:
-        if self.background.has_slots(1):         # otherwise the next start removes it
+        if self.background.has_slots(1):        # otherwise the next start removes it
             self.background.remove(self.directory + b"/" + snapshot_name(index).encode(), -1)
         return 0
 

@@ -28,14 +28,14 @@ from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport Io, Item, Work
 from dengine._core.snapshot.items cimport ItemFields
-from dengine._core.store.idempotency cimport PinnedResults, Idempotency
+from dengine._core.store.idempotency cimport Idempotency, PinnedResults
 from dengine._core.store.kv cimport KV, Pin
 from dengine._core.store.leases cimport Leases, PinnedLeases
 from dengine._core.store.machine_log cimport PinnedMachineLog
 from dengine._core.store.tree cimport Cursor, Node
 
 cdef enum:
-    SNAPSHOT_ENGINE = 2 << 20   # bytes: 16 sessions of 4,096 results, 25 each, and a configuration
+    SNAPSHOT_ENGINE = 2 << 20   # bytes: 16 sessions of 4,096 25-byte results, and a configuration
     SNAPSHOT_SYNC = 8 << 20     # bytes between syncs, which bounds the delay to log syncs
     SNAPSHOTS_KEPT = 2          # the second is a fallback if the newest is damaged
     SNAPSHOT_RETRY_US = 10000000    # delay after a failure; the disk may stay full for long
@@ -93,10 +93,10 @@ cdef class SnapshotWriter(Work):
     cdef int stage                          # Stage
     cdef bytes engine                       # written up to offset `engine_at`
     cdef size_t engine_at
-    cdef PinnedResults responses                  # or None
-    cdef size_t response_bytes              # encoded size of each response
+    cdef PinnedResults cached_results       # or None
+    cdef size_t result_bytes                # encoded size of each result
     cdef PinnedLeases leases                # or None; the caller sets it after `open`
-    cdef PinnedMachineLog commands              # likewise
+    cdef PinnedMachineLog commands          # likewise
     cdef bytes tokens                       # likewise; written up to offset `tokens_at`
     cdef size_t tokens_at
     cdef Node *root                         # held until close
@@ -117,7 +117,7 @@ cdef class SnapshotWriter(Work):
     # incarnation, index, term and last_crc, and may drop `pin` afterwards. Makes no system call:
     # the first step creates the file, replacing any leftover temporary file.
     cdef int open(self, const Io *io, bytes directory, const SnapshotHeader *header, bytes engine,
-                  PinnedResults responses, Pin pin) except -1
+                  PinnedResults cached_results, Pin pin) except -1
     # Write or verify one frame. Return False once the snapshot is complete and durable. Raise
     # StorageError, or CorruptionError if verification fails, after removing the file.
     cpdef bint step(self) except -1
@@ -173,7 +173,7 @@ cdef class SnapshotReader:
     cdef bytes unpack(self, const SnapshotFrame *f)
     cdef int items(self, const char *raw, size_t n) except -1
     cdef int load(self, const char *raw, size_t n) except -1
-    cdef int load_responses(self, const char *raw, size_t n) except -1
+    cdef int load_results(self, const char *raw, size_t n) except -1
     cdef int load_leases(self, const char *raw, size_t n) except -1
     cdef int attach_lease(self, const ItemFields *x) except -1
     cdef int finish(self, const SnapshotFrame *f, const char *raw) except -1

@@ -13,10 +13,10 @@ from libc.stdint cimport int64_t
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcmp, memcpy, memset, strerror
 
-from dengine._core.base.interfaces cimport MAX_KEY, PAGE, iovec, unlikely
 from dengine._core.base.crc cimport crc32c
 from dengine._core.base.fault cimport FAILPOINT, FORMAT
 from dengine._core.base.fields cimport Reader, read_from
+from dengine._core.base.interfaces cimport MAX_KEY, PAGE, iovec, unlikely
 from dengine._core.base.memory cimport grown
 from dengine._core.disk.jobs cimport write_all
 from dengine._core.snapshot.items cimport (SNAPSHOT_FRAME, SNAPSHOT_FRAME_MAX, ItemFields,
@@ -35,7 +35,7 @@ cdef enum:
     FRAME_CRC_FROM = 4
     MODE = 0o600
     BUFFER = 2 * SNAPSHOT_FRAME     # initial size of a frame buffer, in bytes
-    UNNUMBERED = 48             # size of a stored response in format 1, which lacks `number`
+    UNNUMBERED = 48                 # size of a stored result in format 1, which lacks `number`
 
 cdef enum Stage:                # of a writer, in this order
     CREATING
@@ -45,7 +45,7 @@ cdef enum Stage:                # of a writer, in this order
     COMPLETE
     FAILED                      # or closed before it was complete
 
-cdef uint64_t SNAPSHOT_MAGIC = 0x70616E73656E6764    # "dgnesnap"
+cdef uint64_t SNAPSHOT_MAGIC = 0x70616E73656E6764   # "dgnesnap"
 
 
 # ---------------------------------------------------------------------------------------- names
@@ -89,7 +89,7 @@ cdef class SnapshotWriter(Work):
         free(self.raw)
 
     cdef int open(self, const Io *io, bytes directory, const SnapshotHeader *header, bytes engine,
-                  PinnedResults responses, Pin pin) except -1:
+                  PinnedResults cached_results, Pin pin) except -1:
         cdef SnapshotHeader *h = <SnapshotHeader *>self.raw
         if unlikely(PyBytes_GET_SIZE(engine) > SNAPSHOT_ENGINE):
             raise InvariantError(
@@ -99,8 +99,8 @@ cdef class SnapshotWriter(Work):
         self.path = directory + b"/" + snapshot_name(header.index).encode()
         self.temporary = self.path + b".new"
         self.engine = engine
-        self.responses = responses
-        self.response_bytes = response_bytes(header.format)
+        self.cached_results = cached_results
+        self.result_bytes = result_bytes(header.format)
         self.index = header.index
         self.term = header.term
         self.last_crc = header.last_crc
@@ -181,19 +181,19 @@ cdef class SnapshotWriter(Work):
     cdef int write_next(self) except -1:
         cdef int64_t n = PyBytes_GET_SIZE(self.engine) - self.engine_at
         cdef uint64_t keys = 0, results, i
-        cdef const CachedResult *kept
+        cdef const CachedResult *batch
         cdef bytes piece
         if n > 0:
             n = min(n, SNAPSHOT_FRAME)
             self.write_frame(ENGINE, PyBytes_AS_STRING(self.engine) + self.engine_at, n)
             self.engine_at += n
             return 0
-        results = 0 if self.responses is None else (
-            self.responses.take(SNAPSHOT_FRAME // self.response_bytes, &kept))
+        results = 0 if self.cached_results is None else (
+            self.cached_results.take(SNAPSHOT_FRAME // self.result_bytes, &batch))
         if results:
             for i in range(results):
-                memcpy(self.raw + i * self.response_bytes, &kept[i], self.response_bytes)
-            return self.write_frame(RESPONSES, self.raw, results * self.response_bytes)
+                memcpy(self.raw + i * self.result_bytes, &batch[i], self.result_bytes)
+            return self.write_frame(RESPONSES, self.raw, results * self.result_bytes)
         if self.leases is not None and self.leases.next != NULL:
             with nogil:
                 n = leases_encode(self.raw, self.leases)
@@ -294,7 +294,7 @@ cdef class SnapshotWriter(Work):
         return 0
 
 
-cdef inline size_t response_bytes(uint32_t format) noexcept nogil:
+cdef inline size_t result_bytes(uint32_t format) noexcept nogil:
     return UNNUMBERED if format == 1 else sizeof(CachedResult)
 
 
@@ -372,7 +372,7 @@ cdef class SnapshotReader:
         elif self.counted.keys:
             self.corrupt("a metadata frame follows the store's items")
         elif f.kind == RESPONSES:
-            self.load_responses(raw, f.raw)
+            self.load_results(raw, f.raw)
         elif f.kind == LEASES:
             self.load_leases(raw, f.raw)
         elif f.kind >= STATES:
@@ -489,9 +489,9 @@ cdef class SnapshotReader:
         except InvariantError as error:
             self.corrupt(str(error))
 
-    cdef int load_responses(self, const char *raw, size_t n) except -1:
+    cdef int load_results(self, const char *raw, size_t n) except -1:
         cdef CachedResult k
-        cdef size_t i, size = response_bytes(self.header.format)
+        cdef size_t i, size = result_bytes(self.header.format)
         if n % size:
             self.corrupt("a frame of idempotency results has an invalid length")
         k.number = 0

@@ -4,8 +4,8 @@
 # u64 version, u64 lease, key, value.
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
-from dengine._core.base.interfaces cimport MAX_KEY, MAX_VALUE, Item
 from dengine._core.base.fields cimport Reader, take_bytes, take_u32, take_u64
+from dengine._core.base.interfaces cimport MAX_KEY, MAX_VALUE, Item
 from dengine._core.store.tree cimport Cursor
 
 cdef enum:

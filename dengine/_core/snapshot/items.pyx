@@ -5,8 +5,8 @@ Items that pass validation here are loaded without further checks.
 from libc.stdint cimport uint8_t
 from libc.string cimport memcmp, memcpy
 
+from dengine._core.base.fields cimport Writer, put_bytes, put_u32, read_from
 from dengine._core.base.interfaces cimport MAX_KEY, MAX_VALUE
-from dengine._core.base.fields cimport Writer, give_bytes, give_u32, read_from
 from dengine._core.store.tree cimport tree_next
 
 
@@ -20,10 +20,10 @@ cdef int64_t items_encode(char *to, size_t capacity, Cursor *at, const Item **ne
     while (item != NULL and w.at - <uint8_t *>to < SNAPSHOT_FRAME
            and encoded_size(item) <= <size_t>(w.end - w.at)):
         w.bad |= item.key_size > MAX_KEY or item.value_size > MAX_VALUE
-        give_u32(&w, item.key_size)
-        give_u32(&w, item.value_size)
+        put_u32(&w, item.key_size)
+        put_u32(&w, item.value_size)
         # Revisions, version, lease, key and value are contiguous in an Item.
-        give_bytes(&w, &item.create_revision, encoded_size(item) - 8)
+        put_bytes(&w, &item.create_revision, encoded_size(item) - 8)
         count[0] += 1
         item = tree_next(at)
     next[0] = item

@@ -1,9 +1,9 @@
 """Encodes and loads the leases in a snapshot. See leases.pxd."""
 from libc.stdint cimport uint8_t, uint32_t
 
-from dengine._core.base.interfaces cimport MAX_KEY
-from dengine._core.base.fields cimport (Reader, Writer, give_bytes, give_u32, give_u64, read_from,
+from dengine._core.base.fields cimport (Reader, Writer, put_bytes, put_u32, put_u64, read_from,
                                         take_bytes, take_u32, take_u64)
+from dengine._core.base.interfaces cimport MAX_KEY
 from dengine._core.snapshot.items cimport SNAPSHOT_FRAME, SNAPSHOT_FRAME_MAX
 from dengine._core.store.leases cimport LEASE_TTL_MAX, deadline_of, id_of, ttl_of
 from dengine._core.store.tree cimport tree_next
@@ -15,11 +15,11 @@ cdef int64_t leases_encode(char *to, PinnedLeases leases) noexcept nogil:
     w.end = w.at + SNAPSHOT_FRAME_MAX
     w.bad = False
     while leases.next != NULL and w.at - <uint8_t *>to < SNAPSHOT_FRAME:
-        give_u64(&w, id_of(leases.next))
-        give_u64(&w, ttl_of(leases.next))
-        give_u64(&w, deadline_of(leases.next))
-        give_u32(&w, leases.next.value_size)
-        give_bytes(&w, leases.next.data + leases.next.key_size, leases.next.value_size)
+        put_u64(&w, id_of(leases.next))
+        put_u64(&w, ttl_of(leases.next))
+        put_u64(&w, deadline_of(leases.next))
+        put_u32(&w, leases.next.value_size)
+        put_bytes(&w, leases.next.data + leases.next.key_size, leases.next.value_size)
         leases.next = tree_next(&leases.at)
     return -1 if w.bad else w.at - <uint8_t *>to
 

@@ -5,8 +5,8 @@
 #   u32 number of sessions, and for each:
 #     u64 node, u64 incarnation, u64 nonce, u64 id, u64 floor, u32 number of results, and for each:
 #       u64 sequence, u64 revision, u8 status, [u64 number]
-#   [u32 cluster version, u64 lease ids issued, u64 compacted revision, u64 retention counter of the
-#    state machine log, RESERVED times u64 0]
+#   [u32 cluster version, u64 lease ids issued, u64 Machine.compacted, u64 number of commands
+#    included in the state machines' saved state, RESERVED times u64 0]
 #   u64 replicated time in ms
 #   u64 time before which results stored under an Idempotency-Key may expire
 # Those results, leases, state machine commands and tokens have their own frames.

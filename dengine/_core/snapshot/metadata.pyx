@@ -3,14 +3,14 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memset
 
-from dengine._core.base.interfaces cimport MAX_MEMBERS
 from dengine._core.base.fault cimport FORMAT
-from dengine._core.base.fields cimport (Reader, Writer, give_bytes, give_u32, give_u64, give_u8,
-                                        read_from, take_bytes, take_u32, take_u64, take_u8)
+from dengine._core.base.fields cimport (Reader, Writer, put_bytes, put_u8, put_u32, put_u64,
+                                        read_from, take_bytes, take_u8, take_u32, take_u64)
+from dengine._core.base.interfaces cimport MAX_MEMBERS
 from dengine._core.snapshot.file cimport SNAPSHOT_FORMAT
 from dengine._core.store.command cimport LEVEL
 from dengine._core.store.machine_log cimport decode_machine_log
-from dengine._core.store.sessions cimport PENDING, WriteResult, Session, Sessions
+from dengine._core.store.sessions cimport PENDING, Session, Sessions, WriteResult
 from dengine._core.store.tokens cimport tokens_from
 
 from dengine.errors import FormatError, InvariantError
@@ -42,23 +42,23 @@ cdef bytes engine_encode(tuple config, Machine machine):
     w.at = <uint8_t *>PyBytes_AS_STRING(out)
     w.end = w.at + size
     w.bad = False
-    give_u64(&w, config[0])
-    give_u32(&w, <uint32_t>PyBytes_GET_SIZE(payload))
-    give_bytes(&w, PyBytes_AS_STRING(payload), PyBytes_GET_SIZE(payload))
-    give_u32(&w, sessions.count)
+    put_u64(&w, config[0])
+    put_u32(&w, <uint32_t>PyBytes_GET_SIZE(payload))
+    put_bytes(&w, PyBytes_AS_STRING(payload), PyBytes_GET_SIZE(payload))
+    put_u32(&w, sessions.count)
     for i in range(sessions.count):
-        give_bytes(&w, &sessions.table[i], SESSION_BYTES - sizeof(uint32_t))
-        give_u32(&w, counts[i])
+        put_bytes(&w, &sessions.table[i], SESSION_BYTES - sizeof(uint32_t))
+        put_u32(&w, counts[i])
         results_of(&sessions.table[i], numbered, &w)
     if numbered:
-        give_u32(&w, machine.level)
-        give_u64(&w, machine.leases.next_id)
-        give_u64(&w, machine.compacted)
-        give_u64(&w, machine.machine_log.state_number)
+        put_u32(&w, machine.level)
+        put_u64(&w, machine.leases.next_id)
+        put_u64(&w, machine.compacted)
+        put_u64(&w, machine.machine_log.state_number)
         for _ in range(<int>RESERVED):
-            give_u64(&w, 0)
-    give_u64(&w, machine.clock.now_ms)
-    give_u64(&w, machine.idempotency.horizon_ms)
+            put_u64(&w, 0)
+    put_u64(&w, machine.clock.now_ms)
+    put_u64(&w, machine.idempotency.horizon_ms)
     if w.bad or w.at != w.end:
         raise InvariantError("encoded snapshot metadata does not match its computed size")
     return out
@@ -74,11 +74,11 @@ cdef uint32_t results_of(const Session *r, bint numbered, Writer *w) noexcept:
         if a.sequence == sequence:
             count += 1
             if w != NULL:
-                give_u64(w, a.sequence)
-                give_u64(w, a.revision)
-                give_u8(w, a.status)
+                put_u64(w, a.sequence)
+                put_u64(w, a.revision)
+                put_u8(w, a.status)
                 if numbered:
-                    give_u64(w, a.number)
+                    put_u64(w, a.number)
     return count
 
 
@@ -123,7 +123,8 @@ cdef tuple engine_decode(SnapshotReader loaded, Machine machine):
     machine.leases.next_id = take_u64(&r) if numbered else 0
     machine.compacted = take_u64(&r) if numbered else 0
     machine.tokens = tokens_from(loaded.tokens)
-    machine.machine_log = decode_machine_log(take_u64(&r) if numbered else 0, loaded.states, loaded.commands)
+    machine.machine_log = decode_machine_log(take_u64(&r) if numbered else 0, loaded.states,
+                                             loaded.commands)
     for _ in range(<uint32_t>RESERVED if numbered else 0):
         r.bad |= take_u64(&r) != 0
     machine.clock.now_ms = take_u64(&r)

@@ -114,7 +114,7 @@ cdef class Transfer:
     # gone, and the next offer will be accepted.
     cdef object on_piece(self, uint64_t index, uint32_t header_crc, uint64_t offset,
                          const char *bytes, size_t n)
-    cdef bint on_written(self, const Job *job, uint64_t now_us) except -1    # True: request more
+    cdef bint on_written(self, const Job *job, uint64_t now_us) except -1   # True: request more
     cdef bint complete(self) noexcept                           # ready to be loaded
     cdef Loader load(self)
     cdef int on_loaded(self, bint complete, uint64_t now_us) except -1  # the loader has finished

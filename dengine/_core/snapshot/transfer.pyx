@@ -4,8 +4,8 @@ from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.stdlib cimport malloc
 from libc.string cimport memcpy, memset, strerror
 
-from dengine._core.base.interfaces cimport JOB_READ, JOB_SYNC, JOB_WRITE, PAGE
 from dengine._core.base.fault cimport FAILPOINT
+from dengine._core.base.interfaces cimport JOB_READ, JOB_SYNC, JOB_WRITE, PAGE
 from dengine._core.raft.wire cimport PIECE
 from dengine._core.snapshot.file cimport SNAPSHOT_RETRY_US, SNAPSHOT_SYNC, SnapshotHeader
 
@@ -376,7 +376,7 @@ cdef class Transfer:
         return self.reset()
 
     cdef int remove(self) except -1:
-        if self.background.has_slots(1):         # otherwise the next transfer removes it
+        if self.background.has_slots(1):        # otherwise the next transfer removes it
             self.background.remove(self.part(self.offer.index), -1)
         return 0
 

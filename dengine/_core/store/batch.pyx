@@ -7,10 +7,10 @@ from cpython.bytes cimport (PyBytes_AS_STRING, PyBytes_CheckExact, PyBytes_FromS
 from cpython.unicode cimport PyUnicode_CheckExact
 from libc.string cimport memcpy, memset
 
-from dengine._core.base.interfaces cimport LEVEL2_COMMAND, LEVEL2_VALUE, MAX_BATCH, likely, unlikely
 from dengine._core.base.fields cimport Writer
+from dengine._core.base.interfaces cimport LEVEL2_COMMAND, LEVEL2_VALUE, MAX_BATCH, likely, unlikely
 from dengine._core.store.command cimport (BATCH, COMMAND_HEADER, DELETE, MAX_CHANGES, PUT, Change,
-                                          bytes_of, check_size, give_change)
+                                          bytes_of, check_size, put_change)
 
 from dengine.errors import BatchFullError
 
@@ -65,7 +65,7 @@ cdef class Changes:
         self.reserve(n, self.large or value_size > LEVEL2_VALUE)
         w.at = <uint8_t *>PyBytes_AS_STRING(self.command) + self.used
         w.end = w.at + n
-        give_change(&w, op, k, key_size, v, value_size)
+        put_change(&w, op, k, key_size, v, value_size)
         self.used += n
         self.count += 1
         return 0

@@ -12,6 +12,8 @@
 #    TOKEN           u8 TokenMode, u32 + name, u32 + record: see tokens.pxd
 #    UPGRADE         no fields
 #    REGISTER        u64 node, u64 incarnation, u64 nonce
+# For session, sequence and floor, see sessions.pxd.
+#
 # If op has the KEYED bit, these fields are preceded by a hash of the Idempotency-Key (2 u64) and a
 # hash of the request (u64).
 #
@@ -26,11 +28,11 @@
 from cpython.bytes cimport PyBytes_CheckExact
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
+from dengine._core.base.fields cimport Reader, Writer, put_bytes, take_bytes
 from dengine._core.base.interfaces cimport (LEVEL2_COMMAND, LEVEL2_VALUE, MAX_KEY, MAX_VALUE,
                                             likely, unlikely)
-from dengine._core.base.fields cimport Reader, Writer, give_bytes, take_bytes
-from dengine._core.store.txn_codec cimport TIMED
 from dengine._core.store.tokens cimport SWAP
+from dengine._core.store.txn_codec cimport TIMED
 
 cdef enum:
     MAX_CHANGES = 10000         # per batch, which is applied within one step (up to 20 ms)
@@ -133,16 +135,16 @@ cdef inline int take_change(Reader *r, Command *out) noexcept nogil:
         r.bad or c.zero or c.key_size == 0 or c.key_size > MAX_KEY
         or c.value_size > (MAX_VALUE if c.op == PUT else 0)) else 0
 
-cdef inline void give_change(Writer *w, uint8_t op, const char *key, size_t key_size,
-                             const char *value, size_t value_size) noexcept nogil:
+cdef inline void put_change(Writer *w, uint8_t op, const char *key, size_t key_size,
+                            const char *value, size_t value_size) noexcept nogil:
     cdef Change c
     c.op = op
     c.zero = 0
     c.key_size = <uint16_t>key_size
     c.value_size = <uint32_t>value_size
-    give_bytes(w, &c, sizeof(c))
-    give_bytes(w, key, key_size)
-    give_bytes(w, value, value_size)
+    put_bytes(w, &c, sizeof(c))
+    put_bytes(w, key, key_size)
+    put_bytes(w, value, value_size)
 
 # Raise TooLargeError for an invalid key or value size.
 cdef int raise_size_error(size_t key_size, size_t value_size) except -1
@@ -155,7 +157,7 @@ cdef inline int check_size(size_t key_size, size_t value_size) except -1:
 # The encoders leave the session fields zero for `stamp` to fill in. They raise TooLargeError.
 cdef bytes encode_put(bytes key, bytes value)
 cdef bytes encode_delete(bytes key)
-cdef uint64_t revision_of(object given) except? 0   # converts `if_revision`; raises RequestError
+cdef uint64_t revision_of(object value) except? 0   # converts `if_revision`; raises RequestError
 cdef bytes encode_put_if(bytes key, bytes value, int compare, uint64_t revision)
 cdef bytes encode_delete_if(bytes key, int compare, uint64_t revision)
 # Return a copy of `command` with an Idempotency-Key. `digest` holds the 24 bytes of hashes.

@@ -2,12 +2,12 @@
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.string cimport memcpy, memset
 
+from dengine._core.base.fields cimport (Reader, Writer, put_bytes, put_u8, put_u32, put_u64,
+                                        read_from, take_u8, take_u32, take_u64)
 from dengine._core.base.interfaces cimport LEVEL2_VALUE, MAX_COMMAND, MAX_KEY, MAX_VALUE, unlikely
-from dengine._core.base.fields cimport (Reader, Writer, give_bytes, give_u32, give_u64, give_u8,
-                                        read_from, take_u32, take_u64, take_u8)
 from dengine._core.store.leases cimport LEASE_TTL_MAX, is_valid_custom_id
-from dengine._core.store.txn_codec cimport TIME_BYTES, check_parts, parts_only_delete
 from dengine._core.store.tokens cimport MAX_NAME, MAX_TOKEN, TOKEN_DIGEST
+from dengine._core.store.txn_codec cimport TIME_BYTES, check_parts, parts_only_delete
 
 from dengine.errors import RequestError, RevisionError, TooLargeError
 
@@ -208,15 +208,15 @@ cdef inline bytes encode(uint8_t op, uint8_t compare, uint64_t revision, bytes k
     w.at[0] = op
     w.at += COMMAND_HEADER
     if conditional:
-        give_u8(&w, compare)
-        give_u64(&w, revision)
+        put_u8(&w, compare)
+        put_u64(&w, revision)
     if puts:
-        give_u64(&w, 0)
-    give_u32(&w, <uint32_t>k)
-    give_bytes(&w, PyBytes_AS_STRING(key), k)
+        put_u64(&w, 0)
+    put_u32(&w, <uint32_t>k)
+    put_bytes(&w, PyBytes_AS_STRING(key), k)
     if puts:
-        give_u32(&w, <uint32_t>v)
-        give_bytes(&w, PyBytes_AS_STRING(value), v)
+        put_u32(&w, <uint32_t>v)
+        put_bytes(&w, PyBytes_AS_STRING(value), v)
     return out
 
 
@@ -240,11 +240,11 @@ cdef bytes encode_delete(bytes key):
     return encode(DELETE, 0, 0, key, None)
 
 
-cdef uint64_t revision_of(object given) except? 0:
+cdef uint64_t revision_of(object value) except? 0:
     try:
-        return given
+        return value
     except OverflowError:
-        raise RevisionError(f"if_revision={given} is out of range; pass the key's revision, or 0 "
+        raise RevisionError(f"if_revision={value} is out of range; pass the key's revision, or 0 "
                             "if the key must not exist") from None
 
 
@@ -264,9 +264,9 @@ cdef bytes encode_grant(uint64_t lease, uint64_t ttl_ms):
     cdef bytes out = new_command(COMMAND_HEADER + 24, &w)
     w.at[0] = GRANT
     w.at += COMMAND_HEADER
-    give_u64(&w, lease)
-    give_u64(&w, ttl_ms)
-    give_u64(&w, 0)
+    put_u64(&w, lease)
+    put_u64(&w, ttl_ms)
+    put_u64(&w, 0)
     return out
 
 
@@ -288,8 +288,8 @@ cdef bytes encode_machine_command(bytes payload):
     out = new_command(COMMAND_HEADER + 4 + n, &w)
     w.at[0] = MACHINE_COMMAND
     w.at += COMMAND_HEADER
-    give_u32(&w, <uint32_t>n)
-    give_bytes(&w, PyBytes_AS_STRING(payload), n)
+    put_u32(&w, <uint32_t>n)
+    put_bytes(&w, PyBytes_AS_STRING(payload), n)
     return out
 
 
@@ -304,11 +304,11 @@ cdef bytes encode_token(uint8_t mode, bytes name, bytes record):
     out = new_command(COMMAND_HEADER + 9 + k + n, &w)
     w.at[0] = TOKEN
     w.at += COMMAND_HEADER
-    give_u8(&w, mode)
-    give_u32(&w, <uint32_t>k)
-    give_bytes(&w, PyBytes_AS_STRING(name), k)
-    give_u32(&w, <uint32_t>n)
-    give_bytes(&w, PyBytes_AS_STRING(record), n)
+    put_u8(&w, mode)
+    put_u32(&w, <uint32_t>k)
+    put_bytes(&w, PyBytes_AS_STRING(name), k)
+    put_u32(&w, <uint32_t>n)
+    put_bytes(&w, PyBytes_AS_STRING(record), n)
     return out
 
 
@@ -317,7 +317,7 @@ cdef bytes encode_number(uint8_t op, uint64_t number):
     cdef bytes out = new_command(COMMAND_HEADER + 8, &w)
     w.at[0] = op
     w.at += COMMAND_HEADER
-    give_u64(&w, number)
+    put_u64(&w, number)
     return out
 
 
@@ -327,8 +327,8 @@ cdef bytes encode_keyed(bytes command, bytes digest):
     cdef bytes out = new_command(n + KEYED_BYTES, &w)
     w.at[0] = PyBytes_AS_STRING(command)[0] | KEYED
     w.at += COMMAND_HEADER
-    give_bytes(&w, PyBytes_AS_STRING(digest), KEYED_BYTES)
-    give_bytes(&w, PyBytes_AS_STRING(command) + COMMAND_HEADER, n - COMMAND_HEADER)
+    put_bytes(&w, PyBytes_AS_STRING(digest), KEYED_BYTES)
+    put_bytes(&w, PyBytes_AS_STRING(command) + COMMAND_HEADER, n - COMMAND_HEADER)
     return out
 
 
@@ -337,9 +337,9 @@ cdef bytes encode_register(uint64_t node, uint64_t incarnation, uint64_t nonce):
     cdef bytes out = new_command(COMMAND_HEADER + 24, &w)
     w.at[0] = REGISTER
     w.at += COMMAND_HEADER
-    give_u64(&w, node)
-    give_u64(&w, incarnation)
-    give_u64(&w, nonce)
+    put_u64(&w, node)
+    put_u64(&w, incarnation)
+    put_u64(&w, nonce)
     return out
 
 

@@ -50,7 +50,7 @@ ctypedef struct DetachedKV:         # the memory of a discarded store
     uint32_t depth
 
 # Free a DetachedKV and all it points to. This is slow for a large store, so any thread may do it.
-cdef void free_detached_kv(void *remains) noexcept nogil
+cdef void free_detached_kv(void *detached) noexcept nogil
 
 
 @cython.final

@@ -341,8 +341,8 @@ cdef inline void item_set(KV kv, Item *item, const char *value, uint32_t value_s
 
 
 # ---------------------------------------------------------------- freeing
-cdef void free_detached_kv(void *remains) noexcept nogil:
-    cdef DetachedKV *r = <DetachedKV *>remains
+cdef void free_detached_kv(void *detached) noexcept nogil:
+    cdef DetachedKV *r = <DetachedKV *>detached
     free_all(r.root, r.directory, r.depth)
     free(r)
 

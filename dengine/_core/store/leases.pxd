@@ -113,4 +113,4 @@ cdef class PinnedLeases:
 
 
 # Free the result of `detach_storage`. This is slow for a million leases, so any thread may do it.
-cdef void free_detached_leases(void *remains) noexcept nogil
+cdef void free_detached_leases(void *detached) noexcept nogil

@@ -6,8 +6,8 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcmp, memcpy
 
-from dengine._core.base.interfaces cimport MAX_KEY, unlikely
 from dengine._core.base.crc cimport crc32c
+from dengine._core.base.interfaces cimport MAX_KEY, unlikely
 from dengine._core.base.memory cimport grown
 from dengine._core.store.locks cimport is_lock_key
 from dengine._core.store.tree cimport (item_drop, item_new, tree_drop, tree_hold, tree_insert,
@@ -49,10 +49,10 @@ cdef class Leases:
 
     # ---------------------------------------------------------------------------------- leases
     cdef const Item *find(self, uint64_t id) noexcept:
-        cdef uint64_t name = htobe64(id)
+        cdef uint64_t tree_key = htobe64(id)
         cdef Cursor at
-        cdef const Item *lease = tree_seek(self.root, &at, <const char *>&name, ID)
-        return lease if lease != NULL and memcmp(lease.data, &name, ID) == 0 else NULL
+        cdef const Item *lease = tree_seek(self.root, &at, <const char *>&tree_key, ID)
+        return lease if lease != NULL and memcmp(lease.data, &tree_key, ID) == 0 else NULL
 
     cdef uint64_t create(self, uint64_t id, uint64_t ttl_ms, uint64_t now_ms,
                          const char *key, uint32_t key_size) except 0:
@@ -68,13 +68,13 @@ cdef class Leases:
 
     cdef int add(self, uint64_t id, uint64_t ttl_ms, uint64_t deadline_ms,
                  const char *key, uint32_t key_size) except -1:
-        cdef uint64_t name = htobe64(id)
+        cdef uint64_t tree_key = htobe64(id)
         cdef Item *lease
         cdef HeapEntry due
         if unlikely(self.count == self.capacity):
             self.queue = <HeapEntry *>grown(self.queue, self.count + 1, &self.capacity,
                                             sizeof(HeapEntry), INITIAL_CAPACITY)
-        lease = item_new(<const char *>&name, ID, key, key_size)
+        lease = item_new(<const char *>&tree_key, ID, key, key_size)
         if unlikely(lease == NULL):
             raise out_of_memory()
         lease.create_revision = ttl_ms
@@ -115,13 +115,13 @@ cdef class Leases:
 
     cdef int end(self, uint64_t id) except -1:
         cdef const Item *lease = self.find(id)
-        cdef uint64_t name = htobe64(id)
+        cdef uint64_t tree_key = htobe64(id)
         cdef size_t index
         cdef HeapEntry last
         if lease == NULL:
             return 0
         index = lease.lease
-        if unlikely(tree_remove(&self.root, <const char *>&name, ID) < 0):
+        if unlikely(tree_remove(&self.root, <const char *>&tree_key, ID) < 0):
             raise out_of_memory()
         self.count -= 1
         last = self.queue[self.count]
@@ -142,7 +142,7 @@ cdef class Leases:
 
     cdef int attach(self, uint64_t id, const char *key, uint32_t key_size) except -1:
         cdef Item *lease = <Item *>self.find(id)
-        cdef char name[ID + MAX_KEY]
+        cdef char tree_key[ID + MAX_KEY]
         cdef Item *item
         if unlikely(lease == NULL):
             raise InvariantError(f"cannot attach a key to lease {id}, which does not exist")
@@ -150,7 +150,7 @@ cdef class Leases:
             if unlikely(not is_key_of(lease, key, key_size)):
                 raise InvariantError(f"cannot attach another key to single-key lease {id}")
             return 0
-        item = item_new(name, index_key(name, id, key, key_size), b"", 0)
+        item = item_new(tree_key, index_key(tree_key, id, key, key_size), b"", 0)
         if unlikely(item == NULL):
             raise out_of_memory()
         if unlikely(tree_insert(&self.keys, item) < 0):
@@ -162,13 +162,13 @@ cdef class Leases:
 
     cdef int detach(self, uint64_t id, const char *key, uint32_t key_size) except -1:
         cdef Item *lease = <Item *>self.find(id)
-        cdef char name[ID + MAX_KEY]
+        cdef char tree_key[ID + MAX_KEY]
         cdef int removed
         if unlikely(lease == NULL):
             raise InvariantError(f"cannot detach a key from lease {id}, which does not exist")
         if lease.value_size:
             return self.end(id)
-        removed = tree_remove(&self.keys, name, index_key(name, id, key, key_size))
+        removed = tree_remove(&self.keys, tree_key, index_key(tree_key, id, key, key_size))
         if unlikely(removed < 0):
             raise out_of_memory()
         lease.version -= removed
@@ -177,7 +177,7 @@ cdef class Leases:
 
     cdef uint32_t first_key(self, uint64_t id, char *to) noexcept:
         cdef const Item *item = self.find(id)
-        cdef uint64_t name = htobe64(id)
+        cdef uint64_t tree_key = htobe64(id)
         cdef uint32_t size
         cdef Cursor at
         if item == NULL:
@@ -185,8 +185,8 @@ cdef class Leases:
         if item.value_size:
             memcpy(to, item.data + ID, item.value_size)
             return item.value_size
-        item = tree_seek(self.keys, &at, <const char *>&name, ID)
-        if item == NULL or memcmp(item.data, &name, ID):
+        item = tree_seek(self.keys, &at, <const char *>&tree_key, ID)
+        if item == NULL or memcmp(item.data, &tree_key, ID):
             return 0
         size = item.key_size - ID
         memcpy(to, item.data + ID, size)
@@ -194,8 +194,8 @@ cdef class Leases:
 
     cdef list list_keys(self, uint64_t id, bytes above, size_t limit):
         cdef const Item *item = self.find(id)
-        cdef uint64_t name = htobe64(id)
-        cdef bytes first = (<const char *>&name)[:ID] + above + (b"\0" if above else b"")
+        cdef uint64_t tree_key = htobe64(id)
+        cdef bytes first = (<const char *>&tree_key)[:ID] + above + (b"\0" if above else b"")
         cdef Cursor at
         cdef list out = []
         if item == NULL:
@@ -205,7 +205,7 @@ cdef class Leases:
             return [key] if key > above and limit else out
         item = tree_seek(self.keys, &at, PyBytes_AS_STRING(first),
                          <uint32_t>PyBytes_GET_SIZE(first))
-        while item != NULL and memcmp(item.data, &name, ID) == 0 and <size_t>len(out) < limit:
+        while item != NULL and memcmp(item.data, &tree_key, ID) == 0 and <size_t>len(out) < limit:
             out.append(PyBytes_FromStringAndSize(item.data + ID, item.key_size - ID))
             item = tree_next(&at)
         return out
@@ -276,20 +276,20 @@ cdef inline bint is_key_of(const Item *lease, const char *key, uint32_t key_size
 cdef inline uint32_t index_key(char *to, uint64_t id, const char *key,
                                uint32_t key_size) noexcept nogil:
     """Write the lease ID and key to `to`, as stored in `Leases.keys`. Return the total size."""
-    cdef uint64_t name = htobe64(id)
-    memcpy(to, &name, ID)
+    cdef uint64_t tree_key = htobe64(id)
+    memcpy(to, &tree_key, ID)
     memcpy(to + ID, key, key_size)
     return ID + key_size
 
 
 cdef uint64_t id_of(const Item *lease) noexcept nogil:
-    cdef uint64_t name
-    memcpy(&name, lease.data, ID)
-    return htobe64(name)
+    cdef uint64_t tree_key
+    memcpy(&tree_key, lease.data, ID)
+    return htobe64(tree_key)
 
 
-cdef void free_detached_leases(void *remains) noexcept nogil:
-    cdef DetachedLeases *r = <DetachedLeases *>remains
+cdef void free_detached_leases(void *detached) noexcept nogil:
+    cdef DetachedLeases *r = <DetachedLeases *>detached
     tree_drop(r.root)
     tree_drop(r.keys)
     free(r.queue)

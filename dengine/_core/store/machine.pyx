@@ -4,10 +4,10 @@ from cpython.ref cimport PyObject
 from libc.stdint cimport int32_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
-from dengine._core.base.interfaces cimport (CONFLICT, KEYS_FULL, LOCK_KEY, MAX_KEY, MISMATCH,
-                                            MISSING, OK, RECORD_HEADER, Item, Waiter, unlikely)
 from dengine._core.base.fault cimport FAILPOINT
 from dengine._core.base.fields cimport Reader, padded
+from dengine._core.base.interfaces cimport (CONFLICT, KEYS_FULL, LOCK_KEY, MAX_KEY, MISMATCH,
+                                            MISSING, OK, RECORD_HEADER, Item, Waiter, unlikely)
 from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_NOOP, ENTRY_RENEWAL,
                                         ENTRY_TICK, Record, is_switch)
 from dengine._core.store.command cimport (BATCH, COMPACT, DELETE, DELETE_IF, EXISTS, GRANT, LEVEL,

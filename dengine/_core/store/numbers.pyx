@@ -4,11 +4,11 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdint cimport INT64_MAX, INT64_MIN
 from libc.string cimport memcpy
 
-from dengine._core.base.interfaces cimport NO_NUMBER, TOO_MUCH, Item
 from dengine._core.base.fields cimport read_from
+from dengine._core.base.interfaces cimport NO_NUMBER, TOO_MUCH, Item
+from dengine._core.store.tree cimport Cursor, tree_next, tree_seek
 from dengine._core.store.txn_codec cimport (ADD, CLEAR, NEST, REMOVE, SET, Parts, take_operation,
                                             take_parts)
-from dengine._core.store.tree cimport Cursor, tree_next, tree_seek
 
 
 cdef bint add_up(const char *text, size_t size, const Operation *op, int64_t *sum) noexcept:

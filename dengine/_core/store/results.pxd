@@ -4,8 +4,8 @@ from libc.stdint cimport uint64_t
 
 from cpython.ref cimport PyObject
 
-from dengine._core.base.interfaces cimport Outcome, Waiter
 from dengine._core.base.histogram cimport Histogram
+from dengine._core.base.interfaces cimport Outcome, Waiter
 
 ctypedef struct Result:
     PyObject *waiter            # one reference

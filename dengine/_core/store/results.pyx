@@ -3,8 +3,8 @@ cimport cython
 from cpython.ref cimport Py_DECREF, Py_INCREF
 from libc.stdlib cimport free
 
-from dengine._core.base.interfaces cimport OK, RENEWAL, UNAVAILABLE, unlikely
 from dengine._core.base.histogram cimport count, count_many
+from dengine._core.base.interfaces cimport OK, RENEWAL, UNAVAILABLE, unlikely
 from dengine._core.base.memory cimport grown
 from dengine._core.store.command cimport GET
 

@@ -1,7 +1,7 @@
 # Registered sessions and the results of their applied writes. This is replicated state.
 #
 # Each node process registers one session: (node, incarnation, nonce). Its writes carry (session,
-# sequence, floor). Unanswered writes are resent to each new leader and after each reconnect, and
+# sequence, floor). Pending writes are resent to each new leader and after each reconnect, and
 # the stored results make the duplicates no-ops (Ongaro's dissertation, 6.3). A single-node cluster
 # uses session 0, which is never registered.
 cimport cython
@@ -12,7 +12,7 @@ from dengine._core.raft.members cimport Members
 from dengine._core.store.command cimport Command
 
 cdef enum:
-    PENDING = 4096              # most writes in flight per node; size of a session's ring
+    PENDING = 4096              # maximum writes in flight per node; size of a session's ring
 
 ctypedef struct WriteResult:
     uint64_t sequence           # 0: unused

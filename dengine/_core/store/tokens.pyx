@@ -3,8 +3,8 @@ cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdint cimport uint32_t
 
-from dengine._core.base.interfaces cimport CONFLICT, MISSING, OK
 from dengine._core.base.fields cimport Reader, read_from, take_bytes, take_u32
+from dengine._core.base.interfaces cimport CONFLICT, MISSING, OK
 
 from dengine._core.base.digest import hashed
 from dengine.errors import FormatError

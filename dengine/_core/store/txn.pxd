@@ -9,12 +9,12 @@
 cimport cython
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
-from dengine._core.base.interfaces cimport MAX_COMMAND, Item, Outcome, Waiter
 from dengine._core.base.fields cimport Reader
+from dengine._core.base.interfaces cimport MAX_COMMAND, Item, Outcome, Waiter
 from dengine._core.store.command cimport Command
 from dengine._core.store.kv cimport KV
-from dengine._core.store.txn_codec cimport MAX_OPERATIONS, Comparison, Operation
 from dengine._core.store.tree cimport Node
+from dengine._core.store.txn_codec cimport MAX_OPERATIONS, Comparison, Operation
 
 cdef enum:                      # limits per transaction, which every node applies in one step
     MAX_CHANGED_KEYS = 10000

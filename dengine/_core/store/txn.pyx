@@ -5,23 +5,23 @@ from libc.stdint cimport int64_t, uint64_t
 from libc.stdio cimport snprintf
 from libc.string cimport memcmp, memcpy, memset
 
+from dengine._core.base.fields cimport read_from
 from dengine._core.base.interfaces cimport (CONFLICT, LEASE_GONE, LOCK_KEY, MAX_KEY, NO_NUMBER, OK,
                                             TOO_MUCH, Item, unlikely)
-from dengine._core.base.fields cimport read_from
 from dengine._core.store.command cimport DELETE, PUT, TXN, command_decode
 from dengine._core.store.locks cimport is_lock_key
 from dengine._core.store.numbers cimport DIGITS, AddValidator, add_up
+from dengine._core.store.tree cimport (Cursor, item_drop, item_new, tree_drop, tree_hold,
+                                       tree_insert, tree_next, tree_previous, tree_remove,
+                                       tree_seek, tree_seek_below)
 from dengine._core.store.txn_codec cimport (ADD, CLEAR, COUNT, CREATED, EQUAL, GREATER, LEASED,
                                             LIST, NEST, NEWEST, NOT_EQUAL, ONLY_COUNT, ONLY_KEYS,
                                             READ, REMOVE, REPORT_FOUND, REVERSE, SET, TTL, VALUE,
                                             VERSION, Parts, take_comparison, take_operation,
                                             take_parts)
-from dengine._core.store.tree cimport (Cursor, item_drop, item_new, tree_drop, tree_hold,
-                                       tree_insert, tree_next, tree_previous, tree_remove,
-                                       tree_seek, tree_seek_below)
 
-from dengine.errors import InvariantError
 from dengine._model.outcomes import failure
+from dengine.errors import InvariantError
 
 MAX_READ_KEYS, MAX_READ_BYTES = MAX_SCANNED_KEYS, LEVEL3_RESULT_BYTES
 

@@ -5,7 +5,7 @@ from dengine._core.store.batch import _Bytes
 
 _Fence = tuple[_Bytes, int] | None      # lock name and fencing token
 WAITERS: bytes
-_Steps = Sequence[Mapping[str, Any]]
+_Specs = Sequence[Mapping[str, Any]]
 
 def build_put(key: _Bytes, value: _Bytes, if_revision: int | None = None, ttl: float | None = None,
               lease: Any = None, fence: _Fence = None, exists: bool = False) -> bytes:
@@ -20,7 +20,7 @@ def build_delete_range(prefix: _Bytes | None, start: _Bytes | None, end: _Bytes 
     """Encode a command that deletes the first `limit` keys of a range."""
 def build_batch(batch: bytes, if_revisions: dict[_Bytes, int], fence: _Fence = None) -> bytes:
     """Re-encode a BATCH as a transaction that is conditional on revisions and a fence."""
-def build_txn(compare: _Steps, then: _Steps, otherwise: _Steps) -> bytes:
+def build_txn(compare: _Specs, then: _Specs, otherwise: _Specs) -> bytes:
     """Encode a transaction. Comparisons and operations are dicts, as in the JSON body of /txn."""
 def with_idempotency_key(command: bytes, idempotency: bytes) -> bytes:
     """Add an Idempotency-Key to a command. Equal commands count as the same request."""

@@ -7,9 +7,9 @@ from libc.stdint cimport uint16_t
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memset
 
-from dengine._core.base.interfaces cimport MAX_COMMAND, MAX_KEY, unlikely
 from dengine._core.base.digest cimport digest
 from dengine._core.base.fields cimport Reader, read_from
+from dengine._core.base.interfaces cimport MAX_COMMAND, MAX_KEY, unlikely
 from dengine._core.base.memory cimport grown
 from dengine._core.store.command cimport (COMMAND_HEADER, KEYED_BYTES, PUT, TXN, Command,
                                           check_size, command_decode, encode_keyed, take_change,
@@ -18,12 +18,12 @@ from dengine._core.store.scan cimport after, lower_of
 from dengine._core.store.txn_codec cimport (ADD, CLEAR, COUNT, CREATED, EQUAL, GREATER, LEASED,
                                             LESS, LIST, MAX_OPERATIONS, MODIFIED, NEST, NEWEST,
                                             NOT_EQUAL, OLDEST, ONLY_COUNT, ONLY_KEYS, READ, REMOVE,
-                                            REVERSE, SET, TIMED, TIME_BYTES, TTL, VALUE, VERSION,
+                                            REVERSE, SET, TIME_BYTES, TIMED, TTL, VALUE, VERSION,
                                             CompareHeader, Operation, OperationHeader, Parts,
                                             TxnHeader, take_operation, take_parts)
 
-from dengine.errors import InvariantError, RequestError, RevisionError, TooLargeError
 from dengine._model.outcomes import failure
+from dengine.errors import InvariantError, RequestError, RevisionError, TooLargeError
 
 cdef enum:
     MAX_TXN_BYTES = MAX_COMMAND - KEYED_BYTES   # leaves space for an Idempotency-Key
@@ -144,12 +144,10 @@ cdef class TxnBuilder:
 
     cdef bytes command(self):
         cdef uint64_t time = 0
-        cdef bytes out
         self.write(&time, TIME_BYTES)
         if self.timed:
             (<TxnHeader *>(self.data + COMMAND_HEADER)).flags |= TIMED
-        out = PyBytes_FromStringAndSize(self.data, self.size)
-        return out
+        return PyBytes_FromStringAndSize(self.data, self.size)
 
 
 # --------------------------------------------------------------------------------- single writes

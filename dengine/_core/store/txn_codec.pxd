@@ -7,8 +7,8 @@
 #    operation    OperationHeader, key, end, value; a NEST's value is a TxnHeader and its parts
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
-from dengine._core.base.interfaces cimport MAX_KEY, MAX_VALUE, unlikely
 from dengine._core.base.fields cimport Reader, take_bytes
+from dengine._core.base.interfaces cimport MAX_KEY, MAX_VALUE, unlikely
 
 cdef enum:
     MAX_OPERATIONS = 10000      # comparisons and operations per transaction, with nested ones

@@ -38,9 +38,9 @@ cdef class Writes:
     # Return the oldest unsent write, and mark it as sent.
     cdef Waiter next_unsent(self)
     cdef int mark_unsent(self) noexcept     # resend all, since the receiver may have lost them
-    # Handle a write that the leader did not propose. If the leader had no room and no other leader
-    # can have proposed it, return its waiter with its reference. Otherwise resend and return NULL.
-    cdef PyObject *refused(self, uint64_t sequence, bint no_room) noexcept
+    # Handle a write that the leader did not propose. If its disk is full and no other leader can
+    # have proposed it, return its waiter with its reference. Otherwise resend and return NULL.
+    cdef PyObject *refused(self, uint64_t sequence, bint no_space) noexcept
     cdef bint is_own(self, const Session *r) noexcept           # belongs to this process
     cdef int begin(self, uint64_t id) noexcept                  # the session has been registered
     cdef int end(self) noexcept                                 # the session has ended

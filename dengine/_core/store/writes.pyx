@@ -96,12 +96,12 @@ cdef class Writes:
         self.unsent = self.floor
         return 0
 
-    cdef PyObject *refused(self, uint64_t sequence, bint no_room) noexcept:
+    cdef PyObject *refused(self, uint64_t sequence, bint no_space) noexcept:
         cdef PyObject *waiter = self.waiting(sequence)
         if waiter == NULL:
             return NULL
         (<Waiter>waiter).sent = False
-        if no_room and not (<Waiter>waiter).sent_earlier:
+        if no_space and not (<Waiter>waiter).sent_earlier:
             return self.withdraw(sequence)
         if sequence < self.unsent:
             self.unsent = sequence
