@@ -403,7 +403,7 @@ cdef class Cluster(Operated):
 
     def lacking(self, int node):
         """What it tells those whose operation it refused last."""
-        return (<SimNode>self.nodes[node]).driver.core.lacking
+        return (<SimNode>self.nodes[node]).driver.core.upgrade_error
 
     def get(self, int node, bytes key not None, int policy, uint64_t timeout_us=5_000_000):
         """Likewise, a read."""

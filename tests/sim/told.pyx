@@ -22,7 +22,7 @@ def engine(EngineBase gate not None, int op, int status):
     outcome.revision = 7
     outcome.number = 0
     task.done(&outcome)
-    gate.post.flush()
+    gate.mailboxes.flush()
     return task.future
 
 
