@@ -401,7 +401,7 @@ cdef class Cluster(AdminCluster):
 
     def lacking(self, int node):
         """Return the reason that the node gave when it last refused a new operation."""
-        return (<SimNode>self.nodes[node]).driver.core.lacking
+        return (<SimNode>self.nodes[node]).driver.core.upgrade_error
 
     def get(self, int node, bytes key not None, int policy, uint64_t timeout_us=5_000_000):
         """Submit a read."""
