@@ -162,7 +162,7 @@ def _check_for_leaks(request: pytest.FixtureRequest) -> Iterator[None]:
     if not COUNTED or FAILED in request.node.stash:     # the traceback keeps its objects alive
         return
     request.node.funcargs.clear()
-    for _ in range(COLLECTIONS):                # a generator's locals are freed one collection later
+    for _ in range(COLLECTIONS):                # a generator's locals need one more collection
         if not leaked(before, blocks()):
             break
         gc.collect()

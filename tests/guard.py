@@ -67,7 +67,8 @@ def compiled() -> Iterator[tuple[str, int, Work]]:
     """Yield (name, n, function that runs it n times) for the operations that run purely in C."""
     from tests.sim import work
 
-    shop, applying, logging, rounds = work.StoreWork(), work.ApplyWork(), work.LogWork(), work.RaftWork()
+    store, applying = work.StoreWork(), work.ApplyWork()
+    logging, rounds = work.LogWork(), work.RaftWork()
     page = bytes(range(256)) * 16
     yield "crc 288 B", 2000, lambda n: work.crc(page[:288], n)
     yield "crc 4 KiB", 400, lambda n: work.crc(page, n)
@@ -79,10 +80,10 @@ def compiled() -> Iterator[tuple[str, int, Work]]:
     yield "raft round of 100, 3 nodes", 200, rounds.rounds
     yield "apply a put", 2000, applying.puts
     yield "apply a put, with history", 2000, work.ApplyWork(16 << 20).puts
-    yield "kv get", 2000, shop.get
-    yield "kv put", 2000, shop.put
-    yield "kv put and delete of a new key", 2000, shop.put_and_delete
-    yield "scan an item", 4000, shop.scan
+    yield "kv get", 2000, store.get
+    yield "kv put", 2000, store.put
+    yield "kv put and delete of a new key", 2000, store.put_and_delete
+    yield "scan an item", 4000, store.scan
 
 
 def counter() -> Callable[[str, int, Work], None]:

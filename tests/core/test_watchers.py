@@ -38,7 +38,8 @@ class Mirror:
             return
         if self.watch is None or self.at != (node, here.life):
             since = self.watch.revision if self.watch is not None else 0
-            self.watch, self.at = WatchProbe(here.driver, since=since, **self.spec), (node, here.life)
+            self.watch = WatchProbe(here.driver, since=since, **self.spec)
+            self.at = (node, here.life)
         if self.watch.early:                             # this node lags
             return
         try:

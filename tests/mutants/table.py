@@ -514,7 +514,8 @@ MUTANTS = {
          "test_exception_propagates_only_if_the_reads_are_still_valid",)),
     254: Mutant("transact does not compare a range that it read",
         "Store",
-        ("tests/store/test_transactions.py::test_transact_detects_changes_in_a_range_that_it_read",)),
+        ("tests/store/test_transactions.py::"
+         "test_transact_detects_changes_in_a_range_that_it_read",)),
     260: Mutant("the fencing token is not compared",
         "Time, leases and locks",
         ("tests/recipes/test_locks.py::test_revoked_lease_fences_off_the_old_holder",)),
@@ -540,7 +541,8 @@ MUTANTS = {
         ("tests/security/test_tokens.py::test_backup_includes_tokens",)),
     281: Mutant("a node that was disconnected accepts a revoked token",
         "Security",
-        ("tests/security/test_tokens.py::test_restarted_node_rejects_a_token_revoked_while_it_was_down",)),
+        ("tests/security/test_tokens.py::"
+         "test_restarted_node_rejects_a_token_revoked_while_it_was_down",)),
     282: Mutant("a write's permissions are not checked again when its body arrives",
         "Security",
         ("tests/security/test_tokens.py::test_token_revoked_before_the_body_arrives_is_rejected",)),

@@ -56,11 +56,13 @@ def test_transfer_to_each_node_in_turn(tmp_path: Path) -> None:
         for _ in range(2):
             for node in cluster.nodes:
                 if node != cluster.wait_leader():
-                    assert transfer(cluster, "--to", str(node)) == (0, f"node {node} is now the leader\n")
+                    assert transfer(cluster, "--to", str(node)) == (
+                        0, f"node {node} is now the leader\n")
                     assert cluster.wait_leader(STEP_S) == node
         before = cluster.wait_leader()
         code, output = transfer(cluster)
-        assert (code, output) == (0, f"node {cluster.wait_leader(STEP_S, [before])} is now the leader\n")
+        assert (code, output) == (
+            0, f"node {cluster.wait_leader(STEP_S, [before])} is now the leader\n")
         statuses = [status for writer in writers for status in writer.stop()]
         assert set(statuses) == {200}
         state = cluster.health(cluster.wait_leader())

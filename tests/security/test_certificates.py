@@ -56,7 +56,8 @@ def sign_with(signer: Signer) -> None:
 
 
 def days_left(identity: Identity) -> dict[str, int]:
-    return {file: round((at - time.time()) / 86400) for file, at in identity.contexts.expires.items()}
+    return {file: round((at - time.time()) / 86400)
+            for file, at in identity.contexts.expires.items()}
 
 
 def test_intermediate_ca_is_trusted_without_its_root() -> None:

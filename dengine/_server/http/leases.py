@@ -75,7 +75,8 @@ class Leases:
         request.parameters()
         require_any(request.caller, Permission.WRITE)
         ttl = check_ttl(fields(request, "ttl")["ttl"])
-        id = await leases.grant(self.engine, round(ttl * 1000), idempotency=idempotency_key(request))
+        id = await leases.grant(self.engine, round(ttl * 1000),
+                                idempotency=idempotency_key(request))
         return self.respond(LeaseInfo(id, ttl, ttl, []))
 
     async def renew(self, request: Request) -> Response:
@@ -115,7 +116,8 @@ class Leases:
     async def revoke(self, request: Request) -> Response:
         request.parameters()
         await require_lease_now(self.engine, request.caller, Permission.WRITE, id_of(request))
-        ended = await leases.revoke(self.engine, id_of(request), idempotency=idempotency_key(request))
+        ended = await leases.revoke(self.engine, id_of(request),
+                                    idempotency=idempotency_key(request))
         return self.respond(Revocation(ended))
 
     async def all(self, request: Request) -> Response:
