@@ -48,7 +48,7 @@ def markdown(run: Run) -> str:
     table = [["", *HEAD], ["---", "--:", "--:", "--:", "---"]]
     for group, rows in groupby(run.rows(), lambda row: row.figure.group):
         table += [[f"**{group}**", *[""] * len(HEAD)], *map(cells, rows)]
-    source = f"Measured by `{run.command}` on " + ",\nwith ".join(setup(run)) + "."
+    source = f"Measured by `{run.command}` on\n" + ",\nwith ".join(setup(run)) + "."
     return "".join(f"| {' | '.join(line)} |\n" for line in table) + f"\n{source}\n"
 
 

@@ -17,7 +17,7 @@ cdef enum:
     OK = 0, CONFLICT, MISSING, REFUSED, UNKNOWN     # outcome
     ANY = -1                                        # expect: it must exist
     NO_CONDITION = -2                               # expect: none
-    NOBODY = 0xFFFFFFFF                             # no operation
+    NO_OP = 0xFFFFFFFF                              # no operation
 
 KINDS = {"get": GET, "put": PUT, "delete": DELETE, "cas": CAS}
 OUTCOMES = {"ok": OK, "conflict": CONFLICT, "missing": MISSING, "refused": REFUSED,
@@ -193,7 +193,7 @@ cdef class Replay:
         cdef size_t k = self.changes.after(0, revision)
         if k and self.changes.at[k - 1].rank == revision:
             return self.changes.at[k - 1].op
-        return NOBODY
+        return NO_OP
 
     cdef int order_claims(self) except -1:
         """Collect the revisions at which conflicts and met conditions show a write to the key."""
@@ -211,7 +211,7 @@ cdef class Replay:
             if revision == 0:
                 continue
             by = self.change_at(revision)
-            if by == NOBODY:
+            if by == NO_OP:
                 self.claims.add(op.key, revision, i)
             elif self.ops[by].key != op.key or self.ops[by].kind == DELETE:
                 raise Found(f"this key never had revision {revision}", [by, i])
@@ -228,7 +228,7 @@ cdef class Replay:
     cdef int sweep(self) except -1:
         """Check that revisions never decrease in real-time order, and that changes raise them."""
         cdef Order starts = Order(), ends = Order()
-        cdef uint32_t i, j, by = NOBODY, seen_by
+        cdef uint32_t i, j, by = NO_OP, seen_by
         cdef int64_t floor = max(<int64_t>0, self.base)
         cdef size_t k, at = 0, lives = len(self.lives), keys = len(self.keys)
         cdef Op *op
@@ -261,7 +261,7 @@ cdef class Replay:
                     if self.ops[j].revision > floor:
                         floor, by = self.ops[j].revision, j
                     seen_by = of_life[self.ops[j].life]
-                    if seen_by == NOBODY or self.ops[seen_by].revision < self.ops[j].revision:
+                    if seen_by == NO_OP or self.ops[seen_by].revision < self.ops[j].revision:
                         of_life[self.ops[j].life] = j
                 self.judge(i, floor, by, of_life[op.life])
         finally:
@@ -278,7 +278,7 @@ cdef class Replay:
         elif op.outcome == CONFLICT:
             self.judge_conflict(i, floor, by)
         elif op.eventual:
-            if in_life != NOBODY and op.revision < self.ops[in_life].revision:
+            if in_life != NO_OP and op.revision < self.ops[in_life].revision:
                 raise Found("a node went back: it had a later revision before this read began",
                             [in_life, i])
         elif op.revision < floor:
@@ -300,8 +300,8 @@ cdef class Replay:
             return 0
         if self.deleted[op.key] < op.end:
             return 0
-        by = self.of_key.at[k - 1].op if k and self.of_key.at[k - 1].group == op.key else NOBODY
-        if by == NOBODY or self.ops[by].kind == DELETE:
+        by = self.of_key.at[k - 1].op if k and self.of_key.at[k - 1].group == op.key else NO_OP
+        if by == NO_OP or self.ops[by].kind == DELETE:
             return 0
         while k < self.of_key.n and self.of_key.at[k].group == op.key:
             if self.ops[self.of_key.at[k].op].kind == DELETE:
@@ -391,7 +391,7 @@ cdef class Replay:
             if used + n >= spare.n or spare.at[used + n].rank >= revision + n:
                 k = self.changes.after(0, revision + n)
                 raise Found(f"revision {revision + n} belongs to no write that may have taken it",
-                            [self.changes.at[k - 1].op if k else NOBODY, shown_by])
+                            [self.changes.at[k - 1].op if k else NO_OP, shown_by])
         return max(<int64_t>0, end - revision)
 
 
@@ -409,7 +409,7 @@ cdef class KeyReplay:
     def __cinit__(self, Replay all not None, uint32_t key):
         self.all = all
         self.key = key
-        self.by = NOBODY
+        self.by = NO_OP
         self.claim = all.claims.after(key, 0)
 
     cdef int run(self, const Place *at, size_t n) except -1:
@@ -441,7 +441,7 @@ cdef class KeyReplay:
             if claim.rank != self.mod:
                 self.need(True, claim.rank - 1, claim.rank, claim.op)
                 self.mod = self.seen = claim.rank
-                self.by = NOBODY
+                self.by = NO_OP
         return 0
 
     cdef int expect(self, int64_t mod, int64_t at, uint32_t op) except -1:
@@ -450,12 +450,12 @@ cdef class KeyReplay:
             if self.mod == 0:
                 self.need(True, self.seen, at, op)
                 self.mod = ANY
-                self.by = NOBODY
+                self.by = NO_OP
         elif mod == 0:
             if self.mod != 0:
                 self.need(False, self.seen, at, op)
                 self.mod = 0
-                self.by = NOBODY
+                self.by = NO_OP
         elif mod != self.mod:
             raise Found(f"the key was not at revision {mod} then", self.story(op))
         self.seen = max(self.seen, at)
@@ -475,4 +475,4 @@ cdef class KeyReplay:
         return 0
 
     cdef list story(self, uint32_t op):
-        return [op] if self.by == NOBODY else [self.by, op]
+        return [op] if self.by == NO_OP else [self.by, op]

@@ -89,7 +89,7 @@ def test_watermarks_of_a_replaced_log_are_ignored(make):
             c.nodes[old].disk.fail("unlink", nth, errno.EIO)
         c.boot(old)
         assert not c.states()[old]["recovering"], c.nodes[old].driver.core.notes
-        c.nodes[old].disk.mend()
+        c.nodes[old].disk.repair()
         c.kill(old)
     c.boot(old)
     assert not c.states()[old]["recovering"], c.nodes[old].driver.core.notes

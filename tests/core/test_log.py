@@ -79,7 +79,7 @@ def test_every_read_agrees_with_a_list(strategy: int, seed: int) -> None:
         if r.random() < 0.1:
             disk.fail("read", 1, errno.EIO)
             log.span(first, last, size)         # either fails cleanly or does not read the file
-            disk.mend()
+            disk.repair()
         for piece in (log.span(first, last, size), from_file(disk, log, first, last, size)):
             if piece is not None:
                 data, n = piece

@@ -198,10 +198,10 @@ def test_log_is_deleted_only_after_the_snapshot_name_is_durable(seed: int) -> No
                 break
             if c.nodes[node].alive:
                 c.kill(node)
-            c.mend(node)
+            c.repair(node)
         if c.nodes[node].alive:
             c.kill(node)
-        c.mend(node)
+        c.repair(node)
         c.kill(other)
         late = c.put(leader, b"late", b"v", 60 * SECOND)
         c.boot(node)

@@ -212,7 +212,7 @@ class Play:
     def do_start(self, *nodes: str) -> Iterator[str]:
         chosen = nodes or [str(n) for n, driver in self.drivers() if driver is None]
         for i in [self.node(n, False) for n in chosen]:
-            self.stage.mend(i)
+            self.stage.repair(i)
             try:
                 self.stage.boot(i)
             except Error as error:

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import click
 
-from dengine.cli import identity, root
+from dengine.cli import credentials, root
 
 CREDENTIAL_FLAGS = {"--token-file", "--ca", "--certificate", "--certificate-key"}
 
@@ -29,6 +29,6 @@ def test_connecting_commands_have_all_credential_options() -> None:
         flags = {flag: param for param in command.params for flag in param.opts}
         if name == "backup" or flags.keys() & {"--endpoint", "--health"}:
             missing[name] = CREDENTIAL_FLAGS - {
-                flag for flag, param in flags.items() if param.callback is identity.export}
+                flag for flag, param in flags.items() if param.callback is credentials.export}
     assert {"get", "status", "backup", "member add", "token new"} <= missing.keys()
     assert not {name: flags for name, flags in missing.items() if flags}

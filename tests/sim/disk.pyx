@@ -468,7 +468,7 @@ cdef class Disk:
         self.state.space = <uint64_t>-1
         self.state.copies = False
 
-    def mend(self):
+    def repair(self):
         """Cancel all pending faults."""
         self.state.fault_count = 0
 

@@ -383,9 +383,9 @@ cdef class Nodes(Events):
         disk.remove(f"{PATH}/log/reserve")
         disk.fill(0)
 
-    def mend(self, int i):
+    def repair(self, int i):
         """Cancel pending disk faults. The node may still notice earlier failures."""
-        (<SimNode>self.nodes[i]).disk.mend()
+        (<SimNode>self.nodes[i]).disk.repair()
 
     cdef int run_node(self, SimNode node) except -1:
         cdef uint64_t syncs = node.syncs()

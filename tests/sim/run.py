@@ -136,7 +136,7 @@ class Run:
         c = self.cluster
         if self._alive(node) or node == self.down:
             return
-        c.mend(node)
+        c.repair(node)
         if node == self.without_meta:
             c.free(node)                        # the operator also frees space
             if not c.rejoin(node):
@@ -403,7 +403,7 @@ class Run:
         for node in self.all:
             c.stall(node, 0)
             c.resume(c.nodes[node])
-            c.mend(node)
+            c.repair(node)
             c.free(node)
             if c.nodes[node].old:               # upgrade the remaining nodes
                 if self._alive(node):
