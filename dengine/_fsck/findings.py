@@ -204,8 +204,8 @@ class Findings:
             if any(SEGMENT_NAME.fullmatch(n) or ".snap" in n for n in names):
                 self.report(Severity.CORRUPT, "meta",
                             "is missing although a log or snapshot exists: this node's vote is "
-                            "lost", f"put the file back, or {RECREATE_META}; after an interrupted "
-                            "restore, remove the directory")
+                            "lost", "if the file was moved, move it back (never an older copy), or "
+                            f"{RECREATE_META}; after an interrupted restore, remove the directory")
             else:
                 self.report(Severity.REPAIRABLE, "meta",
                             "is missing and there is no log: a new node will be created here",

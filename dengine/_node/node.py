@@ -386,7 +386,8 @@ class Node:
         if self._peers.get(key) is peer:
             del self._peers[key]
             if not peer.bulk:
-                self.diagnostics.lost(peer.node, self._address(peer.node, 0))
+                if peer.node in self.members:  # a removed node is not expected back
+                    self.diagnostics.lost(peer.node, self._address(peer.node, 0))
                 self.diagnostics.change(f"lost the connection to node {peer.node}",
                                         ("link", peer.node))
         if peer in self._lost:
@@ -445,6 +446,8 @@ class Node:
         A learner is promoted later, once it has caught up. RequestError and UnavailableError mean
         that nothing was changed, and OutcomeUnknownError that the change may still take effect.
         """
+        if what == "remove" and [*self.members] == [node] == [self.id]:
+            raise RequestError(f"cannot remove node {node}, the only member of its cluster")
         if what == "remove" and node == self.id and status.report(self.driver)["role"] == "leader":
             leader = await self.transfer()
             raise UnavailableError(f"node {node} was the leader and has transferred leadership to "

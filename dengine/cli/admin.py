@@ -108,17 +108,22 @@ def no_response(url: str, error: Exception) -> errors.UnavailableError:
     if isinstance(error, (json.JSONDecodeError, KeyError)):
         return errors.UnavailableError(
             f"{url} responded, but is not a dengine node{USE_RUNNING_NODE}")
-    return errors.UnavailableError(
-        f"no response from {url}: {failure_reason(error)}{USE_RUNNING_NODE}")
+    advice = "" if is_tls_error(getattr(error, "reason", error)) else USE_RUNNING_NODE
+    return errors.UnavailableError(f"no response from {url}: {failure_reason(error)}{advice}")
+
+
+def is_tls_error(reason: object) -> bool:
+    """Recognize ssl.SSLError without importing ssl."""
+    return isinstance(reason, OSError) and hasattr(reason, "library")
 
 
 def failure_reason(error: Exception) -> str:
     """Return a short description of why a node could not be reached."""
     reason = getattr(error, "reason", error)
-    if isinstance(reason, OSError) and hasattr(reason, "library"):  # only ssl.SSLError has it
+    if is_tls_error(reason):
         from dengine._system.tls_errors import explain_tls_error
 
-        return explain_tls_error(reason)  # type: ignore[arg-type]
+        return explain_tls_error(reason, "--ca")  # type: ignore[arg-type]
     return str(getattr(reason, "strerror", None) or reason)
 
 

@@ -67,7 +67,7 @@ def add(node: int, address: str, health: str, timeout: float, *, promote: bool) 
     """Add a node to the cluster as a learner.
 
     HOST:PORT is the Raft address of node ID. Start the node before or after this command, with an
-    empty data directory and `role = 4` in its own entry of cluster.initial_cluster.
+    empty data directory and `join = true` under [cluster].
     """
     change("add", health, timeout, id=node, address=address, promote=int(promote))
     if promote:
@@ -104,8 +104,8 @@ def remove(node: int, health: str, timeout: float) -> None:
 def replace(node: int, health: str, timeout: float) -> None:
     """Readmit a node that has lost its data directory.
 
-    First start node ID with an empty directory and `role = 4` in its own entry of
-    cluster.initial_cluster. The cluster no longer accepts its old directory afterwards.
+    First start node ID with an empty directory and `join = true` under [cluster]. The cluster no
+    longer accepts its old directory afterwards.
     """
     change("replace", health, timeout, id=node)
     wait_for_voter(node, health, timeout)

@@ -166,9 +166,8 @@ def advice(nodes: list[dict[str, Any]]) -> Iterator[str]:
             yield (f"{name(node)} is waiting for `dengine member add {node['node']} HOST:PORT "
                    "--promote`")
         else:
-            yield (f"{name(node)} has no data yet; if it lost its directory, start it with `role = "
-                   "4` in its own entry of initial_cluster and run `dengine member replace "
-                   f"{node['node']}`")
+            yield (f"{name(node)} has no data yet; if it lost its directory, start it with `join = "
+                   f"true` under [cluster] and run `dengine member replace {node['node']}`")
     if len(up) == len(nodes) and (others := sorted(members.keys() - {n["node"] for n in up})):
         yield (f"not queried: node {', '.join(map(str, others))}; list all health ports, separated "
                "by commas, in --health or $DENGINE_HEALTH")

@@ -95,7 +95,7 @@ def change(name: str, prefixes: tuple[str, ...], health: str, timeout: float, *,
                 field = "prefixes_base64" if "prefixes_base64" in each else "prefixes"
                 body[field] = each[field]
     send("POST", f"/{name}", health, timeout, body)
-    click.echo(f"{name} is changed")
+    click.echo(f"changed token {name}")
 
 
 @token.command()
@@ -104,7 +104,7 @@ def change(name: str, prefixes: tuple[str, ...], health: str, timeout: float, *,
 def revoke(name: str, health: str, timeout: float) -> None:
     """Revoke a token on all nodes."""
     send("DELETE", f"/{check_name(name)}", health, timeout)
-    click.echo(f"{name} is revoked")
+    click.echo(f"revoked token {name}")
 
 
 @token.command("list")
@@ -117,7 +117,7 @@ def list_tokens(health: str, timeout: float, *, as_json: bool) -> None:
         click.echo(json.dumps(found))
         return
     table = Table(*(Column(heading, overflow="fold") for heading in (
-        "name", "rights", "prefixes", "certificate", "made")), box=None)
+        "name", "permissions", "prefixes", "certificate", "created")), box=None)
     for each in found:
         table.add_row(each["name"], " ".join(each["rights"]) or "-",
                       " ".join(map(as_word, each["prefixes"])) or "all keys",

@@ -65,12 +65,13 @@ class Credentials(NamedTuple):
 
         is_directory = os.path.isdir(self.ca)
         ca = "" if is_directory else self.ca
-        with loading("CA certificate", ca):
+        with loading("CA certificate", "specify a PEM file", ca):
             context = ssl.create_default_context(cafile=ca or None,
                                                  capath=self.ca if is_directory else None)
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # an intermediate needs no root
         if self.certificate:
-            with loading("certificate with a matching key", self.certificate, self.key):
+            with loading("certificate with a matching key", "specify both as PEM files (the key "
+                         f"with --certificate-key or ${KEY})", self.certificate, self.key):
                 context.load_cert_chain(self.certificate, self.key or None,
                                         password=None if os.isatty(0) else self.no_password)
         return context
@@ -81,7 +82,7 @@ class Credentials(NamedTuple):
 
 
 @contextmanager
-def loading(what: str, *files: str) -> Iterator[None]:
+def loading(what: str, advice: str, *files: str) -> Iterator[None]:
     """Turn OpenSSL's errors, which do not name the file, into a ConfigError that does."""
     named = [file for file in files if file]
     try:
@@ -93,9 +94,9 @@ def loading(what: str, *files: str) -> Iterator[None]:
             except OSError as unreadable:
                 raise ConfigError(f"{file}: {unreadable.strerror}; specify a PEM file that this "
                                   "user can read") from None
-        why = str(getattr(error, "reason", None) or error).replace("_", " ").lower()
-        raise ConfigError(f"{', '.join(named)}: found no {what} ({why}); specify PEM "
-                          "files") from None
+        reason = getattr(error, "reason", None)
+        why = f" ({reason.replace('_', ' ').lower()})" if reason else ""
+        raise ConfigError(f"{', '.join(named)}: found no {what}{why}; {advice}") from None
 
 
 @lru_cache(32)

@@ -13,7 +13,7 @@ from dengine._node import diagnostics
 from dengine._node.diagnostics import Diagnostics
 from dengine._node.node import Node
 from tests.support.cluster import Cluster, eventually, free_ports
-from tests.support.engines import run, three, until
+from tests.support.engines import leader_of, run, three, until
 
 
 def node_of(engine: Engine) -> Node:
@@ -39,6 +39,20 @@ def test_unreachable_peer_is_reported_with_address_and_reason(
             await until("all are connected", lambda: not node_of(engines[0]).status()["unreached"])
         await until("it is unreachable again", lambda: node_of(engines[0]).status()["unreached"])
         await asyncio.gather(*[e.close() for e in engines])
+
+    run(main())
+
+
+def test_removed_member_is_not_reported_as_unreachable(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with three(tmp_path) as engines:
+            node = node_of(leader_of(engines))
+            removed = next(e for e in engines if node_of(e) is not node)
+            await node.change_members("remove", node_of(removed).id)
+            await until("it is disconnected", lambda: len(node.status()["connected"]) == 1)
+            await removed.close()
+            await until("its connections have ended", lambda: len(node._peers) == 2)
+            assert not node.status()["unreached"]
 
     run(main())
 

@@ -98,3 +98,13 @@ def test_store_grows_into_a_cluster(tmp_path: Path) -> None:
         eventually("writes resume", lambda: cluster.put(2, "b", "2").status == 200, SETTLE_S)
         with pytest.raises(FormatError, match="which has the voters 1, 2, 3"):
             dengine.open(data)
+
+
+def test_only_member_cannot_be_removed(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with dengine.Engine.open(tmp_path / "s") as engine:
+            await engine.wait_leader(timeout=10)
+            with pytest.raises(dengine.errors.RequestError, match="only member"):
+                await engine.change_members("remove", 1)
+
+    asyncio.run(main())

@@ -137,7 +137,7 @@ def test_lost_meta_file(directory: Path) -> None:
     populate(directory)
     meta = (directory / "meta").read_bytes()
     (directory / "meta").unlink()
-    with pytest.raises(CorruptionError, match=r"no `meta` file.*vote is lost.*restore the file"):
+    with pytest.raises(CorruptionError, match=r"no `meta` file.*vote is lost.*never use an older"):
         dengine.open(directory)
     (directory / "meta").write_bytes(bytes(len(meta)))
     with pytest.raises(CorruptionError, match=r"meta: both copies.*run `dengine repair`"):

@@ -40,8 +40,9 @@ cdef int open_meta(Meta meta, const Io *io, bytes directory, bint exists, list n
         if any(n.endswith(".seg") or ".snap" in n for n in names):
             raise CorruptionError(
                 f"{fsdecode(directory)}: found a log or snapshot but no `meta` file, so this "
-                "node's vote is lost; nothing was changed; restore the file, or recreate it with "
-                "`dengine repair` (single-node cluster) or `dengine rejoin` (otherwise)")
+                "node's vote is lost; nothing was changed; if the file was moved, move it back, "
+                "but never use an older copy; otherwise recreate it with `dengine repair` "
+                "(single-node cluster) or `dengine rejoin`")
         return meta.create(io, directory, setup.cluster, setup.node, setup.incarnation,
                            setup.boot_id, setup.strategy == MEM_FIRST)
     meta.open(io, directory)
@@ -174,7 +175,7 @@ cdef int identify(Driver driver, RecoveredLog found, bytes directory, object set
         raise FormatError(
             f"{fsdecode(directory)} belongs to another cluster{' (single-node)' * core.alone}; "
             "check cluster.name and the ids in cluster.initial_cluster, which must list only this "
-            "node for a single-node cluster; after a restore, other nodes join with role = 4")
+            "node for a single-node cluster; after a restore, other nodes need join = true")
     if found.fault is not None:
         handle_lost_entries(driver, found, setup)
     if not driver.membership.configs and setup.repair:

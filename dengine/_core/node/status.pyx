@@ -106,8 +106,8 @@ def startup_summary(Driver driver not None) -> str:
     cdef Core core = driver.core
     cdef uint64_t first = core.log.first(), last = core.log.last
     out = [f"{core.log.segments.count} segments",
-           f"entries {first} to {last}" if last >= first else f"no entry after {last}",
-           f"mark {core.log.sync_state.sequence}", f"term {core.meta.state.term}"]
+           f"entries {first} to {last}" if last >= first else f"no entries after index {last}",
+           f"sync watermark {core.log.sync_state.sequence}", f"term {core.meta.state.term}"]
     if core.checkpoint.base.index:
         out.insert(0, f"a snapshot of entry {core.checkpoint.base.index}")
     return ", ".join(out)

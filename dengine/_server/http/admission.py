@@ -158,7 +158,7 @@ def unknown(request: Request) -> Response | Problem:
     if is_operator(token):
         return unauthorized(
             "this admin.token is from another node or from before a restart; it is valid only on "
-            "its own node. Create a cluster-wide token with `dengine token new NAME --admin`")
+            "its own node, so use an --admin token for the whole cluster")
     return unauthorized(f"unknown token {token.partition('.')[0]} or wrong secret: it was revoked, "
                         "or belongs to another cluster")
 
