@@ -41,7 +41,7 @@ def test_freed_again():
 @pytest.mark.skipif(not live.COUNTED, reason="only the debug build counts live blocks")
 @pytest.mark.parametrize(("place", "caught"), [
     ("tests/core/test_planted.py", ["test_kept", "test_leaked"]),
-    ("tests/test_store_planted.py", ["test_kept", "test_leaked"]),
+    ("tests/store/test_store.py", ["test_kept", "test_leaked"]),
     ("tests/http/test_planted.py", []),         # exempt, because their server outlives the test
 ])
 def test_injected_leak_fails_its_test(place: str, caught: list[str], tmp_path: Path) -> None:
