@@ -1,7 +1,7 @@
 """`dengine init`: generates configuration and deployment files.
 
 This module handles the options, prompts and output, and validates each node's configuration before
-writing it. `dengine._deploy` generates the files.
+writing it. `dengine.deploy` generates the files.
 """
 from __future__ import annotations
 
@@ -15,8 +15,11 @@ import click
 from click.core import ParameterSource
 
 from dengine import config
-from dengine._deploy import program
-from dengine._deploy.plan import (
+from dengine._model.names import ADMIN_TOKEN_FILE
+from dengine.client._auth import CA
+from dengine.config._schema import Strategy
+from dengine.deploy import program
+from dengine.deploy.plan import (
     COMPOSE,
     CONTAINERS,
     HEALTH,
@@ -29,11 +32,8 @@ from dengine._deploy.plan import (
     TARGETS,
     Plan,
 )
-from dengine._deploy.targets import DATA_DIR, Target, targets
-from dengine._deploy.templates import write
-from dengine._model.names import ADMIN_TOKEN_FILE
-from dengine.client._auth import CA
-from dengine.config._schema import Strategy
+from dengine.deploy.targets import DATA_DIR, Target, targets
+from dengine.deploy.templates import write
 
 CERTIFICATE_DAYS = 825
 STRATEGIES = get_args(Strategy)

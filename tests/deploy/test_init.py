@@ -23,9 +23,9 @@ import pytest
 import yaml
 from click.testing import CliRunner
 
-from dengine._deploy import program, templates
 from dengine.cli import root
 from dengine.config import load, loads
+from dengine.deploy import program, templates
 from dengine.errors import ConfigError
 from tests.support.cluster import ROOT, eventually, free_ports, request
 from tests.support.deployments import (

@@ -23,8 +23,8 @@ import pytest
 import yaml
 
 import dengine
-from dengine._deploy import plan
 from dengine._security.ca import CertSpec, is_usable, write_certificates
+from dengine.deploy import plan
 from tests.support.cluster import CONTEXTS, ROOT, eventually, free_ports, request
 from tests.support.deployments import (
     SBIN,

@@ -28,7 +28,7 @@ LAYERS = """
     _local _node
     _server client
     engine store
-    __init__ _deploy
+    __init__ deploy
     cli
     __main__
 """

@@ -6,11 +6,11 @@ import re
 import shlex
 from typing import TYPE_CHECKING, NamedTuple
 
-from dengine._deploy import program
-from dengine._deploy.plan import COMPOSE, KUBERNETES, LOCAL, NODE_COUNTS, SYSTEMD, Node, Plan
-from dengine._deploy.proxies import PROXY_FILES, proxy
-from dengine._deploy.settings import settings
-from dengine._deploy.templates import render
+from dengine.deploy import program
+from dengine.deploy.plan import COMPOSE, KUBERNETES, LOCAL, NODE_COUNTS, SYSTEMD, Node, Plan
+from dengine.deploy.proxies import PROXY_FILES, proxy
+from dengine.deploy.settings import settings
+from dengine.deploy.templates import render
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

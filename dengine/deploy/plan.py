@@ -7,10 +7,10 @@ import socket
 from dataclasses import dataclass
 from itertools import count
 
-from dengine._deploy.program import PLAIN_PATH, is_hidden
 from dengine._node import ports
 from dengine.config import explain_address, explain_text
 from dengine.config._schema import ADDRESS, FIELDS, Strategy, is_host, split_address
+from dengine.deploy.program import PLAIN_PATH, is_hidden
 from dengine.errors import ConfigError
 from dengine.version import VERSION
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from dengine._deploy.plan import Node, Plan
+    from dengine.deploy.plan import Node, Plan
 
 WORDS = {1: "one", 3: "three", 5: "five"}
 STRATEGY_COMMENTS = {

@@ -10,11 +10,11 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING
 
-from dengine._deploy.plan import PROXY_PORTS
-from dengine._deploy.templates import render
+from dengine.deploy.plan import PROXY_PORTS
+from dengine.deploy.templates import render
 
 if TYPE_CHECKING:
-    from dengine._deploy.plan import Node, Plan
+    from dengine.deploy.plan import Node, Plan
 
 PROXY_FILES = {"nginx": "nginx.conf", "haproxy": "haproxy.cfg"}
 NODE_1 = re.compile(r"127\.0\.0\.1:8081\b|\bn1\b|\bany1\b|port 10001|ETCD_NODE")
