@@ -104,7 +104,6 @@ with dengine.open(path) as store:
 CLUSTER = """
 import os, sys, subprocess
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from pathlib import Path
 from dengine import Client
 from dengine.errors import NoSpaceError, NotProposedError, OutcomeUnknownError
@@ -121,19 +120,13 @@ def put(key):
     except (NoSpaceError, NotProposedError, OutcomeUnknownError):   # a full leader steps down
         return 0
 
-def delete():
-    with suppress(OutcomeUnknownError):
-        client.delete(b"k0")
-        return True
-
 with cluster:
     follower = cluster.nodes[1 + cluster.wait_leader() % 3]
     with Client(f"http://127.0.0.1:{follower.http}") as client:
         with ThreadPoolExecutor(16) as writers:     # concurrent writes must not fill the disks
             n = sum(map(bool, writers.map(put, (b"k%d" % i for i in range(100)))))
         assert 10 < n < 100
-        # A full follower may have to wait for a snapshot, which its leader takes every 10 s.
-        eventually("a delete is applied", delete, 15)
+        client.delete(b"k0")
         assert client.delete_range(b"k") >= n - 1
         for i in range(n // 2):
             eventually("writes succeed again", lambda: put(b"again%d" % i), 10)
