@@ -143,7 +143,7 @@ class ClosedError(Error):
 
 
 class ForkedError(ClosedError):
-    """The object was opened in the parent process. Open it again in the child."""
+    """The object was opened in the parent process. Open it with `shared=True` to use it in both."""
 
 
 class FatalError(Error):
@@ -194,8 +194,8 @@ def out_of_memory() -> OutOfMemoryError:
 def forked(what: str) -> ForkedError:
     """Return the error for a store or engine that is used in a forked child."""
     return ForkedError(f"the {what} was opened in the parent process: nothing was changed; to "
-                       "share data between processes, such as web server workers, run "
-                       "`dengine serve` and use a Client")
+                       "share data between processes, such as web server workers, open it with "
+                       "shared=True")
 
 
 def without_machines(directory: str) -> FormatError:

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Generator
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from dengine._model.types import PAGE_BYTES, PAGE_ITEMS
+from dengine._recipes.blocking import resolve
 from dengine._recipes.interfaces import AsyncRangeIterator
 
 if TYPE_CHECKING:
@@ -25,6 +26,7 @@ class EngineRangeIterator(AsyncRangeIterator[T]):
         self._range, self._part = of, part
         self._scan: Scan[T] | None = None
         self._buffer: deque[T] = deque()  # not returned yet
+        self._lock = asyncio.Lock()
 
     async def __anext__(self) -> T:
         while not self._buffer:
@@ -53,7 +55,8 @@ class EngineRangeIterator(AsyncRangeIterator[T]):
         elif self._scan is not None and not self._scan.ended:
             await asyncio.sleep(0)
         assert self._scan is not None
-        page = self._scan.take(PAGE_ITEMS, PAGE_BYTES)
+        async with self._lock:  # the pages of a shared Engine must be requested one by one
+            page = await resolve(self._scan.take(PAGE_ITEMS, PAGE_BYTES))
         self._buffer.extend(page)
         if self._scan.ended:
             self._scan.close()

@@ -1,4 +1,7 @@
-"""Range reads on a pinned revision of the store, shared by Store and Engine."""
+"""Range reads on a pinned revision of the store, shared by Store and Engine.
+
+The pin of a shared Engine is in another process, so its reads return awaitables.
+"""
 from __future__ import annotations
 
 import sys
@@ -7,6 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from dengine._core.store.scan import Part
 from dengine._model.arguments import check_range
 from dengine._model.types import PAGE_BYTES, PAGE_ITEMS, Page
+from dengine._recipes.blocking import resolve
 
 if TYPE_CHECKING:
     from dengine._core.store.batch import _Bytes as Bytes
@@ -32,9 +36,10 @@ class Range(NamedTuple):
             return self.scan(pin).count()
         return len(pin) if self.limit is None else min(len(pin), self.limit)
 
-    def page(self, pin: Pin) -> Page:
+    async def page(self, pin: Pin) -> Page:
         scan = self._replace(limit=None).scan(pin)  # a limited scan cannot report the next key
-        items = scan.take(PAGE_ITEMS if self.limit is None else self.limit, PAGE_BYTES)
+        items = await resolve(scan.take(PAGE_ITEMS if self.limit is None else self.limit,
+                                        PAGE_BYTES))
         return Page(items, pin.revision, scan.bound())
 
 

@@ -6,7 +6,9 @@ from itertools import starmap
 
 from dengine._core.store.kv import Pin
 from dengine._core.store.scan import Part
-from dengine._recipes.transact import KeyValue, Reader
+from dengine._model.types import PAGE_BYTES, PAGE_ITEMS
+from dengine._recipes.blocking import resolve
+from dengine._recipes.transact import KeyValue
 
 
 class PinReader:
@@ -24,13 +26,17 @@ class PinReader:
 
 
 class AsyncPinReader:
-    """Adapts a blocking reader to the async interface, for Engine."""
+    """Reads from a pinned revision, for Engine."""
 
-    def __init__(self, reader: Reader) -> None:
-        self.reader = reader
+    def __init__(self, pin: Pin) -> None:
+        self.pin = pin
 
     async def entry(self, key: bytes) -> KeyValue | None:
-        return self.reader.entry(key)
+        found = await resolve(self.pin.entry(key))
+        return None if found is None else KeyValue(*found)
 
     async def range(self, prefix: bytes, start: bytes, end: bytes) -> Iterable[KeyValue]:
-        return self.reader.range(prefix, start, end)
+        scan, found = self.pin.scan(prefix, start, end, part=Part.ENTRIES), []
+        while not scan.ended:
+            found += await resolve(scan.take(PAGE_ITEMS, PAGE_BYTES))
+        return starmap(KeyValue, found)

@@ -261,20 +261,22 @@ class AsyncRunner:
                            "program supports; retry once all nodes run the new program")
 
     async def call(self, machine: str, name: str, args: Sequence[Any], named: Mapping[str, Any],
-                   consistency: Consistency | None, idempotency: bytes) -> Any:
+                   consistency: Consistency | None, idempotency: bytes,
+                   timeout: float | None = None, in_session: bool = False) -> Any:  # noqa: ASYNC109
         """Run a command or query for a remote client.
 
         `idempotency` identifies a command that may be retried (see `propose_once`), or is empty.
         """
         method = self.runner.method(machine, name)
         if not method.changes:
-            return await self.read(method, machine, method.from_json(args, named), consistency)
+            return await self.read(method, machine, method.from_json(args, named), consistency,
+                                   timeout)
         key, method = self.choose_version(machine, method)
         payload = self.encode(key, method.encode(method.from_json(args, named), {},
                                                  self.versions.unknown[key]), bool(idempotency))
         if not idempotency:
             return await propose(self.engine, self.results, payload)
-        number = await propose_once(self.engine, payload, idempotency)
+        number = await propose_once(self.engine, payload, idempotency, timeout, in_session)
         try:
             await self.wait_settled(number)
         except Error:

@@ -23,3 +23,4 @@ def route_of(path: str) -> str:
     if path in FIXED_ROUTES:
         return path
     return ROUTES.get(path[:path.find("/", 1) + 1], "")
+SOCKET_FILE = "socket"  # in the data directory of a shared store or of `dengine serve`

@@ -4,6 +4,7 @@
     DIR/meta        identity and hard state, see _core/disk/hard_state.pxd
     DIR/log/        segments, see _core/disk/segments.pxd
     DIR/snapshot/   see _core/snapshot/file.pxd
+    DIR/socket      while the node is shared with other processes, see _server/shared.py
 
 This module creates, locks and opens the directory, and runs the threads that write and load
 snapshots. The file formats belong to the core.
@@ -15,6 +16,7 @@ import logging
 import os
 import resource
 import secrets
+import socket
 import threading
 import time
 import uuid
@@ -29,8 +31,17 @@ from dengine._core.node import control, restore, status
 from dengine._core.node.open import last_intact_index, open_driver
 from dengine._core.node.status import HIGHEST_LEVEL
 from dengine._core.snapshot.file import SnapshotWriter, snapshot_name
-from dengine._system.dirlock import Lock, make_dirs_durably, printable, sync_directory, unusable
+from dengine._model.names import SOCKET_FILE
+from dengine._system.dirlock import (
+    FILE_MODE,
+    Lock,
+    make_dirs_durably,
+    printable,
+    sync_directory,
+    unusable,
+)
 from dengine._system.logs import LogRateLimiter, with_count
+from dengine._system.unix import address_of
 from dengine.config._schema import FOLLOWER
 from dengine.errors import Error, StorageError, out_of_memory
 
@@ -46,6 +57,7 @@ log = logging.getLogger("dengine.storage")
 PROGRESS_S = 1.0  # interval between progress lines during a long recovery
 MMAP = ("Never", "Auto", "Always")  # in the order of the core's MapMode
 MAX_FILES = 1 << 16  # desired limit on open files, mostly for client connections
+SOCKET_BACKLOG = 4096
 _instances: weakref.WeakSet[Directory] = weakref.WeakSet()
 
 
@@ -173,6 +185,9 @@ class Directory:
         self._closing = False
         self._limiter = LogRateLimiter()
         self._threads: dict[Work, threading.Thread] = {}
+        self.socket: socket.socket | None = None  # see `listen`
+        self.socket_error = ""
+        self._socket_file = os.path.join(self.path, SOCKET_FILE)
         _instances.add(self)
         try:
             make_dirs_durably(self.path)
@@ -188,6 +203,40 @@ class Directory:
         except BaseException:  # from a signal handler; the caller cannot close it
             self.close()
             raise
+
+    def listen(self) -> None:
+        """Open the directory's socket, or set `socket_error`.
+
+        It is open for as long as the directory is locked, so that other processes wait for a node
+        that is starting or stopping instead of starting another.
+        """
+        listener = socket.socket(socket.AF_UNIX)
+        try:
+            with contextlib.suppress(FileNotFoundError):
+                os.unlink(self._socket_file)
+            os.fchmod(listener.fileno(), FILE_MODE)  # the file gets this mode
+            with address_of(self._socket_file) as address:
+                listener.bind(address)
+            listener.listen(SOCKET_BACKLOG)
+            self._socket_stat = os.stat(self._socket_file)
+            self.socket = listener
+        except OSError as error:
+            listener.close()
+            self.socket_error = f"its socket cannot be created ({error.strerror})"
+
+    def has_socket(self) -> bool:
+        """Return whether other processes can still find the socket."""
+        try:
+            return os.path.samestat(os.stat(self._socket_file), self._socket_stat)
+        except FileNotFoundError:
+            return False
+
+    def _close_socket(self, remove: bool) -> None:
+        listener, self.socket = self.socket, None
+        if listener is not None:
+            with listener, contextlib.suppress(OSError):
+                if remove and self.has_socket():
+                    os.unlink(self._socket_file)
 
     def mark_closing(self) -> None:
         """Make other openers in this process wait for the lock instead of failing."""
@@ -322,6 +371,7 @@ class Directory:
                     thread.join()
                 except BaseException as error:  # from a signal; keep the lock until it stops
                     interrupt = error
+        self._close_socket(remove=True)
         if own not in self._threads.values():  # garbage collection may close from a snapshot thread
             self._lock.release()
         if interrupt is not None:
@@ -331,6 +381,7 @@ class Directory:
         """In a forked child, drop the parent's lock and threads."""
         self._closing = True
         self._threads.clear()
+        self._close_socket(remove=False)
         self._lock.release()
 
 

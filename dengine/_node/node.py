@@ -67,8 +67,11 @@ class Node:
     def __init__(self, config: Config, loop: asyncio.AbstractEventLoop, *,
                  from_directory: bool = False, to_join: int = 0,
                  raft_port: Sequence[socket.socket] = (),
-                 machines: Machines | None = None) -> None:
-        """`raft_port` holds the sockets from `ports.hold`, if the port is already reserved."""
+                 machines: Machines | None = None, shared: bool = False) -> None:
+        """`raft_port` holds the sockets from `ports.hold`, if the port is already reserved.
+
+        A `shared` node opens the directory's socket.
+        """
         self.config = config
         self._from_directory = from_directory
         self.loop = loop
@@ -94,6 +97,8 @@ class Node:
         with opening(config.cluster.db_root_dir):
             self.directory = Directory(config.cluster.db_root_dir)
             try:
+                if shared:
+                    self.directory.listen()
                 self.driver = self.directory.open_driver(
                     setup_of(config, from_directory=from_directory, to_join=to_join))
             except BaseException:

@@ -18,13 +18,17 @@ from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
 from dengine._model.arguments import as_bytes, is_empty_range
 from dengine._model.types import Bytes, public
-from dengine.errors import ConflictError, RequestError
+from dengine.errors import ConflictError, RequestError, UnavailableError
 
 RETRY_TIMEOUT_S = 60.0  # default time limit for all retries of one call
 MIN_ATTEMPTS = 5  # before giving up, however short the timeout
 MAX_BACKOFF_S = 1.0
 T = TypeVar("T")
 Bounds = tuple[bytes, bytes, bytes]  # prefix, start, end
+
+
+class RevisionGoneError(UnavailableError):
+    """A restarted node no longer has the revision that a reader was using."""
 
 
 class KeyValue(NamedTuple):
@@ -190,6 +194,11 @@ class Attempt(NamedTuple, Generic[T]):
     error: Exception | None
     record: Record
 
+    @property
+    def is_void(self) -> bool:
+        """Whether the run must be repeated because a read was interrupted."""
+        return isinstance(self.error, RevisionGoneError)
+
     def needs_commit(self, one_revision: bool) -> bool:
         """Return whether there are writes, or several reads that may be of different revisions."""
         if self.error is None and self.record.writes:
@@ -269,6 +278,8 @@ def run(function: Callable[[Transaction], T], begin: Callable[[], tuple[Reader, 
             retries.ran_at = time.monotonic()
             reader, one_revision = begin()
             attempt = _attempt(function, Transaction(reader))
+            if attempt.is_void:
+                continue
             if not attempt.needs_commit(one_revision) or commit(*attempt.txn()):
                 return attempt.finish()
             if key_lock := retries.on_conflict(attempt.record, threading.Lock, None):
@@ -294,6 +305,8 @@ async def run_async(function: Callable[[AsyncTransaction], Awaitable[T]],
                 attempt = Attempt(await function(t), None, t._record)
             except Exception as error:
                 attempt = Attempt(None, error, t._record)
+            if attempt.is_void:
+                continue
             if not attempt.needs_commit(one_revision) or await commit(*attempt.txn()):
                 return attempt.finish()
             if key_lock := retries.on_conflict(attempt.record, asyncio.Lock,

@@ -34,6 +34,8 @@ from dengine._server.health_port import (
 from dengine._server.http.application import routes
 from dengine._server.http.idempotency import HANDSHAKES, safe_timeouts
 from dengine._server.http.routes import Routes
+from dengine._server.shared import SharedServer
+from dengine._shared.options import options_of
 from dengine._system import logs
 from dengine._system.dirlock import LockTimeout
 from dengine._system.stdio import has_terminal
@@ -42,8 +44,10 @@ from dengine.config import Config
 from dengine.errors import ConfigError, Error, LockedError, RemovedError
 
 if TYPE_CHECKING:
+    from dengine._core.calls.engine import EngineBase
     from dengine._machines.async_runner import AsyncRunner
     from dengine._node.transport import Listener
+    from dengine._server.http.admission import Admission
     from dengine._server.http.tracing import Spans
 
 KEEPALIVE_S = 15            # idle time before the first TCP keep-alive probe, and between probes
@@ -172,7 +176,7 @@ class Service:
         while True:
             try:
                 self.node = Node(self.config, self.loop, to_join=to_join, raft_port=raft,
-                                 machines=self.runner)
+                                 machines=self.runner, shared=True)
                 return serving
             except LockedError as error:
                 await asyncio.sleep(lock_wait.next_delay(error))
@@ -188,14 +192,21 @@ class Service:
         admission = create_admission(engine, self.node, self.config)
         guard = None if admission is None else admission.guard
         engine.driver.requests.value_bytes = self.config.limits.value_bytes
-        router = Routes(routes(engine, self.config, max_watches, self.runner), admission=admission)
-        http = http_server(self.config, limit, router.find, engine.driver, guard, self.spans)
+        http = application_server(self.config, engine, self.runner, admission, limit, max_watches,
+                                  self.spans)
         servers = [http]
         health_port = HealthPort(self.node, self.config, http, engine, admission)
         for each in (application, *etcd):
             set_client_timeouts(each, self.config.http.idle_timeout_ms)
-        listeners: list[Listener | asyncio.Server] = []
+        listeners: list[Listener | asyncio.Server | SharedServer] = []
         try:
+            if self.node.directory.socket is None:
+                logger.warning("other processes cannot attach to the data directory: %s",
+                               self.node.directory.socket_error)
+            else:
+                listeners.append(shared := SharedServer(
+                    self.node, engine, self.runner, options_of(self.config, False, None), http))
+                await shared.listen()
             listeners.append(await listen(application, http, self.node.identity, backlog=BACKLOG))
             await health_port.listen(health)
             for each in etcd:
@@ -307,6 +318,15 @@ def start_tracing(config: Config, stack: contextlib.ExitStack) -> "Spans":
                           " correct it, or install the component") from None
     stack.callback(provider.close)
     return Spans(provider.tracer)
+
+
+def application_server(config: Config, engine: "EngineBase", runner: "AsyncRunner | None",
+                       admission: "Admission | None", limit: int, max_watches: int,
+                       spans: "Spans | None" = None) -> HttpServer:
+    """Build the server of the HTTP API."""
+    router = Routes(routes(engine, config, max_watches, runner), admission=admission)
+    return http_server(config, limit, router.find, engine.driver,
+                       None if admission is None else admission.guard, spans)
 
 
 def http_server(config: Config, limit: int, find: Any, driver: Driver | None = None,

@@ -84,25 +84,36 @@ class Lock:
         Each message is the problem, one "; " and the advice; LockTimeout splits it there.
         """
         name, own = printable(self.path), os.getpid()
-        here = [lock for lock in list(_held) if lock._file == self._file]
-        if here:
-            return LockedError(
-                f"{name} is open in this process (pid {own}); close it there first, or use another "
-                "directory", here=not here[0].releasing)
+        if error := own_lock_error(self.path):
+            return error
         written = os.pread(fd, 32, 0).decode(errors="replace").strip() or "unknown"
         pid = locker(self._file, written)
         if pid == os.getppid():
             return LockedError(
                 f"{name} is open in the parent of this process (pid {pid}); open it in only one of "
-                "them (a server with auto-reload runs the program twice)")
+                "them, or with shared=True in both (a server with auto-reload runs the program "
+                "twice)")
         if pid == 0 or (pid is None and written == str(own)):
             return LockedError(
                 f"{name} is open in another container or on another machine (pid {written} there); "
-                "close it there first, or give each its own directory")
+                "close it there first, give each its own directory, or, on one machine, open it "
+                "with shared=True in both")
         return LockedError(f"{name} is open in another process (pid {pid or written}); close it "
                            "there first, or use another directory (processes that share data, such "
-                           "as web server workers, each need their own node or a Client of "
-                           "`dengine serve`)")
+                           "as web server workers, must all open it with shared=True)")
+
+
+def own_lock_error(path: str) -> LockedError | None:
+    """Return the error for a directory that this process has locked, or None if it has not."""
+    try:
+        file = os.stat(os.path.join(path, "lock"))
+    except OSError:
+        return None
+    here = [lock for lock in list(_held) if lock._file == (file.st_dev, file.st_ino)]
+    return LockedError(
+        f"{printable(path)} is open in this process (pid {os.getpid()}); close it there first, use "
+        "another directory, or open it with shared=True each time",
+        here=not here[0].releasing) if here else None
 
 
 def locker(file: tuple[int, int], written: str) -> int | None:
@@ -167,6 +178,15 @@ def make_dirs_durably(path: str) -> None:
             if not os.path.isdir(path):  # otherwise another process created it first
                 raise
         sync_directory(os.path.dirname(path))
+
+
+def owner_of(path: str) -> tuple[int, int] | None:
+    """If this process is root and the store in `path` is another user's, return its uid and gid."""
+    with contextlib.suppress(OSError):
+        meta = os.lstat(os.path.join(path, "meta"))
+        if os.geteuid() == 0 != meta.st_uid:
+            return meta.st_uid, meta.st_gid
+    return None
 
 
 def sync_directory(path: str) -> None:

@@ -94,12 +94,17 @@ def isolate(target: int) -> None:
     devnull = os.open(os.devnull, os.O_RDWR)
     for fd in range(3):
         os.dup2(devnull, fd)
+    close_other_descriptors(target)
+
+
+def close_other_descriptors(keep: int = -1) -> None:
+    """Close every descriptor except the standard streams and `keep`."""
     try:
         others = [int(name) for name in os.listdir("/proc/self/fd")]
     except OSError:                             # a container may have no /proc
         others = [*range(FILES)]
     for fd in others:
-        if fd > 2 and fd != target:
+        if fd > 2 and fd != keep:
             with suppress(OSError):             # listdir's own descriptor is already closed
                 os.close(fd)
 

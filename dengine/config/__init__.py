@@ -9,6 +9,7 @@ built in code; it is then validated when the node starts.
 
 import contextlib
 import difflib
+import json
 import logging
 import os
 import re
@@ -122,10 +123,20 @@ def single(directory: str | bytes | os.PathLike[str] | os.PathLike[bytes], *,
 
 def checked(config: Config) -> Config:
     """Validate a `Config` that was built in code, by the same rules as a file, and return it."""
-    table = msgspec.to_builtins(config, enc_hook=str)
+    return from_table(as_table(config))
+
+
+def as_table(config: Config) -> dict[str, Any]:
+    """Return the configuration as plain data, as if it had been read from a file."""
+    table: dict[str, Any] = json.loads(json.dumps(msgspec.to_builtins(config, enc_hook=str)))
     if not config.cluster.listen_address:  # node_id is not in initial_cluster; a rule reports that
         del table["cluster"]["listen_address"]
-    return _check("Config", table, {}, {})
+    return table
+
+
+def from_table(table: Mapping[str, object], overrides: Mapping[str, object] = {}) -> Config:
+    """Validate the result of `as_table` and return its configuration."""
+    return _check("Config", table, overrides, {})
 
 
 class Setting(NamedTuple):

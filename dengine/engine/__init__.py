@@ -7,6 +7,8 @@
 
 By default the node runs in its own thread (_thread.py), so that a blocking handler in the
 application cannot delay heartbeats. Single-key calls are compiled; see _core/calls/engine.pyx.
+_base.py has the methods that are built on them. With `shared=True`, the node runs in another
+process instead; see _shared.py.
 """
 from __future__ import annotations
 
@@ -18,47 +20,34 @@ from collections import deque
 from collections.abc import (
     AsyncIterator,
     Awaitable,
-    Callable,
     Collection,
     Coroutine,
     Mapping,
 )
 from pathlib import Path
-from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, cast, overload
 
 from dengine import config as configuration
-from dengine._core.calls import leases, writes
+from dengine._core.calls import leases
 from dengine._core.calls.engine import Batch as CompiledBatch
 from dengine._core.calls.engine import EngineBase
-from dengine._core.calls.store import as_bytes
 from dengine._core.node import status
-from dengine._core.store.scan import Part
-from dengine._local.iterators import EngineRangeIterator
-from dengine._local.ranges import range_of
-from dengine._local.read_view import AsyncPinReader, PinReader
 from dengine._local.watches import EngineWatch
 from dengine._model.arguments import check_watch
-from dengine._model.outcomes import Operations, Outcome, partial_delete_error
 from dengine._model.types import (
-    MAX_PAGE_ITEMS,
-    PAGE_BYTES,
-    PAGE_ITEMS,
     Item,
-    Page,
     awaited_item,
     public,
 )
 from dengine._node import ports
-from dengine._recipes import transact
-from dengine._recipes.async_leases import AsyncLease, AsyncRenewer
-from dengine._recipes.async_locks import AsyncLock, lead
-from dengine._recipes.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWatch, MachineProxy
-from dengine._recipes.locks import RECHECK_S, QueuePosition, fenced
-from dengine._recipes.mirrors import IDLE_CHECK_S, AsyncMirror, State
-from dengine._recipes.transact import AsyncTransaction
+from dengine._recipes.interfaces import AsyncBatch, AsyncWatch, MachineProxy
+from dengine._recipes.locks import RECHECK_S, QueuePosition
+from dengine._shared.attachment import Attachment
+from dengine._shared.options import options_of, required
 from dengine._system.dirlock import LockTimeout, printable
 from dengine._system.paths import user_path
+from dengine.engine._base import BaseEngine, Leadership
+from dengine.engine._shared import NOT_STARTED, SharedEngine
 from dengine.engine._thread import EngineThread
 from dengine.errors import (
     CLOSED,
@@ -71,13 +60,13 @@ from dengine.errors import (
 )
 
 if TYPE_CHECKING:
-    from dengine._core.base.interfaces import Event
     from dengine._core.store.batch import _Bytes as Bytes
-    from dengine._core.store.kv import Pin
     from dengine._machines.async_runner import AsyncRunner
     from dengine._machines.base import Machine
     from dengine._model.types import Consistency
     from dengine._node.node import Node
+
+__all__ = ["Engine", "Leadership"]
 
 log = logging.getLogger("dengine.engine")
 
@@ -86,19 +75,6 @@ CHANGES = 64  # leadership changes buffered for a slow listener; older ones are 
 T = TypeVar("T")
 M = TypeVar("M", bound="Machine")
 AsyncBatch.register(CompiledBatch)
-
-
-@public
-class Leadership(NamedTuple):
-    """The Raft leadership as one node sees it, as yielded by `Engine.leadership`.
-
-    `leader` is the leader's node id in `term`, or None while no leader is known. `is_self` is true
-    if this node is the leader.
-    """
-
-    term: int
-    leader: int | None
-    is_self: bool
 
 
 def _settings(where: str | bytes | os.PathLike[str] | os.PathLike[bytes] | configuration.Config,
@@ -121,7 +97,7 @@ def _settings(where: str | bytes | os.PathLike[str] | os.PathLike[bytes] | confi
 
 
 @public
-class Engine(EngineBase):
+class Engine(EngineBase, BaseEngine):
     """A cluster node embedded in an asyncio application. Create one with `Engine.open`.
 
     Its methods may be called from any event loop. Reads accept a `consistency` of "linearizable",
@@ -142,7 +118,7 @@ class Engine(EngineBase):
         self._own_thread = loop == "own"
         self._listeners: list[_Listener] = []
         self._started = False
-        self._renewers: dict[asyncio.AbstractEventLoop, AsyncRenewer] = {}
+        self._renewers = {}
         self._machines = machines
         self._runner: AsyncRunner | None = None
         self._engine_thread = EngineThread(
@@ -155,8 +131,9 @@ class Engine(EngineBase):
     def open(cls, where: str | bytes | os.PathLike[str] | os.PathLike[bytes] | configuration.Config,
              *, loop: Literal["own", "current"] = "own",
              overrides: dict[str, object] | None = None, lock_timeout: float | None = None,
-             machines: Mapping[str, Machine] | None = None, health_port: int | None = None,
-             health_host: str = "127.0.0.1") -> Self:
+             machines: Mapping[str, Machine | type[Machine] | str] | None = None,
+             health_port: int | None = None, health_host: str = "127.0.0.1", shared: bool = False,
+             cache_bytes: int | None = None) -> Self:
         """Return an engine, to be started with `async with`.
 
         `where` is a .toml file, a Config, or the data directory of a single-node cluster.
@@ -174,12 +151,24 @@ class Engine(EngineBase):
         the health port of `dengine serve`. Anyone who can reach it can read all data, so choose
         `health_host` with care.
 
+        With `shared=True`, any number of processes on this machine share one node, as described for
+        `dengine.open`, and `loop` has no effect. The properties, `status` and a `get_eventual` that
+        misses the cache then block for a round trip to the node's process.
+
         Raises ConfigError. Starting the engine may raise LockedError, FormatError or StorageError.
         """
         settings, from_directory = _settings(where, overrides or {})
         port = None if health_port is None else ports.engine_port(settings, health_host,
                                                                   health_port)
-        return cls(settings, loop, from_directory, lock_timeout, machines, port)
+        if shared:
+            options = options_of(settings, from_directory, machines,
+                                 None if port is None else [port.host, port.number])
+            return cast(Self, SharedEngine(Attachment(
+                settings.cluster.db_root_dir, options, required(options, tuple(overrides or ())),
+                settings.cluster.lock_timeout_ms / 1000 if lock_timeout is None else lock_timeout,
+                cache_bytes, NOT_STARTED)))
+        return cls(settings, loop, from_directory, lock_timeout,
+                   cast("Mapping[str, Machine] | None", machines), port)
 
     # ------------------------------------------------------------------------------- life cycle
     async def start(self) -> None:
@@ -240,14 +229,6 @@ class Engine(EngineBase):
             if self._runner is not None:
                 self._runner.runner.close()
 
-    async def __aenter__(self) -> Self:
-        await self.start()
-        return self
-
-    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None,
-                        trace: TracebackType | None) -> None:
-        await self.close()
-
     @overload
     def machine(self, name: str) -> MachineProxy: ...
     @overload
@@ -282,110 +263,16 @@ class Engine(EngineBase):
             return ClosedError("the engine is not started; use `async with`")
         return ClosedError(CLOSED)
 
-    # ----------------------------------------------------------------------------------- ranges
-    def items(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
-              limit: int | None = None, reverse: bool = False,
-              consistency: Consistency | None = None,
-              timeout: float | None = None) -> AsyncRangeIterator[tuple[bytes, bytes]]:
-        """Return the (key, value) pairs of a range in key order, for `async for` or `await`.
-
-        The range has the keys that begin with `prefix` and satisfy `start <= key < end`, up to
-        `limit` of them. `reverse` begins with the last key. All pairs are read at one revision.
-        """
-        return EngineRangeIterator(range_of(prefix, start, end, limit, reverse), Part.PAIRS,
-                                   self.pin(consistency=consistency, timeout=timeout))
-
-    def keys(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
-             limit: int | None = None, reverse: bool = False,
-             consistency: Consistency | None = None,
-             timeout: float | None = None) -> AsyncRangeIterator[bytes]:
-        """Return the keys of a range in order. See `items`."""
-        return EngineRangeIterator(range_of(prefix, start, end, limit, reverse), Part.KEYS,
-                                   self.pin(consistency=consistency, timeout=timeout))
-
-    def values(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
-               limit: int | None = None, reverse: bool = False,
-               consistency: Consistency | None = None,
-               timeout: float | None = None) -> AsyncRangeIterator[bytes]:
-        """Return the values of a range in key order. See `items`."""
-        return EngineRangeIterator(range_of(prefix, start, end, limit, reverse), Part.VALUES,
-                                   self.pin(consistency=consistency, timeout=timeout))
-
-    def count(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
-              limit: int | None = None, reverse: bool = False,
-              consistency: Consistency | None = None,
-              timeout: float | None = None) -> Awaitable[int]:
-        """Return the number of keys in a range. See `items`."""
-        return _read_pinned(range_of(prefix, start, end, limit, reverse).count,
-                            self.pin(consistency=consistency, timeout=timeout))
-
-    def scan(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
-             limit: int | None = None, reverse: bool = False,
-             consistency: Consistency | None = None,
-             timeout: float | None = None) -> Awaitable[Page]:
-        """Return one page of a range. See `Store.scan`."""
-        return _read_pinned(range_of(prefix, start, end, limit, reverse, MAX_PAGE_ITEMS).page,
-                            self.pin(consistency=consistency, timeout=timeout))
-
-    # ------------------------------------------------------------------------------ transactions
     if TYPE_CHECKING:  # compiled; declared here to give it the exported return type
         def batch(  # type: ignore[override]
                 self, *, if_revisions: Mapping[Bytes, int] | None = None, fence: Any = None,
                 timeout: float | None = None) -> AsyncBatch: ...
-
-    def add(self, key: Bytes, n: int = 1, *, ttl: float | None = None,
-            timeout: float | None = None) -> Awaitable[int]:
-        """Atomically add `n` to a counter and return its new value. See `Store.add`."""
-        return self.commit(writes.add(key, n, ttl), timeout=timeout)
-
-    async def delete_range(self, prefix: Bytes | None = None, start: Bytes | None = None,
-                           end: Bytes | None = None, limit: int | None = None, *,
-                           timeout: float | None = None) -> int:  # noqa: ASYNC109
-        """Delete a range and return the number of keys deleted. See `Store.delete_range`."""
-        deleted = 0
-        try:
-            for part in writes.chunk_limits(limit):
-                deleted += (count := await self.commit(writes.clear(prefix, start, end, part),
-                                                       timeout=timeout))
-                if count < part:
-                    break
-        except Error as error:
-            if deleted:
-                raise partial_delete_error(deleted) from error
-            raise
-        return deleted
-
-    def txn(self, compare: Operations = (), then: Operations = (), otherwise: Operations = (), *,
-            fence: Any = None, timeout: float | None = None) -> Awaitable[Outcome]:
-        """Atomically run `then` if all comparisons hold, else `otherwise`. See `Store.txn`."""
-        if fence is None:
-            return self.commit(writes.txn(compare, then, otherwise), timeout=timeout)
-        return self.commit(fenced(writes.txn, compare, then, otherwise, fence), timeout=timeout)
-
-    async def transact(self, function: Callable[[AsyncTransaction], Awaitable[T]], *,
-                       fence: Any = None, timeout: float | None = None) -> T:  # noqa: ASYNC109
-        """Await `function(t)` as a transaction and return its result. See `Store.transact`.
-
-        `t` is an `AsyncTransaction`. `timeout` applies to each request and to all retries together,
-        which by default raise ConflictError after 60 s.
-        """
-        async def begin() -> tuple[AsyncPinReader, bool]:
-            return AsyncPinReader(PinReader(await self.pin(timeout=timeout))), True
-
-        async def commit(compare: Operations, then: Operations) -> bool:
-            return (await self.txn(compare, then, fence=fence, timeout=timeout)).succeeded
-
-        return await transact.run_async(function, begin, commit, transact.Retries(self, timeout))
 
     # ------------------------------------------------------------------------------------ leases
     def item(self, key: Bytes, *, consistency: Consistency | None = None,
              timeout: float | None = None) -> Awaitable[Item | None]:
         """Return the key's value and metadata, or None if it does not exist."""
         return awaited_item(leases.item(self, key, consistency=consistency, timeout=timeout))
-
-    def lease(self, ttl: float = 10, *, timeout: float | None = None) -> AsyncLease:
-        """Return a self-renewing lease of `ttl` seconds, for `async with`. See `AsyncLease`."""
-        return AsyncLease(self, ttl, timeout)
 
     def _grant(self, ttl: float, timeout: float | None) -> Awaitable[int]:
         return leases.grant(self, round(ttl * 1000), timeout=timeout)
@@ -412,47 +299,10 @@ class Engine(EngineBase):
         check_watch(key, prefix, start, end, since, timeout)
         return EngineWatch(self, key, prefix, start, end, since, previous, timeout)
 
-    def mirror(self, prefix: Bytes = b"", *,
-               on_change: Callable[[Event], object] | None = None) -> AsyncMirror:
-        """Return a live, read-only dict of a prefix, for `async with`. See `Store.mirror`.
-
-        `on_change` may be a coroutine function.
-        """
-        async def read() -> State:
-            pin = await self.pin()
-            scan, items = pin.scan(as_bytes(prefix)), dict[bytes, bytes]()
-            while page := scan.take(PAGE_ITEMS, PAGE_BYTES):
-                items.update(page)
-                await asyncio.sleep(0)
-            return State(items, pin.revision)
-
-        return AsyncMirror(read, lambda since: self.watch(prefix=prefix, since=since,
-                                                          timeout=IDLE_CHECK_S), on_change)
-
-    # ------------------------------------------------------------------------------------- locks
-    def lock(self, name: Bytes, ttl: float = 10, timeout: float | None = None) -> AsyncLock:
-        """Return a distributed lock, for `async with`. See `Store.lock` and `AsyncLock`."""
-        return AsyncLock(self, name, ttl, timeout)
-
-    async def lead(self, name: Bytes, main: Callable[..., Awaitable[T]], *, ttl: float = 10) -> T:
-        """Win the leader election `name`, then await `main(lock)` or `main()` for its result.
-
-        If leadership is lost, `main` is cancelled, and this campaigns again and reruns it. If the
-        leader dies, another candidate takes over after about `ttl` seconds. This election is among
-        your own processes, and unrelated to the Raft leader.
-        """
-        return await lead(lambda: self.lock(name, ttl), main)
-
     async def _lock_position(self, prefix: bytes, key: bytes, token: int,
                              timeout: float) -> QueuePosition:  # noqa: ASYNC109
         pin = await self.pin(consistency="linearizable", timeout=min(timeout, RECHECK_S))
         return QueuePosition(*leases.predecessor(self.driver, pin, prefix, key, token))
-
-    def _watch_key(self, key: bytes, since: int, timeout: float) -> AsyncWatch:
-        return self.watch(key, since=since, timeout=timeout)
-
-    def _lock_entry(self, key: bytes, timeout: float) -> Awaitable[Any]:
-        return self.entry(key, consistency="linearizable", timeout=timeout)
 
     # ------------------------------------------------------------------------------- leadership
     @property
@@ -466,14 +316,6 @@ class Engine(EngineBase):
     def is_leader(self) -> bool:
         """Whether this node is the Raft leader and holds a valid leader lease."""
         return self._node is not None and self.is_open and self._node.is_primary()
-
-    async def wait_leader(self, timeout: float | None = None) -> int:  # noqa: ASYNC109
-        """Wait for a Raft leader and return its id. Raise TimeoutError after `timeout` seconds."""
-        async with asyncio.timeout(timeout):
-            async for change in self.leadership():
-                if change.leader is not None:
-                    return change.leader
-        raise self.closed_error()
 
     async def transfer(self, to: int | None = None) -> int:
         """Transfer Raft leadership and return the id of the new leader.
@@ -564,9 +406,7 @@ class Engine(EngineBase):
         return status.report(self._node.driver)
 
 
-async def _read_pinned(read: Callable[[Pin], T], pinned: Awaitable[Pin]) -> T:
-    """Wait for the pin, then read from it."""
-    return read(await pinned)
+Engine.register(SharedEngine)
 
 
 class _Listener:

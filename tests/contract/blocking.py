@@ -5,8 +5,7 @@ import threading
 from concurrent.futures import Future
 from contextlib import contextmanager
 
-from dengine._machines.async_runner import AsyncCalls
-from dengine.client._commands.machines import RemoteMachine
+from dengine import MachineProxy
 
 WAIT_S = 60
 
@@ -42,7 +41,7 @@ class Blocking:
         self._inner, self._loop = inner, loop
 
     def _wrap(self, value):
-        awaited = hasattr(value, "__aenter__") or isinstance(value, (AsyncCalls, RemoteMachine))
+        awaited = hasattr(value, "__aenter__") or isinstance(value, MachineProxy)
         return Blocking(value, self._loop) if awaited else value
 
     def __getattr__(self, name):

@@ -11,8 +11,9 @@ from tests.support.cluster import Cluster, request
 from tests.support.proxies import proxy_process
 
 MACHINES = {"machines": {"bank": "tests.contract.bank:Bank"}}
-VARIANTS = ["Store", "Engine", *(f"{kind}-{transport}" for transport in ("plain", "secure", "nginx")
-                                 for kind in ("Client", "AsyncClient"))]
+VARIANTS = ["Store", "Engine", "Store-shared", "Engine-shared",
+            *(f"{kind}-{transport}" for transport in ("plain", "secure", "nginx")
+              for kind in ("Client", "AsyncClient"))]
 
 
 @pytest.fixture(scope="package")
@@ -55,19 +56,19 @@ def secure(tmp_path_factory):
 @contextmanager
 def opened(variant, request, directory):
     kind, _, transport = variant.partition("-")
-    login = request.getfixturevalue(transport) if transport else {}
+    login = request.getfixturevalue(transport) if "Client" in kind else {}
+    embedded = {"shared": True, **MACHINES} if transport else {"machines": {"bank": Bank()}}
     with ExitStack() as stack:
         if kind == "Store":
-            yield stack.enter_context(dengine.open(directory, strategy="MemFirst",
-                                                   machines={"bank": Bank()}))
+            yield stack.enter_context(dengine.open(directory, strategy="MemFirst", **embedded))
         elif kind == "Client":
             yield stack.enter_context(dengine.Client(**login, timeout=20))
         else:
             loop = stack.enter_context(loop_in_thread())
-            inner = (dengine.AsyncClient(**login, timeout=20) if transport else
-                     dengine.Engine.open(directory, machines={"bank": Bank()}))
+            inner = (dengine.AsyncClient(**login, timeout=20) if login else
+                     dengine.Engine.open(directory, **embedded))
             stack.enter_context(Blocking(inner, loop))
-            if not transport:
+            if not login:
                 run(loop, inner.wait_leader, 20)
             yield Blocking(inner, loop)
 

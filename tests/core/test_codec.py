@@ -188,7 +188,7 @@ def test_decoding_a_corrupt_command_stays_in_bounds(data: bytes) -> None:
 
 
 OPS = {1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 15, 16}
-KEYED = {64 + op for op in OPS}
+KEYED = {flags + op for op in OPS for flags in (64, 64 + 128)}     # the second: in a client session
 
 
 def test_command_with_an_idempotency_key() -> None:

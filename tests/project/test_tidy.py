@@ -18,7 +18,8 @@ ROOT = Path(__file__).resolve().parents[2]
 CORE = ROOT / "dengine" / "_core"
 
 # The packages of the core, lowest layer first. Each may import only from earlier ones.
-CORE_LAYERS = ["base", "raft", "disk", "store", "snapshot", "node", "http", "calls", "inspect"]
+CORE_LAYERS = ["base", "raft", "disk", "store", "snapshot", "node", "http", "calls", "shared",
+               "inspect"]
 # The packages of dengine. Each may import only from the lines above its own.
 LAYERS = """
     errors version
@@ -26,6 +27,7 @@ LAYERS = """
     _core config
     _fsck _machines _recipes _security
     _local _node
+    _shared
     _server client
     engine store
     __init__ deploy

@@ -11,6 +11,10 @@ from dengine._core.store.kv cimport KV
 
 
 cdef int parse_policy(object name) except -1                    # raises ValueError
+cdef uint64_t microseconds(object timeout) except? 0            # likewise
+cdef object running_loop()                                      # raises RuntimeError
+cdef object running_loop_marker()
+cdef object error_of(Core core, int status)
 
 
 cdef class Mailbox:

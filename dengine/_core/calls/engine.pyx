@@ -56,6 +56,21 @@ cdef object running_loop_marker():
     return None if marker == NULL else <object>marker
 
 
+cdef object running_loop():
+    try:
+        return get_running_loop()
+    except RuntimeError:
+        raise RuntimeError("no running event loop; call an Engine from an `async def`, or use a "
+                           "blocking Store or Client") from None
+
+
+cdef uint64_t microseconds(object timeout) except? 0:
+    if not 0 <= timeout < MAX_TIMEOUT_S:
+        raise ArgumentError(f"timeout must be None or a number of seconds from 0 to "
+                            f"{MAX_TIMEOUT_S}, not {timeout!r}")
+    return <uint64_t>(timeout * 1e6)
+
+
 cdef int parse_policy(object name) except -1:
     if name is LINEARIZABLE_NAME:                           # fast path for the interned literal
         return LINEARIZABLE
@@ -283,23 +298,13 @@ cdef class EngineBase:
         cdef object marker = running_loop_marker()
         if marker is not None and box is not None and box.marker is marker:
             return box
-        try:
-            loop = get_running_loop()
-        except RuntimeError:
-            raise RuntimeError("no running event loop; call an Engine from an `async def`, or use "
-                               "a blocking Store or Client") from None
-        box = self.mailboxes.mailbox_for(self.driver, loop)
+        box = self.mailboxes.mailbox_for(self.driver, running_loop())
         box.marker = marker
         self.last = box
         return box
 
     cdef object begin(self, AsyncCall call, object timeout):
-        cdef uint64_t timeout_us = self.timeout_us
-        if timeout is not None:
-            if not 0 <= timeout < MAX_TIMEOUT_S:
-                raise ArgumentError(f"timeout must be None or a number of seconds from 0 to "
-                                    f"{MAX_TIMEOUT_S}, not {timeout!r}")
-            timeout_us = <uint64_t>(timeout * 1e6)
+        cdef uint64_t timeout_us = self.timeout_us if timeout is None else microseconds(timeout)
         self.check()
         call.mailbox = self.mailbox()
         call.future = pending_future(call.mailbox.loop_state)

@@ -19,7 +19,8 @@ def propose(
     """
 
 def propose_once(
-    engine: EngineBase, payload: bytes, digest: bytes | None = None, timeout: float | None = None
+    engine: EngineBase, payload: bytes, digest: bytes | None = None, timeout: float | None = None,
+    in_session: bool = False
 ) -> asyncio.Future[int]:
     """Propose a command, deduplicating retries. The future resolves to the command's number.
 

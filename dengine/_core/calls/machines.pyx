@@ -13,7 +13,8 @@ from dengine._core.calls.engine cimport AsyncCall, EngineBase
 from dengine._core.calls.store cimport Call, LocalStore
 from dengine._core.node.driver cimport Driver
 from dengine._core.raft.members cimport VOTER
-from dengine._core.store.command cimport MACHINE_COMMAND, encode_keyed, encode_machine_command
+from dengine._core.store.command cimport (MACHINE_COMMAND, encode_in_session, encode_keyed,
+                                          encode_machine_command)
 from dengine._core.store.machine_log cimport HEADER_SIZE, SETTLED, MachineLog
 
 from random import SystemRandom
@@ -53,12 +54,17 @@ def propose(EngineBase engine not None, dict results not None, bytes payload not
 
 
 def propose_once(EngineBase engine not None, bytes payload not None, bytes digest=None,
-                 timeout=None):
-    """Propose a command, deduplicating retries by `digest`. The future resolves to its number."""
+                 timeout=None, bint in_session=False):
+    """Propose a command, deduplicating retries by `digest`. The future resolves to its number.
+
+    `digest` holds the hashes of an Idempotency-Key or, with `in_session`, a client session.
+    """
     cdef NumberCall call = NumberCall.__new__(NumberCall)
     call.op = MACHINE_COMMAND
     call.command = encode_machine_command(payload)
-    if digest is not None:
+    if in_session:
+        call.command = encode_in_session(call.command, len(call.command), digest)
+    elif digest is not None:
         call.command = encode_keyed(call.command, digest)
     return engine.begin(call, timeout)
 

@@ -161,7 +161,7 @@ cdef object convert_result(dict operation, object raw, object revision):
         if name == "entry":
             return None if raw is None else Entry(raw[1], raw[2], revision)
         if name == "items":
-            return [item[:2] for item in raw]
+            return [(item[0], item[1]) for item in raw]
         if name == "keys":
             return [item[0] for item in raw]
         if name == "txn":

@@ -286,7 +286,7 @@ cdef dict decoded(const char *record, uint64_t offset):
             out.update(token=c.key[:c.key_size], bytes=c.value_size)
         elif c.op != UPGRADE:
             out.update(change_of(&c))
-        if c.keyed:
+        if c.keyed and not c.in_session:
             out["idempotency"] = f"{c.idempotency[0]:016x}{c.idempotency[1]:016x}"
     elif r.kind == ENTRY_CONFIG:
         members_decode(record + RECORD_HEADER, r.length - RECORD_HEADER, &m)

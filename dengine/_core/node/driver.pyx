@@ -25,6 +25,7 @@ from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.raft cimport Raft
 from dengine._core.raft.wire cimport FRAME_ENTRIES, Outbox
 from dengine._core.snapshot.transfer cimport TRANSFER
+from dengine._core.store.changes cimport publish
 from dengine._core.store.command cimport BATCH, encode_jump
 from dengine._core.store.machine cimport JUMP, Machine
 from dengine._core.store.machine_log cimport MAX_BACKLOG_BYTES
@@ -172,6 +173,8 @@ cdef class Driver:
         FAILPOINT(b"turn.tell")
         if unlikely(core.kv.torn):
             core.results.refuse_reads(STOPPED)
+        if unlikely(core.machine.changes != NULL):
+            publish(core.machine.changes, core.machine.applied, core.kv.revision)
         delivered = core.results.deliver(self.last_us)
         if unlikely(core.machine.machine_log is not self.machine_log
                     or core.machine.machine_log.count != core.machine.machine_log.released):

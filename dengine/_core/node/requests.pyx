@@ -21,9 +21,10 @@ from dengine._core.raft.quorum cimport slot_of
 from dengine._core.raft.wire cimport (FRAME_ENTRIES, FRAME_FORWARD, FRAME_GRANTED, FRAME_READ,
                                       FRAME_RENEW, LEASE_READ, Outbox)
 from dengine._core.store.clock cimport Clock
-from dengine._core.store.command cimport (GET, KEYED, LEVEL, MACHINE_COMMAND, TOKEN, UPGRADE,
-                                          Command, carries_time, command_decode, encode_register,
-                                          encode_tick, level_of, only_deletes, stamp_time)
+from dengine._core.store.command cimport (GET, IN_SESSION, KEYED, LEVEL, MACHINE_COMMAND, TOKEN,
+                                          UPGRADE, Command, carries_time, command_decode,
+                                          encode_register, encode_tick, level_of, only_deletes,
+                                          stamp_time)
 from dengine._core.store.tree cimport bytes_unused
 
 cdef enum:
@@ -88,7 +89,8 @@ cdef class Requests:
         cdef size_t n = PyBytes_GET_SIZE(waiter.command)
         if unlikely(status != OK):
             return self.core.results.add_status(waiter, status)
-        if unlikely(now_us < self.stale_us) and PyBytes_AS_STRING(waiter.command)[0] & KEYED:
+        if unlikely(now_us < self.stale_us) and (
+                PyBytes_AS_STRING(waiter.command)[0] & (KEYED | IN_SESSION) == KEYED):
             return self.core.results.add_status(waiter, NOT_PROPOSED)
         if unlikely(self.backlog.count >= self.waiting_writes
                     or self.backlog_bytes >= self.waiting_bytes

@@ -16,7 +16,7 @@ from dengine._core.node.driver cimport Driver
 from dengine._core.node.open cimport identify, open_meta, read_log
 from dengine._core.raft.members cimport (VOTER, VOTER_OLD, Members, encode_members, fill_member,
                                          members_decode)
-from dengine._core.snapshot.file cimport SnapshotHeader, SnapshotReader, SnapshotWriter
+from dengine._core.snapshot.file cimport TOKENS, SnapshotHeader, SnapshotReader, SnapshotWriter
 from dengine._core.snapshot.metadata cimport engine_decode, engine_encode, format_of
 from dengine._core.store.kv cimport KV
 from dengine._core.store.machine cimport JUMP, Machine
@@ -81,7 +81,7 @@ cdef dict create_single_node(const Io *io, bytes directory, object setup, Machin
                 None, kv.pin())
     writer.leases = machine.leases.pin()
     writer.commands = machine.machine_log.pin()
-    writer.tokens = machine.tokens.encode()
+    writer.tables = [(TOKENS, machine.tokens.encode())]
     while writer.step():
         pass
     meta.state.term = h.term

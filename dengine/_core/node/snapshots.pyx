@@ -13,11 +13,12 @@ from dengine._core.disk.preallocation cimport Segment
 from dengine._core.disk.record cimport ENTRY_NOOP
 from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.wire cimport FRAME_FETCH, FRAME_OFFER, FRAME_PIECE, Outbox, PieceFields
-from dengine._core.snapshot.file cimport SNAPSHOT_ENGINE, SnapshotHeader
+from dengine._core.snapshot.file cimport CLIENTS, SNAPSHOT_ENGINE, TOKENS, SnapshotHeader
 from dengine._core.snapshot.items cimport ITEM_HEADER
 from dengine._core.snapshot.leases cimport LEASE_BYTES
 from dengine._core.snapshot.metadata cimport engine_decode, engine_encode, format_of
 from dengine._core.snapshot.transfer cimport Loader, Offer, Piece, Source
+from dengine._core.store.changes cimport invalidate_all
 from dengine._core.store.idempotency cimport CachedResult
 from dengine._core.store.kv cimport KV, free_detached_kv
 from dengine._core.store.leases cimport Leases, free_detached_leases
@@ -54,7 +55,7 @@ cdef class Snapshots:
             + sizeof(CachedResult) * core.machine.idempotency.count()
             + LEASE_SIZE * core.machine.leases.count
             + len(core.machine.machine_log.state) + core.machine.machine_log.size
-            + core.machine.tokens.size
+            + core.machine.tokens.size + core.machine.clients.encoded_size()
             + SNAPSHOT_ENGINE // MAX_MEMBERS * core.machine.sessions.count + FIXED_SIZE)
         if core.checkpoint.raw < RATIO_MIN_BYTES or core.checkpoint.size > core.checkpoint.raw:
             return raw
@@ -140,7 +141,8 @@ cdef class Snapshots:
                               core.machine.idempotency.pin(), core.log.bytes_written)
         core.checkpoint.writer.leases = core.machine.leases.pin()
         core.checkpoint.writer.commands = core.machine.machine_log.pin()
-        core.checkpoint.writer.tokens = core.machine.tokens.encode()
+        core.checkpoint.writer.tables = [(TOKENS, core.machine.tokens.encode()),
+                                         (CLIENTS, core.machine.clients.encode())]
         self.unstarted.append(core.checkpoint.writer)
         return 0
 
@@ -346,6 +348,7 @@ cdef class Snapshots:
             FAILPOINT(b"install.log")
             core.log.restart(o.index, o.term, o.last_crc)
             core.checkpoint.replace(o, core.log.bytes_written)
+            invalidate_all(core.machine.changes)
             old = core.kv
             core.kv = core.machine.kv = loader.kv
             core.machine.applied = o.index

@@ -11,6 +11,7 @@
 #     STATES     state of the user's state machines (store/machine_log.pxd), in chunks
 #     COMMANDS   commands to apply after that state, each a u32 length and its bytes
 #     TOKENS     HTTP access tokens (store/tokens.pxd), in chunks
+#     CLIENTS    sessions of attached processes (store/clients.pxd), in chunks
 #     MACHINE    items of the store in key order (items.pxd)
 #     FOOTER     SnapshotFooter, which ends the file
 # A lease, command or item never spans two frames.
@@ -20,7 +21,7 @@
 #
 # At cluster version 1, snapshots use format 1, which dengine 0.1 can read. Format 2 adds the
 # cluster version and the state that only later versions have (metadata.pxd). Format 3 also allows
-# values above 1 MiB.
+# values above 1 MiB, and CLIENTS.
 #
 # The writer and reader process about one frame per `step`, release the GIL for slow operations, and
 # buffer only a few frames. Only one thread at a time may call `step`.
@@ -52,6 +53,7 @@ cdef enum FrameKind:
     STATES = 6
     COMMANDS = 7
     TOKENS = 8
+    CLIENTS = 9
 
 cdef enum:
     LZ4 = 1                     # flag: the stored bytes are an lz4 block
@@ -97,8 +99,8 @@ cdef class SnapshotWriter(Work):
     cdef size_t result_bytes                # encoded size of each result
     cdef PinnedLeases leases                # or None; the caller sets it after `open`
     cdef PinnedMachineLog commands          # likewise
-    cdef bytes tokens                       # likewise; written up to offset `tokens_at`
-    cdef size_t tokens_at
+    cdef list tables                        # likewise: (FrameKind, bytes) yet to be written
+    cdef size_t table_at                    # bytes written of the first one
     cdef Node *root                         # held until close
     cdef Cursor at
     cdef const Item *item                   # the next item to write, borrowed from `root`
@@ -145,6 +147,7 @@ cdef class SnapshotReader:
     cdef list states                        # chunks in file order
     cdef list commands
     cdef list tokens
+    cdef list clients
     cdef uint64_t last_lease                # id of the last lease read
     cdef int64_t pending_lease_keys         # keys of single-key leases not yet seen
     cdef KV into                            # None: only verify

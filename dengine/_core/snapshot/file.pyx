@@ -205,10 +205,13 @@ cdef class SnapshotWriter(Work):
             piece = self.commands.take_commands(SNAPSHOT_FRAME)
             if piece:
                 return self.write_frame(COMMANDS, PyBytes_AS_STRING(piece), PyBytes_GET_SIZE(piece))
-        if self.tokens is not None and self.tokens_at < <size_t>PyBytes_GET_SIZE(self.tokens):
-            piece = self.tokens[self.tokens_at:self.tokens_at + SNAPSHOT_FRAME]
-            self.tokens_at += PyBytes_GET_SIZE(piece)
-            return self.write_frame(TOKENS, PyBytes_AS_STRING(piece), PyBytes_GET_SIZE(piece))
+        while self.tables:
+            kind, table = self.tables[0]
+            piece = table[self.table_at:self.table_at + SNAPSHOT_FRAME]
+            self.table_at += PyBytes_GET_SIZE(piece)
+            if piece:
+                return self.write_frame(kind, PyBytes_AS_STRING(piece), PyBytes_GET_SIZE(piece))
+            self.tables, self.table_at = self.tables[1:], 0
         if self.item != NULL:
             self.raw = <char *>grown(self.raw, encoded_size(self.item), &self.capacity, 1, BUFFER)
         with nogil:
@@ -319,6 +322,7 @@ cdef class SnapshotReader:
         self.states = []
         self.commands = []
         self.tokens = []
+        self.clients = []
         self.stored = <char *>grown(NULL, BUFFER, &self.capacity, 1, BUFFER)
         self.last_key = <char *>malloc(MAX_KEY)
         if self.stored == NULL or self.last_key == NULL:
@@ -377,8 +381,8 @@ cdef class SnapshotReader:
             self.load_leases(raw, f.raw)
         elif f.kind >= STATES:
             if self.into is not None:
-                (self.states if f.kind == STATES else self.commands if f.kind == COMMANDS
-                 else self.tokens).append(PyBytes_FromStringAndSize(raw, f.raw))
+                (self.states, self.commands, self.tokens, self.clients)[f.kind - STATES].append(
+                    PyBytes_FromStringAndSize(raw, f.raw))
         else:
             self.engine_bytes += f.raw
             if self.into is not None:
@@ -437,7 +441,7 @@ cdef class SnapshotReader:
             crc = frame_crc(f, self.stored, self.crc)
         if crc != f.crc:
             self.corrupt("a frame does not match its checksum")
-        if f.kind < ENGINE or f.kind > TOKENS or f.flags & ~LZ4 or f.zero:
+        if f.kind < ENGINE or f.kind > CLIENTS or f.flags & ~LZ4 or f.zero:
             self.raise_newer(f"frame type {f.kind} with flags {f.flags} at offset {self.at}")
         self.crc = crc
         return 0

@@ -9,7 +9,7 @@
 #    included in the state machines' saved state, RESERVED times u64 0]
 #   u64 replicated time in ms
 #   u64 time before which results stored under an Idempotency-Key may expire
-# Those results, leases, state machine commands and tokens have their own frames.
+# Those results, leases, state machine commands, tokens and client sessions have their own frames.
 from libc.stdint cimport uint32_t
 
 from dengine._core.snapshot.file cimport SnapshotReader

@@ -8,6 +8,7 @@ from dengine._core.base.fields cimport (Reader, Writer, put_bytes, put_u8, put_u
                                         read_from, take_bytes, take_u8, take_u32, take_u64)
 from dengine._core.base.interfaces cimport MAX_MEMBERS
 from dengine._core.snapshot.file cimport SNAPSHOT_FORMAT
+from dengine._core.store.clients cimport clients_from
 from dengine._core.store.command cimport LEVEL
 from dengine._core.store.machine_log cimport decode_machine_log
 from dengine._core.store.sessions cimport PENDING, Session, Sessions, WriteResult
@@ -123,6 +124,7 @@ cdef tuple engine_decode(SnapshotReader loaded, Machine machine):
     machine.leases.next_id = take_u64(&r) if numbered else 0
     machine.compacted = take_u64(&r) if numbered else 0
     machine.tokens = tokens_from(loaded.tokens)
+    machine.clients = clients_from(loaded.clients)
     machine.machine_log = decode_machine_log(take_u64(&r) if numbered else 0, loaded.states,
                                              loaded.commands)
     for _ in range(<uint32_t>RESERVED if numbered else 0):

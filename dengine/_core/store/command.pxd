@@ -15,7 +15,8 @@
 # For session, sequence and floor, see sessions.pxd.
 #
 # If op has the KEYED bit, these fields are preceded by a hash of the Idempotency-Key (2 u64) and a
-# hash of the request (u64).
+# hash of the request (u64). If it also has the IN_SESSION bit, those three are the ID of a client
+# session, the write's sequence number, and the index that it was first sent after: see clients.pxd.
 #
 # The time at the end of a GRANT is replicated time in ms. It is 0 until the leader stamps it on
 # appending the entry (`stamp_time`).
@@ -56,11 +57,13 @@ cdef enum Op:
     REGISTER = 16
 
 cdef enum:
-    KEYED = 64                  # flag bit in op
+    KEYED = 64                  # flag bits in op
+    IN_SESSION = 128
 
 cdef enum:
     # The highest cluster version that this release supports; Machine.level is the current one.
-    # 1 is release 0.1. 2 (release 0.2) adds ops 6 to 15, and 3 adds commands above 1 MiB.
+    # 1 is release 0.1. 2 (release 0.2) adds ops 6 to 15, and 3 adds commands above 1 MiB and
+    # client sessions.
     LEVEL = 3
 
 cdef enum Compare:
@@ -85,6 +88,7 @@ ctypedef struct Command:
     uint64_t incarnation
     uint64_t nonce
     bint keyed
+    bint in_session             # KEYED
     uint64_t idempotency[2]     # KEYED
     uint64_t fingerprint
     const char *key
@@ -112,6 +116,8 @@ cdef int command_decode(const char *p, size_t n, Command *out) noexcept nogil
 cdef inline uint8_t level_of(const Command *c, size_t n) noexcept nogil:
     """Return the lowest cluster version at which all nodes can apply this command of `n` bytes."""
     if unlikely(n > LEVEL2_COMMAND or c.value_size > LEVEL2_VALUE):
+        return 3
+    if unlikely(c.keyed) and c.in_session:
         return 3
     if unlikely(c.op == TOKEN) and c.compare == SWAP:
         return 3
@@ -162,6 +168,8 @@ cdef bytes encode_put_if(bytes key, bytes value, int compare, uint64_t revision)
 cdef bytes encode_delete_if(bytes key, int compare, uint64_t revision)
 # Return a copy of `command` with an Idempotency-Key. `digest` holds the 24 bytes of hashes.
 cdef bytes encode_keyed(bytes command, bytes digest)
+# Likewise for the 24 bytes of a client session. `command` has `n` >= COMMAND_HEADER bytes.
+cdef bytes encode_in_session(const char *command, size_t n, const char *session)
 # `lease` is a caller-chosen ID, or 0 to generate one.
 cdef bytes encode_grant(uint64_t lease, uint64_t ttl_ms)
 cdef bytes encode_revoke(uint64_t lease)
@@ -174,7 +182,7 @@ cdef bytes encode_register(uint64_t node, uint64_t incarnation, uint64_t nonce)
 cdef void stamp(char *at, uint64_t session, uint64_t sequence, uint64_t floor) noexcept nogil
 # Return whether the command ends with a time that the leader must stamp.
 cdef inline bint carries_time(const char *command) noexcept nogil:
-    cdef uint8_t op = command[0] & ~KEYED
+    cdef uint8_t op = command[0] & ~(KEYED | IN_SESSION)
     if op == TXN:               # the flags are the first byte of its TxnHeader
         return command[COMMAND_HEADER + (KEYED_BYTES if command[0] & KEYED else 0)] & TIMED
     return op == GRANT

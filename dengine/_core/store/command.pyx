@@ -27,12 +27,13 @@ cdef packed struct PutHead:     # a plain put, the most common command; the key 
 
 
 cdef uint8_t take_hashes(Reader *r, uint8_t op, Command *out) noexcept nogil:
-    """Decode the idempotency hashes of a KEYED command, and return its op without the flag."""
+    """Decode the idempotency hashes of a KEYED command, and return its op without the flags."""
     out.keyed = True
+    out.in_session = op & IN_SESSION
     out.idempotency[0] = take_u64(r)
     out.idempotency[1] = take_u64(r)
     out.fingerprint = take_u64(r)
-    return op & ~KEYED
+    return op & ~(KEYED | IN_SESSION)
 
 
 cdef int take_changes(Reader *r, Command *out) noexcept nogil:
@@ -322,13 +323,20 @@ cdef bytes encode_number(uint8_t op, uint64_t number):
 
 
 cdef bytes encode_keyed(bytes command, bytes digest):
-    cdef size_t n = PyBytes_GET_SIZE(command)
+    return with_key(command, PyBytes_GET_SIZE(command), digest, KEYED)
+
+
+cdef bytes encode_in_session(const char *command, size_t n, const char *session):
+    return with_key(command, n, session, KEYED | IN_SESSION)
+
+
+cdef inline bytes with_key(const char *command, size_t n, const char *key, uint8_t flags):
     cdef Writer w
     cdef bytes out = new_command(n + KEYED_BYTES, &w)
-    w.at[0] = PyBytes_AS_STRING(command)[0] | KEYED
+    w.at[0] = command[0] | flags
     w.at += COMMAND_HEADER
-    put_bytes(&w, PyBytes_AS_STRING(digest), KEYED_BYTES)
-    put_bytes(&w, PyBytes_AS_STRING(command) + COMMAND_HEADER, n - COMMAND_HEADER)
+    put_bytes(&w, key, KEYED_BYTES)
+    put_bytes(&w, command + COMMAND_HEADER, n - COMMAND_HEADER)
     return out
 
 

@@ -4,6 +4,8 @@ from libc.stdint cimport uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport Outcome
 from dengine._core.disk.record cimport Record
+from dengine._core.store.changes cimport ChangeTable
+from dengine._core.store.clients cimport ClientSessions
 from dengine._core.store.clock cimport Clock
 from dengine._core.store.command cimport Command
 from dengine._core.store.history cimport History
@@ -39,6 +41,7 @@ cdef class Machine:
     cdef KV kv
     cdef Sessions sessions
     cdef Idempotency idempotency
+    cdef ClientSessions clients
     cdef Clock clock
     cdef Leases leases
     cdef MachineLog machine_log
@@ -49,6 +52,7 @@ cdef class Machine:
     cdef uint64_t applied                   # index
 
     cdef readonly History history           # local to this node; disabled until opened
+    cdef ChangeTable *changes               # shared with attached processes, or NULL
     cdef Writes writes                      # this process's writes in flight
     cdef bint overdue                       # the last tick left expired leases for the next one
     cdef bint has_runner                    # this process consumes state machine commands
@@ -69,6 +73,7 @@ cdef class Machine:
     # The caller sets `out.number` to 0.
     cdef int execute(self, const Command *c, const Lookup *at, Outcome *out) except -1
     cdef int execute_once(self, const Command *c, const Lookup *at, Outcome *out) except -1
+    cdef int execute_in_session(self, const Command *c, const Lookup *at, Outcome *out) except -1
     cdef int execute_extended(self, const Command *c, Outcome *out) except -1
     cdef int execute_batch(self, const Command *c, Outcome *out) except -1
     # Return whether a write's condition holds. If not, `out` has the key's actual revision.

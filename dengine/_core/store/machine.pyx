@@ -10,6 +10,8 @@ from dengine._core.base.interfaces cimport (CONFLICT, KEYS_FULL, LOCK_KEY, MAX_K
                                             MISSING, OK, RECORD_HEADER, Item, Waiter, unlikely)
 from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_NOOP, ENTRY_RENEWAL,
                                         ENTRY_TICK, Record, is_switch)
+from dengine._core.store.changes cimport invalidate, invalidate_all
+from dengine._core.store.clients cimport ClientSession
 from dengine._core.store.command cimport (BATCH, COMPACT, DELETE, DELETE_IF, EXISTS, GRANT, LEVEL,
                                           MACHINE_COMMAND, MAX_CHANGES, PUT, PUT_IF, REGISTER,
                                           REVOKE, TOKEN, TXN, UPGRADE, command_decode, jump_decode,
@@ -37,6 +39,7 @@ cdef class Machine:
         self.kv = kv
         self.sessions = Sessions()
         self.idempotency = Idempotency()
+        self.clients = ClientSessions()
         self.clock = Clock()
         self.txn = Txn()
         self.leases = Leases()
@@ -151,6 +154,7 @@ cdef class Machine:
         return 0
 
     cdef int reconfigure(self, const char *payload, size_t n) except -1:
+        invalidate_all(self.changes)            # a new member ends a single node's local reads
         self.sessions.reconfigure(payload, n)
         if self.writes.id != 0 and self.sessions.find(self.writes.id) == NULL:
             self.writes.end()                   # ID 0 is the session of a single-node cluster
@@ -208,16 +212,20 @@ cdef class Machine:
         return 0
 
     cdef void skip_revisions(self, uint64_t count) noexcept:
+        invalidate_all(self.changes)
         self.kv.revision += count
         if self.level > 1:                      # version 1 snapshots omit it: see `apply_switch`
             self.leases.next_id += count
 
     cdef int execute_once(self, const Command *c, const Lookup *at, Outcome *out) except -1:
         """Execute a command with an Idempotency-Key. A retry only gets the cached result."""
-        cdef const CachedResult *before = self.idempotency.find(c)
+        cdef const CachedResult *before
         cdef CachedResult k
         out.revision = 0
         self.txn.reset()
+        if c.in_session:
+            return self.execute_in_session(c, at, out)
+        before = self.idempotency.find(c)
         if before != NULL:
             if before.fingerprint != c.fingerprint:
                 out.status = MISMATCH
@@ -239,6 +247,15 @@ cdef class Machine:
         k.clock_ms = self.clock.now_ms
         self.idempotency.add(&k)
         return 0
+
+    cdef int execute_in_session(self, const Command *c, const Lookup *at, Outcome *out) except -1:
+        cdef list earlier = []
+        cdef ClientSession session = self.clients.admit(c, out, earlier)
+        if session is None:
+            self.txn.results = earlier[0] if earlier else None
+            return 0
+        self.execute(c, at, out)
+        return self.clients.record(session, c, self.applied + 1, out, self.txn.results)
 
     cdef int execute(self, const Command *c, const Lookup *at, Outcome *out) except -1:
         if unlikely(c.op >= BATCH):
@@ -263,7 +280,8 @@ cdef class Machine:
             self.txn.max_result_bytes = (LEVEL3_RESULT_BYTES if self.level >= 3
                                          else LEVEL2_RESULT_BYTES)
             return self.txn.run(self, change_one, has_lease, self.kv, c,
-                                self.writes.is_awaited(c.session, c.sequence), out)
+                                self.writes.is_awaited(c.session, c.sequence)
+                                or (c.keyed and c.in_session), out)
         if c.op == GRANT:
             return self.grant(c, out)
         if c.op == COMPACT:
@@ -406,6 +424,8 @@ cdef inline int set_item(Machine self, const Command *c, const Lookup *at,
                          uint64_t lease) except -1:
     """Set the key's value, and record the change in the history."""
     cdef const Item *before
+    if unlikely(self.changes != NULL):
+        invalidate(self.changes, at.hash)
     if self.history.limit:
         before = self.kv.find(at, c.key, c.key_size)
         self.history.add(self.kv.revision + 1, before, c.key, c.key_size, c.value,
@@ -419,6 +439,8 @@ cdef inline int set_item(Machine self, const Command *c, const Lookup *at,
 
 cdef bint remove(Machine self, const Command *c, const Lookup *at) except -1:
     cdef const Item *before
+    if unlikely(self.changes != NULL):
+        invalidate(self.changes, at.hash)
     if self.history.limit:
         before = self.kv.find(at, c.key, c.key_size)
         if before != NULL:

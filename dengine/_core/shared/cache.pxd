@@ -1,0 +1,51 @@
+# The values that an attached process has read from one run of a node. Missing keys are cached too.
+#
+# A hit is as fresh as a read from that node's memory: see store/changes.pxd. When the cache is
+# full, the oldest quarter of its entries is evicted.
+cimport cython
+from libc.stdint cimport UINT64_MAX, uint64_t
+from posix.time cimport clock_gettime, timespec
+
+from dengine._core.shared.table cimport MappedTable
+from dengine._core.shared.wire cimport ResponseHead
+from dengine._core.store.changes cimport is_alive, load_acquire
+
+cdef extern from "<time.h>" nogil:
+    int CLOCK_BOOTTIME
+
+
+cdef inline uint64_t now_us() noexcept nogil:
+    cdef timespec now
+    clock_gettime(CLOCK_BOOTTIME, &now)
+    return <uint64_t>now.tv_sec * 1000000 + <uint64_t>now.tv_nsec // 1000
+
+
+@cython.final
+@cython.no_gc
+cdef class CachedValue:
+    cdef bytes value            # None: the key does not exist
+    cdef const uint64_t *counter
+    cdef uint64_t count         # the counter's value when the key was read
+    cdef uint64_t expires_us
+    cdef bint authoritative     # good for every read consistency, not only for eventual reads
+
+
+@cython.final
+cdef class ReadCache(MappedTable):
+    cdef dict values            # key -> CachedValue, oldest first
+    cdef readonly size_t size   # estimated bytes of memory
+    cdef size_t limit
+
+    # `sent_us` is a time before the request was sent.
+    cdef int add(self, bytes key, bytes value, const ResponseHead *head, uint64_t sent_us) except -1
+    cdef int evict(self, bytes key) except -1
+
+
+cdef inline CachedValue lookup(ReadCache cache, bytes key, bint eventual):
+    """Return the key's entry if it is still current, else None."""
+    cdef CachedValue found = <CachedValue>cache.values.get(key)
+    if (found is not None and load_acquire(found.counter) == found.count and is_alive(cache.table)
+            and (found.authoritative or eventual)
+            and (found.expires_us == UINT64_MAX or now_us() < found.expires_us)):
+        return found
+    return None

@@ -1,0 +1,35 @@
+from collections.abc import Callable
+from typing import Any, Literal
+
+class SharedCalls:
+    """The calls that a shared Store and a shared Engine have in common.
+
+    The public ones are those of `LocalStore` and `EngineBase`.
+    """
+
+    _attachment: Any
+    def _attach(self, attachment: Any, blocking: bool, timeout: float, policy: str) -> None:
+        """Set the attachment, whether calls block, and the default timeout and consistency."""
+    def _call(
+        self,
+        name: str,
+        *args: Any,
+        convert: Callable[[Any], Any] | None = None,
+        consistency: str | None = None,
+        timeout: float | None = None,
+        retry: Literal["always", "in_session", "never"] = "always",
+        blocking: bool = False,
+    ) -> Any:
+        """Make a call of dengine/_server/shared_calls.py, and pass its result to `convert`.
+
+        Returns a future for an Engine, unless `blocking`. `retry` applies if the node is restarted.
+        """
+
+class StoreCalls(SharedCalls):
+    def __getitem__(self, key: Any) -> bytes: ...
+    def __setitem__(self, key: Any, value: Any) -> None: ...
+    def __delitem__(self, key: Any) -> None: ...
+
+class EngineCalls(SharedCalls): ...
+class Batch: ...
+class AsyncBatch: ...

@@ -1,0 +1,10 @@
+import asyncio
+
+from dengine._core.shared.pool import Pool
+
+class Channel:
+    """The connection of one event loop to the node."""
+
+    def __init__(self, pool: Pool, loop: asyncio.AbstractEventLoop) -> None: ...
+    def close(self) -> None:
+        """Fail the pending requests of a closed handle. Call this in the channel's loop."""

@@ -1,0 +1,144 @@
+"""The requests that the tasks of one event loop make to the node. See channel.pxd."""
+cimport cython
+from libc.stdint cimport UINT32_MAX, uint64_t
+
+from dengine._core.calls.future cimport pending_future
+from dengine._core.shared.cache cimport now_us
+from dengine._core.shared.request cimport NEVER
+from dengine._core.shared.wire cimport ResponseHead
+
+from contextvars import Context
+
+from dengine._core.calls.future import run_callbacks
+from dengine._core.shared.link import Disconnected
+from dengine.errors import Error, UnavailableError
+
+cdef enum:
+    GRACE_US = 200000           # after the deadline, for the node's own, more precise error
+
+cdef double CHECK_S = 0.1
+
+
+@cython.final
+cdef class Channel:
+    def __cinit__(self, Pool pool not None, loop):
+        self.pool = pool
+        self.loop = loop
+        self.loop_state = LoopState(loop)
+        self.pending = {}
+        self.unsent = bytearray()
+
+    cdef object submit(self, Request request):
+        request.future = pending_future(self.loop_state)
+        self.last_id = self.last_id % UINT32_MAX + 1
+        self.pending[self.last_id] = request
+        if self.timer is None:
+            self.timer = self.loop.call_later(CHECK_S, self.check_deadlines)
+        if self.link is None:
+            self.reconnect()
+            return request.future
+        self.unsent += request.encode(self.last_id, self.link.cache)
+        if len(self.pending) == 1 and not self.flushing:
+            self.flush()
+        elif not self.flushing:                 # other tasks are likely to add to the same write
+            self.flushing = True
+            self.loop.call_soon(self.flush)
+        return request.future
+
+    def flush(self):
+        if self.link is None:
+            return
+        try:
+            del self.unsent[:self.link.send_some(self.unsent, len(self.unsent), False)]
+        except Disconnected:                    # `receive` handles it, after the last responses
+            self.unsent.clear()
+        self.flushing = len(self.unsent) != 0
+        if self.flushing and not self.waits_to_write:
+            self.loop.add_writer(self.link.fd, self.flush)
+        elif self.waits_to_write and not self.flushing:
+            self.loop.remove_writer(self.link.fd)
+        self.waits_to_write = self.flushing
+
+    def receive(self):
+        """Resolve the futures whose responses have arrived. Return whether any data had."""
+        cdef Link link = self.link
+        cdef const ResponseHead *head
+        cdef Request request
+        cdef list finished = []
+        try:
+            if link is None or link.receive_some(False) == 0:
+                return False
+        except Disconnected:
+            self.disconnect()
+            return False
+        while (head := link.take()) != NULL:
+            request = self.pending.pop(head.id, None)
+            if request is None:                 # it has timed out
+                continue
+            try:
+                if request.future.finish(request.finish(head, link.cache)):
+                    finished.append(request.future)
+            except Exception as error:
+                if not request.future.done():
+                    request.future.set_exception(error)
+        link.shrink()
+        run_callbacks(finished)
+        return True
+
+    def check_deadlines(self):
+        cdef uint64_t now = now_us()
+        cdef list overdue = [id for id, request in self.pending.items()
+                             if (<Request>request).deadline_us + GRACE_US < now]
+        self.timer = self.loop.call_later(CHECK_S, self.check_deadlines) if self.pending else None
+        if overdue and not self.receive():      # this loop may have been blocked
+            for id in overdue:
+                self.fail(id, None)
+
+    cdef int fail(self, object id, object cause) except -1:
+        cdef Request request = self.pending.pop(id, None)
+        if request is not None and not request.future.done():
+            request.future.set_exception(request.error_for(
+                cause.again() if isinstance(cause, Error) else cause))
+        return 0
+
+    cdef int disconnect(self) except -1:
+        self.loop.remove_reader(self.link.fd)
+        self.loop.remove_writer(self.link.fd)
+        self.link = None
+        self.unsent.clear()
+        self.flushing = self.waits_to_write = False
+        for id, request in list(self.pending.items()):
+            if (<Request>request).retry == NEVER:
+                self.fail(id, UnavailableError("connection lost"))
+        return self.reconnect()
+
+    cdef int reconnect(self) except -1:
+        if not self.pool.usable:
+            self.connected(None, self.pool.closed_error())
+        elif not self.connecting:
+            self.pool.connect_in_thread(self.loop, self.connected)
+            self.connecting = True
+        return 0
+
+    def connected(self, Link link, error):
+        self.connecting = False
+        if link is None:
+            for id in list(self.pending):
+                self.fail(id, error)
+            return
+        self.link = link
+        # An empty context, so that the loop does not keep that of some task alive.
+        Context().run(self.loop.add_reader, link.fd, self.receive)
+        for id, request in self.pending.items():
+            self.unsent += (<Request>request).encode(id, link.cache)
+        self.flush()
+
+    def close(self):
+        """Fail the pending requests of a closed handle. Call this in the channel's loop."""
+        if self.timer is not None:
+            self.timer.cancel()
+            self.timer = None
+        if self.link is not None:
+            self.disconnect()
+        else:
+            self.reconnect()

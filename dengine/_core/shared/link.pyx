@@ -1,0 +1,141 @@
+"""A connection to a node's socket. See link.pxd."""
+cimport cython
+from cpython.exc cimport PyErr_CheckSignals
+from libc.errno cimport EAGAIN, EINTR, errno
+from libc.stdlib cimport free
+from libc.string cimport memmove
+from posix.time cimport timeval
+from posix.unistd cimport close
+
+from dengine._core.base.interfaces cimport CONFLICT, unlikely
+from dengine._core.base.memory cimport grown
+from dengine._core.shared.cache cimport now_us
+
+import os
+from sys import modules
+
+from msgspec import msgpack
+
+from dengine._model.remote_errors import unpack_error
+
+cdef extern from "<sys/socket.h>" nogil:
+    int MSG_DONTWAIT, MSG_NOSIGNAL, SHUT_RDWR, SOL_SOCKET, SO_RCVTIMEO, SO_SNDTIMEO
+    ssize_t send(int fd, const void *data, size_t n, int flags)
+    ssize_t recv(int fd, void *to, size_t n, int flags)
+    int setsockopt(int fd, int level, int name, const void *value, unsigned int size)
+    int shutdown(int fd, int how)
+
+cdef enum:
+    WAIT_US = 100000
+    BUFFER = 16 << 10           # bytes; the initial size, and the least that a receive asks for
+    KEPT_BUFFER = 256 << 10
+
+
+class Disconnected(Exception):
+    """The connection has ended. Not an OSError, which a signal handler could raise too."""
+
+
+cdef inline bint uses_gevent() except -1:
+    cdef object monkey = (<dict>modules).get("gevent.monkey")
+    return monkey is not None and monkey.is_module_patched("socket")
+
+
+@cython.final
+cdef class Link:
+    def __cinit__(self, int fd, ReadCache cache not None):
+        """Take over a connected socket."""
+        cdef timeval wait = timeval(0, WAIT_US)
+        self.fd = fd
+        self.cache = cache
+        os.set_blocking(fd, True)               # so that one system call waits and receives
+        setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &wait, sizeof(wait))
+        setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &wait, sizeof(wait))
+
+    def __dealloc__(self):
+        if self.cache is not None and self.fd >= 0:
+            close(self.fd)
+        free(self.buffer)
+
+    def shutdown(self):
+        """End the connection, and wake its user. Safe in any thread."""
+        shutdown(self.fd, SHUT_RDWR)
+
+    def close(self):
+        """Close the descriptor only. For a forked child, whose parent keeps the connection."""
+        if self.fd >= 0:
+            close(self.fd)
+        self.fd = -1
+        self.start = self.end = 0
+
+    cdef Py_ssize_t send_some(self, const char *data, size_t n, bint wait) except -1:
+        cdef Py_ssize_t sent = send(self.fd, data, n, MSG_NOSIGNAL | MSG_DONTWAIT)
+        cdef int error = errno
+        if unlikely(sent < 0) and error == EAGAIN and wait and not uses_gevent():
+            with nogil:
+                sent = send(self.fd, data, n, MSG_NOSIGNAL)
+                error = errno
+        return sent if sent >= 0 else self.not_ready(error, wait, True)
+
+    cdef Py_ssize_t receive_some(self, bint wait) except -1:
+        cdef Py_ssize_t n
+        cdef int error, flags = 0 if wait and not uses_gevent() else MSG_DONTWAIT
+        if self.start:
+            memmove(self.buffer, self.buffer + self.start, self.end - self.start)
+            self.start, self.end = 0, self.end - self.start
+        self.buffer = <char *>grown(self.buffer, self.end + BUFFER, &self.capacity, 1, BUFFER)
+        with nogil:
+            n = recv(self.fd, self.buffer + self.end, self.capacity - self.end, flags)
+            error = errno if n else 0
+        if unlikely(n <= 0):
+            return self.not_ready(error, wait, False)
+        self.end += n
+        return n
+
+    cdef int not_ready(self, int error, bint wait, bint sending) except -1:
+        if error != EAGAIN and error != EINTR:
+            raise Disconnected
+        if wait and uses_gevent():
+            from gevent import select
+
+            poll = select.poll()
+            poll.register(self.fd, select.POLLOUT if sending else select.POLLIN)
+            poll.poll(WAIT_US // 1000)
+        return PyErr_CheckSignals() if wait else 0
+
+    cdef const ResponseHead *take(self) noexcept:
+        cdef const ResponseHead *head = <const ResponseHead *>(self.buffer + self.start)
+        cdef size_t have = self.end - self.start
+        if have < sizeof(ResponseHead) or have - sizeof(ResponseHead) < head.size:
+            return NULL
+        self.start += sizeof(ResponseHead) + head.size
+        return head
+
+    cdef const ResponseHead *next_response(self, uint64_t deadline_us) except? NULL:
+        cdef const ResponseHead *head = self.take()
+        while head == NULL:
+            # Look once more after the deadline, in case this process was paused.
+            if self.receive_some(now_us() < deadline_us) == 0 and now_us() >= deadline_us:
+                if self.receive_some(False) == 0:
+                    return NULL
+            head = self.take()
+        return head
+
+    cdef int shrink(self) noexcept:
+        if unlikely(self.capacity > KEPT_BUFFER) and self.start == self.end:
+            free(self.buffer)
+            self.buffer = NULL
+            self.capacity = self.start = self.end = 0
+        return 0
+
+    def receive(self, double timeout):
+        """Return the next message of a stream, or None after `timeout` seconds."""
+        cdef const ResponseHead *head = self.next_response(now_us() + <uint64_t>(timeout * 1e6))
+        cdef bytes body
+        cdef bint failed
+        if head == NULL:
+            return None
+        body, failed = body_of(head), head.status > CONFLICT
+        self.shrink()
+        if failed:
+            raise unpack_error(body)
+        return msgpack.decode(body)

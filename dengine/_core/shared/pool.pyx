@@ -1,0 +1,137 @@
+"""The blocking requests of an attached process. See pool.pxd."""
+from cpython.bytes cimport PyBytes_AS_STRING
+from libc.stdint cimport uint64_t
+from posix.unistd cimport getpid
+
+from dengine._core.base.interfaces cimport LINEARIZABLE, OVERLOADED, unlikely
+from dengine._core.shared.cache cimport now_us
+from dengine._core.shared.request cimport NEVER
+from dengine._core.shared.wire cimport CALL, RequestHead, ResponseHead, SessionFields
+
+import time
+
+from dengine._core.shared.link import Disconnected
+from dengine.errors import Error, UnavailableError
+
+cdef enum:
+    MAX_IDLE = 64               # connections
+    GRACE_US = 200000           # after the deadline, for the node's own, more precise error
+    RETRY_US = 5000000          # the least time for a retry, as this process may have been paused
+
+cdef double OVERLOADED_S = 0.005
+
+
+cdef class Pool:
+    """Base class of Attachment, which supplies `connect`, `closed_error` and `after_fork`."""
+
+    def __cinit__(self):
+        self.cache = ReadCache()
+        self.idle = []
+        self.sessions = []
+        self.notices = []
+        self.pid = getpid()
+
+    def check(self):
+        """Raise ClosedError unless the handle is open."""
+        self.check_usable()
+
+    cdef int check_usable(self) except -1:
+        if unlikely(self.pid != getpid()):      # uWSGI forks without telling Python
+            self.after_fork()
+        if unlikely(not self.usable):
+            raise self.closed_error()
+        return 0
+
+    cdef object exchange(self, Request request):
+        """Send a request, to the node's successor if need be, and return its result."""
+        cdef const ResponseHead *head
+        cdef Link link
+        cdef uint64_t retry_us = min(<uint64_t>RETRY_US, request.deadline_us - request.begun_us)
+        self.check_usable()
+        while True:
+            link = self.take_link(request)
+            try:
+                self.send(link, request)
+                head = link.next_response(request.deadline_us + GRACE_US)
+            except Disconnected:
+                if request.retry == NEVER and request.attempts:
+                    raise request.error_for(UnavailableError("connection lost")) from None
+                request.deadline_us = max(request.deadline_us, now_us() + retry_us)
+                retry_us = 0
+                self.idle.clear()
+                head = NULL
+            if unlikely(head != NULL and head.status == OVERLOADED
+                        and now_us() < request.deadline_us):
+                request.attempts -= 1
+                self.release(link)
+                time.sleep(OVERLOADED_S)
+            elif head != NULL:
+                try:
+                    return request.finish(head, link.cache)
+                finally:
+                    self.release(link)
+            elif now_us() >= request.deadline_us:
+                raise request.error_for(None)
+
+    cdef Link take_link(self, Request request):
+        cdef uint64_t now
+        if self.idle:
+            return <Link>self.idle.pop()
+        now = now_us()
+        try:
+            return self.connect((max(request.deadline_us, now) - now + GRACE_US) / 1e6)
+        except Error as error:
+            cause = error
+        raise request.error_for(cause)
+
+    cdef int send(self, Link link, Request request) except -1:
+        cdef bytes frame = request.encode(1, link.cache)
+        cdef Py_ssize_t sent = 0
+        request.attempts -= 1                   # the node ignores an incomplete frame
+        while True:
+            sent += link.send_some(PyBytes_AS_STRING(frame) + sent, len(frame) - sent, True)
+            if sent == len(frame):
+                request.attempts += 1
+                return 0
+            if now_us() >= request.deadline_us + GRACE_US:
+                raise request.error_for(None)
+
+    cdef int release(self, Link link) except -1:
+        """Return a connection to the pool, after sending the pending notices on it."""
+        cdef bytes frame
+        cdef Py_ssize_t sent
+        link.shrink()
+        while unlikely(len(self.notices) != 0):
+            frame = encode_call(self.notices[0], 0, 0)
+            try:
+                sent = link.send_some(frame, len(frame), False)
+            except Disconnected:
+                return 0
+            if sent == 0:
+                break
+            del self.notices[0]
+            if sent < len(frame):
+                return 0
+        if self.usable and len(self.idle) < MAX_IDLE:
+            self.idle.append(link)
+        return 0
+
+    def notify(self, bytes body not None):
+        """Make a call that needs no response. Never waits, and is safe in a finalizer."""
+        if self.usable and self.pid == getpid():
+            self.notices.append(body)
+            if self.idle:
+                self.release(self.idle.pop())
+
+
+cdef bytes encode_call(bytes body, unsigned int id, uint64_t timeout_ms):
+    cdef RequestHead head = RequestHead(len(body), id, timeout_ms, CALL, LINEARIZABLE,
+                                        SessionFields(0, 0, 0))
+    return (<const char *>&head)[:sizeof(head)] + body
+
+
+def start_stream(Link link not None, bytes body not None, double timeout):
+    """Send a small call on a new connection. `Link.receive` returns its messages."""
+    cdef bytes frame = encode_call(body, 1, <uint64_t>(timeout * 1000))
+    if link.send_some(frame, len(frame), False) != len(frame):
+        raise Disconnected

@@ -1,0 +1,15 @@
+from typing import Any
+
+from dengine._core.node.driver import Driver
+
+class Connection:
+    """The asyncio protocol of an attached process's connection, after the handshake."""
+
+    transport: Any
+    calls: Any
+    paused: bool
+    def __init__(self, driver: Driver, transport: Any) -> None: ...
+    def respond(self, id: int, result: object, last: bool = True) -> None:
+        """Send the result of a call or its exception. A stream's other messages are not `last`."""
+    def flush(self) -> None:
+        """Pass the responses so far to the transport."""

@@ -1,0 +1,130 @@
+"""Serves a node's socket, DIR/socket, to attached processes and to HTTP clients.
+
+Any user who may write to the directory can connect, and an attached process has all permissions.
+HTTP requests are subject to access control, as on the client port. For the protocol, see
+dengine/_shared/handshake.py and _core/shared/wire.pxd.
+"""
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import socket
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+from dengine._core.calls.engine import EngineBase
+from dengine._core.shared.server import Connection
+from dengine._core.shared.table import NodeTable
+from dengine._node.datadir import SOCKET_BACKLOG
+from dengine._server.shared_calls import Calls, Handle, ServerState
+from dengine._shared.handshake import GREETING, MAGIC, PROTOCOL, WELCOME
+from dengine.version import VERSION
+
+if TYPE_CHECKING:
+    from dengine._machines.async_runner import AsyncRunner
+    from dengine._node.node import Node
+    from dengine._shared.options import Options
+
+GREETING_S = 10.0  # for a new connection to say what it is
+PROGRESS_S = 0.25  # between reports to idle watches that the store has advanced
+
+
+class SharedServer(ServerState):
+    """The listener, and the handles that are attached through it.
+
+    `http` returns the protocol for an HTTP connection. `on_last_close` is called when the last
+    handle is closed.
+    """
+
+    def __init__(self, node: Node, engine: EngineBase, runner: AsyncRunner | None, options: Options,
+                 http: Callable[[], Any],
+                 on_last_close: Callable[[], object] | None = None) -> None:
+        super().__init__(node, engine, runner, on_last_close)
+        self.http = http
+        self.closed = False
+        self._table = NodeTable(node.driver)
+        self._listener: asyncio.Server | None = None
+        description = json.dumps({
+            "version": VERSION, "cluster": node.status()["cluster_id"], "options": options,
+            "served": on_last_close is None}).encode()
+        self._welcome = WELCOME.pack(MAGIC, PROTOCOL, os.urandom(16), len(description))
+        self._welcome += description
+        self._start_snapshot: Any = node.driver.snapshots.on_snapshot
+        node.driver.snapshots.on_snapshot = self._before_snapshot
+        self._timer = node.loop.call_soon(self._report_progress)
+
+    async def listen(self) -> None:
+        """Accept connections. The directory keeps the socket open until it is unlocked."""
+        assert self.node.directory.socket is not None
+        self._listener = await self.node.loop.create_server(
+            lambda: Greeter(self), sock=self.node.directory.socket.dup(), backlog=SOCKET_BACKLOG)
+
+    def attach(self, transport: asyncio.Transport, handle_id: bytes) -> None:
+        """Complete the handshake on a connection."""
+        try:
+            with socket.socket(fileno=os.dup(transport.get_extra_info("socket").fileno())) as own:
+                sent = socket.send_fds(own, [self._welcome], [self._table.fd])
+        except OSError:  # the process has gone, or descriptors have run out; it will retry
+            transport.abort()
+            return
+        handle = self.handles.setdefault(handle_id, Handle(handle_id))
+        connection = Connection(self.node.driver, transport)
+        connection.calls = Calls(self, connection, handle)
+        transport.set_protocol(connection)  # type: ignore[arg-type]
+        transport.write(self._welcome[sent:])
+
+    def _report_progress(self) -> None:
+        self._timer = self.node.loop.call_later(PROGRESS_S, self._report_progress)
+        for watch in list(self.watches):
+            watch.report_progress(only_if_read=True)
+
+    def _before_snapshot(self, work: Any) -> None:
+        """Bring the watches up to date, since a restarted node's history begins at its snapshot."""
+        for watch in list(self.watches):
+            watch.report_progress()
+        self._start_snapshot(work)
+
+    def close(self) -> None:
+        """Disconnect all processes, which then retry on the node's successor. Idempotent."""
+        self.closed = True
+        self._timer.cancel()
+        if self._listener is not None:
+            self._listener.close()
+        for transport in list(self.transports):
+            if isinstance(connection := transport.get_protocol(), Connection):
+                connection.flush()
+            transport.abort() if transport.get_write_buffer_size() else transport.close()
+        self._table.close()
+
+
+class Greeter(asyncio.Protocol):
+    """Reads the first bytes of a connection, and hands it to the right protocol."""
+
+    def __init__(self, server: SharedServer) -> None:
+        self.server, self.received = server, b""
+
+    def connection_made(self, transport: Any) -> None:
+        self.transport: asyncio.Transport = transport
+        self.timer = self.server.node.loop.call_later(GREETING_S, transport.abort)
+        self.server.transports.add(transport)
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self.timer.cancel()
+        self.server.transports.discard(self.transport)
+
+    def data_received(self, data: bytes) -> None:
+        self.received += data
+        if self.server.closed:
+            self.transport.abort()
+        elif self.received[0] != MAGIC[0]:
+            self.connection_lost(None)
+            protocol = self.server.http()
+            self.transport.set_protocol(protocol)
+            protocol.connection_made(self.transport)
+            protocol.data_received(self.received)
+        elif not MAGIC.startswith(self.received[:len(MAGIC)]) or len(self.received) > GREETING.size:
+            self.transport.abort()
+        elif len(self.received) == GREETING.size:
+            self.timer.cancel()
+            self.server.attach(self.transport, GREETING.unpack(self.received)[2])

@@ -1,0 +1,281 @@
+"""The calls of attached processes, other than single-key reads and writes."""
+from __future__ import annotations
+
+import asyncio
+import fcntl
+import os
+import termios
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from msgspec import msgpack
+
+from dengine._core.base.interfaces import Event
+from dengine._core.calls import leases
+from dengine._core.node import status
+from dengine._core.shared.past import pin_at
+from dengine._local.ranges import Range
+from dengine._local.watches import EngineWatch
+from dengine._model.arguments import CONSISTENCIES
+from dengine._model.types import MAX_PAGE_ITEMS, PAGE_BYTES
+from dengine._recipes.transact import RevisionGoneError
+from dengine.errors import Error, RequestError
+
+if TYPE_CHECKING:
+    from dengine._core.calls.engine import EngineBase
+    from dengine._core.shared.server import Connection
+    from dengine._core.store.kv import Pin
+    from dengine._machines.async_runner import AsyncRunner
+    from dengine._node.node import Node
+
+EVENTS_PER_STEP = 100  # that a watch sends before other work gets to run
+STREAM = object()  # the result of a call that sends its own messages
+_until_exit: list[int] = []  # connections whose end tells a process that this one has exited
+
+
+class Handle:
+    """One Store or Engine in an attached process."""
+
+    def __init__(self, id: bytes) -> None:
+        self.id = id
+        self.connections = 0
+        self.pins: dict[int, Pin] = {}
+
+
+@dataclass
+class ServerState:
+    """What the connections of one node share."""
+
+    node: Node
+    engine: EngineBase
+    runner: AsyncRunner | None
+    on_last_close: Callable[[], object] | None  # None for `dengine serve`, which outlives its users
+    handles: dict[bytes, Handle] = field(default_factory=dict)
+    watches: set[WatchStream] = field(default_factory=set)
+    transports: set[asyncio.Transport] = field(default_factory=set)
+
+
+class Call(NamedTuple):
+    id: int
+    consistency: Any
+    timeout: float
+    session: bytes
+
+
+class Calls:
+    """Serves the calls on one connection. The method `do_NAME` serves the call NAME."""
+
+    def __init__(self, server: ServerState, connection: Connection, handle: Handle) -> None:
+        self.server, self.connection, self.handle = server, connection, handle
+        self.node, self.engine = server.node, server.engine
+        self.transport = connection.transport
+        self.tasks: set[asyncio.Future[Any]] = set()
+        self.on_resume: Callable[[], object] = lambda: None  # these two are for a stream
+        self.on_close: Callable[[], object] = lambda: None
+        handle.connections += 1
+
+    def start(self, id: int, body: bytes, policy: int, timeout: float, session: bytes) -> None:
+        try:
+            name, args = msgpack.decode(body)
+            result = getattr(self, f"do_{name}")(Call(id, CONSISTENCIES[policy], timeout, session),
+                                                 *args)
+        except Exception as error:
+            result = error
+        if asyncio.iscoroutine(result) or asyncio.isfuture(result):
+            task = asyncio.ensure_future(result)
+            self.tasks.add(task)
+            task.add_done_callback(partial(self.finish, id))
+        elif result is not STREAM:
+            self.connection.respond(id, result)
+
+    def finish(self, id: int, task: asyncio.Future[Any]) -> None:
+        self.tasks.discard(task)
+        if not task.cancelled() and (result := task.exception() or task.result()) is not STREAM:
+            try:
+                self.connection.respond(id, result)
+            except (TypeError, ValueError, OverflowError) as error:
+                self.connection.respond(id, RequestError(f"the result is not plain data: {error}"))
+
+    def resume(self) -> None:
+        self.on_resume()
+
+    def close(self) -> None:
+        self.on_close()
+        for task in self.tasks:
+            task.cancel()
+        self.server.transports.discard(self.transport)
+        self.handle.connections -= 1
+        if not self.handle.connections and self.server.handles.get(self.handle.id) is self.handle:
+            del self.server.handles[self.handle.id]
+
+    def do_leave(self, _: Call) -> bool:
+        """Close the handle. Return whether this process exits now."""
+        self.server.handles.pop(self.handle.id, None)
+        if self.server.handles or self.server.on_last_close is None:
+            return False
+        _until_exit.append(os.dup(self.transport.get_extra_info("socket").fileno()))
+        self.server.on_last_close()
+        return True
+
+    # -------------------------------------------------------------------------------------- reads
+    async def do_state(self, call: Call) -> tuple[int, int]:
+        await leases.item(self.engine, b"", consistency=call.consistency, timeout=call.timeout)
+        return self.node.driver.core.kv.revision, self.node.driver.core.kv.count
+
+    def do_item(self, call: Call, key: bytes) -> Any:
+        return leases.item(self.engine, key, consistency=call.consistency, timeout=call.timeout)
+
+    async def do_pin(self, call: Call, id: int) -> tuple[int, int]:
+        pin = await self.engine.pin(consistency=call.consistency, timeout=call.timeout)
+        self.handle.pins[id] = pin
+        return pin.revision, len(pin)
+
+    def do_unpin(self, _: Call, id: int) -> None:
+        self.handle.pins.pop(id, None)
+
+    def read_pin(self, call: Call, id: int, revision: int, read: Callable[[Pin], Any]) -> Any:
+        """Read from a pin. Rebuild it first if it was taken in another process."""
+        async def rebuild() -> Any:
+            await self.engine.pin(consistency="linearizable", timeout=call.timeout)
+            if (pin := pin_at(self.node.driver, revision)) is None:
+                raise RevisionGoneError(f"the node was restarted during a read of revision "
+                                        f"{revision}, which it no longer has; read again")
+            return read(self.handle.pins.setdefault(id, pin))
+
+        return read(self.handle.pins[id]) if id in self.handle.pins else rebuild()
+
+    def do_pinned_entry(self, call: Call, id: int, revision: int, key: bytes) -> Any:
+        return self.read_pin(call, id, revision, lambda pin: pin.entry(key))
+
+    def do_count(self, call: Call, id: int, revision: int, of: list[Any]) -> Any:
+        return self.read_pin(call, id, revision, Range(*of).count)
+
+    def do_page(self, call: Call, id: int, revision: int, of: list[Any], part: int, limit: int,
+                max_bytes: int) -> Any:
+        def read(pin: Pin) -> tuple[list[Any], bytes | None, bool]:
+            scan = Range(*of).scan(pin, part)
+            items = scan.take(min(limit, MAX_PAGE_ITEMS), min(max_bytes, PAGE_BYTES))
+            return items, scan.bound(), scan.ended
+
+        return self.read_pin(call, id, revision, read)
+
+    # ------------------------------------------------------------------ leases, locks and machines
+    def do_renew(self, call: Call, ids: list[int]) -> Any:
+        return leases.renew(self.engine, ids, timeout=call.timeout)
+
+    def do_lease_keys(self, call: Call, id: int) -> Any:
+        return leases.keys(self.engine, id, timeout=call.timeout)
+
+    async def do_lock_position(self, call: Call, prefix: bytes, key: bytes, token: int) -> Any:
+        pin = await self.engine.pin(consistency="linearizable", timeout=call.timeout)
+        return leases.predecessor(self.node.driver, pin, prefix, key, token)
+
+    def do_machine(self, call: Call, machine: str, name: str, args: list[Any],
+                   named: dict[str, Any]) -> Any:
+        if self.server.runner is None:
+            raise RequestError("this store has no machines")
+        return self.server.runner.call(machine, name, args, named, call.consistency, call.session,
+                                       call.timeout, in_session=True)
+
+    # ------------------------------------------------------------------------------------ streams
+    async def do_watch(self, call: Call, key: bytes | None, prefix: bytes | None,
+                       start: bytes | None, end: bytes | None, since: int | None,
+                       previous: bool) -> object:
+        watch = EngineWatch(self.engine, key, prefix, start, end, since, previous)
+        self.on_close()
+        self.on_close = watch.close
+        await watch.begin()
+        stream = WatchStream(self.connection, call.id, watch, self.server.watches)
+        self.on_resume, self.on_close = stream.send_events, stream.close
+        return STREAM
+
+    def do_leadership(self, call: Call) -> object:
+        def send() -> None:
+            raft = self.node.driver.core.raft
+            if not self.connection.paused:
+                self.connection.respond(
+                    call.id, (raft.term, raft.leader or None, raft.leader == self.node.id), False)
+
+        self.on_close()
+        self.node.on_role.append(send)
+        self.on_resume, self.on_close = send, partial(self.node.on_role.remove, send)
+        send()
+        return STREAM
+
+    # -------------------------------------------------------------------------------- the cluster
+    def do_role(self, _: Call) -> tuple[int, bool]:
+        return self.node.driver.core.raft.leader, self.node.is_primary()
+
+    def do_status(self, _: Call) -> dict[str, Any]:
+        return status.report(self.node.driver)
+
+    def do_overview(self, _: Call) -> dict[str, Any]:
+        return self.node.overview() | {"cluster_name": self.node.config.cluster.name}
+
+    async def do_snapshot(self, _: Call) -> str:
+        await self.node.take_snapshot()
+        return os.path.basename(self.node.newest_snapshot())
+
+    def do_transfer(self, _: Call, to: int) -> Any:
+        return self.node.transfer(to)
+
+    def do_change_members(self, _: Call, what: str, node: int, address: str, promote: bool) -> Any:
+        return self.node.change_members(what, node, address, promote=promote)
+
+
+class WatchStream:
+    """Sends a watch's events for as long as the connection takes them.
+
+    A message is a revision and its changes, or None if only the watch's position has advanced.
+    """
+
+    def __init__(self, connection: Connection, id: int, watch: EngineWatch,
+                 streams: set[WatchStream]) -> None:
+        self.connection, self.id, self.watch, self.streams = connection, id, watch, streams
+        self.waiter: Any = None  # the future that announces the next event
+        self.sent = watch.revision
+        connection.respond(id, (self.sent, None), False)
+        streams.add(self)
+        self.send_events()
+
+    def send_events(self, limit: int = EVENTS_PER_STEP) -> None:
+        if self.waiter is not None:
+            self.watch.remove_waiter(self.waiter)
+            self.waiter = None
+        try:
+            for _ in range(limit):
+                if self.connection.paused or self.watch.closed:
+                    return
+                if isinstance(found := self.watch.step(), Event):
+                    self.sent = found.revision
+                    self.connection.respond(self.id, found, False)
+                elif found is not None:
+                    self.waiter = found
+                    found.add_done_callback(lambda _: self.send_events())
+                    return
+                else:  # a long search
+                    break
+            asyncio.get_running_loop().call_soon(self.send_events)
+        except Error as error:
+            self.close()
+            self.connection.respond(self.id, error)
+
+    def report_progress(self, only_if_read: bool = False) -> None:
+        """Send all events and the position. `only_if_read` skips a process that is not reading."""
+        if not only_if_read:
+            self.send_events(1 << 20)
+        if (not self.watch.closed and self.watch.revision > self.sent and not self.connection.paused
+                and not (only_if_read and self.has_unread_bytes())):
+            self.sent = self.watch.revision
+            self.connection.respond(self.id, (self.sent, None), False)
+        self.connection.flush()
+
+    def has_unread_bytes(self) -> bool:
+        sock = self.connection.transport.get_extra_info("socket")
+        return sock is None or any(fcntl.ioctl(sock.fileno(), termios.TIOCOUTQ, bytes(4)))
+
+    def close(self) -> None:
+        self.streams.discard(self)
+        self.watch.close()

@@ -1,0 +1,288 @@
+"""The state behind one shared Store or Engine: how it reaches its node, forks and closes."""
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import threading
+import time
+import weakref
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+from msgspec import msgpack
+
+from dengine._core.shared.cache import ReadCache
+from dengine._core.shared.channel import Channel
+from dengine._core.shared.link import Disconnected, Link
+from dengine._core.shared.pool import Pool, start_stream
+from dengine._node.datadir import has_node
+from dengine._shared.handshake import PROTOCOL, NotListening, Welcome, greet
+from dengine._shared.launch import HelperDied, claim, start_helper
+from dengine._shared.options import Options, check_agreement
+from dengine._system.dirlock import (
+    LockTimeout,
+    make_dirs_durably,
+    own_lock_error,
+    printable,
+    unusable,
+)
+from dengine._system.exit_hooks import after_exit_handlers
+from dengine._system.stdio import hold
+from dengine.errors import (
+    ArgumentError,
+    ClosedError,
+    ConfigError,
+    Error,
+    LockedError,
+    StorageError,
+    UnavailableError,
+)
+from dengine.version import VERSION
+
+CACHE_BYTES = 32 << 20
+CONNECT_S = 60.0  # for a node that another process is starting, or that is paused
+LEAVE_S = 5.0  # for the node to confirm that a handle has closed
+EXIT_S = 60.0  # for a helper to sync its log and exit
+MAX_DELAY_S = 0.05  # between attempts to connect
+LOCKED_DELAY_S = 0.25  # between helpers while an unshared store has the directory open
+MAX_DEATHS = 3  # of helpers in a row, before their cause is reported
+_attachments: weakref.WeakSet[Attachment] = weakref.WeakSet()
+
+
+class Attachment(Pool):
+    """One handle's connections to the node of a directory. A pickled copy connects on first use.
+
+    `options` start the node if none is running. Once attached, they are those of the running node,
+    so that a restart changes nothing, whichever process performs it. `wanted` are the settings that
+    the caller chose.
+    """
+
+    def __init__(self, directory: str, options: Options, wanted: dict[str, Any],
+                 lock_timeout: float, cache_bytes: int | None, closed: str) -> None:
+        LockTimeout(lock_timeout)  # validates it
+        if cache_bytes is not None and (type(cache_bytes) is not int or cache_bytes < 0):
+            raise ArgumentError(f"cache_bytes must be a number of bytes, not {cache_bytes!r}")
+        self.directory = os.path.abspath(directory)
+        self.options, self.wanted, self.lock_timeout = options, wanted, lock_timeout
+        self.cache_bytes = CACHE_BYTES if cache_bytes is None else min(cache_bytes, 1 << 62)
+        self.closed = closed  # the message of ClosedError
+        self.cluster = ""  # the ID of the store, once attached
+        self.is_served = False  # `dengine serve` runs the node, so its supervisor restarts it
+        self._begin()
+
+    def _begin(self) -> None:
+        self.handle = os.urandom(16)
+        self.process = b""  # the node's process that `cache` belongs to
+        self.links: weakref.WeakSet[Link] = weakref.WeakSet()
+        self.channels: dict[asyncio.AbstractEventLoop, Channel] = {}
+        _attachments.add(self)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return (Attachment, (self.directory, self.options, self.wanted, self.lock_timeout,
+                             self.cache_bytes, self.closed),
+                (self.usable, self.cluster, self.is_served))
+
+    def __setstate__(self, state: tuple[bool, str, bool]) -> None:
+        self.usable, self.cluster, self.is_served = state
+
+    def closed_error(self) -> ClosedError:
+        return ClosedError(self.closed)
+
+    # --------------------------------------------------------------------------------- connecting
+    def open(self) -> None:
+        """Attach to the node, starting it if necessary."""
+        self.usable = True
+        try:
+            self.idle.append(self.connect(CONNECT_S, opening=True))
+        except BaseException:
+            self.usable = False
+            raise
+
+    def connect(self, timeout: float, opening: bool = False) -> Link:
+        """Return a new connection. When `opening`, our own helper may take any time to start."""
+        began, delay, deaths, locked = time.monotonic(), 0.001, 0, False
+        lock_wait = LockTimeout(self.lock_timeout)
+
+        def check() -> None:
+            self.check()
+            if time.monotonic() > began + timeout:
+                raise self._timeout_error(timeout)
+
+        hold()
+        while True:
+            try:
+                if welcome := greet(self.directory, self.handle, check):
+                    return self._accept(welcome)
+            except NotListening:
+                try:
+                    if self._start(time.monotonic() - began, self.check if opening else check):
+                        began = time.monotonic() if opening else began
+                        continue
+                except HelperDied as error:
+                    if (deaths := deaths + 1) == MAX_DEATHS:
+                        raise StorageError(str(error)) from None
+                except LockedError as error:  # at first, it may be a helper that is just starting
+                    if locked or error.here:
+                        lock_wait.next_delay(error)
+                        time.sleep(LOCKED_DELAY_S)
+                    locked, began = True, time.monotonic() if opening else began
+            except OSError as error:
+                raise unusable(self.directory, error) from None
+            check()
+            time.sleep(delay := min(2 * delay, MAX_DELAY_S))
+
+    def _start(self, waited_s: float, check: Callable[[], object]) -> bool:
+        """Start a helper, unless that is another process's job. Return whether one was started."""
+        if self.cluster and not has_node(self.directory):
+            raise self._replaced_error()
+        if self.is_served:
+            return False
+        if locked := own_lock_error(self.directory):
+            raise locked
+        try:
+            make_dirs_durably(self.directory)
+        except OSError as error:
+            raise unusable(self.directory, error) from None
+        with claim(self.directory, waited_s) as claimed:
+            if claimed:
+                start_helper(self.directory, self.options, check)
+            return claimed
+
+    def _accept(self, welcome: Welcome) -> Link:
+        try:
+            if welcome.process != self.process:
+                self._adopt(welcome)
+            link = Link(welcome.fd, self.cache)
+        except BaseException:
+            os.close(welcome.fd)
+            raise
+        finally:
+            os.close(welcome.table)
+        self.links.add(link)
+        if not self.usable:  # closed meanwhile
+            self.cache = ReadCache()
+            raise self.closed_error()
+        return link
+
+    def _adopt(self, welcome: Welcome) -> None:
+        """Check a node's process that this handle has not met, and start a cache for it."""
+        node = json.loads(welcome.description)
+        if welcome.protocol != PROTOCOL:
+            raise ConfigError(f"{printable(self.directory)} is open with dengine "
+                              f"{node['version']}, which cannot share it with {VERSION}; close it "
+                              "in all processes, and open it with one version")
+        if self.cluster not in ("", node["cluster"]):
+            raise self._replaced_error()
+        options = Options(*node["options"])
+        check_agreement(self.directory, self.wanted, options)
+        cache = ReadCache(welcome.table, self.cache_bytes)
+        self.options, self.cluster, self.is_served = options, node["cluster"], node["served"]
+        self.cache, self.process = cache, welcome.process
+
+    def _replaced_error(self) -> StorageError:
+        return StorageError(f"{printable(self.directory)} was removed or replaced while it was "
+                            "open; open it again to use what is there now")
+
+    def _timeout_error(self, timeout: float) -> UnavailableError:
+        why = ("`dengine serve` ran it; check that it is running" if self.is_served else
+               "it may be paused or still starting; see node.log in that directory")
+        return UnavailableError(f"the process that runs {printable(self.directory)} did not "
+                                f"respond within {timeout:.1f} s: {why}")
+
+    # -------------------------------------------------------------------------------- event loops
+    def channel(self, loop: asyncio.AbstractEventLoop) -> Channel:
+        if (found := self.channels.get(loop)) is None:
+            for each in [each for each in list(self.channels) if each.is_closed()]:
+                self.channels.pop(each, None)
+            found = self.channels[loop] = Channel(self, loop)
+        return found
+
+    def connect_in_thread(self, loop: asyncio.AbstractEventLoop,
+                          done: Callable[[Link | None, Exception | None], object]) -> None:
+        in_thread(loop, lambda: self.connect(CONNECT_S), done)
+
+    # ------------------------------------------------------------------------------ fork and close
+    def after_fork(self) -> None:
+        """Drop the parent's connections and sessions. Its cache stays valid."""
+        for link in list(self.links):
+            link.close()
+        process, self.pid = self.process, os.getpid()
+        self.idle, self.sessions, self.notices = [], [], []
+        self._begin()
+        self.process = process
+
+    def close(self, wait: bool = True) -> None:
+        """Close the handle. With `wait`, stop a helper that has no other, and wait for its exit."""
+        if self.pid != os.getpid():
+            self.after_fork()
+        was_open, self.usable, self.cache = self.usable, False, ReadCache()
+        links = list(self.links)
+        for link in links:
+            link.shutdown()
+        self.idle.clear()
+        for loop, channel in list(self.channels.items()):
+            with suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(channel.close)
+        self.channels.clear()
+        if was_open and wait and links and not self.is_served:
+            with suppress(NotListening, OSError, Disconnected, Error):
+                self._leave()
+
+    def _leave(self) -> None:
+        end = time.monotonic() + LEAVE_S
+
+        def check() -> None:
+            if time.monotonic() > end:
+                raise self._timeout_error(LEAVE_S)
+
+        if welcome := greet(self.directory, self.handle, check):
+            os.close(welcome.table)
+            link = Link(welcome.fd, self.cache)
+            start_stream(link, msgpack.encode(("leave", ())), LEAVE_S)
+            if link.receive(LEAVE_S):
+                link.receive(EXIT_S)  # raises Disconnected when the process has exited
+
+
+def in_thread(loop: asyncio.AbstractEventLoop, work: Callable[[], Any],
+              done: Callable[[Any, Exception | None], object]) -> None:
+    """Run `work` in a new thread, then `done(result, error)` in the loop.
+
+    The loop's executor is not used, since the application may have filled it.
+    """
+    def run() -> None:
+        outcome: tuple[Any, Exception | None]
+        try:
+            outcome = work(), None
+        except Exception as error:
+            outcome = None, error
+        with suppress(RuntimeError):  # the loop is closed
+            loop.call_soon_threadsafe(done, *outcome)
+
+    threading.Thread(target=run, name="dengine-attach", daemon=True).start()
+
+
+async def to_thread(work: Callable[[], Any]) -> Any:
+    """Await `work` in a new thread."""
+    def done(result: Any, error: Exception | None) -> None:
+        if not future.done():
+            future.set_result(result) if error is None else future.set_exception(error)
+
+    future = asyncio.get_running_loop().create_future()
+    in_thread(future.get_loop(), work, done)
+    return await future
+
+
+def _after_fork() -> None:
+    for attachment in list(_attachments):
+        attachment.after_fork()
+
+
+def _at_exit() -> None:
+    for attachment in list(_attachments):
+        attachment.close()
+
+
+os.register_at_fork(after_in_child=_after_fork)
+after_exit_handlers(_at_exit)

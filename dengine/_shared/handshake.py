@@ -1,0 +1,89 @@
+"""The handshake on a node's socket, DIR/socket.
+
+The attached process sends GREETING: MAGIC, its protocol version and the ID of its handle. No HTTP
+request begins like that, so the socket serves both. The node responds with WELCOME: MAGIC, its own
+protocol version, an ID of its process and the size of a description in JSON, which follows. The
+descriptor of its change counters comes with the first byte. These layouts never change, so that any
+two versions can tell that they differ. For the frames that follow, see _core/shared/wire.pxd.
+"""
+from __future__ import annotations
+
+import errno
+import os
+import socket
+import struct
+from collections.abc import Callable
+from typing import NamedTuple
+
+from dengine._model.names import SOCKET_FILE
+from dengine._system.unix import address_of
+
+MAGIC = b"\0dengine"
+PROTOCOL = 1
+GREETING = struct.Struct("<8sI16s")
+WELCOME = struct.Struct("<8sI16sI")
+MAX_DESCRIPTION = 1 << 20
+WAIT_S = 0.1  # between checks for the deadline
+NO_LISTENER = errno.ENOENT, errno.ECONNREFUSED, errno.ENOTDIR
+
+
+class Welcome(NamedTuple):
+    """An established connection. The receiver must close both descriptors."""
+
+    fd: int
+    table: int  # descriptor of the change counters
+    protocol: int
+    process: bytes
+    description: bytes
+
+
+class NotListening(Exception):
+    """No process has the directory's socket open."""
+
+
+def greet(directory: str, handle: bytes, check: Callable[[], object]) -> Welcome | None:
+    """Connect to the directory's node, and wait until it has started. `check` raises to give up.
+
+    Return None if the node is busy or stopping. Raise NotListening or OSError.
+    """
+    fds: list[int] = []
+    with socket.socket(socket.AF_UNIX) as connection:
+        connection.settimeout(WAIT_S)
+        try:
+            with address_of(os.path.join(directory, SOCKET_FILE)) as address:
+                connection.connect(address)
+            connection.send(GREETING.pack(MAGIC, PROTOCOL, handle), socket.MSG_NOSIGNAL)
+            magic, protocol, process, size = WELCOME.unpack(
+                receive(connection, WELCOME.size, fds, check))
+            if magic != MAGIC or size > MAX_DESCRIPTION:
+                raise OSError(errno.EPROTO, "another program is listening on its socket")
+            if not fds:
+                raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
+            description = receive(connection, size, fds, check)
+            return Welcome(connection.detach(), fds.pop(), protocol, process, description)
+        except OSError as error:
+            if error.errno in NO_LISTENER:
+                raise NotListening from None
+            if isinstance(error, (ConnectionError, BlockingIOError, TimeoutError)):
+                return None
+            raise
+        finally:
+            for fd in fds:
+                os.close(fd)
+
+
+def receive(connection: socket.socket, size: int, fds: list[int],
+            check: Callable[[], object]) -> bytes:
+    """Return `size` bytes, and append any descriptor that came with them to `fds`."""
+    data = b""
+    while len(data) < size:
+        try:
+            piece, found, _, _ = socket.recv_fds(connection, size - len(data), 1)
+        except TimeoutError:
+            check()
+            continue
+        fds += found
+        if not piece:
+            raise ConnectionResetError
+        data += piece
+    return data

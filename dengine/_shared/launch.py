@@ -1,0 +1,131 @@
+"""Starts the helper process that runs the node of a shared store (dengine/_server/helper.py).
+
+The helper's standard streams are one socket. It reads its options from there as a line of JSON, and
+writes back REPORT, followed by an exception if it could not start. Any number of helpers may be
+started at once, since only one gets the directory's lock. DIR/start only keeps that number low.
+"""
+from __future__ import annotations
+
+import fcntl
+import json
+import os
+import signal
+import socket
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+
+from dengine._model.remote_errors import unpack_error
+from dengine._shared.handshake import WAIT_S
+from dengine._shared.options import Options
+from dengine._system.dirlock import FILE_MODE, owner_of, printable
+from dengine.errors import ConfigError, StorageError
+
+HELPER = "dengine._server.helper"
+REPORT = b"\0report\0"
+START_FILE = "start"
+CLAIM_S = 2  # how long one process may take to start a helper before another one tries too
+_claims: set[tuple[str, int]] = set()  # of this process, whose threads lockf does not tell apart
+os.register_at_fork(after_in_child=_claims.clear)
+
+
+class HelperDied(StorageError):
+    """The helper exited without a report."""
+
+
+@contextmanager
+def claim(directory: str, waited_s: float) -> Iterator[bool]:
+    """Yield whether it is this caller's turn to start a helper.
+
+    The claim is a lock on one byte of DIR/start. Callers move on to the next byte whenever their
+    wait has doubled, so a process that is stopped while it holds a claim delays the others briefly.
+    """
+    key = directory, int(waited_s / CLAIM_S).bit_length()
+    if key in _claims:
+        yield False
+        return
+    fd, claimed = -1, True
+    try:
+        _claims.add(key)
+        with suppress(OSError):  # the helper explains what is wrong with the directory
+            fd = os.open(os.path.join(directory, START_FILE),
+                         os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, FILE_MODE)
+            if owner := owner_of(directory):
+                os.fchown(fd, *owner)
+            try:
+                fcntl.lockf(fd, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, key[1])
+            except (BlockingIOError, PermissionError):
+                claimed = False
+        yield claimed
+    finally:
+        _claims.discard(key)
+        if fd >= 0:
+            os.close(fd)
+
+
+def start_helper(directory: str, options: Options, check: Callable[[], object]) -> None:
+    """Start a helper and wait until it serves, or raise its error. `check` raises to give up."""
+    ours, theirs = socket.socketpair()
+    with ours:
+        with theirs:
+            os.set_blocking(theirs.fileno(), True)
+            pid = spawn(directory, theirs.fileno())
+        try:
+            ours.settimeout(WAIT_S)
+            output = exchange(ours, json.dumps(options).encode() + b"\n", check)
+        finally:
+            with suppress(OSError):  # the application may have reaped it
+                if os.waitpid(pid, os.WNOHANG)[0] == 0:  # it exits once it has forked the helper
+                    os.kill(pid, signal.SIGKILL)
+                    os.waitpid(pid, 0)
+    text, reported, error = output.partition(REPORT)
+    if not reported:
+        why = text.decode(errors="replace").strip().rpartition("\n")[2] or "it was killed"
+        raise HelperDied(f"the process that runs {printable(directory)} could not start: {why}; "
+                         "see node.log in that directory")
+    if error:
+        raise unpack_error(error)
+
+
+def spawn(directory: str, channel: int) -> int:
+    """Run the helper without fork(), which is unsafe or slow in many applications."""
+    python = interpreter()
+    path = os.pathsep.join(each for each in sys.path if isinstance(each, str))
+    try:
+        return os.posix_spawn(
+            python, [python, "-P", "-m", HELPER, directory], {**os.environ, "PYTHONPATH": path},
+            file_actions=[(os.POSIX_SPAWN_DUP2, channel, fd) for fd in range(3)],
+            setpgroup=0, setsigmask=())
+    except OSError as error:
+        raise StorageError(f"cannot start {python} to run {printable(directory)}: "
+                           f"{error.strerror}") from None
+
+
+def interpreter() -> str:
+    """Return this Python. In a program that embeds it, such as uWSGI, sys.executable is not."""
+    name = f"python{sys.version_info.major}.{sys.version_info.minor}"
+    candidates = [os.path.join(prefix, "bin", name) for prefix in (sys.prefix, sys.base_prefix)]
+    if os.path.basename(sys.executable or "").startswith("python"):
+        candidates.insert(0, sys.executable)
+    for candidate in candidates:
+        if os.access(candidate, os.X_OK):
+            return candidate
+    raise ConfigError("a shared store needs a Python interpreter for its node, and "
+                      f"{candidates[-1]} does not exist; start `dengine serve` first")
+
+
+def exchange(channel: socket.socket, request: bytes, check: Callable[[], object]) -> bytes:
+    """Send the request, and return everything up to the end of the stream."""
+    output = b""
+    with suppress(ConnectionError):
+        while True:
+            try:
+                if request:
+                    request = request[channel.send(request, socket.MSG_NOSIGNAL):]
+                elif piece := channel.recv(1 << 16):
+                    output += piece
+                else:
+                    break
+            except TimeoutError:
+                check()
+    return output

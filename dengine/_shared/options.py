@@ -1,0 +1,94 @@
+"""The options of a shared node, and what happens when the processes that share it disagree."""
+from __future__ import annotations
+
+import logging
+import os
+import sys
+from collections.abc import Iterator, Mapping
+from typing import Any, NamedTuple
+
+from dengine import config as configuration
+from dengine._system.dirlock import printable
+from dengine.config._schema import FIELDS, show
+from dengine.errors import ConfigError
+
+log = logging.getLogger("dengine.shared")
+
+STRATEGY = "raft.persistence.strategy"
+# A process is not attached to a node that differs in one of these. Other differences are logged.
+ESSENTIAL = ("cluster.node_id", "cluster.name", "access.required", "tls.", "machines")
+IGNORED = ("cluster.db_root_dir", "cluster.lock_timeout_ms")
+TO_CHANGE = "the options take effect once all processes have closed the store"
+
+
+class Options(NamedTuple):
+    """Everything that is needed to start the node's process. Plain data, for JSON and pickle."""
+
+    settings: dict[str, Any]  # a Config
+    from_directory: bool  # it was opened by its directory, as a single node
+    health: list[Any] | None  # the host and number of the health port
+    path: list[str]  # the sys.path for importing its state machines
+    cwd: str  # for relative paths in the settings
+
+    def values(self) -> dict[str, Any]:
+        """Return the settings by their dotted names, and the health port."""
+        return dict(flattened(self.settings), health_port=self.health)
+
+
+def flattened(table: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:
+    for name, value in table.items():
+        if prefix + name in FIELDS:
+            yield prefix + name, value
+        else:
+            yield from flattened(value, f"{prefix}{name}.")
+
+
+def options_of(config: configuration.Config, from_directory: bool,
+               machines: Mapping[str, object] | None, health: list[Any] | None = None) -> Options:
+    settings = configuration.as_table(config)
+    settings["machines"] = {**settings["machines"], **{
+        name: import_path(name, machine) for name, machine in (machines or {}).items()}}
+    try:
+        cwd = os.getcwd()
+    except OSError:  # it was removed
+        cwd = "/"
+    path = [os.path.join(cwd, each) for each in sys.path if isinstance(each, str)]
+    return Options(settings, from_directory, health, path, cwd)
+
+
+def import_path(name: str, machine: object) -> str:
+    """Return the "module:Class" from which the node's process creates a state machine."""
+    if isinstance(machine, type):
+        machine = f"{machine.__module__}:{machine.__qualname__}"
+    if not isinstance(machine, str):
+        raise ConfigError(f"the machine {name} of a shared store runs in another process; pass its "
+                          'class or its import path, such as "shop.ledger:Ledger", not an object')
+    if machine.startswith(("__main__:", "__mp_main__:")) or "<locals>" in machine:
+        raise ConfigError(f"the machine {name} of a shared store runs in another process, which "
+                          f"cannot import {machine}; define the class in a module")
+    return machine
+
+
+def required(options: Options, given: tuple[str, ...] = ()) -> dict[str, Any]:
+    """Return the settings that the caller chose: all of a file, or those that are not defaults."""
+    values = options.values()
+    defaults: dict[str, Any] = {"health_port": None, "machines": {}}
+    if options.from_directory:
+        defaults |= flattened(configuration.as_table(configuration.single(".")))
+    return {name: value for name, value in values.items() if name not in IGNORED
+            and (name in given or name not in defaults or value != defaults[name])}
+
+
+def check_agreement(directory: str, wanted: Mapping[str, Any], running: Options) -> None:
+    """Raise ConfigError if the running node cannot stand in for the wanted one."""
+    values = running.values()
+    for name, value in wanted.items():
+        found = values.get(name)
+        if found == value or (name == "machines" and value.items() <= values[name].items()):
+            continue
+        problem = (f"{printable(directory)} is already open with {name} = {show(found)}, not "
+                   f"{show(value)}")
+        if name.startswith(ESSENTIAL) or (name, value) == (STRATEGY, "DiskFirst"):
+            raise ConfigError(f"{problem}; open it with the same options everywhere, or close it "
+                              "in all processes first")
+        log.warning("%s; %s", problem, TO_CHANGE)

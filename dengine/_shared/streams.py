@@ -1,0 +1,203 @@
+"""Watches and other streams of a shared store.
+
+Each has a connection of its own, into which the node writes ahead of the consumer. What it has
+written survives its process, and the stream then resumes on the node's successor.
+"""
+from __future__ import annotations
+
+import asyncio
+import math
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Self
+
+from msgspec import msgpack
+
+from dengine._core.base.interfaces import Change, Event
+from dengine._core.calls.store import as_bytes
+from dengine._core.shared.link import Disconnected, Link
+from dengine._core.shared.pool import start_stream
+from dengine._recipes.blocking import run_blocking
+from dengine._recipes.interfaces import AsyncWatch, Watch
+from dengine._shared.attachment import CONNECT_S, to_thread
+from dengine.errors import Error, UnavailableError
+
+if TYPE_CHECKING:
+    from dengine._core.shared.calls import SharedCalls
+
+TIMED_OUT = "timed out waiting for a change; the watch is still open"
+MIN_START_S = 5.0  # time allowed for establishing a watch, however short its timeout
+
+
+class Stream:
+    """The messages of a call, for a thread. `call` returns its name and current arguments."""
+
+    def __init__(self, calls: SharedCalls, call: Callable[[], tuple[str, Any]]) -> None:
+        self._calls = calls  # keeps the handle open
+        self._call = call
+        self._link: Link | None = None
+        self.closed = False
+
+    async def next(self, seconds: float) -> Any:
+        """Return the next message, or None if the stream is closed or `seconds` have passed."""
+        attachment, end = self._calls._attachment, time.monotonic() + seconds
+        while True:
+            attachment.check()
+            if self.closed:
+                return None
+            try:
+                if (link := self._link) is None:
+                    link = self._link = await self._connect(min(max(seconds, MIN_START_S),
+                                                                CONNECT_S))
+                    start_stream(link, msgpack.encode(self._call()), MIN_START_S)
+                    continue
+                message = await self._receive(link, min(max(end - time.monotonic(), 0), CONNECT_S))
+            except Disconnected:
+                self._link = None
+                continue
+            except Error:  # it ends the stream, and the next call starts another
+                self._link = None
+                raise
+            if message is not None or time.monotonic() >= end:
+                return message
+
+    def close(self) -> None:
+        self.closed = True
+        link, self._link = self._link, None
+        if link is not None:
+            link.shutdown()
+
+    async def _connect(self, seconds: float) -> Link:
+        link: Link = self._calls._attachment.connect(seconds)
+        return link
+
+    async def _receive(self, link: Link, seconds: float) -> Any:
+        return link.receive(seconds)
+
+
+class AsyncStream(Stream):
+    """The messages of a call, for a task."""
+
+    async def _connect(self, seconds: float) -> Link:
+        link: Link = await to_thread(lambda: self._calls._attachment.connect(seconds))
+        return link
+
+    async def _receive(self, link: Link, seconds: float) -> Any:
+        if (message := link.receive(0)) is not None:
+            return message
+        loop, readable = asyncio.get_running_loop(), asyncio.Event()
+        loop.add_reader(link.fd, readable.set)
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(seconds):
+                    await readable.wait()
+        finally:
+            loop.remove_reader(link.fd)
+        return link.receive(0)
+
+
+class BaseWatch:
+    """The position of a watch. A message is a revision, with its changes or None for progress."""
+
+    def __init__(self, kind: type[Stream], calls: SharedCalls, keys: tuple[Any, ...],
+                 since: int | None, previous: bool, timeout: float | None) -> None:
+        bounds = [None if each is None else as_bytes(each) for each in keys]
+        # The last revision received. The stream refers to this list, and not to the watch.
+        self._received = received = [None if since is None else int(since)]
+        self._stream = kind(calls, lambda: ("watch", (*bounds, received[0], bool(previous))))
+        self._timeout = math.inf if timeout is None else timeout
+        self._revision = since or 0
+        self._started = False
+
+    @property
+    def revision(self) -> int:
+        return self._revision
+
+    async def _begin(self) -> None:
+        """Wait until the node has accepted the watch."""
+        if not self._started:
+            message = await self._stream.next(min(max(self._timeout, MIN_START_S), CONNECT_S))
+            if message is None and not self._stream.closed:
+                raise UnavailableError("the process that runs the store did not respond in time")
+            if message is not None:
+                self._revision = self._received[0] = message[0]
+            self._started = True
+
+    async def _next(self, end: float) -> Event | None:
+        """Return the next event, or None if the watch is closed."""
+        await self._begin()
+        while True:
+            self._revision = self._received[0] or 0
+            message = await self._stream.next(max(end - time.monotonic(), 0))
+            if message is None:
+                if self._stream.closed:
+                    return None
+                raise TimeoutError(TIMED_OUT)
+            revision, changes = message
+            self._received[0] = revision
+            if changes is not None:
+                self._revision = revision - 1
+                return Event(revision, tuple(Change(*change) for change in changes))
+
+
+class SharedWatch(BaseWatch, Watch):
+    """The watch of a shared Store."""
+
+    def __init__(self, calls: SharedCalls, keys: tuple[Any, ...], since: int | None,
+                 previous: bool, timeout: float | None) -> None:
+        super().__init__(Stream, calls, keys, since, previous, timeout)
+        self._lock = threading.Lock()
+        run_blocking(self._begin())
+
+    def __next__(self) -> Event:
+        end = time.monotonic() + self._timeout
+        if not self._lock.acquire(timeout=min(self._timeout, threading.TIMEOUT_MAX)):
+            raise TimeoutError(TIMED_OUT)
+        try:
+            event = run_blocking(self._next(end))
+        finally:
+            self._lock.release()
+        if event is None:
+            raise StopIteration
+        return event
+
+    def close(self) -> None:
+        self._stream.close()
+
+
+class AsyncSharedWatch(BaseWatch, AsyncWatch):
+    """The watch of a shared Engine. It starts as an EngineWatch does."""
+
+    def __init__(self, calls: SharedCalls, keys: tuple[Any, ...], since: int | None,
+                 previous: bool, timeout: float | None) -> None:
+        attachment = calls._attachment
+        attachment.check()
+        self._fresh: list[bool] = []
+        if since is None:
+            since = attachment.cache.revision
+            since = calls._call("state", blocking=True)[0] if since is None else since
+            if (loop := asyncio._get_running_loop()) is not None:
+                self._fresh.append(True)
+                loop.call_soon(self._fresh.clear)
+        super().__init__(AsyncStream, calls, keys, since, previous, timeout)
+        self._lock = asyncio.Lock()
+
+    async def __aenter__(self) -> Self:
+        async with self._lock:
+            if self._fresh and not self._started:  # start after all acknowledged writes
+                self._received[0] = None
+            await self._begin()
+        return self
+
+    async def __anext__(self) -> Event:
+        end = time.monotonic() + self._timeout
+        async with self._lock:
+            event = await self._next(end)
+        if event is None:
+            raise StopAsyncIteration
+        return event
+
+    async def aclose(self) -> None:
+        self._stream.close()

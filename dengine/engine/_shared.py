@@ -1,0 +1,112 @@
+"""SharedEngine: an Engine whose node runs in another process. See dengine/_shared/."""
+from __future__ import annotations
+
+import math
+from collections.abc import AsyncIterator
+from typing import Any
+
+from dengine import config as configuration
+from dengine._core.shared import calls
+from dengine._model.arguments import check_watch
+from dengine._model.types import Bytes
+from dengine._recipes.interfaces import AsyncBatch, AsyncWatch
+from dengine._shared.attachment import Attachment, to_thread
+from dengine._shared.calls import NodeCalls
+from dengine._shared.streams import AsyncSharedWatch, AsyncStream
+from dengine.engine._base import BaseEngine, Leadership
+from dengine.errors import CLOSED, ClosedError, Error
+
+NOT_STARTED = "the engine is not started; use `async with`"
+ADMIN_S = 60.0  # for a transfer or a membership change, which have shorter timeouts in the node
+AsyncBatch.register(calls.AsyncBatch)
+
+
+class SharedEngine(NodeCalls, calls.EngineCalls, BaseEngine):
+    """What `Engine.open(where, shared=True)` returns. See `Engine` for its methods."""
+
+    def __init__(self, attachment: Attachment) -> None:
+        self._bind(attachment)
+
+    def _bind(self, attachment: Attachment) -> None:
+        self.config = configuration.from_table(attachment.options.settings)
+        self._attach(attachment, False, self.config.http.request_timeout_ms / 1000,
+                     self.config.raft.read_consistency.default_consistency)
+        self._renewers = {}
+
+    async def start(self) -> None:
+        """Attach to the node. A copy in another process may do that again."""
+        attachment = self._attachment
+        if not attachment.usable and attachment.closed != NOT_STARTED:
+            raise ClosedError("an engine can be started only once; create a new one with "
+                              "Engine.open")
+        attachment.closed = CLOSED
+        try:
+            await to_thread(attachment.open)
+            await self._call("state", consistency="eventual")  # connects this event loop
+        except BaseException:  # failed or cancelled
+            await self.close()
+            raise
+
+    async def close(self) -> None:
+        self._attachment.closed = CLOSED
+        await to_thread(self._attachment.close)
+
+    def __repr__(self) -> str:
+        state = ("shared" if self.is_open else
+                 "not started" if self._attachment.closed == NOT_STARTED else "closed")
+        return (f"<dengine.Engine {self._attachment.directory!r}: node "
+                f"{self.config.cluster.node_id}, {state}>")
+
+    @property
+    def is_open(self) -> bool:
+        return self._attachment.usable
+
+    def closed_error(self) -> Exception:
+        return self._attachment.closed_error()
+
+    def watch(self, key: Bytes | None = None, *, prefix: Bytes | None = None,
+              start: Bytes | None = None, end: Bytes | None = None, since: int | None = None,
+              previous: bool = False, timeout: float | None = None) -> AsyncWatch:
+        check_watch(key, prefix, start, end, since, timeout)
+        return AsyncSharedWatch(self, (key, prefix, start, end), since, previous, timeout)
+
+    # -------------------------------------------------------------------------------- the cluster
+    def _role(self) -> list[Any]:
+        try:
+            role: list[Any] = self._call("role", blocking=True)
+        except Error:
+            return [None, False]
+        return role
+
+    @property
+    def leader(self) -> int | None:
+        return self._role()[0] or None
+
+    @property
+    def is_leader(self) -> bool:
+        return bool(self._role()[1])
+
+    def status(self) -> dict[str, Any]:
+        return dict(self._call("status", blocking=True))
+
+    async def members(self) -> list[dict[str, object]]:
+        return list((await self._call("overview"))["members"])
+
+    async def transfer(self, to: int | None = None) -> int:
+        return int(await self._call("transfer", to or 0, retry="never", timeout=ADMIN_S))
+
+    async def change_members(self, what: str, node: int, address: str = "", *,
+                             promote: bool = False) -> None:
+        await self._call("change_members", what, node, address, promote, retry="never",
+                         timeout=ADMIN_S)
+
+    async def leadership(self) -> AsyncIterator[Leadership]:
+        self._attachment.check()
+        stream = AsyncStream(self, lambda: ("leadership", ()))
+        try:
+            while True:
+                yield Leadership(*await stream.next(math.inf))
+        except ClosedError:
+            return
+        finally:
+            stream.close()
