@@ -21,6 +21,7 @@ nav:
       - guarantees.md
       - Guides:
           - python.md
+          - processes.md
           - ranges.md
           - transactions.md
           - leases.md

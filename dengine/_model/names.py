@@ -1,6 +1,7 @@
 """File names, routes and media types that both clients and servers use."""
 
 ADMIN_TOKEN_FILE = "admin.token"  # the operator's access token, in the node's data directory
+SOCKET_FILE = "socket"  # in the data directory of a shared store or of `dengine serve`
 MSGPACK = "application/msgpack"
 
 # Path prefix -> route template. The paths in FIXED_ROUTES are their own templates.
@@ -23,4 +24,3 @@ def route_of(path: str) -> str:
     if path in FIXED_ROUTES:
         return path
     return ROUTES.get(path[:path.find("/", 1) + 1], "")
-SOCKET_FILE = "socket"  # in the data directory of a shared store or of `dengine serve`

@@ -1,10 +1,12 @@
 """`dengine snapshot`, `backup` and `restore`. A backup is a copy of a snapshot file."""
 from __future__ import annotations
 
+import errno
 import json
 import os
 import re
 import shutil
+import socket
 import sys
 import tempfile
 import time
@@ -22,13 +24,16 @@ from dengine._core.inspect.reader import Reader
 from dengine._core.node import control
 from dengine._core.node.restore import restore as restore_snapshot
 from dengine._fsck.scan import lock_holder
+from dengine._model.names import SOCKET_FILE
 from dengine._node.datadir import Directory, Setup, SnapshotRequest, setup_of
 from dengine._system import stdio
 from dengine._system.dirlock import FILE_MODE, sync_directory
 from dengine._system.paths import user_path
+from dengine._system.unix import address_of
 from dengine.cli.admin import open_response, refuse_password, url_of
 from dengine.cli.arguments import SECONDS
-from dengine.cli.directory import diagnose_path, signals_raise, writable
+from dengine.cli.attach import attached, directory_option
+from dengine.cli.directory import require_data_directory, signals_raise, writable
 from dengine.cli.output import print_error
 from dengine.cli.progress import Bar
 
@@ -73,16 +78,24 @@ def request_snapshot(health: str, timeout: float) -> dict[str, int]:
 
 @click.command()
 @click.argument("source", metavar="DIR|URL")
-@click.argument("file", type=click.Path())
+@click.argument("file", type=click.Path(), required=False, metavar="FILE")
+@directory_option
 @click.option("--timeout", default=300.0, show_default=True, metavar="SECONDS", type=SECONDS,
               help="Time to wait for each response from the node.")
-def backup(source: str, file: str, timeout: float) -> None:
+def backup(source: str, file: str | None, directory: str | None, timeout: float) -> None:
     """Save a backup of a node to FILE.
 
-    URL is the health endpoint of a running node. DIR is the data directory of a stopped single-node
-    cluster or closed store. FILE appears only after the backup has been synced to disk and
-    verified. If FILE is -, the backup is written to standard output and verified on restore.
+    URL is the health endpoint of a running node. DIR, or --dir, is the data directory of a store
+    that is closed, open with shared=True, or served by `dengine serve`. FILE appears only after the
+    backup has been synced to disk and verified. If FILE is -, the backup is written to standard
+    output and verified on restore.
     """
+    if directory is not None:
+        if file is not None:
+            raise click.UsageError("--dir cannot be combined with DIR or URL.")
+        source, file = directory, source
+    if file is None:
+        raise click.UsageError("Missing argument 'FILE'.")
     require_source(source)
     if file == "-":
         to_output(source, timeout)
@@ -174,12 +187,24 @@ def from_directory(directory: str, new: str) -> None:
 @contextmanager
 def snapshot_of(directory: str) -> Iterator[str]:
     """Take a snapshot and yield its path, keeping the directory open meanwhile."""
+    if is_shared(directory):
+        with attached(directory) as shared:
+            yield shared.snapshot()
+        return
     with open_store(directory) as (data_dir, store):
         saving = SnapshotRequest(store.driver)
         while not saving.done():
             store.driver.run()
             time.sleep(SNAPSHOT_POLL_S)
         yield data_dir.newest_snapshot(store.driver)
+
+
+def is_shared(directory: str) -> bool:
+    """Return whether a node is listening on the directory's socket, also in another container."""
+    with (socket.socket(socket.AF_UNIX) as probe,
+          address_of(os.path.join(directory, SOCKET_FILE)) as address):
+        probe.setblocking(False)
+        return probe.connect_ex(address) in (0, errno.EAGAIN)
 
 
 @contextmanager
@@ -192,12 +217,8 @@ def open_store(directory: str) -> Iterator[tuple[Directory, LocalStore]]:
     if running := lock_holder(directory):
         raise errors.LockedError(f"{directory} is open in process {running}; use the node's health "
                                  "port instead, or close the Store (for a backup, call its "
-                                 "snapshot())")
-    if why := diagnose_path(directory):
-        raise errors.StorageError(f"{directory} {why}")
-    if not os.path.lexists(os.path.join(directory, "meta")):
-        raise errors.StorageError(f"{directory} is not a data directory; specify the directory "
-                                  "that contains `meta` and `log`")
+                                 "snapshot(), or open it with shared=True)")
+    require_data_directory(directory)
     with writable(directory) as data_dir:
         setup = setup_of(configuration.single(directory), from_directory=True)
         driver = data_dir.open_driver(setup)

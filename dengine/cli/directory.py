@@ -22,7 +22,7 @@ from dengine._node.datadir import Directory, has_node
 from dengine._system.dirlock import ancestors
 from dengine.cli.output import print_error
 from dengine.cli.progress import Bar
-from dengine.errors import LockedError
+from dengine.errors import LockedError, StorageError
 
 SUBDIRECTORIES = ("log", "snapshot")
 UNREADABLE = 3  # exit status of the read-only commands
@@ -51,6 +51,15 @@ def diagnose_path(directory: str) -> str:
     inside = sorted(entry.path for entry in os.scandir(directory)
                     if entry.is_dir() and is_node(entry.path))
     return f"is not a data directory; specify one of: {', '.join(inside)}" if inside else ""
+
+
+def require_data_directory(directory: str) -> None:
+    """Raise StorageError unless a node has been started in the directory."""
+    if why := diagnose_path(directory):
+        raise StorageError(f"{directory} {why}")
+    if not os.path.lexists(os.path.join(directory, "meta")):
+        raise StorageError(f"{directory} is not a data directory; specify the directory that "
+                           "contains `meta` and `log`")
 
 
 def is_node(directory: str) -> bool:

@@ -12,6 +12,7 @@ from dengine import errors
 from dengine._model.arguments import CONSISTENCIES
 from dengine._system import stdio
 from dengine.cli.arguments import SECONDS, TextCommand, bytes_of
+from dengine.cli.attach import with_directory
 from dengine.cli.output import print_error, standard_output
 from dengine.client import Client, Consistency
 
@@ -21,14 +22,14 @@ ENDPOINTS = "http://127.0.0.1:8081,http://127.0.0.1:8082,http://127.0.0.1:8083"
 
 
 def client_options(waits: str) -> Callable[[F], F]:
-    """Return a decorator that adds --endpoint and --timeout, with `waits` as the timeout's help."""
+    """Return a decorator that adds --endpoint, --dir and --timeout, whose help is `waits`."""
     endpoint = click.option(
         "--endpoint", envvar="DENGINE_ENDPOINT", default=ENDPOINTS, show_envvar=True,
         show_default="ports 8081, 8082, 8083 of 127.0.0.1", metavar="URL[,URL...]",
         help="HTTP endpoints of the nodes. If one fails, the next is tried.")
     timeout = click.option("--timeout", default=6.0, show_default=True, metavar="SECONDS",
                            type=SECONDS, help=waits)
-    return lambda command: endpoint(timeout(command))
+    return lambda command: endpoint(with_directory(timeout(command)))
 
 
 connection = client_options("Total timeout, including retries. Keep it above the nodes' request "

@@ -5,9 +5,10 @@ import json
 import sys
 import time
 import urllib.error
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
+from functools import partial
 from http.client import HTTPException
 from typing import Any
 
@@ -18,9 +19,11 @@ from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
+from dengine import errors
 from dengine.cli import admin
 from dengine.cli.admin import failure_reason
 from dengine.cli.arguments import Seconds
+from dengine.cli.attach import attached, directory_option
 from dengine.cli.output import console
 from dengine.client._connection import RAFT
 
@@ -34,11 +37,13 @@ EVENTS = 10  # number of recent events shown, across all nodes
 
 @click.command()
 @admin.health_options(2.0, "Time to wait for each node.")
+@directory_option
 @click.option("--json", "as_json", is_flag=True, help="Print the full status of each node as JSON.")
 @click.option("--watch", is_flag=True, help="Refresh until interrupted, and show recent events.")
 @click.option("--interval", default=1.0, show_default=True, metavar="SECONDS",
               type=Seconds(0.05), help="Refresh interval for --watch.")
-def status(health: str, timeout: float, as_json: bool, watch: bool, interval: float) -> None:
+def status(health: str, timeout: float, directory: str | None, as_json: bool, watch: bool,
+           interval: float) -> None:
     """Show the status of each node.
 
     Prints each node's role, term, commit index, lag and health, and any peers it cannot reach. Lag
@@ -47,10 +52,14 @@ def status(health: str, timeout: float, as_json: bool, watch: bool, interval: fl
     """
     urls = [url.strip().rstrip("/") for url in health.split(",") if url.strip()]
     admin.refuse_password(health)
+    take: Callable[[], list[dict[str, Any]]] = partial(sample, urls, timeout)
+    if directory is not None:
+        store = click.get_current_context().with_resource(attached(directory, "health"))
+        take = partial(sample_directory, directory, store, timeout)
     if watch:
-        follow(samples(urls, timeout, interval), as_json)
+        follow(samples(take, interval), as_json)
         return
-    nodes = sample(urls, timeout)
+    nodes = take()
     if as_json:
         click.echo(json.dumps(nodes, indent=2))
     else:
@@ -58,9 +67,10 @@ def status(health: str, timeout: float, as_json: bool, watch: bool, interval: fl
     click.get_current_context().exit(0 if any("term" in n for n in nodes) else 3)
 
 
-def samples(urls: list[str], timeout: float, interval: float) -> Iterator[list[dict[str, Any]]]:
+def samples(take: Callable[[], list[dict[str, Any]]],
+            interval: float) -> Iterator[list[dict[str, Any]]]:
     while True:
-        yield sample(urls, timeout)
+        yield take()
         time.sleep(interval)
 
 
@@ -184,6 +194,15 @@ def sample(urls: list[str], timeout: float) -> list[dict[str, Any]]:
     return nodes
 
 
+def sample_directory(directory: str, store: Any, timeout: float) -> list[dict[str, Any]]:
+    """Query the node of an attached store."""
+    try:
+        node = store._call("overview", timeout=timeout)
+    except errors.UnavailableError as error:
+        return [{"url": directory, "health": f"down: {error}"}]
+    return [described(directory, node) | {"lag": node["commit"] - node["applied"]}]
+
+
 def query(url: str, timeout: float) -> dict[str, Any]:
     """Return a node's status plus `health`: ready, recovering, disk full, not ready or down."""
     where = admin.url_of(url)
@@ -196,6 +215,10 @@ def query(url: str, timeout: float) -> dict[str, Any]:
                 node["denied"] = str(error)
     except (OSError, ValueError, HTTPException, HttpError) as e:
         return {"url": url, "health": f"down: {why_down(e)}"}
+    return described(url, node)
+
+
+def described(url: str, node: dict[str, Any]) -> dict[str, Any]:
     words = ("recovering", "disk_full", "ready")
     state = next((word for word in words if node.get(word)), "not ready")
     return {"url": url, "node": node.get("node_id"), "health": state.replace("_", " "), "level": 1,

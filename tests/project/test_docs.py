@@ -26,8 +26,8 @@ from tests.support.cluster import ROOT, eventually, free_ports, request
 DOCS = ROOT / "docs"
 README = ROOT / "README.md"
 RUNNABLE = [README, *(DOCS / f"{name}.md" for name in (
-    "frameworks", "http", "leases", "locks", "machines", "proxies", "pytest", "python", "ranges",
-    "transactions", "tutorial", "watches"))]
+    "frameworks", "http", "leases", "locks", "machines", "processes", "proxies", "pytest",
+    "python", "ranges", "transactions", "tutorial", "watches"))]
 PAGES = sorted([*ROOT.glob("*.md"), *DOCS.rglob("*.md")])
 HTTP_PORTS, HEALTH_PORTS = (8081, 8082, 8083), (10001, 10002, 10003)
 PORTS = (*HTTP_PORTS, *HEALTH_PORTS, 9081, 9082, 9083, 8080, 8090)

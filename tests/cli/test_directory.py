@@ -1,0 +1,86 @@
+"""Commands that work on a data directory with --dir."""
+import json
+import os
+import signal
+import subprocess
+import sys
+
+import pytest
+
+import dengine as library
+from dengine._fsck.scan import lock_holder
+from tests.cli.invoke import dengine
+from tests.support.cluster import Cluster
+
+
+@pytest.fixture
+def closed(tmp_path):
+    path = tmp_path / ("a, long name " * 10).strip()
+    with library.open(path) as store:
+        store.update(a="1", b="2")
+    return path
+
+
+@pytest.fixture(params=["closed", "shared", "served"])
+def directory(request, closed, tmp_path, monkeypatch):
+    monkeypatch.setattr(os, "environ", dict(os.environ))    # the command exports the token's file
+    if request.param == "closed":
+        yield closed
+    elif request.param == "shared":
+        with library.open(closed, shared=True):
+            yield closed
+    else:
+        with Cluster(tmp_path, 1, settings={"access.required": True}) as cluster:
+            with library.open(cluster.nodes[1].data, shared=True) as store:
+                store.update(a="1", b="2")
+            yield cluster.nodes[1].data
+    assert not lock_holder(str(closed))
+
+
+def test_commands_on_a_directory(directory, tmp_path):
+    assert dengine("put", "c", "3", "--dir", directory).stdout == "2\n"
+    assert dengine("get", "c", "--dir", directory).stdout == "3"
+    assert dengine("delete", "b", "--dir", directory).exit_code == 0
+    assert dengine("list", "--dir", directory).stdout == "a\t1\nc\t3\n"
+    assert dengine("watch", "--since", 1, "--limit", 2, "--dir", directory).stdout == (
+        "2\tput\tc\t3\n3\tdelete\tb\n")
+    [node] = json.loads(dengine("status", "--json", "--dir", directory).stdout)
+    assert (node["health"], node["keys"], node["revision"]) == ("ready", 2, 3)
+    assert "leader" in dengine("status", "--dir", directory).stdout
+    assert "2 keys, revision 3" in dengine("backup", "--dir", directory, tmp_path / "f").stdout
+    assert dengine("restore", tmp_path / "f", tmp_path / "new").exit_code == 0
+    with library.open(tmp_path / "new") as store:
+        assert dict(store) == {b"a": b"1", b"c": b"3"}
+
+
+def test_watch_restarts_a_killed_helper(closed):
+    command = [sys.executable, "-m", "dengine", "watch", "--since", "0", "--limit", "2", "--dir",
+               closed]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as watch:
+        assert watch.stdout.readline() == b"1\tput\ta\t1\n"
+        os.kill(lock_holder(str(closed)), signal.SIGKILL)
+        with library.open(closed, shared=True) as store:
+            store["c"] = "3"
+            assert watch.stdout.read() == b"1\tput\tb\t2\n2\tput\tc\t3\n"
+            assert watch.wait(60) == 0
+
+
+def test_directory_is_never_created(tmp_path):
+    for path, problem in (tmp_path / "typo", "no such directory"), (tmp_path, "not a data dir"):
+        done = dengine("put", "k", "v", "--dir", path)
+        assert (done.exit_code, problem in done.stderr) == (1, True)
+    assert not [*tmp_path.iterdir()]
+
+
+def test_unshared_store_is_refused_with_advice(closed):
+    with library.open(closed):
+        done = dengine("get", "a", "--dir", closed)
+    assert (done.exit_code, "shared=True" in done.stderr) == (1, True)
+
+
+@pytest.mark.parametrize("words", [("get", "a", "--endpoint", "127.0.0.1:1"),
+                                   ("status", "--health", "127.0.0.1:1"),
+                                   ("backup", "source", "file")])
+def test_directory_excludes_an_address(closed, words):
+    done = dengine(*words, "--dir", closed)
+    assert (done.exit_code, "--dir cannot be combined" in done.stderr) == (2, True)
