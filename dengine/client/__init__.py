@@ -2,10 +2,12 @@
 
     _sync.py, _async.py     Client and AsyncClient; _base.py has what they share
     _commands/              builds each request and decodes its result
+    _short_path.py          the common case: one attempt on an open connection
     _retry.py               retries and failover
     _response.py            maps error responses to exceptions
     _endpoint.py            URLs, DNS and connection pools
     _connection.py          non-blocking HTTP; _tls.py and _auth.py add TLS and credentials
+    _wait.py                waits for sockets
 """
 from dengine._model.types import Consistency, Page
 from dengine._recipes.interfaces import Watch

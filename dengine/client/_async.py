@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import select
 import time
 from collections.abc import Awaitable, Callable, Collection, Generator, Mapping, Sequence
 from functools import partial
@@ -29,7 +28,9 @@ from dengine.client._commands.machines import RemoteMachine
 from dengine.client._commands.ranges import Pair, Rows, bounds
 from dengine.client._commands.watch import WatchState
 from dengine.client._connection import ResponseStream
-from dengine.client._retry import MAX_TIMEOUT_S
+from dengine.client._retry import MAX_TIMEOUT_S, Steps, decode
+from dengine.client._short_path import FirstAttempt
+from dengine.client._wait import is_readable, wait
 from dengine.errors import Error, OverloadedError
 
 if TYPE_CHECKING:
@@ -46,9 +47,9 @@ M = TypeVar("M", bound="Machine")
 class AsyncClient(BaseClient):
     """An asyncio HTTP client for a cluster, for the tasks of one event loop at a time.
 
-    It has the methods and arguments of `Client`. At most `max_calls` calls run concurrently; others
-    wait, which counts towards their timeout. Cancelling a call aborts its connection, but a write
-    may still be applied.
+    It has the methods and arguments of `Client`, and likewise a pickle of it contains the token. At
+    most `max_calls` calls run concurrently; others wait, which counts towards their timeout.
+    Cancelling a call aborts its connection, but a write may still be applied.
     """
 
     def __init__(self, endpoints: str | Sequence[str], timeout: float = 6.0, *,
@@ -60,10 +61,15 @@ class AsyncClient(BaseClient):
         self._max_calls = max_calls
         self._renewers: dict[asyncio.AbstractEventLoop, AsyncRenewer] = {}
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._polls: set[select.epoll] = set()  # of the calls in flight
         self._known_limits, self._limits_expire = DEFAULTS, 0.0
         # Last, because this registers the client with the fork handler.
         super().__init__(endpoints, timeout, silence, token, ca, certificate)
+
+    def __getstate__(self) -> dict[str, Any]:
+        return super().__getstate__() | {"max_calls": self._max_calls}
+
+    def __setstate__(self, arguments: dict[str, Any]) -> None:
+        AsyncClient.__init__(self, **arguments)
 
     # ------------------------------------------------------------------------------------- keys
     async def put(self, key: Bytes, value: Bytes, *, if_revision: int | None = None,
@@ -269,10 +275,6 @@ class AsyncClient(BaseClient):
         await self.close()
 
     def _after_fork(self) -> None:
-        """Close the inherited epoll descriptors, which the parent's loop still watches."""
-        for poll in self._polls:
-            poll.close()
-        self._polls = set()
         self._loop = None
         super()._after_fork()
 
@@ -311,22 +313,30 @@ class AsyncClient(BaseClient):
         return time.monotonic() - started
 
     async def _drive(self, request: Request[T], timeout: float) -> T:
-        """Run the retry loop of one request, waiting in the event loop between its steps."""
-        poll = select.epoll()  # lets the loop watch all of the request's sockets as one
-        self._polls.add(poll)
-        steps = self._steps(request, timeout, poll)
+        first = FirstAttempt()
         try:
-            seconds = next(steps)
-            while True:
-                await _readable(poll.fileno(), seconds)
-                seconds = steps.send(poll.poll(0))
-        except StopIteration as done:
-            result: T = done.value
-            return result
-        finally:
-            steps.close()
-            self._polls.discard(poll)
-            poll.close()
+            if ((delay := self._send(first, request, timeout)) and await _readable(first.fd, delay)
+                    and (response := first.receive(request.write))):
+                self._latency.record(time.monotonic() - first.started)
+                return decode(request, response)
+            return await _run(self._steps(first, request, timeout))
+        except BaseException:
+            first.abort()
+            raise
+
+
+async def _run(steps: Steps[T]) -> T:
+    """Run the retry loop of one request, waiting in the event loop between its steps."""
+    try:
+        readers, writers, seconds = next(steps)
+        while True:
+            await _wait(readers, writers, seconds)
+            readers, writers, seconds = steps.send(wait(readers, writers, 0.0))
+    except StopIteration as done:
+        result: T = done.value
+        return result
+    finally:
+        steps.close()
 
 
 class _Reader:
@@ -424,22 +434,27 @@ class AsyncClientWatch(BaseClientWatch, AsyncWatch):
 
 async def _readable(fd: int, seconds: float) -> bool:
     """Wait up to `seconds` for `fd` to become readable, and return whether it did."""
+    # A timer that is already due fires before the loop polls.
+    return await _wait((fd,), (), seconds) or is_readable(fd)
+
+
+async def _wait(readers: Collection[int], writers: Collection[int], seconds: float) -> bool:
+    """Wait up to `seconds` for any of the descriptors, and return whether one became ready."""
     loop = asyncio.get_running_loop()
-    readable = loop.create_future()
-    timer = loop.call_later(min(seconds, MAX_TIMER_S), _set_result, readable, False)
-    loop.add_reader(fd, _set_result, readable, True)
+    ready: asyncio.Future[bool] = loop.create_future()
+    timer = loop.call_later(min(seconds, MAX_TIMER_S), _set_result, ready, False)
     try:
-        ready: bool = await readable
-        return ready or _is_readable(fd)  # a timer that is already due fires before the loop polls
+        for fd in readers:
+            loop.add_reader(fd, _set_result, ready, True)
+        for fd in writers:
+            loop.add_writer(fd, _set_result, ready, True)
+        return await ready
     finally:
         timer.cancel()
-        loop.remove_reader(fd)
-
-
-def _is_readable(fd: int) -> bool:
-    poll = select.poll()
-    poll.register(fd, select.POLLIN)
-    return bool(poll.poll(0))
+        for fd in writers:
+            loop.remove_writer(fd)
+        for fd in readers:
+            loop.remove_reader(fd)
 
 
 def _set_result(waiting: asyncio.Future[bool], what: bool) -> None:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import os
-import select
 import time
 import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from dengine import errors
@@ -24,8 +24,9 @@ from dengine.client._commands import kv, leases, ranges
 from dengine.client._commands.kv import Request
 from dengine.client._commands.watch import WatchState
 from dengine.client._connection import ResponseStream
-from dengine.client._endpoint import Endpoint
+from dengine.client._endpoint import Endpoint, split_endpoints
 from dengine.client._retry import Latency, RetryLoop, Steps
+from dengine.client._short_path import FirstAttempt
 
 if TYPE_CHECKING:
     from dengine._core.base.interfaces import Event
@@ -44,8 +45,8 @@ class BaseClient(ABC):
                  certificate: File | tuple[File, File] | None = None) -> None:
         urls = [endpoints] if isinstance(endpoints, str) else endpoints
         credentials = load_credentials(token, ca, certificate)
-        self._endpoints = [Endpoint(url, credentials) for text in urls for url in text.split(",")
-                           if url.strip()]
+        self._endpoints = [Endpoint(url, credentials) for text in urls
+                           for url in split_endpoints(text)]
         if not self._endpoints:
             raise errors.ConfigError("endpoints: none given; pass at least one URL")
         if not isinstance(timeout, (int, float)) or timeout != timeout:
@@ -56,6 +57,15 @@ class BaseClient(ABC):
         self._timeout, self._silence = timeout, silence
         self._latency = Latency()
         _clients.add(self)
+
+    def __getstate__(self) -> dict[str, Any]:
+        """Return the constructor's arguments, independent of the directory and the environment."""
+        token, *files = self._endpoints[0].credentials
+        token_file, ca, certificate, key = (file and os.path.abspath(file) for file in files)
+        return {"endpoints": [endpoint.url for endpoint in self._endpoints],
+                "timeout": self._timeout, "silence": self._silence,
+                "token": Path(token_file) if token_file else token, "ca": ca,
+                "certificate": (certificate, key)}
 
     @abstractmethod
     def _request(self, request: Request[Any], timeout: float | None) -> Any:
@@ -70,9 +80,15 @@ class BaseClient(ABC):
         """Return the timeout of one call."""
         return self._timeout if timeout is None else check_timeout(timeout)
 
-    def _steps(self, request: Request[T], timeout: float,
-               poll: select.poll | select.epoll) -> Steps[T]:
-        return _tracing.steps(RetryLoop(self._endpoints, timeout, self._latency, request, poll))
+    def _send(self, first: FirstAttempt, request: Request[Any], timeout: float) -> float:
+        """Try the short path. Return how long to wait for its response, or 0 to use `_steps`."""
+        if (timeout > 0 and not request.streamed and not _tracing.is_active()
+                and first.send(self._endpoints, request)):
+            return self._latency.hedge_delay(timeout, len(self._endpoints))
+        return 0.0
+
+    def _steps(self, first: FirstAttempt, request: Request[T], timeout: float) -> Steps[T]:
+        return _tracing.steps(RetryLoop(self._endpoints, timeout, self._latency, request, first))
 
     async def _read_entry(self, key: bytes, timeout: float | None) -> KeyValue | None:
         found = await resolve(self._request(kv.entry(key, None), timeout))

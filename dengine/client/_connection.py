@@ -6,7 +6,6 @@ and whether the connection can be reused. Responses are parsed by httptools.
 from __future__ import annotations
 
 import os
-import select
 import socket
 import time
 from collections.abc import Callable
@@ -22,6 +21,7 @@ if TYPE_CHECKING:
     from dengine.client._tls import TlsSocket
 
 CHUNK_BYTES = 1 << 16  # bytes per read
+MAX_SOCKET_PATH = 103  # bytes that the address of a Unix socket holds on every system
 MAX_IDLE_S = 10.0  # maximum idle time before reuse; nodes close connections after 15 s
 # The kernel stops retransmitting unacknowledged data after this time, even if the socket was closed
 # or this process is paused.
@@ -31,6 +31,8 @@ RAFT = b"not a dengine peer"  # a node's reply to HTTP on its Raft port
 # The exceptions that decoding a malformed response can raise.
 MALFORMED = (ValueError, TypeError, LookupError, AttributeError, ArithmeticError, RecursionError,
              StopIteration, AssertionError)
+
+SocketAddress = tuple[Any, ...] | str  # an IP address and port, or the path of a Unix socket
 
 
 class TransportError(Exception):
@@ -76,10 +78,11 @@ class Connection:
     request: bytes
     attempts: Attempts
     parser: httptools.HttpResponseParser
+    unparsed = b""  # received before the request was handed to this object
 
     sock: socket.socket | TlsSocket
 
-    def __init__(self, family: int, address: tuple[Any, ...], idle: list[Connection],
+    def __init__(self, family: int, address: SocketAddress, idle: list[Connection],
                  secure: Callable[[socket.socket], TlsSocket] | None = None) -> None:
         """Start connecting, or raise TransportError. `idle` is its pool, and `secure` adds TLS."""
         self.idle = idle
@@ -87,33 +90,23 @@ class Connection:
         self.used = time.monotonic()
         try:
             stdio.hold()
-            sock = self.sock = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+            sock = self.sock = socket.socket(family, socket.SOCK_STREAM)
         except OSError as error:  # no IPv6 here, or too many open files
             raise TransportError(error.strerror or str(error)) from None
+        self.fd = sock.fileno()
         try:
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            with suppress(OSError):  # not every kernel has it
-                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKNOWLEDGED_MS)
+            sock.setblocking(False)
             if secure is not None:
                 self.sock = secure(sock)
-            sock.connect(address)
-        except BlockingIOError:
-            pass
-        except OSError as error:
-            self.sock.close()
-            raise TransportError(error.strerror or str(error)) from None
-
-    def is_expired(self) -> bool:
-        """Return whether it has been idle for so long that the server may close it."""
-        return time.monotonic() - self.used > MAX_IDLE_S
-
-    def is_usable(self) -> bool:
-        """Return whether it can be reused: not expired, and not closed by the server."""
-        if self.is_expired():
-            return False
-        waiting = select.poll()
-        waiting.register(self.sock, select.POLLIN)
-        return not waiting.poll(0)
+            if isinstance(address, str):
+                connect_unix(sock, address)
+            else:
+                connect_tcp(sock, address)
+        except BaseException as error:
+            sock.close()
+            if isinstance(error, OSError):
+                raise TransportError(reason(error)) from None
+            raise
 
     def start(self, request: bytes, attempts: Attempts, *, streamed: bool = False) -> None:
         """Begin a request. If `streamed`, a successful response is returned after its headers."""
@@ -124,6 +117,13 @@ class Connection:
         self.headers: dict[bytes, str] = {}
         self.body: list[bytes] = []
         self.has_headers = self.complete = self.keep_alive = False
+
+    def resume(self, started: float, sent: int, received: bytes) -> None:
+        """After `start`, account for what has been sent and received directly on the socket."""
+        self.started = self.last_activity = started
+        self.sent, self.unparsed = sent, received
+        if sent:
+            self.attempts.begin(started)
 
     @property
     def fully_sent(self) -> bool:
@@ -200,7 +200,7 @@ class Connection:
     def read(self, broken: OSError | None) -> bool:
         """Read and parse one chunk. Return False if nothing is available."""
         try:
-            data = self.sock.recv(CHUNK_BYTES)
+            data, self.unparsed = self.unparsed or self.sock.recv(CHUNK_BYTES), b""
         except BlockingIOError:
             if broken is not None:
                 raise self.transport_error(broken.strerror) from None
@@ -245,16 +245,6 @@ class Connection:
             self.headers.clear()
 
     # ------------------------------------------------------------------------------------ cleanup
-    def release(self, idle: list[Connection]) -> None:
-        """Return it to the pool, unless it is not reusable or the pool was closed meanwhile."""
-        keep_alive = self.idle is idle and self.fully_sent and self.keep_alive
-        self.clear()
-        if keep_alive:
-            self.used = time.monotonic()
-            idle.append(self)
-        else:
-            self.sock.close()
-
     def abort(self) -> None:
         """Reset the connection, so that the kernel discards whatever it has not delivered."""
         if self.process == os.getpid():  # after a fork, the parent still uses the socket
@@ -268,6 +258,29 @@ class Connection:
         self.request = b""
         self.body = []
         self.__dict__.pop("parser", None)
+
+
+def connect_tcp(sock: socket.socket, address: tuple[Any, ...]) -> None:
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    with suppress(OSError, AttributeError):  # not every system has it
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKNOWLEDGED_MS)
+    with suppress(BlockingIOError):  # in progress
+        sock.connect(address)
+
+
+def connect_unix(sock: socket.socket, path: str) -> None:
+    """Connect at once or raise OSError. On Linux, the directory's path may have any length."""
+    try:
+        if len(os.fsencode(path)) <= MAX_SOCKET_PATH or not hasattr(os, "O_PATH"):
+            sock.connect(path)
+            return
+        directory = os.open(os.path.dirname(path), os.O_PATH | os.O_DIRECTORY)
+        try:
+            sock.connect(f"/proc/self/fd/{directory}/{os.path.basename(path)}")
+        finally:
+            os.close(directory)
+    except BlockingIOError:  # unlike with TCP, the kernel does not keep trying
+        raise OSError("too many connections are waiting to be accepted") from None
 
 
 class Pool(Protocol):
@@ -317,13 +330,10 @@ class ResponseStream:
 
 
 class Lookup:
-    """Resolves a host name in a thread, so that a slow DNS server cannot outlast a timeout.
-
-    `fileno` becomes readable, for all waiters, when the lookup is done.
-    """
+    """Resolves a host name in a thread, so that a slow DNS server cannot outlast a timeout."""
 
     found: list[tuple[int, tuple[Any, ...]]] | str = "the host name was not resolved"
-    done = -1
+    done = notify = -1  # the ends of a socket pair
 
     def __init__(self, host: str, port: int) -> None:
         """Start the lookup, or raise TransportError."""
@@ -331,24 +341,37 @@ class Lookup:
 
         self.host, self.port = host, port
         try:
-            self.done = os.eventfd(0, os.EFD_CLOEXEC)
+            stdio.hold()
+            self.done, self.notify = (end.detach() for end in socket.socketpair())
             threading.Thread(target=self.resolve, name="dengine-name", daemon=True).start()
         except (OSError, RuntimeError) as error:  # too many files or threads
             raise TransportError(f"cannot start resolving {host}: {reason(error)}") from None
 
     def __del__(self) -> None:
         if self.done >= 0:
-            os.close(self.done)
+            socket.close(self.done)
+            socket.close(self.notify)
 
-    def fileno(self) -> int:
-        return self.done
+    def subscribe(self) -> int:
+        """Return a new descriptor that is readable once the lookup is done, or raise TransportError.
+
+        Each waiter needs its own, because an event loop has one callback per descriptor.
+        """
+        try:
+            return socket.dup(self.done)
+        except OSError as error:
+            raise TransportError(f"cannot resolve {self.host}: {reason(error)}") from None
 
     def resolve(self) -> None:
         try:
             self.found = addresses_of(self.host, self.port)
         except (OSError, UnicodeError) as error:
             self.found = f"cannot resolve {self.host}: {reason(error)}"
-        os.eventfd_write(self.done, 1)
+        notify = socket.socket(fileno=self.notify)
+        try:
+            notify.shutdown(socket.SHUT_WR)
+        finally:
+            notify.detach()
 
 
 def addresses_of(host: str, port: int, flags: int = 0) -> list[tuple[int, tuple[Any, ...]]]:

@@ -1,29 +1,43 @@
 """Endpoints: URL parsing, the addresses that a host resolves to, and a pool for each address."""
 from __future__ import annotations
 
+import os
+import re
 import socket
 from collections.abc import Callable
 from contextlib import suppress
+from time import monotonic
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from dengine import errors
 from dengine.client._auth import Credentials
-from dengine.client._connection import Connection, Lookup, TransportError, addresses_of
+from dengine.client._connection import (
+    MAX_IDLE_S,
+    Connection,
+    Lookup,
+    SocketAddress,
+    TransportError,
+    addresses_of,
+)
+from dengine.client._wait import is_readable
 
 if TYPE_CHECKING:
     from dengine.client._tls import TlsSocket
 
 PORTS = {"http": 80, "https": 443}
+UNIX = r"(?i:unix):(?![0-9]+/*\s*(?:,|$))"  # unix:8081 is a host and a port
+# One endpoint of a list. In the path of a socket, a comma separates only before another scheme.
+LISTED = rf"\s*{UNIX}(?:[^,]|,(?!\s*(?:(?i:unix:|https?://)|,|$)))*|[^,]+"
 
 
 class Address:
-    """One IP address of an endpoint, with its connection pool."""
+    """One IP address or Unix socket of an endpoint, with its connection pool."""
 
     failed = 0.0  # time.monotonic() of its last failure; 0 after a success
     busy: set[Connection]
 
-    def __init__(self, endpoint: Endpoint, family: int, address: tuple[Any, ...]) -> None:
+    def __init__(self, endpoint: Endpoint, family: int, address: SocketAddress) -> None:
         self.endpoint = endpoint
         self.family, self.address = family, address
         self.url = f"{endpoint.url} ({address[0]})" if endpoint.is_name else endpoint.url
@@ -32,25 +46,53 @@ class Address:
 
     def connection(self) -> Connection:
         """Return an idle or a new connection and mark it as busy. Raises TransportError."""
-        with suppress(IndexError):  # other threads pop from the pool too
-            while True:
-                pooled = self.idle.pop()
-                if pooled.is_usable():
-                    break
-                pooled.sock.close()
-            self.busy.add(pooled)
-            return pooled
-        created = Connection(self.family, self.address, self.idle, self.endpoint.secure)
-        self.busy.add(created)
-        return created
+        connection = self.reuse()
+        if connection is None:
+            connection = Connection(self.family, self.address, self.idle, self.endpoint.secure)
+            self.busy.add(connection)
+        return connection
+
+    def reuse(self) -> Connection | None:
+        """Mark as busy and return an idle connection that the server has not closed, if any."""
+        while True:
+            try:
+                connection = self.idle.pop()
+            except IndexError:  # other threads pop from the pool too
+                return None
+            try:
+                self.busy.add(connection)
+                if monotonic() - connection.used <= MAX_IDLE_S and not is_readable(connection.fd):
+                    return connection
+            except BaseException:  # with gevent, even this check can be interrupted
+                self.abort(connection)
+                raise
+            self.busy.discard(connection)
+            connection.sock.close()
 
     def release(self, connection: Connection) -> None:
+        """End a request, and keep its connection if that is reusable."""
+        reusable = connection.fully_sent and connection.keep_alive
+        connection.clear()
+        if reusable:
+            self.keep(connection)
+        else:
+            self.busy.discard(connection)
+            connection.sock.close()
+
+    def keep(self, connection: Connection) -> None:
         """Return a connection to the pool. Reuse is LIFO, so surplus connections expire."""
         self.busy.discard(connection)
-        connection.release(self.idle)
-        with suppress(IndexError):
-            while self.idle[0].is_expired():
-                self.idle.pop(0).sock.close()
+        idle = self.idle
+        if connection.idle is not idle:  # the pool was closed meanwhile
+            connection.sock.close()
+            return
+        now = connection.used = monotonic()
+        idle.append(connection)
+        try:
+            while now - idle[0].used > MAX_IDLE_S:
+                idle.pop(0).sock.close()
+        except IndexError:
+            pass
 
     def abort(self, connection: Connection) -> None:
         self.busy.discard(connection)
@@ -71,7 +113,7 @@ class Address:
 
 
 class Endpoint:
-    """A host and port, as configured."""
+    """A host and port or a Unix socket, as configured."""
 
     failed = 0.0  # time of its last failed lookup; used while it has no address
 
@@ -79,16 +121,21 @@ class Endpoint:
 
     def __init__(self, url: str, credentials: Credentials | None = None) -> None:
         """Raise ConfigError for an invalid URL."""
-        scheme, self.host, self.port = parts_of(url)
         self.credentials = credentials or Credentials()
-        name = f"[{self.host}]" if ":" in self.host else self.host
-        self.name = f"{name}:{self.port}"
-        self.url = f"{scheme}://{self.name}"
-        if scheme == "https":
-            self.secure = self.credentials.secure(self.host)
         self.addresses: list[Address] = []
         self.lookup: Lookup | None = None
         self.is_name = self.outdated = False  # the latter: it needs a DNS lookup
+        if re.match(UNIX, url.strip()):
+            self.host, self.port, self.name = socket_path_of(url), 0, "localhost"
+            self.url = f"unix:{self.host}"
+            self.addresses = [Address(self, socket.AF_UNIX, self.host)]
+            return
+        scheme, self.host, self.port = parts_of(url)
+        name = f"[{self.host}]" if ":" in self.host else self.host
+        self.name = f"{name}:{self.port}"  # for the Host header
+        self.url = f"{scheme}://{self.name}"
+        if scheme == "https":
+            self.secure = self.credentials.secure(self.host)
         try:
             self.set_addresses(addresses_of(self.host, self.port, socket.AI_NUMERICHOST))
         except (socket.gaierror, UnicodeError):
@@ -125,6 +172,28 @@ class Endpoint:
         self.lookup = None  # its thread exists only in the parent
         for address in self.addresses:
             address.after_fork()
+
+
+def split_endpoints(text: str) -> list[str]:
+    """Return the endpoints of a comma-separated list."""
+    return [url for url in re.findall(LISTED, text) if url.strip()]
+
+
+def socket_path_of(text: str) -> str:
+    """Return the absolute path in unix:PATH or unix:///PATH. Raises ConfigError."""
+    url = text.strip()
+    path = url[len("unix:"):]
+    if not hasattr(socket, "AF_UNIX"):
+        raise errors.ConfigError(f"endpoint {url!r}: this system has no Unix sockets; use "
+                                 "http://HOST:PORT")
+    if not os.path.basename(path) or "\0" in path or re.match("//[^/]", path):
+        raise errors.ConfigError(f"endpoint {url!r}: is not the path of a socket; use "
+                                 "unix:/ABSOLUTE/PATH or unix:RELATIVE/PATH")
+    try:
+        return path.removeprefix("//") if os.path.isabs(path) else os.path.join(os.getcwd(), path)
+    except OSError as error:
+        raise errors.ConfigError(f"endpoint {url!r}: cannot find the current directory: "
+                                 f"{error.strerror}; use an absolute path") from None
 
 
 def parts_of(text: str, what: str = "endpoint") -> tuple[str, str, int]:

@@ -7,13 +7,14 @@
 - All attempts of a write carry the same Idempotency-Key, so it is applied at most once. Nodes
   remember the key for 55 s, and no retry is sent later than RETRY_WINDOW_S after the first attempt.
 
-The loop never blocks. It is a generator that a thread or an asyncio task drives.
+The loop never blocks. It is a generator that a thread or an asyncio task drives. Most requests
+do not need it: see _short_path.py.
 """
 from __future__ import annotations
 
-import select
+import socket
 import time
-from collections.abc import Generator, Sequence
+from collections.abc import Collection, Generator, Sequence
 from typing import Generic, TypeVar
 
 from dengine import errors
@@ -31,6 +32,7 @@ from dengine.client._connection import (
 )
 from dengine.client._endpoint import Address, Endpoint
 from dengine.client._response import HTTP_PORT, error_of, parse_error
+from dengine.client._short_path import FirstAttempt
 
 RETRY_WINDOW_S = 10.0
 # A node that is silent for this long may be down, so another is tried in parallel. Short enough for
@@ -43,8 +45,8 @@ MAX_TIMEOUT_S = 1e9  # an infinite timeout is capped to this
 UNLIMITED_RETRY_S = 30.0  # with an infinite timeout, no new attempt starts after this
 
 T = TypeVar("T")
-Events = Sequence[tuple[int, int]]  # ready descriptors, as returned by poll
-Steps = Generator[float, Events, T]  # yields the seconds to wait, receives the ready descriptors
+Wait = tuple[Collection[int], Collection[int], float]  # descriptors to read and to write; seconds
+Steps = Generator[Wait, Collection[int], T]  # receives the descriptors that are ready
 
 
 class Latency:
@@ -55,19 +57,25 @@ class Latency:
     def record(self, seconds: float) -> None:
         self.seconds += (seconds - self.seconds) / 8
 
+    def hedge_delay(self, timeout: float, endpoints: int) -> float:
+        """Return how long to wait for a silent node before trying another in parallel."""
+        return max(min(HEDGE_DELAY_S, timeout / (endpoints + 1)),
+                   min(HEDGE_LATENCY_FACTOR * self.seconds, timeout / 3))
+
 
 class RetryLoop(Generic[T]):
     """Sends one request to the nodes until it gets a final response or times out.
 
-    Its connections are registered with `poll`, on which the driver waits between steps.
+    If `first` has a connection, the loop continues that attempt.
     """
 
     def __init__(self, endpoints: Sequence[Endpoint], timeout: float, latency: Latency,
-                 request: Request[T], poll: select.poll | select.epoll) -> None:
+                 request: Request[T], first: FirstAttempt) -> None:
         self.endpoints, self.timeout, self.latency = endpoints, timeout, latency
-        self.request, self.write, self.poll = request, request.write, poll
+        self.request, self.write, self.first = request, request.write, first
         self.attempts = Attempts(RETRY_WINDOW_S if self.write else None)
-        self.next_at = time.monotonic()  # when the next attempt may start
+        # When the next attempt may start.
+        self.next_at = time.monotonic() if first.connection is None else first.started
         self.deadline = self.next_at + min(timeout, MAX_TIMEOUT_S)
         self.last_attempt_at = (self.deadline if timeout < MAX_TIMEOUT_S
                                 else self.next_at + UNLIMITED_RETRY_S)
@@ -87,24 +95,29 @@ class RetryLoop(Generic[T]):
     def steps(self) -> Steps[T]:
         """Run the loop and return the decoded result. Closing the generator aborts the request."""
         try:
-            while (now := time.monotonic()) < self.deadline:
+            response = self.adopt(self.first)
+            while response is None and (now := time.monotonic()) < self.deadline:
                 more = self.can_attempt(now)
-                response = None
                 if more and now >= self.next_at:
                     response = self.start_attempt(now)
                 elif more or self.in_flight or self.lookups:
                     until = min(self.next_at, self.deadline) if more else self.deadline
-                    response = self.on_ready((yield until - now))
+                    writers = [fd for fd, (_, connection) in self.in_flight.items()
+                               if connection.waits_to_send]
+                    response = self.on_ready(
+                        (yield [*self.in_flight, *self.lookups], writers, until - now))
                 else:
                     break
-                if response is not None:
-                    return self.result(response)
-            raise self.failure()
+            if response is None:
+                raise self.failure()
         except errors.RequestError as error:
             raise self.request.explain(error) from None
         finally:
             for address, connection in self.in_flight.values():
                 address.abort(connection)
+            for fd in self.lookups:
+                socket.close(fd)
+        return decode(self.request, response)
 
     def can_attempt(self, now: float) -> bool:
         """Return whether another attempt may start, now or after a backoff.
@@ -122,6 +135,18 @@ class RetryLoop(Generic[T]):
             self.unknown or self.deadline - now > self.rejection_s)
 
     # ----------------------------------------------------------------------------------- attempts
+    def adopt(self, first: FirstAttempt) -> Response | None:
+        """Take over the attempt that the short path has started, if any."""
+        connection = first.connection
+        if connection is None:
+            return None
+        connection.start(first.data, self.attempts)
+        connection.resume(first.started, first.sent, first.received)
+        self.in_flight[first.fd], first.connection = (first.address, connection), None
+        self.pending = self.next_round()
+        self.next_at += self.hedge_delay()
+        return self.advance(first.fd)
+
     def start_attempt(self, now: float) -> Response | None:
         """Start an attempt on the next address, or the lookup of the next host name."""
         if not self.pending:
@@ -135,20 +160,17 @@ class RetryLoop(Generic[T]):
         try:
             if isinstance(target, Endpoint):
                 lookup = target.start_lookup()
-                self.lookups[lookup.fileno()] = target, lookup
-                self.poll.register(lookup, select.POLLIN)
+                self.lookups[lookup.subscribe()] = target, lookup
                 return None
             connection = target.connection()
         except TransportError as lost:
             self.record_failure(target, str(lost))
             return None
-        fd = connection.sock.fileno()
-        self.in_flight[fd] = target, connection
-        self.poll.register(fd, select.POLLIN | select.POLLOUT)
+        self.in_flight[connection.fd] = target, connection
         endpoint = target.endpoint
         connection.start(self.request.encode(endpoint.name, endpoint.credentials.header),
                          self.attempts, streamed=self.request.streamed)
-        return self.advance(fd)
+        return self.advance(connection.fd)
 
     def next_round(self) -> list[Address | Endpoint]:
         """Return the targets of a new round, healthy ones first, in the configured order.
@@ -165,9 +187,7 @@ class RetryLoop(Generic[T]):
         return [each for _, each in sorted(found, key=lambda pair: pair[0]) if each not in skip]
 
     def hedge_delay(self) -> float:
-        """Return how long to wait for a silent node before trying another in parallel."""
-        return max(min(HEDGE_DELAY_S, self.timeout / (len(self.endpoints) + 1)),
-                   min(HEDGE_LATENCY_FACTOR * self.latency.seconds, self.timeout / 3))
+        return self.latency.hedge_delay(self.timeout, len(self.endpoints))
 
     def record_failure(self, target: Address | Endpoint, reason: str, after: float = 0.0) -> None:
         """Record a failed attempt and schedule the next. `after` is the node's Retry-After."""
@@ -185,8 +205,8 @@ class RetryLoop(Generic[T]):
             self.backoff = min(2 * self.backoff, MAX_BACKOFF_S)
 
     # ---------------------------------------------------------------------------------- responses
-    def on_ready(self, ready: Events) -> Response | None:
-        for fd, _ in ready:
+    def on_ready(self, ready: Collection[int]) -> Response | None:
+        for fd in ready:
             if fd in self.lookups:
                 self.on_resolved(fd)
             elif fd in self.in_flight and (response := self.advance(fd)) is not None:
@@ -195,7 +215,7 @@ class RetryLoop(Generic[T]):
 
     def on_resolved(self, fd: int) -> None:
         endpoint, lookup = self.lookups.pop(fd)
-        self.poll.unregister(fd)
+        socket.close(fd)
         try:
             endpoint.finish_lookup(lookup)
         except TransportError as lost:
@@ -209,11 +229,11 @@ class RetryLoop(Generic[T]):
     def advance(self, fd: int) -> Response | None:
         """Make progress on one connection, and return its response if that is final."""
         address, connection = self.in_flight[fd]
-        sent, waited = connection.sent, connection.waits_to_send
+        sent = connection.sent
         try:
             response = connection.advance()
         except (TransportError, WrongPort) as error:
-            self.close(fd)
+            del self.in_flight[fd]
             address.abort(connection)
             if isinstance(error, WrongPort):
                 self.reject(errors.RequestError(f"{address.url} is the Raft port of a node: "
@@ -226,29 +246,13 @@ class RetryLoop(Generic[T]):
         if response is None:
             if connection.sent > sent:
                 self.next_at = max(self.next_at, connection.last_activity + self.hedge_delay())
-            if connection.waits_to_send != waited:
-                self.poll.modify(fd, select.POLLIN | (0 if waited else select.POLLOUT))
             return None
-        self.close(fd)
+        del self.in_flight[fd]
         if connection.is_streaming:
             response = response._replace(stream=ResponseStream(address, connection))
         else:
             address.release(connection)
         return self.on_response(address, connection, response)
-
-    def close(self, fd: int) -> None:
-        del self.in_flight[fd]
-        self.poll.unregister(fd)
-
-    def result(self, response: Response) -> T:
-        try:
-            return self.request.result(response)
-        except errors.Error:
-            raise
-        except MALFORMED as error:
-            row = OUTCOMES["OUTCOME_UNKNOWN" if self.write else "NO_LEADER"]
-            raise error_of(row, row.message(
-                "the response is malformed", "check the proxies in front of the nodes")) from error
 
     def on_response(self, address: Address, connection: Connection,
                     response: Response) -> Response | None:
@@ -308,6 +312,20 @@ class RetryLoop(Generic[T]):
         reasons = reasons or f"timeout = {self.timeout} expired before the first attempt"
         effect = f"{outcome.data.value}: " if outcome.data.value else ""
         return error_of(outcome, f"{effect}{reasons}; {advice}")
+
+
+def decode(request: Request[T], response: Response) -> T:
+    """Return the result in a successful response."""
+    try:
+        return request.result(response)
+    except errors.RequestError as error:
+        raise request.explain(error) from None
+    except errors.Error:
+        raise
+    except MALFORMED as error:
+        row = OUTCOMES["OUTCOME_UNKNOWN" if request.write else "NO_LEADER"]
+        raise error_of(row, row.message(
+            "the response is malformed", "check the proxies in front of the nodes")) from error
 
 
 def is_generic(spec: OutcomeSpec) -> bool:

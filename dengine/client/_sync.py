@@ -2,10 +2,10 @@
 # ruff: noqa: ASYNC109 - the coroutines here block; see _recipes/blocking.py
 from __future__ import annotations
 
-import select
 import threading
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
+from time import monotonic
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from dengine._model import compat
@@ -28,12 +28,14 @@ from dengine.client._commands.machines import RemoteMachine
 from dengine.client._commands.ranges import Pair, Rows, bounds
 from dengine.client._commands.watch import WatchState
 from dengine.client._connection import ResponseStream
+from dengine.client._retry import Steps, decode
+from dengine.client._short_path import FirstAttempt
+from dengine.client._wait import is_readable, wait
 
 if TYPE_CHECKING:
     from dengine._core.base.interfaces import Entry, Event
     from dengine._machines.base import Machine
 
-MAX_POLL_MS = 1e6  # longest single wait
 T = TypeVar("T")
 M = TypeVar("M", bound="Machine")
 
@@ -42,16 +44,20 @@ M = TypeVar("M", bound="Machine")
 class Client(BaseClient):
     """A blocking HTTP client for a cluster. Thread-safe, and usable after a fork.
 
-    `endpoints` are the HTTP URLs of the nodes, or of proxies in front of them. Requests fail over
-    between them and are retried until `timeout` seconds have passed; a retried write is applied at
-    most once. The default is longer than the nodes' own deadline of 5 s, so that a node can still
-    report whether a write was proposed. Most methods accept a `timeout` that overrides it. A watch
-    switches to another node after `silence` seconds without data.
+    `endpoints` are the HTTP URLs of the nodes or of proxies in front of them, or Unix sockets as
+    `unix:PATH`. Requests fail over between them and are retried until `timeout` seconds have
+    passed; a retried write is applied at most once. The default is longer than the nodes' own
+    deadline of 5 s, so that a node can still report whether a write was proposed. Most methods
+    accept a `timeout` that overrides it. A watch switches to another node after `silence` seconds
+    without data.
 
     `token` is an access token from `dengine token new`, or a Path to a file that contains one. For
     https, `ca` is the file of the CA that signed the nodes' certificates, and `certificate` is the
     client's certificate file or a (certificate, key) pair. They default to `$DENGINE_ACCESS_TOKEN`
     or `$DENGINE_TOKEN_FILE`, `$DENGINE_CA`, and `$DENGINE_CERTIFICATE` with `$DENGINE_KEY`.
+
+    A client can be pickled. The pickle holds its settings and no connections. It contains the
+    token, unless that comes from a file, so keep it secret.
 
     Raises ConfigError for invalid arguments. Connections are opened on demand and pooled.
     """
@@ -61,6 +67,9 @@ class Client(BaseClient):
                  certificate: File | tuple[File, File] | None = None) -> None:
         self._renewer = Renewer()
         super().__init__(endpoints, timeout, silence, token, ca, certificate)
+
+    def __setstate__(self, arguments: dict[str, Any]) -> None:
+        Client.__init__(self, **arguments)
 
     # ------------------------------------------------------------------------------------- keys
     def put(self, key: Bytes, value: Bytes, *, if_revision: int | None = None,
@@ -76,8 +85,9 @@ class Client(BaseClient):
 
         On a timeout, raises NotProposedError if nothing was changed, else OutcomeUnknownError.
         """
-        revision = compat.merge_conditions(if_revision, if_match, if_none_match)
-        return self._request(kv.put(key, value, revision, ttl, lease, fence), timeout)
+        if if_match is not None or if_none_match:
+            if_revision = compat.merge_conditions(if_revision, if_match, if_none_match)
+        return self._request(kv.put(key, value, if_revision, ttl, lease, fence), timeout)
 
     @overload
     def get(self, key: Bytes, default: None = None, *, consistency: Consistency | None = None,
@@ -104,8 +114,9 @@ class Client(BaseClient):
     def delete(self, key: Bytes, *, if_revision: int | None = None, fence: Any = None,
                timeout: float | None = None, if_match: int | None = None) -> bool:
         """Delete a key and return whether it existed. Conditions and errors are as in `put`."""
-        revision = compat.merge_conditions(if_revision, if_match, False)
-        return self._request(kv.delete(key, revision, fence), timeout)
+        if if_match is not None:
+            if_revision = compat.merge_conditions(if_revision, if_match, False)
+        return self._request(kv.delete(key, if_revision, fence), timeout)
 
     # ------------------------------------------------------------------------------ transactions
     def add(self, key: Bytes, n: int = 1, *, ttl: float | None = None,
@@ -313,23 +324,30 @@ class Client(BaseClient):
         self.close()
 
     def _request(self, request: Request[T], timeout: float | None) -> T:
-        """Run the retry loop of one request, blocking in poll between its steps."""
-        poll = select.poll()
-        steps = self._steps(request, self._seconds(timeout), poll)
+        seconds = self._seconds(timeout)
+        first = FirstAttempt()
         try:
-            seconds = next(steps)
-            while True:
-                seconds = steps.send(_wait(poll, seconds))
-        except StopIteration as done:
-            result: T = done.value
-            return result
-        finally:
-            steps.close()
+            if ((delay := self._send(first, request, seconds)) and is_readable(first.fd, delay)
+                    and (response := first.receive(request.write))):
+                self._latency.record(monotonic() - first.started)
+                return decode(request, response)
+            return _run(self._steps(first, request, seconds))
+        except BaseException:
+            first.abort()
+            raise
 
 
-def _wait(poll: select.poll, seconds: float) -> list[tuple[int, int]]:
-    """Poll for up to `seconds`. A negative time is clamped, or poll would block forever."""
-    return poll.poll(min(max(0.0, seconds) * 1000, MAX_POLL_MS))
+def _run(steps: Steps[T]) -> T:
+    """Run the retry loop of one request, blocking between its steps."""
+    try:
+        step = next(steps)
+        while True:
+            step = steps.send(wait(*step))
+    except StopIteration as done:
+        result: T = done.value
+        return result
+    finally:
+        steps.close()
 
 
 class _Reader:
@@ -353,9 +371,7 @@ class Items(RangeIterator[T]):
 
     def __next__(self) -> T:
         while not self._rows.ready():
-            poll = select.poll()
-            poll.register(self._rows, select.POLLIN)
-            if not _wait(poll, self._timeout):
+            if not is_readable(self._rows.fileno(), self._timeout):
                 raise self._rows.fail(f"no response for {self._timeout:g} s")
         return next(self._rows)
 
@@ -383,15 +399,13 @@ class ClientWatch(BaseClientWatch, Watch):
 
     def _listen(self, seconds: float) -> bool:
         state = self._state
-        poll = select.poll()
         if state.stream is None and state.pause_s() > 0:
-            _wait(poll, min(seconds, state.pause_s()))
+            wait((), (), min(seconds, state.pause_s()))
             return seconds > 0
         if state.stream is None:
             state.begin(self._request(state.request()))
             return True
-        poll.register(state.stream, select.POLLIN)
-        if _wait(poll, min(seconds, state.silent_s())):
+        if is_readable(state.stream.fileno(), min(seconds, state.silent_s())):
             state.read()
         elif state.silent_s() <= 0:
             state.disconnect()

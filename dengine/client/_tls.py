@@ -31,7 +31,7 @@ class TlsSocket:
         self.pending = b""  # ciphertext that the socket has not accepted yet
         self.pending_bytes = 0  # the number of plaintext bytes that it represents
 
-    def send(self, data: memoryview) -> int:
+    def send(self, data: bytes | memoryview) -> int:
         """Send data. Bytes count as sent only once the socket has all of their ciphertext."""
         if not self.connected:
             self.handshake()

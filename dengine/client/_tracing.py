@@ -1,10 +1,12 @@
 """OpenTelemetry spans for client requests, following its semantic conventions for HTTP.
 
-Tracing is active only if the program has imported opentelemetry. Otherwise it costs a dict lookup.
+Unless the program has imported opentelemetry, this costs a dict lookup.
 """
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable
+from functools import cache
 from typing import TYPE_CHECKING, TypeVar
 
 from dengine._model.names import route_of
@@ -16,9 +18,25 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
+def is_active() -> bool:
+    """Return whether there is a tracer provider, or a context to propagate.
+
+    The import alone says little, since many libraries import opentelemetry if it is installed.
+    """
+    return "opentelemetry.trace" in sys.modules and _probe()()
+
+
+@cache
+def _probe() -> Callable[[], bool]:
+    from opentelemetry import context, trace
+
+    unset = trace.ProxyTracerProvider, trace.NoOpTracerProvider
+    return lambda: type(trace.get_tracer_provider()) not in unset or bool(context.get_current())
+
+
 def steps(loop: RetryLoop[T]) -> Steps[T]:
     """Return the steps of a request, inside a span that is propagated to the node if tracing."""
-    return _traced(loop) if "opentelemetry.trace" in sys.modules else loop.steps()
+    return _traced(loop) if is_active() else loop.steps()
 
 
 def _traced(loop: RetryLoop[T]) -> Steps[T]:
@@ -41,7 +59,9 @@ def _traced(loop: RetryLoop[T]) -> Steps[T]:
     finally:
         if loop.responded is not None:
             endpoint, status = loop.responded
-            span.set_attributes({
-                "http.response.status_code": status, "url.full": endpoint.url + request.path,
-                "server.address": endpoint.host, "server.port": endpoint.port})
+            origin = endpoint.url if endpoint.port else f"http://{endpoint.name}"
+            span.set_attributes({"http.response.status_code": status,
+                                 "url.full": origin + request.path, "server.address": endpoint.host})
+            if endpoint.port:  # a Unix socket has none
+                span.set_attribute("server.port", endpoint.port)
         span.end()

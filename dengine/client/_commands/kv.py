@@ -24,6 +24,8 @@ if TYPE_CHECKING:
     from dengine._core.base.interfaces import Entry
 
 T = TypeVar("T")
+ESCAPES = [quote(bytes([byte]), safe="") for byte in range(256)]  # faster than quote on each key
+WRITTEN = b'{"revision":'  # how a node's response to a put begins
 
 
 class Condition(NamedTuple):
@@ -95,21 +97,25 @@ def entry(key: Bytes, consistency: Consistency | None) -> Request[Entry | None]:
 
 def _read(key: Bytes, consistency: Consistency | None,
           result: Callable[[Response], T]) -> Request[T]:
-    check_consistency(consistency)
-    path = _path(key) + (f"?consistency={quote(consistency)}" if consistency else "")
+    if consistency:
+        check_consistency(consistency)
+    path = f"{_path(key)}?consistency={consistency}" if consistency else _path(key)
     return Request("GET", path, "Accept: application/octet-stream\r\n", b"", result)
 
 
 # ------------------------------------------------------------------------------------- writes
 def put(key: Bytes, value: Bytes, if_revision: int | None, ttl: float | None = None,
         lease: Any = None, fence: Any = None) -> Request[int]:
+    if if_revision is None and ttl is None and lease is None and fence is None:
+        body = value if type(value) is bytes else as_bytes(value)
+        return Request("PUT", _path(key), f"Content-Length: {len(body)}\r\n{idempotency_header()}",
+                       body, _revision)
     params = _fenced(fence)
     if ttl is not None:
         params["ttl"] = ttl
     if lease is not None:
         params["lease"] = getattr(lease, "id", lease)
-    return _write("PUT", key, as_bytes(value), if_revision,
-                  lambda response: int(_json(response)["revision"]), params)
+    return _write("PUT", key, as_bytes(value), if_revision, _revision, params)
 
 
 def delete(key: Bytes, if_revision: int | None, fence: Any = None) -> Request[bool]:
@@ -142,9 +148,18 @@ def _write(method: str, key: Bytes, body: bytes | None, if_revision: int | None,
     return Request(method, path, headers, body or b"", result, condition, fence)
 
 
+def _revision(response: Response) -> int:
+    body = response.body
+    digits = body[len(WRITTEN):-1]
+    if digits.isdigit() and body == WRITTEN + digits + b"}":
+        return int(digits)
+    return int(_json(response)["revision"])
+
+
 def _json(response: Response) -> Any:
     return json.loads(response.body)
 
 
 def _path(key: Bytes) -> str:
-    return "/kv/" + quote(check_key(key), safe="")
+    name = key if type(key) is bytes and key else check_key(key)
+    return "/kv/" + name.decode("latin-1").translate(ESCAPES)

@@ -1,0 +1,89 @@
+"""The common case of a request: one send and one receive on an open connection to a healthy node.
+
+This module never retries and never interprets an error. On anything but a node's complete,
+successful response, `RetryLoop.adopt` continues the attempt as if it had started it.
+"""
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from time import monotonic
+from typing import Any
+
+from dengine.client._commands.kv import Request
+from dengine.client._connection import CHUNK_BYTES, Connection, Response
+from dengine.client._endpoint import Address, Endpoint
+
+# The head of a result exactly as a node writes it, which implies keep-alive and no content coding.
+RESULT_HEAD = re.compile(
+    rb"HTTP/1\.1 (?:200 OK|(404) Not Found)\r\nDate: [^\r]*+\r\n"
+    rb"(?:Cache-Control: no-store\r\n)?+(?:Vary: Accept\r\n)?+"
+    rb'(?:ETag: ("[0-9]++")\r\n)?+Dengine-Revision: ([0-9]++)\r\n'
+    rb"Content-Type: ([ -~]*+)\r\nContent-Length: ([0-9]{1,9}+)\r\n\r\n")
+
+
+class FirstAttempt:
+    """The first attempt of a request. It owns `connection` until that is None."""
+
+    __slots__ = ("address", "connection", "data", "fd", "received", "sent", "started")
+
+    address: Address
+    data: bytes  # the encoded request
+    fd: int
+    started: float  # in time.monotonic()
+
+    def __init__(self) -> None:
+        self.connection: Connection | None = None
+        self.sent = 0  # bytes of `data`
+        self.received = b""  # not parsed yet
+
+    def send(self, endpoints: Sequence[Endpoint], request: Request[Any]) -> bool:
+        """Send the request if a connection is open. Return whether all of it went out."""
+        for endpoint in endpoints:
+            for address in endpoint.addresses:
+                if not address.failed:
+                    break
+            else:
+                continue
+            break
+        else:
+            return False
+        self.address = address
+        data = self.data = request.encode(endpoint.name, endpoint.credentials.header)
+        connection = self.connection = address.reuse()
+        if connection is None:
+            return False
+        self.fd = connection.fd
+        self.started = monotonic()
+        try:
+            self.sent = connection.sock.send(data)
+        except OSError:  # the retry loop will get the same error
+            return False
+        return self.sent == len(data)
+
+    def receive(self, write: bool) -> Response | None:
+        """Read once. If that yields a whole result, release the connection and return it."""
+        connection = self.connection
+        assert connection is not None
+        try:
+            data = self.received = connection.sock.recv(CHUNK_BYTES)
+        except OSError:  # the retry loop will find the connection closed
+            return None
+        head = RESULT_HEAD.match(data)
+        if head is None:
+            return None
+        missing, tag, revision, kind, length = head.groups()
+        body = data[head.end():]
+        if len(body) != int(length) or (missing and write):
+            return None
+        headers = {b"dengine-revision": revision.decode(), b"content-type": kind.decode()}
+        if tag:
+            headers[b"etag"] = tag.decode()
+        self.connection = None
+        self.address.keep(connection)
+        return Response(404 if missing else 200, headers, body)
+
+    def abort(self) -> None:
+        connection, self.connection = self.connection, None
+        if connection is not None:
+            self.address.abort(connection)

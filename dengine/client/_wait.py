@@ -1,0 +1,37 @@
+"""Blocks a thread until sockets are ready.
+
+It uses poll, because select fails on descriptors above 1023, and select where there is no poll.
+Both are looked up on every call, since gevent may replace them at any time.
+"""
+from __future__ import annotations
+
+import select
+from collections.abc import Collection
+
+MAX_WAIT_S = 1e3  # longest single wait
+HAS_POLL = hasattr(select, "poll")
+
+
+def is_readable(fd: int, seconds: float = 0.0) -> bool:
+    """Wait up to `seconds` for data, EOF or an error on `fd`, and return whether there is any."""
+    if not HAS_POLL or not 0.0 <= seconds <= MAX_WAIT_S:
+        return bool(wait((fd,), (), seconds))
+    poll = select.poll()
+    poll.register(fd, select.POLLIN)
+    return bool(poll.poll(seconds * 1000))
+
+
+def wait(readers: Collection[int], writers: Collection[int], seconds: float) -> list[int]:
+    """Wait up to `seconds`, and return the ready descriptors. `writers` are among `readers`."""
+    seconds = min(max(0.0, seconds), MAX_WAIT_S)  # a negative time would block forever
+    if HAS_POLL:
+        poll = select.poll()
+        for fd in readers:
+            poll.register(fd, select.POLLIN | (select.POLLOUT if fd in writers else 0))
+        return [fd for fd, _ in poll.poll(seconds * 1000)]
+    if not readers:  # an error for select on Windows
+        import threading
+
+        threading.Event().wait(seconds)
+        return []
+    return list({fd for ready in select.select(readers, writers, writers, seconds) for fd in ready})
