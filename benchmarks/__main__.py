@@ -1,7 +1,7 @@
 """Runs the benchmarks against the installed peers and prints a summary.
 
     python -m benchmarks quick      one short round of each, about a minute (make bench-quick)
-    python -m benchmarks all        about three minutes (make bench)
+    python -m benchmarks all        about four minutes (make bench)
     python -m benchmarks peers      more and longer rounds, for publishing (make bench-peers)
 
 The results are saved as build/bench/MODE.json, or MODE-NAMES.json with --only. The exit status is 1
@@ -33,6 +33,7 @@ PROGRAMS = {
     "memory": ("--rounds 1", "--rounds 1"),
     "embedded": ("--rounds 1 --seconds 0.5", "--rounds 3 --seconds 1.5"),
     "store": ("--rounds 1 --seconds 0.1", "--rounds 3 --seconds 0.3"),
+    "processes": ("--rounds 1 --seconds 0.1 --keys 1000 --store-mb 50", "--rounds 3 --seconds 0.4"),
 }
 # These have no peer and no goal, and run only if --only names them.
 DIAGNOSTICS = {

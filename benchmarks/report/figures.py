@@ -13,6 +13,8 @@ Unit = Literal["s", "/s", "B"]          # more is better only for "/s"
 SERVERS = "Servers, fsync"
 ENGINE = "Embedded cluster, no fsync"
 STORE = "Embedded store"
+PROCESSES = "Several processes, no fsync"
+LIMIT = "limit"                         # in place of a peer, for a goal that is a fixed amount
 
 
 @dataclass(frozen=True)
@@ -55,6 +57,16 @@ FIGURES = [
     Figure(STORE, "put, fsync", "store put, fsync", "/s", "lmdb", 2),
     Figure(STORE, "put, fsync", "store put, fsync", "/s", "SQLite", chart="Embedded puts, fsync"),
     Figure(STORE, "put, fsync, 100 threads", "store put, fsync, 100 threads", "/s", "lmdb", 25),
+    Figure(PROCESSES, "shared get", "shared get", "/s", "lmdb", 1.5),
+    Figure(PROCESSES, "shared, 5% puts", "shared, 5% puts", "/s", "diskcache", 5),
+    Figure(PROCESSES, "shared put", "shared put", "/s", "redis-py", 2),
+    Figure(PROCESSES, "shared put", "shared put", "/s", "diskcache", 2),
+    *(Figure(PROCESSES, name, name, "/s", "redis-py", goal) for name, goal in (
+        ("Client get, 1 process", 1), ("Client put, 1 process", 1),
+        ("Client get, 4 processes", 1.2), ("Client put, 4 processes", 1.2),
+        ("AsyncClient get, 100 tasks", 1.5), ("AsyncClient put, 100 tasks", 1.5))),
+    Figure(PROCESSES, "attach to a shared store", "shared attach", "s", LIMIT),
+    Figure(PROCESSES, "memory after reading it all", "shared memory", "B", LIMIT),
 ]
 
 

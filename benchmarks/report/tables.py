@@ -1,9 +1,10 @@
 """Renders a run as the terminal summary and as Markdown."""
 
+from collections.abc import Iterable
 from itertools import groupby
 from statistics import median
 
-from benchmarks.report.figures import Row, Run, amount, number
+from benchmarks.report.figures import LIMIT, PROCESSES, Row, Run, amount, number
 
 NOISY = 0.1             # above this share of background load, a run should be repeated
 HEAD = ["dengine", "peer", "ratio (range)", "goal"]
@@ -25,7 +26,7 @@ def setup(run: Run) -> list[str]:
     def versions(*names: str) -> str:
         return ", ".join(f"{name} {run.versions[name]}" for name in dict.fromkeys(names))
 
-    peers = versions(*(row.figure.peer for row in run.rows()))
+    peers = versions(*(row.figure.peer for row in run.rows() if row.figure.peer != LIMIT))
     return [f"{run.machine}, {versions('Python', 'dengine')}", *([peers] if peers else [])]
 
 
@@ -34,13 +35,22 @@ def noise_warning(run: Run) -> list[str]:
     return [warning] if run.noise > NOISY else []
 
 
-def summary(run: Run) -> list[str]:
-    """Return the lines that end a run, which fit on one screen."""
+def goals(rows: Iterable[Row]) -> list[str]:
+    """Return a line for each group and each row."""
     lines: list[str] = []
-    for group, rows in groupby(run.rows(), lambda row: row.figure.group):
+    for group, members in groupby(rows, lambda row: row.figure.group):
         lines.append(LINE.format(group, *([""] * len(HEAD) if lines else HEAD)).rstrip())
-        lines += [LINE.format(f"  {label}", *values) for label, *values in map(cells, rows)]
-    return [*lines, *setup(run), *noise_warning(run)]
+        lines += [LINE.format(f"  {label}", *values) for label, *values in map(cells, members)]
+    return lines
+
+
+def summary(run: Run) -> list[str]:
+    """Return the lines that end a run, which fit on one screen.
+
+    The rows of `processes` would not fit. It runs last, and prints them itself.
+    """
+    rows = [row for row in run.rows() if row.figure.group != PROCESSES]
+    return [*goals(rows), *setup(run), *noise_warning(run)]
 
 
 def markdown(run: Run) -> str:

@@ -1,13 +1,16 @@
-"""Runs one Redis server on loopback with an append-only file."""
+"""Runs one Redis server on loopback with an append-only file, and opens redis-py clients."""
 
 import shutil
 import socket
 import subprocess
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
+from typing import Any
 
 from benchmarks.harness.load import HOST, Connection
+from benchmarks.harness.pool import AsyncCalls
+from benchmarks.rivals.stores import Loops, method_loops
 from tests.support.cluster import eventually, free_ports
 
 WAIT_S = 20.0
@@ -37,7 +40,7 @@ def version() -> str | None:
 
 
 @contextmanager
-def running(directory: Path) -> Iterator[tuple[int, int]]:
+def running(directory: Path, *arguments: str) -> Iterator[tuple[int, int]]:
     """Yield the server's port and process ID."""
     port = free_ports(1)[0]
 
@@ -46,9 +49,26 @@ def running(directory: Path) -> Iterator[tuple[int, int]]:
             return probe.connect_ex((HOST, port)) == 0
 
     with subprocess.Popen(["redis-server", "--bind", HOST, "--port", str(port), "--dir", directory,
-                           "--appendonly", "yes"], stdout=subprocess.DEVNULL) as process:
+                           "--appendonly", "yes", "--appendfsync", "everysec", "--save", "",
+                           *arguments], stdout=subprocess.DEVNULL) as process:
         try:
             eventually("Redis starts", is_listening, WAIT_S)
             yield port, process.pid
         finally:
             process.kill()
+
+
+@contextmanager
+def open_client(value: bytes, **address: Any) -> Iterator[Loops]:
+    import redis
+
+    with redis.Redis(**address) as client:
+        yield method_loops(client.set, client.get, value)
+
+
+@asynccontextmanager
+async def open_async_client(value: bytes, **address: Any) -> AsyncIterator[AsyncCalls]:
+    import redis.asyncio
+
+    async with redis.asyncio.Redis(**address) as client:
+        yield {"get": client.get, "put": lambda key: client.set(key, value)}

@@ -32,6 +32,20 @@ def mapping_loops(mapping: Any, value: bytes) -> Loops:
     return Loops(put, get)
 
 
+def method_loops(put_one: Callable[[bytes, bytes], object], get_one: Callable[[bytes], object],
+                 value: bytes) -> Loops:
+    def put(keys: Sequence[bytes]) -> None:
+        for key in keys:
+            put_one(key, value)
+
+    def get(keys: Sequence[bytes]) -> None:
+        for key in keys:
+            if get_one(key) is None:
+                raise KeyError(key)
+
+    return Loops(put, get)
+
+
 @contextmanager
 def open_lmdb(path: Path, fsync: bool, value: bytes, writemap: bool = True) -> Iterator[Loops]:
     import lmdb

@@ -7,7 +7,7 @@
     _response.py            maps error responses to exceptions
     _endpoint.py            URLs, DNS and connection pools
     _connection.py          non-blocking HTTP; _tls.py and _auth.py add TLS and credentials
-    _wait.py                waits for sockets
+    _wait.py                how a thread waits for sockets; _async_wait.py, how a task does
 """
 from dengine._model.types import Consistency, Page
 from dengine._recipes.interfaces import Watch

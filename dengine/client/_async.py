@@ -19,6 +19,7 @@ from dengine._recipes.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWat
 from dengine._recipes.locks import RETRY_DELAY_S, QueuePosition, fenced
 from dengine._recipes.mirrors import IDLE_CHECK_S, AsyncMirror
 from dengine._recipes.transact import AsyncTransaction, KeyValue
+from dengine.client._async_wait import Responses, readable, ready
 from dengine.client._auth import File
 from dengine.client._base import BaseClient, BaseClientWatch
 from dengine.client._commands import kv, leases, ranges, txn
@@ -30,14 +31,13 @@ from dengine.client._commands.watch import WatchState
 from dengine.client._connection import ResponseStream
 from dengine.client._retry import MAX_TIMEOUT_S, Steps, decode
 from dengine.client._short_path import FirstAttempt
-from dengine.client._wait import is_readable, wait
+from dengine.client._wait import wait
 from dengine.errors import Error, OverloadedError
 
 if TYPE_CHECKING:
     from dengine._core.base.interfaces import Entry, Event
     from dengine._machines.base import Machine
 
-MAX_TIMER_S = 1e6  # longest single wait
 LIMITS_CACHE_S = 60.0  # how long the nodes' size limits are cached
 T = TypeVar("T")
 M = TypeVar("M", bound="Machine")
@@ -61,6 +61,7 @@ class AsyncClient(BaseClient):
         self._max_calls = max_calls
         self._renewers: dict[asyncio.AbstractEventLoop, AsyncRenewer] = {}
         self._loop: asyncio.AbstractEventLoop | None = None
+        self._responses: Responses | None = None
         self._known_limits, self._limits_expire = DEFAULTS, 0.0
         # Last, because this registers the client with the fork handler.
         super().__init__(endpoints, timeout, silence, token, ca, certificate)
@@ -275,7 +276,9 @@ class AsyncClient(BaseClient):
         await self.close()
 
     def _after_fork(self) -> None:
-        self._loop = None
+        if self._responses is not None:
+            self._responses.close_selector()
+        self._loop = self._responses = None
         super()._after_fork()
 
     # ------------------------------------------------------------------------------------- waiting
@@ -313,10 +316,12 @@ class AsyncClient(BaseClient):
         return time.monotonic() - started
 
     async def _drive(self, request: Request[T], timeout: float) -> T:
-        first = FirstAttempt()
+        first, responses = FirstAttempt(), self._responses
+        if responses is None or responses.loop is not asyncio.get_running_loop():
+            responses = self._responses = Responses(asyncio.get_running_loop())
         try:
-            if ((delay := self._send(first, request, timeout)) and await _readable(first.fd, delay)
-                    and (response := first.receive(request.write))):
+            if (first.send(self._endpoints, request, timeout) and await responses.wait(first.fd)
+                    and (response := first.receive(request))):
                 self._latency.record(time.monotonic() - first.started)
                 return decode(request, response)
             return await _run(self._steps(first, request, timeout))
@@ -330,7 +335,7 @@ async def _run(steps: Steps[T]) -> T:
     try:
         readers, writers, seconds = next(steps)
         while True:
-            await _wait(readers, writers, seconds)
+            await ready(readers, writers, seconds)
             readers, writers, seconds = steps.send(wait(readers, writers, 0.0))
     except StopIteration as done:
         result: T = done.value
@@ -363,7 +368,7 @@ class AsyncItems(AsyncRangeIterator[T]):
         if self._rows is None:
             self._rows = await self._request()
         while not self._rows.ready():
-            if not await _readable(self._rows.fileno(), self._timeout):
+            if not await readable(self._rows.fileno(), self._timeout):
                 raise self._rows.fail(f"no response for {self._timeout:g} s")
         for item in self._rows:
             return item
@@ -410,7 +415,7 @@ class AsyncClientWatch(BaseClientWatch, AsyncWatch):
             return seconds > 0
         if state.stream is None:
             state.begin(await self._request(state.request()))
-        elif await _readable(state.stream.fileno(), max(0.0, min(seconds, state.silent_s()))):
+        elif await readable(state.stream.fileno(), max(0.0, min(seconds, state.silent_s()))):
             state.read()
         elif state.silent_s() <= 0:
             state.disconnect()
@@ -430,33 +435,3 @@ class AsyncClientWatch(BaseClientWatch, AsyncWatch):
             while not self._state.has_started():  # so that no later change is missed
                 await self._listen()
         return self
-
-
-async def _readable(fd: int, seconds: float) -> bool:
-    """Wait up to `seconds` for `fd` to become readable, and return whether it did."""
-    # A timer that is already due fires before the loop polls.
-    return await _wait((fd,), (), seconds) or is_readable(fd)
-
-
-async def _wait(readers: Collection[int], writers: Collection[int], seconds: float) -> bool:
-    """Wait up to `seconds` for any of the descriptors, and return whether one became ready."""
-    loop = asyncio.get_running_loop()
-    ready: asyncio.Future[bool] = loop.create_future()
-    timer = loop.call_later(min(seconds, MAX_TIMER_S), _set_result, ready, False)
-    try:
-        for fd in readers:
-            loop.add_reader(fd, _set_result, ready, True)
-        for fd in writers:
-            loop.add_writer(fd, _set_result, ready, True)
-        return await ready
-    finally:
-        timer.cancel()
-        for fd in writers:
-            loop.remove_writer(fd)
-        for fd in readers:
-            loop.remove_reader(fd)
-
-
-def _set_result(waiting: asyncio.Future[bool], what: bool) -> None:
-    if not waiting.done():
-        waiting.set_result(what)

@@ -80,13 +80,6 @@ class BaseClient(ABC):
         """Return the timeout of one call."""
         return self._timeout if timeout is None else check_timeout(timeout)
 
-    def _send(self, first: FirstAttempt, request: Request[Any], timeout: float) -> float:
-        """Try the short path. Return how long to wait for its response, or 0 to use `_steps`."""
-        if (timeout > 0 and not request.streamed and not _tracing.is_active()
-                and first.send(self._endpoints, request)):
-            return self._latency.hedge_delay(timeout, len(self._endpoints))
-        return 0.0
-
     def _steps(self, first: FirstAttempt, request: Request[T], timeout: float) -> Steps[T]:
         return _tracing.steps(RetryLoop(self._endpoints, timeout, self._latency, request, first))
 

@@ -57,11 +57,6 @@ class Latency:
     def record(self, seconds: float) -> None:
         self.seconds += (seconds - self.seconds) / 8
 
-    def hedge_delay(self, timeout: float, endpoints: int) -> float:
-        """Return how long to wait for a silent node before trying another in parallel."""
-        return max(min(HEDGE_DELAY_S, timeout / (endpoints + 1)),
-                   min(HEDGE_LATENCY_FACTOR * self.seconds, timeout / 3))
-
 
 class RetryLoop(Generic[T]):
     """Sends one request to the nodes until it gets a final response or times out.
@@ -187,7 +182,9 @@ class RetryLoop(Generic[T]):
         return [each for _, each in sorted(found, key=lambda pair: pair[0]) if each not in skip]
 
     def hedge_delay(self) -> float:
-        return self.latency.hedge_delay(self.timeout, len(self.endpoints))
+        """Return how long to wait for a silent node before trying another in parallel."""
+        return max(min(HEDGE_DELAY_S, self.timeout / (len(self.endpoints) + 1)),
+                   min(HEDGE_LATENCY_FACTOR * self.latency.seconds, self.timeout / 3))
 
     def record_failure(self, target: Address | Endpoint, reason: str, after: float = 0.0) -> None:
         """Record a failed attempt and schedule the next. `after` is the node's Retry-After."""

@@ -10,10 +10,12 @@ from collections.abc import Sequence
 from time import monotonic
 from typing import Any
 
+from dengine.client import _tracing
 from dengine.client._commands.kv import Request
 from dengine.client._connection import CHUNK_BYTES, Connection, Response
 from dengine.client._endpoint import Address, Endpoint
 
+WAIT_S = 0.1  # for the response, before the retry loop takes over; less than its HEDGE_DELAY_S
 # The head of a result exactly as a node writes it, which implies keep-alive and no content coding.
 RESULT_HEAD = re.compile(
     rb"HTTP/1\.1 (?:200 OK|(404) Not Found)\r\nDate: [^\r]*+\r\n"
@@ -37,8 +39,10 @@ class FirstAttempt:
         self.sent = 0  # bytes of `data`
         self.received = b""  # not parsed yet
 
-    def send(self, endpoints: Sequence[Endpoint], request: Request[Any]) -> bool:
-        """Send the request if a connection is open. Return whether all of it went out."""
+    def send(self, endpoints: Sequence[Endpoint], request: Request[Any], timeout: float) -> bool:
+        """Send the request if this is the common case. Return whether all of it went out."""
+        if timeout < WAIT_S * (len(endpoints) + 1) or request.streamed or _tracing.is_active():
+            return False  # with so short a timeout, the next node is due before WAIT_S
         for endpoint in endpoints:
             for address in endpoint.addresses:
                 if not address.failed:
@@ -61,7 +65,7 @@ class FirstAttempt:
             return False
         return self.sent == len(data)
 
-    def receive(self, write: bool) -> Response | None:
+    def receive(self, request: Request[Any]) -> Response | None:
         """Read once. If that yields a whole result, release the connection and return it."""
         connection = self.connection
         assert connection is not None
@@ -74,7 +78,7 @@ class FirstAttempt:
             return None
         missing, tag, revision, kind, length = head.groups()
         body = data[head.end():]
-        if len(body) != int(length) or (missing and write):
+        if len(body) != int(length) or (missing and request.write):
             return None
         headers = {b"dengine-revision": revision.decode(), b"content-type": kind.decode()}
         if tag:

@@ -29,7 +29,7 @@ from dengine.client._commands.ranges import Pair, Rows, bounds
 from dengine.client._commands.watch import WatchState
 from dengine.client._connection import ResponseStream
 from dengine.client._retry import Steps, decode
-from dengine.client._short_path import FirstAttempt
+from dengine.client._short_path import WAIT_S, FirstAttempt
 from dengine.client._wait import is_readable, wait
 
 if TYPE_CHECKING:
@@ -324,11 +324,11 @@ class Client(BaseClient):
         self.close()
 
     def _request(self, request: Request[T], timeout: float | None) -> T:
-        seconds = self._seconds(timeout)
+        seconds = self._timeout if timeout is None else self._seconds(timeout)
         first = FirstAttempt()
         try:
-            if ((delay := self._send(first, request, seconds)) and is_readable(first.fd, delay)
-                    and (response := first.receive(request.write))):
+            if (first.send(self._endpoints, request, seconds) and is_readable(first.fd, WAIT_S)
+                    and (response := first.receive(request))):
                 self._latency.record(monotonic() - first.started)
                 return decode(request, response)
             return _run(self._steps(first, request, seconds))

@@ -30,8 +30,10 @@ def is_active() -> bool:
 def _probe() -> Callable[[], bool]:
     from opentelemetry import context, trace
 
-    unset = trace.ProxyTracerProvider, trace.NoOpTracerProvider
-    return lambda: type(trace.get_tracer_provider()) not in unset or bool(context.get_current())
+    trace.get_tracer_provider()  # loads the one that the environment names, if any
+    # Calling that each time would add a tenth to a request. Without the private name, always trace.
+    return lambda: getattr(trace, "_TRACER_PROVIDER", True) is not None or bool(
+        context.get_current())
 
 
 def steps(loop: RetryLoop[T]) -> Steps[T]:

@@ -1,0 +1,109 @@
+"""Suspends an asyncio task until sockets are ready. Nothing stays registered after a wait."""
+from __future__ import annotations
+
+import asyncio
+import selectors
+from collections.abc import Collection
+
+from dengine.client._short_path import WAIT_S
+from dengine.client._wait import is_readable
+
+MAX_TIMER_S = 1e6  # longest single wait
+
+
+async def readable(fd: int, seconds: float) -> bool:
+    """Wait up to `seconds` for `fd` to become readable, and return whether it did."""
+    # A timer that is already due fires before the loop polls.
+    return await ready((fd,), (), seconds) or is_readable(fd)
+
+
+async def ready(readers: Collection[int], writers: Collection[int], seconds: float) -> bool:
+    """Wait up to `seconds` for any of the descriptors, and return whether one became ready."""
+    loop = asyncio.get_running_loop()
+    future: asyncio.Future[bool] = loop.create_future()
+    timer = loop.call_later(min(seconds, MAX_TIMER_S), _set_result, future, False)
+    try:
+        for fd in readers:
+            loop.add_reader(fd, _set_result, future, True)
+        for fd in writers:
+            loop.add_writer(fd, _set_result, future, True)
+        return await future
+    finally:
+        timer.cancel()
+        for fd in writers:
+            loop.remove_writer(fd)
+        for fd in readers:
+            loop.remove_reader(fd)
+
+
+class Responses:
+    """Waits for the responses to the first attempts of one client in one event loop.
+
+    A reader and a timer in the loop cost as much as the rest of a call. Concurrent calls therefore
+    share one of each, for a selector of their own, on systems where a loop can watch a selector.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.loop = loop
+        self.can_share = hasattr(selectors.DefaultSelector, "fileno")
+        self.alone = 0  # calls that wait without the selector
+        self.selector: selectors.DefaultSelector | None = None  # open while it has waiters
+        self.waiters: dict[int, asyncio.Future[bool]] = {}
+
+    async def wait(self, fd: int) -> bool:
+        """Wait for at most WAIT_S, and return whether `fd` became readable."""
+        selector = self.selector or (self.alone and self.can_share and self.open())
+        if not selector:
+            self.alone += 1
+            try:
+                return await ready((fd,), (), WAIT_S)
+            finally:
+                self.alone -= 1
+        future = self.waiters[fd] = self.loop.create_future()
+        try:
+            selector.register(fd, selectors.EVENT_READ)
+            return await future  # type: ignore[no-any-return]
+        finally:
+            del self.waiters[fd]
+            if self.selector is selector:  # not after a fork
+                if self.waiters:
+                    selector.unregister(fd)
+                else:
+                    self.close()
+
+    def open(self) -> selectors.DefaultSelector | None:
+        try:
+            selector = selectors.DefaultSelector()
+        except OSError:  # too many open files
+            return None
+        self.loop.add_reader(selector.fileno(), self.on_readable, selector)
+        self.expire([])
+        self.selector = selector
+        return selector
+
+    def on_readable(self, selector: selectors.DefaultSelector) -> None:
+        for key, _ in selector.select(0):
+            _set_result(self.waiters[key.fd], True)
+
+    def expire(self, overdue: list[asyncio.Future[bool]]) -> None:
+        """End the waits that began before the previous call of this method."""
+        for future in overdue:
+            _set_result(future, False)
+        self.timer = self.loop.call_later(WAIT_S / 2, self.expire, [*self.waiters.values()])
+
+    def close(self) -> None:
+        if self.selector is not None:
+            self.timer.cancel()
+            self.loop.remove_reader(self.selector.fileno())
+            self.close_selector()
+
+    def close_selector(self) -> None:
+        """Close the descriptor without touching the loop, which is all that a forked child may."""
+        selector, self.selector = self.selector, None
+        if selector is not None:
+            selector.close()
+
+
+def _set_result(future: asyncio.Future[bool], result: bool) -> None:
+    if not future.done():
+        future.set_result(result)
