@@ -172,7 +172,8 @@ def main() -> None:
     if results:
         print_table("Calls per second of all processes together",
                     ["", *(f"{system} {peers.get(system, '')}".strip() for system in systems)],
-                    ([name, *(amount(median(rates[s]), "/s") if s in rates else "" for s in systems)]
+                    ([name, *(amount(median(rates[s]), "/s") if s in rates else ""
+                              for s in systems)]
                      for name, rates in results.items()))
     if "attach" in options.only:
         seconds = probe(options, ATTACH, 1, options.rounds)

@@ -19,6 +19,7 @@ from dengine._recipes.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWat
 from dengine._recipes.locks import RETRY_DELAY_S, QueuePosition, fenced
 from dengine._recipes.mirrors import IDLE_CHECK_S, AsyncMirror
 from dengine._recipes.transact import AsyncTransaction, KeyValue
+from dengine.client import _tracing
 from dengine.client._async_wait import Responses, readable, ready
 from dengine.client._auth import File
 from dengine.client._base import BaseClient, BaseClientWatch
@@ -320,8 +321,8 @@ class AsyncClient(BaseClient):
         if responses is None or responses.loop is not asyncio.get_running_loop():
             responses = self._responses = Responses(asyncio.get_running_loop())
         try:
-            if (first.send(self._endpoints, request, timeout) and await responses.wait(first.fd)
-                    and (response := first.receive(request))):
+            if (not _tracing.is_active() and first.send(self._endpoints, request, timeout)
+                    and await responses.wait(first.fd) and (response := first.receive(request))):
                 self._latency.record(time.monotonic() - first.started)
                 return decode(request, response)
             return await _run(self._steps(first, request, timeout))

@@ -353,7 +353,7 @@ class Lookup:
             socket.close(self.notify)
 
     def subscribe(self) -> int:
-        """Return a new descriptor that is readable once the lookup is done, or raise TransportError.
+        """Return a new descriptor that is readable once the lookup is done. Raises TransportError.
 
         Each waiter needs its own, because an event loop has one callback per descriptor.
         """

@@ -205,7 +205,8 @@ def parts_of(text: str, what: str = "endpoint") -> tuple[str, str, int]:
     label, example = f"{what} {url!r}", "use http://HOST:PORT, and separate several with commas"
     if url.startswith((".", "~", "/")) and not url.startswith("//"):
         raise errors.ConfigError(f"{label}: is a path, but clients connect to running nodes; "
-                                 f"{example}; dengine.open opens a directory")
+                                 f"{example}; dengine.open opens a directory, and unix:PATH names "
+                                 "a socket")
     if "@" in url:  # checked first, because the other messages quote the URL
         scheme = next((each for each in ("http://", "https://") if url.startswith(each)), "")
         raise errors.ConfigError(f"{what} {scheme}…@{url.rpartition('@')[2]}: has a password, which"

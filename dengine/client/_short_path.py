@@ -10,18 +10,21 @@ from collections.abc import Sequence
 from time import monotonic
 from typing import Any
 
-from dengine.client import _tracing
 from dengine.client._commands.kv import Request
 from dengine.client._connection import CHUNK_BYTES, Connection, Response
 from dengine.client._endpoint import Address, Endpoint
 
 WAIT_S = 0.1  # for the response, before the retry loop takes over; less than its HEDGE_DELAY_S
-# The head of a result exactly as a node writes it, which implies keep-alive and no content coding.
-RESULT_HEAD = re.compile(
-    rb"HTTP/1\.1 (?:200 OK|(404) Not Found)\r\nDate: [^\r]*+\r\n"
-    rb"(?:Cache-Control: no-store\r\n)?+(?:Vary: Accept\r\n)?+"
-    rb'(?:ETag: ("[0-9]++")\r\n)?+Dengine-Revision: ([0-9]++)\r\n'
-    rb"Content-Type: ([ -~]*+)\r\nContent-Length: ([0-9]{1,9}+)\r\n\r\n")
+# The heads of results exactly as a node writes them, for single keys and for other routes. Having
+# no other header, they imply keep-alive and no content coding.
+KEY_HEAD = re.compile(
+    rb"HTTP/1\.1 (?:200 OK|(404) Not Found)\r\nDate: [^\r]*\r\n"
+    rb"(?:Cache-Control: no-store\r\n)?(?:Vary: Accept\r\n)?"
+    rb'(?:ETag: ("[0-9]+")\r\n)?Dengine-Revision: ([0-9]+)\r\n'
+    rb"Content-Type: ([ -~]*)\r\nContent-Length: ([0-9]{1,9})\r\n\r\n")
+OTHER_HEAD = re.compile(
+    rb"HTTP/1\.1 200 OK\r\nDate: [^\r]*\r\nContent-Type: ([ -~]*)\r\nCache-Control: no-store\r\n"
+    rb"Content-Length: ([0-9]{1,9})\r\n(?:Vary: Accept\r\n)?Dengine-Revision: ([0-9]+)\r\n\r\n")
 
 
 class FirstAttempt:
@@ -41,8 +44,9 @@ class FirstAttempt:
 
     def send(self, endpoints: Sequence[Endpoint], request: Request[Any], timeout: float) -> bool:
         """Send the request if this is the common case. Return whether all of it went out."""
-        if timeout < WAIT_S * (len(endpoints) + 1) or request.streamed or _tracing.is_active():
-            return False  # with so short a timeout, the next node is due before WAIT_S
+        # With a short timeout, the attempt on the next node is due before WAIT_S has passed.
+        if request.streamed or timeout < WAIT_S * (len(endpoints) + 1):
+            return False
         for endpoint in endpoints:
             for address in endpoint.addresses:
                 if not address.failed:
@@ -73,10 +77,12 @@ class FirstAttempt:
             data = self.received = connection.sock.recv(CHUNK_BYTES)
         except OSError:  # the retry loop will find the connection closed
             return None
-        head = RESULT_HEAD.match(data)
-        if head is None:
+        if head := KEY_HEAD.match(data):
+            missing, tag, revision, kind, length = head.groups()
+        elif head := OTHER_HEAD.match(data):
+            missing, tag, kind, length, revision = b"", b"", *head.groups()
+        else:
             return None
-        missing, tag, revision, kind, length = head.groups()
         body = data[head.end():]
         if len(body) != int(length) or (missing and request.write):
             return None

@@ -19,6 +19,7 @@ from dengine._recipes.leases import Lease, Renewer
 from dengine._recipes.locks import RETRY_DELAY_S, Lock, QueuePosition, fenced, lead
 from dengine._recipes.mirrors import IDLE_CHECK_S, Mirror
 from dengine._recipes.transact import KeyValue, Transaction
+from dengine.client import _tracing
 from dengine.client._auth import File
 from dengine.client._base import BaseClient, BaseClientWatch
 from dengine.client._commands import kv, leases, ranges, txn
@@ -327,8 +328,8 @@ class Client(BaseClient):
         seconds = self._timeout if timeout is None else self._seconds(timeout)
         first = FirstAttempt()
         try:
-            if (first.send(self._endpoints, request, seconds) and is_readable(first.fd, WAIT_S)
-                    and (response := first.receive(request))):
+            if (not _tracing.is_active() and first.send(self._endpoints, request, seconds)
+                    and is_readable(first.fd, WAIT_S) and (response := first.receive(request))):
                 self._latency.record(monotonic() - first.started)
                 return decode(request, response)
             return _run(self._steps(first, request, seconds))

@@ -63,7 +63,8 @@ def _traced(loop: RetryLoop[T]) -> Steps[T]:
             endpoint, status = loop.responded
             origin = endpoint.url if endpoint.port else f"http://{endpoint.name}"
             span.set_attributes({"http.response.status_code": status,
-                                 "url.full": origin + request.path, "server.address": endpoint.host})
+                                 "url.full": origin + request.path,
+                                 "server.address": endpoint.host})
             if endpoint.port:  # a Unix socket has none
                 span.set_attribute("server.port", endpoint.port)
         span.end()

@@ -108,6 +108,20 @@ def test_many_calls_share_few_connections(peer: Peer, uv: bool) -> None:
     assert len(ports) == 5
 
 
+@pytest.mark.parametrize("uv", [False, True])
+def test_calls_share_one_dns_lookup(peer: Peer, uv: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each of them must be woken when it ends, although no timer would."""
+    monkeypatch.setattr("dengine.client._retry.HEDGE_DELAY_S", 1e3)
+    lookups = test_client.fake_dns(monkeypatch, "127.0.0.1")
+
+    async def main() -> None:
+        async with AsyncClient(f"node.example:{peer.server_port}", timeout=1e4) as client:
+            assert await asyncio.gather(*(client.get("k") for _ in range(4))) == [None] * 4
+
+    run(main(), uv)
+    assert lookups == ["node.example"]
+
+
 def test_idle_connections_are_closed(peer: Peer) -> None:
     async def main() -> None:
         async with AsyncClient(peer.url, timeout=60) as client:
@@ -176,13 +190,14 @@ def test_cancelled_call_discards_its_connection(peer: Peer, uv: bool) -> None:
             await client.put("k", "v")
             slow = [asyncio.create_task(client.get("slow")) for _ in range(3)]
             await until("all requests arrive", lambda: peer.requests.count("GET /kv/slow") == 3)
+            waited_on = [connection.fd for connection in address.busy]
             for task in slow:
                 task.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await slow[0]
             await asyncio.wait(slow)
             assert not address.busy
-            assert not client._polls
+            assert not any(map(asyncio.get_running_loop().remove_reader, waited_on))
             assert await client.get("k") == b"v"
             released.set()
 

@@ -13,6 +13,9 @@ from dengine.client._endpoint import Endpoint
     ("//n1:8081", "http://n1:8081"),
     ("http://n1", "http://n1:80"),
     ("http:8081", "http://http:8081"),
+    ("unix:8081", "http://unix:8081"),
+    ("unix:/run/a b/socket", "unix:/run/a b/socket"),
+    (" UNIX:///run/me@1/socket ", "unix:/run/me@1/socket"),
     ("HTTPS://n1", "https://n1:443"),
     ("[::1]:8081", "http://[::1]:8081"),
     ("http://[fe80::1%lo]:8081//", "http://[fe80::1%lo]:8081"),
@@ -38,6 +41,11 @@ def test_valid_endpoints(text: str, url: str) -> None:
     ("x:99999", "port must be from 1 to 65535"),
     ("x:0", "HOST:PORT"),
     ("a:1 b:2", "separate several with commas"),
+    ("unix:", "use unix:/ABSOLUTE/PATH"),
+    ("unix://run/socket", "use unix:/ABSOLUTE/PATH"),
+    ("unix:/run/", "is not the path of a socket"),
+    ("unix:/a\0b", "is not the path of a socket"),
+    ("/run/socket", "unix:PATH"),
     ("tcp://x:1", "use http://HOST:PORT"),
     ("http//x:1", "use http://HOST:PORT"),
     ("http:/x:1", "use http://HOST:PORT"),
@@ -45,6 +53,12 @@ def test_valid_endpoints(text: str, url: str) -> None:
 def test_invalid_endpoints_suggest_a_correction(text: str, message: str) -> None:
     with pytest.raises(errors.ConfigError, match=message):
         Endpoint(text)
+
+
+def test_the_path_of_a_socket_may_contain_commas() -> None:
+    with Client("unix:1,a:2, unix:/b,c/socket, http://d:3,unix:/e,unix:/f,") as client:
+        assert [endpoint.url for endpoint in client._endpoints] == [
+            "http://unix:1", "http://a:2", "unix:/b,c/socket", "http://d:3", "unix:/e", "unix:/f"]
 
 
 def test_several_endpoints_in_a_string_or_a_list() -> None:

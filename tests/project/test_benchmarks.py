@@ -4,6 +4,8 @@ import asyncio
 import json
 import math
 import re
+import subprocess
+import sys
 from collections.abc import Iterator
 from dataclasses import asdict
 from itertools import cycle
@@ -84,6 +86,18 @@ def test_an_embedded_node_reports_samples_and_errors(tmp_path: Path) -> None:
         assert workers.measure(Load("put", 2, 0.1, key_count=10)).rate > 0
         with pytest.raises(RuntimeError, match=r"\w+Error"):
             workers.measure(Load("put", 1, 0.1, key_count=1, value_bytes=32 << 20))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("rows", "measured"), [("client,async", "Client"),
+                                                ("shared,attach,memory", "shared")])
+def test_processes_measures_its_figures(tmp_path: Path, rows: str, measured: str) -> None:
+    subprocess.run([sys.executable, "-m", "benchmarks.processes", "--only", rows, "--rounds", "1",
+                    "--seconds", "0.01", "--keys", "10", "--store-mb", "1", "--json",
+                    tmp_path / "json"], cwd=ROOT, check=True, timeout=120)
+    results = json.loads((tmp_path / "json").read_text())["measurements"]
+    assert set(results) == {f.measurement for f in FIGURES if measured in f.measurement}
+    assert all(value > 0 for systems in results.values() for value, in systems.values())
 
 
 @pytest.fixture

@@ -99,7 +99,7 @@ def _read(key: Bytes, consistency: Consistency | None,
           result: Callable[[Response], T]) -> Request[T]:
     if consistency:
         check_consistency(consistency)
-    path = f"{_path(key)}?consistency={consistency}" if consistency else _path(key)
+    path = _path(key) + "?consistency=" + consistency if consistency else _path(key)
     return Request("GET", path, "Accept: application/octet-stream\r\n", b"", result)
 
 
