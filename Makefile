@@ -122,13 +122,13 @@ lint: $(INSTALLED) ## run ruff, cython-lint, pycodestyle, mypy
 	$(RUN) -m pycodestyle $(STYLE) dengine tests
 	$(RUN) -m mypy dengine site/reference.py tests/project/typed_program.py tests/project/wheel_check.py
 
-bench: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## latency and throughput against peers, three minutes: ONLY=
+bench: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## latency and throughput against peers, four minutes: ONLY=
 	$(RUN) -m benchmarks all $(if $(ONLY),--only $(ONLY))
 
 bench-quick: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## one short round of each benchmark, about a minute
 	$(RUN) -m benchmarks quick $(if $(ONLY),--only $(ONLY))
 
-bench-peers: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## more rounds, for the published figures, seven minutes
+bench-peers: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## more rounds, for the published figures, nine minutes
 	$(RUN) -m benchmarks peers $(if $(ONLY),--only $(ONLY))
 
 # auditwheel tags the wheel with the oldest systems that it runs on.
