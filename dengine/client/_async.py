@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import select
 import time
 from collections.abc import Awaitable, Callable, Collection, Generator, Mapping, Sequence
 from functools import partial
@@ -20,6 +19,8 @@ from dengine._recipes.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWat
 from dengine._recipes.locks import RETRY_DELAY_S, QueuePosition, fenced
 from dengine._recipes.mirrors import IDLE_CHECK_S, AsyncMirror
 from dengine._recipes.transact import AsyncTransaction, KeyValue
+from dengine.client import _tracing
+from dengine.client._async_wait import Responses, readable, ready
 from dengine.client._auth import File
 from dengine.client._base import BaseClient, BaseClientWatch
 from dengine.client._commands import kv, leases, ranges, txn
@@ -29,14 +30,15 @@ from dengine.client._commands.machines import RemoteMachine
 from dengine.client._commands.ranges import Pair, Rows, bounds
 from dengine.client._commands.watch import WatchState
 from dengine.client._connection import ResponseStream
-from dengine.client._retry import MAX_TIMEOUT_S
+from dengine.client._retry import MAX_TIMEOUT_S, Steps, decode
+from dengine.client._short_path import FirstAttempt
+from dengine.client._wait import wait
 from dengine.errors import Error, OverloadedError
 
 if TYPE_CHECKING:
     from dengine._core.base.interfaces import Entry, Event
     from dengine._machines.base import Machine
 
-MAX_TIMER_S = 1e6  # longest single wait
 LIMITS_CACHE_S = 60.0  # how long the nodes' size limits are cached
 T = TypeVar("T")
 M = TypeVar("M", bound="Machine")
@@ -46,9 +48,9 @@ M = TypeVar("M", bound="Machine")
 class AsyncClient(BaseClient):
     """An asyncio HTTP client for a cluster, for the tasks of one event loop at a time.
 
-    It has the methods and arguments of `Client`. At most `max_calls` calls run concurrently; others
-    wait, which counts towards their timeout. Cancelling a call aborts its connection, but a write
-    may still be applied.
+    It has the methods and arguments of `Client`, and likewise a pickle of it contains the token. At
+    most `max_calls` calls run concurrently; others wait, which counts towards their timeout.
+    Cancelling a call aborts its connection, but a write may still be applied.
     """
 
     def __init__(self, endpoints: str | Sequence[str], timeout: float = 6.0, *,
@@ -60,10 +62,16 @@ class AsyncClient(BaseClient):
         self._max_calls = max_calls
         self._renewers: dict[asyncio.AbstractEventLoop, AsyncRenewer] = {}
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._polls: set[select.epoll] = set()  # of the calls in flight
+        self._responses: Responses | None = None
         self._known_limits, self._limits_expire = DEFAULTS, 0.0
         # Last, because this registers the client with the fork handler.
         super().__init__(endpoints, timeout, silence, token, ca, certificate)
+
+    def __getstate__(self) -> dict[str, Any]:
+        return super().__getstate__() | {"max_calls": self._max_calls}
+
+    def __setstate__(self, arguments: dict[str, Any]) -> None:
+        AsyncClient.__init__(self, **arguments)
 
     # ------------------------------------------------------------------------------------- keys
     async def put(self, key: Bytes, value: Bytes, *, if_revision: int | None = None,
@@ -269,11 +277,9 @@ class AsyncClient(BaseClient):
         await self.close()
 
     def _after_fork(self) -> None:
-        """Close the inherited epoll descriptors, which the parent's loop still watches."""
-        for poll in self._polls:
-            poll.close()
-        self._polls = set()
-        self._loop = None
+        if self._responses is not None:
+            self._responses.close_selector()
+        self._loop = self._responses = None
         super()._after_fork()
 
     # ------------------------------------------------------------------------------------- waiting
@@ -311,22 +317,32 @@ class AsyncClient(BaseClient):
         return time.monotonic() - started
 
     async def _drive(self, request: Request[T], timeout: float) -> T:
-        """Run the retry loop of one request, waiting in the event loop between its steps."""
-        poll = select.epoll()  # lets the loop watch all of the request's sockets as one
-        self._polls.add(poll)
-        steps = self._steps(request, timeout, poll)
+        first, responses = FirstAttempt(), self._responses
+        if responses is None or responses.loop is not asyncio.get_running_loop():
+            responses = self._responses = Responses(asyncio.get_running_loop())
         try:
-            seconds = next(steps)
-            while True:
-                await _readable(poll.fileno(), seconds)
-                seconds = steps.send(poll.poll(0))
-        except StopIteration as done:
-            result: T = done.value
-            return result
-        finally:
-            steps.close()
-            self._polls.discard(poll)
-            poll.close()
+            if (not _tracing.is_active() and first.send(self._endpoints, request, timeout)
+                    and await responses.wait(first.fd) and (response := first.receive(request))):
+                self._latency.record(time.monotonic() - first.started)
+                return decode(request, response)
+            return await _run(self._steps(first, request, timeout))
+        except BaseException:
+            first.abort()
+            raise
+
+
+async def _run(steps: Steps[T]) -> T:
+    """Run the retry loop of one request, waiting in the event loop between its steps."""
+    try:
+        readers, writers, seconds = next(steps)
+        while True:
+            await ready(readers, writers, seconds)
+            readers, writers, seconds = steps.send(wait(readers, writers, 0.0))
+    except StopIteration as done:
+        result: T = done.value
+        return result
+    finally:
+        steps.close()
 
 
 class _Reader:
@@ -353,7 +369,7 @@ class AsyncItems(AsyncRangeIterator[T]):
         if self._rows is None:
             self._rows = await self._request()
         while not self._rows.ready():
-            if not await _readable(self._rows.fileno(), self._timeout):
+            if not await readable(self._rows.fileno(), self._timeout):
                 raise self._rows.fail(f"no response for {self._timeout:g} s")
         for item in self._rows:
             return item
@@ -400,7 +416,7 @@ class AsyncClientWatch(BaseClientWatch, AsyncWatch):
             return seconds > 0
         if state.stream is None:
             state.begin(await self._request(state.request()))
-        elif await _readable(state.stream.fileno(), max(0.0, min(seconds, state.silent_s()))):
+        elif await readable(state.stream.fileno(), max(0.0, min(seconds, state.silent_s()))):
             state.read()
         elif state.silent_s() <= 0:
             state.disconnect()
@@ -420,28 +436,3 @@ class AsyncClientWatch(BaseClientWatch, AsyncWatch):
             while not self._state.has_started():  # so that no later change is missed
                 await self._listen()
         return self
-
-
-async def _readable(fd: int, seconds: float) -> bool:
-    """Wait up to `seconds` for `fd` to become readable, and return whether it did."""
-    loop = asyncio.get_running_loop()
-    readable = loop.create_future()
-    timer = loop.call_later(min(seconds, MAX_TIMER_S), _set_result, readable, False)
-    loop.add_reader(fd, _set_result, readable, True)
-    try:
-        ready: bool = await readable
-        return ready or _is_readable(fd)  # a timer that is already due fires before the loop polls
-    finally:
-        timer.cancel()
-        loop.remove_reader(fd)
-
-
-def _is_readable(fd: int) -> bool:
-    poll = select.poll()
-    poll.register(fd, select.POLLIN)
-    return bool(poll.poll(0))
-
-
-def _set_result(waiting: asyncio.Future[bool], what: bool) -> None:
-    if not waiting.done():
-        waiting.set_result(what)
