@@ -15,13 +15,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 import httptools
 
 from dengine._system import stdio
+from dengine._system.unix import address_of
 from dengine.errors import ForkedError
 
 if TYPE_CHECKING:
     from dengine.client._tls import TlsSocket
 
 CHUNK_BYTES = 1 << 16  # bytes per read
-MAX_SOCKET_PATH = 103  # bytes that the address of a Unix socket holds on every system
 MAX_IDLE_S = 10.0  # maximum idle time before reuse; nodes close connections after 15 s
 # The kernel stops retransmitting unacknowledged data after this time, even if the socket was closed
 # or this process is paused.
@@ -271,14 +271,8 @@ def connect_tcp(sock: socket.socket, address: tuple[Any, ...]) -> None:
 def connect_unix(sock: socket.socket, path: str) -> None:
     """Connect at once or raise OSError. On Linux, the directory's path may have any length."""
     try:
-        if len(os.fsencode(path)) <= MAX_SOCKET_PATH or not hasattr(os, "O_PATH"):
-            sock.connect(path)
-            return
-        directory = os.open(os.path.dirname(path), os.O_PATH | os.O_DIRECTORY)
-        try:
-            sock.connect(f"/proc/self/fd/{directory}/{os.path.basename(path)}")
-        finally:
-            os.close(directory)
+        with address_of(path) as address:
+            sock.connect(address)
     except BlockingIOError:  # unlike with TCP, the kernel does not keep trying
         raise OSError("too many connections are waiting to be accepted") from None
 
