@@ -29,7 +29,7 @@ PAGE = 4096
 
 # ---------------------------------------------------------------------------------------- full disk
 FULL = """
-import resource, sys, time
+import contextlib, resource, sys, time
 import dengine
 from dengine.errors import NoSpaceError
 directory, strategy = sys.argv[1:]
@@ -43,15 +43,13 @@ def refused(*calls):
             assert "nothing was changed" in str(error), error
         else:
             raise AssertionError(call)
-allow(4 << 20)
+allow(2 << 20)      # a full log retries with segments of 4 MiB, which must not fit either
 s = dengine.open(directory, strategy=strategy)
 n = 0
-try:
+with contextlib.suppress(NoSpaceError):
     while n < 2000:
         s[b"%d" % n] = b"v" * 10000
         n += 1
-except NoSpaceError:
-    allow(1 << 20)
 assert 50 < n < 2000, n
 def batch():
     with s.batch() as b:
@@ -88,7 +86,8 @@ def test_evicted_preallocated_pages_are_not_read_back(store: Store, directory: P
     """Otherwise, after memory pressure, a write would wait for the disk to read zeros."""
 
     def read_bytes() -> int:
-        lines = Path("/proc/self/io").read_text().splitlines()
+        """Count only the writer. The allocator thread may read the file system's metadata."""
+        lines = Path("/proc/thread-self/io").read_text().splitlines()
         return int(dict(line.split(": ") for line in lines)["read_bytes"])
 
     store["k"] = "v"
