@@ -101,6 +101,25 @@ store.close()
 with dengine.open(path) as store:
     assert len(store) == second + 1
 """
+FAILED_SNAPSHOT = """
+import os, sys, dengine
+from dengine.errors import NoSpaceError, StorageError
+
+path = sys.argv[1] + "/store"
+with dengine.open(path, strategy="MemFirst") as store:
+    store["k"] = "v"
+    os.rename(path + "/snapshot", path + "/moved")
+    try:
+        store.snapshot()
+        sys.exit("the snapshot did not fail")
+    except StorageError:
+        os.rename(path + "/moved", path + "/snapshot")
+    for _ in range(2500):
+        try:
+            store["k"] = bytes(20_000)
+        except NoSpaceError:            # the disk just became full; the next write waits for space
+            store["k"] = bytes(20_000)
+"""
 CLUSTER = """
 import os, sys, subprocess
 from concurrent.futures import ThreadPoolExecutor
@@ -192,6 +211,10 @@ def test_free_space_reflects_file_changes_immediately(tmp_path: Path, kind: str,
     ("tmpfs", "MemFirst", "tiny"), ("xfs", "MemFirst", "shared")])
 def test_volume_full_of_live_data_can_be_emptied(tmp_path, kind, strategy, how):
     run_on_volume(tmp_path, kind, 300 if kind == "xfs" else 32, EMPTIED, strategy, how)
+
+
+def test_failed_snapshot_is_retried_as_soon_as_the_disk_is_full(tmp_path):
+    run_on_volume(tmp_path, "tmpfs", 32, FAILED_SNAPSHOT)
 
 
 @pytest.mark.long

@@ -296,6 +296,7 @@ cdef class Driver:
             self.full_us = now_us
             core.checkpoint.keep_newest_only()
             core.prealloc.budget.due_us = 0         # a snapshot may free space
+            core.checkpoint.retry_us = 0            # even if the last one failed
         if disk_space == SPACE_NONE and core.alone:
             self.retract()
         # Delay the warning, because a snapshot may free space in a moment.
