@@ -100,6 +100,7 @@ def test_snapshot_that_would_fill_the_disk_is_not_fetched(make):
     assert "snapshot installed" not in c.counts
     assert not [n for n in c.nodes[node].disk.names(SNAPSHOTS) if n.endswith(".part")]
     c.nodes[node].driver.core.transfer.has_space = None
+    assert c.run_until(lambda: "snapshot installed" in c.counts, 2 * SECOND)
     converge(c)
 
 

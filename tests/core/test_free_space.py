@@ -121,3 +121,35 @@ def test_large_value_without_space_causes_no_election(make):
         assert wait_for(c, c.put(node, b"large", bytes(1_500_000))) == [NO_SPACE]
         assert wait_for(c, c.put(node, b"small", b"%d" % node)) == [OK]
     assert {state["term"] for state in c.states()} == {term}
+
+
+def drop_entries(c, free, writes):
+    """Write values of 500 kB that one follower, with `free` bytes, cannot all store. Return it."""
+    leader, node, rng = c.leader(), followers(c)[0], random.Random(1)
+    c.fill(node, free)
+    for n in range(writes):
+        assert wait_for(c, c.put(leader, b"k%d" % n, rng.randbytes(500_000))) == [OK]
+    c.run_for(SECOND)
+    assert c.states()[node]["disk_full"]
+    assert c.states()[node]["keys"] < writes
+    return node
+
+
+@pytest.mark.parametrize("restart", [False, True])
+def test_follower_that_dropped_entries_catches_up_for_its_own_delete(make, restart):
+    c = make(3)
+    node = drop_entries(c, 16 * MB, 17)
+    if restart:
+        c.stop(node)
+        c.boot(node)
+    assert wait_for(c, c.delete(node, b"k0", 2 * SECOND)) == [OK]
+    assert c.states()[node]["keys"] == 16
+
+
+def test_follower_that_cannot_reach_its_delete_keeps_space_for_a_snapshot(make):
+    c = make(3)
+    node = drop_entries(c, 16 * MB, 36)
+    assert wait_for(c, c.delete(node, b"k0", 2 * SECOND)) == [Status.UNKNOWN]
+    deletes = [c.delete(c.leader(), b"k%d" % n) for n in range(1, 32)]
+    assert wait_for(c, *deletes) == [OK] * 31
+    assert c.run_until(lambda: c.states()[node]["keys"] == 4, 30 * SECOND)

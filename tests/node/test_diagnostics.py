@@ -3,6 +3,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import shutil
 import socket
 from pathlib import Path
 
@@ -38,6 +39,25 @@ def test_unreachable_peer_is_reported_with_address_and_reason(
         async with Engine.open(cluster.nodes[3].config):
             await until("all are connected", lambda: not node_of(engines[0]).status()["unreached"])
         await until("it is unreachable again", lambda: node_of(engines[0]).status()["unreached"])
+        await asyncio.gather(*[e.close() for e in engines])
+
+    run(main())
+
+
+@pytest.mark.long
+def test_lost_directory_is_reported(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    cluster = Cluster(tmp_path)
+
+    async def main() -> None:
+        engines = [Engine.open(node.config) for node in cluster.nodes.values()]
+        await asyncio.gather(*[e.start() for e in engines])
+        for engine in engines:
+            await engine.put("k", "v")
+        await engines.pop().close()
+        assert "this directory is empty" not in caplog.text
+        shutil.rmtree(cluster.nodes[3].data)
+        async with Engine.open(cluster.nodes[3].config):
+            await until("it is logged", lambda: "`dengine member replace 3`" in caplog.text)
         await asyncio.gather(*[e.close() for e in engines])
 
     run(main())

@@ -11,11 +11,12 @@ from libc.string cimport memcpy
 
 from dengine._core.base.fields cimport Reader, padded, read_from, take_bytes, take_u32, take_u64
 from dengine._core.base.interfaces cimport (LEVEL2_COMMAND, NO_SPACE, NOT_UPGRADED, OK, PAGE,
-                                            RECORD_HEADER, unlikely)
+                                            RECORD_HEADER, Waiter, unlikely)
 from dengine._core.disk.log cimport SMALL, space_for
 from dengine._core.disk.record cimport ENTRY_CONFIG, Record, record_check
 from dengine._core.node.cluster_version cimport WAITING, level_in
 from dengine._core.node.core cimport Core
+from dengine._core.node.queue cimport oldest
 from dengine._core.node.reads cimport TICKET_BITS
 from dengine._core.node.requests cimport RETRY_DELAY_US
 from dengine._core.raft.members cimport VOTER
@@ -147,12 +148,6 @@ cdef int link_up(Driver driver, int slot, Link link, const Hello *h) except -1:
         core.raft.link_up(core.members.id[slot], now)
     elif core.raft.config_index == 0:
         bootstrap(driver, now)
-        if h.last and core.log.last == core.meta.state.known == 0 and (
-                core.contacts[slot].number == 1):
-            core.notes.append(f"this directory is empty, but node {core.members.id[slot]} has a "
-                              "log; waiting for the leader to add this node; if it had data, "
-                              "restore its directory or run `dengine member replace "
-                              f"{core.meta.state.node}`")
     return driver.schedule()
 
 
@@ -322,7 +317,8 @@ cdef object on_append(Driver driver, int slot, const Frame *f, uint64_t now):
 cdef int drop_if_full(Driver driver, Message *m, size_t size, uint64_t now) except -1:
     """Turn an append into a heartbeat if its entries do not fit on the full disk."""
     cdef Core core = driver.core
-    cdef bint needed = unlikely(core.prealloc.full) and is_commit_blocked(core, m, now)
+    cdef bint needed = unlikely(core.prealloc.full) and (
+        is_commit_blocked(core, m, now) or is_delete_blocked(driver, size or core.dropped_bytes))
     cdef bint cut = core.raft.conflicts(m)
     if needed and core.raft.dropping and core.prealloc.budget.free > 2 * SMALL + core.dropped_bytes:
         core.raft.dropping = False              # the leader will resend them
@@ -349,6 +345,32 @@ cdef bint is_commit_blocked(Core core, const Message *m, uint64_t now) noexcept:
         core.stalled_us = now if m.commit < m.last else 0
         return False
     return now > core.stalled_us + 2 * core.raft.opt.heartbeat_us
+
+
+cdef bint is_delete_blocked(Driver driver, size_t size) except -1:
+    """Return whether a full follower should accept `size` bytes to reach a delete of its own.
+
+    It responds to a delete by applying it, which needs all earlier entries. They may take half of
+    the next snapshot's space. The rest is kept for a snapshot from the leader, in case they are too
+    many.
+    """
+    cdef Core core = driver.core
+    cdef uint64_t sequence
+    cdef PyObject *waiter
+    if core.checkpoint.writer is not None or not core.background.idle():
+        return False                            # space is about to be freed
+    if core.prealloc.budget.free < size + driver.snapshots.next_snapshot() // 2:
+        return False
+    for sequence in range(core.writes.floor, core.writes.next):
+        waiter = core.writes.waiting(sequence)
+        if waiter != NULL and is_delete(<Waiter>waiter):
+            return True
+    # After a restart, writes stay in the backlog until the session's registration is applied.
+    return driver.requests.backlog.count != 0 and is_delete(oldest(&driver.requests.backlog))
+
+
+cdef bint is_delete(Waiter waiter) except -1:
+    return only_deletes(waiter.command, len(waiter.command), True)
 
 
 cdef int append_accepted(Driver driver, const char *records, const Message *m) except -1:

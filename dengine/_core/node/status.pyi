@@ -27,11 +27,11 @@ def disk_busy_us(driver: Driver) -> int:
 def disk(driver: Driver) -> dict[str, Any]:
     """Return the disk usage of this node and the free space on its disk."""
 
-def log_headroom(driver: Driver) -> int:
-    """Return the bytes to leave free for the log while writing another file."""
-
 def next_snapshot(driver: Driver) -> int:
     """Return the estimated maximum size of a snapshot taken now."""
+
+def peer_with_log(driver: Driver) -> int:
+    """If this node is empty and has no leader, return a connected peer that has a log, or 0."""
 
 def transfer_target(driver: Driver) -> int:
     """Return the target of the leadership transfer in progress, or 0."""

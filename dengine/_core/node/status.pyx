@@ -172,17 +172,24 @@ def disk(Driver driver not None) -> dict:
     }
 
 
-def log_headroom(Driver driver not None) -> int:
-    """Return the bytes to leave free for the log while writing another file."""
-    return 2 * driver.core.prealloc.budget.segment_size(driver.core.prealloc.segment_bytes)
-
-
 def next_snapshot(Driver driver not None) -> int:
     """Return the estimated maximum size of a snapshot taken now."""
     return driver.snapshots.next_snapshot()
 
 
 # ------------------------------------------------------------------------------------ the cluster
+def peer_with_log(Driver driver not None) -> int:
+    """If this node is empty and has no leader, return a connected peer that has a log, or 0."""
+    cdef Core core = driver.core
+    cdef int i
+    if core.raft.config_index or core.raft.leader or core.log.last or core.meta.state.known:
+        return 0
+    for i in range(core.members.count):
+        if core.contacts[i].up and core.contacts[i].last:
+            return core.members.id[i]
+    return 0
+
+
 def transfer_target(Driver driver not None) -> int:
     """Return the target of the leadership transfer in progress, or 0."""
     return driver.core.raft.transfer_target

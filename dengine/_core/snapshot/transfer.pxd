@@ -87,7 +87,7 @@ cdef class Transfer:
     cdef Loader loader                      # None until the whole file has arrived
     cdef list parts                         # names of the .part files in the directory
     cdef list notes                         # the node's log messages; set by the owner
-    # Optional callback: returns whether this many more bytes fit on the disk next to the log.
+    # Optional callback: returns whether this many more bytes fit on the disk.
     cdef public object has_space
     cdef readonly uint64_t received         # counters: bytes, snapshots
     cdef readonly uint64_t installed

@@ -18,6 +18,7 @@ from dengine.errors import CorruptionError, FormatError, StorageError
 cdef enum:
     PIECE_EVERY_US = 2500       # pacing while the log is being written: 100 MB/s
     PIECE_RETRY_US = 1000000    # minimum request timeout; allows for a slow disk
+    SPACE_RETRY_US = 1000000    # interval between checks whether an offered snapshot fits
 
 
 PART = ".part"                  # suffix of a partially received snapshot
@@ -260,11 +261,14 @@ cdef class Transfer:
         return 0
 
     cdef bint on_offer(self, const Offer *offer, uint64_t commit, uint64_t now_us) except -1:
+        cdef int error
         if now_us < self.retry_us or self.loader is not None or self.writing:
             return False
         if self.offer.index <= commit:
             self.reset()
-            self.failed(self.begin(offer), now_us)
+            error = self.begin(offer)
+            if self.failed(error, now_us) and error == ENOSPC:
+                self.retry_us = now_us + SPACE_RETRY_US
         if self.offer.index == 0 or self.complete() or now_us < self.due_us:
             return False
         if self.due_us == 0:
