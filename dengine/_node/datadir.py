@@ -204,8 +204,7 @@ class Directory:
             raise out_of_memory() from error
         log.info("%s: %s", self._name, status.startup_summary(driver))
         driver.snapshots.on_snapshot = lambda work: self._start_work(driver, work)
-        driver.core.transfer.has_space = lambda size: (
-            self._free_bytes() >= size + status.log_headroom(driver))
+        driver.core.transfer.has_space = lambda size: self._free_bytes() >= size
         return driver
 
     def last_intact_index(self, setup: Setup) -> int:

@@ -46,6 +46,7 @@ log = logging.getLogger("dengine.node")
 
 TICK_S = 0.02  # pre-votes are staggered by 20 ms, and heartbeats are 100 ms apart
 CHECK_S = 0.25  # interval between checks of the connections
+EMPTY_CHECKS = 12  # checks for which an empty node waits for a leader before it warns
 CONNECT_S = 1.0  # timeout for connecting and for the handshake
 MAX_PENDING = 64  # maximum connections that have not completed the handshake
 CHANGE_S = 10.0  # timeout for committing a membership change
@@ -101,6 +102,7 @@ class Node:
                 raise
         self._machines = machines
         self._warned_of_level = False
+        self._empty_checks = 0
         if machines is not None:
             machines.attach(self.driver)
         elif get_machine_log(self.driver).count:
@@ -205,6 +207,17 @@ class Node:
         if not self._warned_of_level and self.is_ready() and (note := upgrade_warning(self.driver)):
             self._warned_of_level = True
             log.warning("%s", note)
+        self._warn_if_empty()
+
+    def _warn_if_empty(self) -> None:
+        """Delay the warning, because in a new cluster a peer may get the first entries earlier."""
+        peer = status.peer_with_log(self.driver)
+        self._empty_checks = self._empty_checks + 1 if peer else 0
+        if self._empty_checks == EMPTY_CHECKS:
+            self.diagnostics.report(
+                logging.WARNING, f"this directory is empty, but node {peer} has a log; waiting for "
+                "the leader to add this node; if it had data, restore its directory or run "
+                f"`dengine member replace {self.id}`")
 
     async def _reload_tls(self, identity: Identity) -> None:
         """Reload changed TLS files periodically. Uses a thread, because their disk may hang."""

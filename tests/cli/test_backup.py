@@ -15,7 +15,6 @@ from click.testing import CliRunner, Result
 
 import dengine
 from dengine._core.base.interfaces import Work
-from dengine._core.node import status
 from dengine._node import datadir
 from dengine.cli import backup, root
 from dengine.errors import CorruptionError, StorageError
@@ -248,7 +247,7 @@ def test_snapshot_needs_less_free_space_than_the_directory_uses(
         directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise the log would never be compacted again and would fill the disk."""
     with dengine.open(directory) as store:
-        free = status.log_headroom(store.driver) + store._directory._total_bytes() // 2
+        free = store._directory._total_bytes() // 2
         monkeypatch.setattr(datadir, "free_bytes", lambda _: free)
         store["k1"] = "more"
         assert store.snapshot()
