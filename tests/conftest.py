@@ -94,6 +94,18 @@ def closed() -> Iterator[str]:
         yield f"http://127.0.0.1:{s.getsockname()[1]}"
 
 
+@pytest.fixture(autouse=True)
+def _isolate_logging() -> Iterator[None]:
+    """Keep a command that configures the log, or a repeated warning, from affecting later tests."""
+    logger = logging.getLogger("dengine")
+    level, handlers = logger.level, logger.handlers[:]
+    yield
+    if logger.level != level:
+        logger.setLevel(level)
+    logger.handlers[:] = handlers
+    logs._limiter._entries.clear()
+
+
 @pytest.fixture(autouse=True, scope="module")
 def _collect_garbage() -> Iterator[None]:
     """Free simulated clusters, which are reference cycles, after each test file.

@@ -282,7 +282,7 @@ INVALID = {
     "a flipped bit of the format": forged()[:8] + b"\2" + forged()[9:],
 }
 NEWER = {
-    "kind": forged([(MACHINE, item(b"key")), (9, b"x")]),
+    "kind": forged([(MACHINE, item(b"key")), (10, b"x")]),
     "kind 0": forged([(0, b"x")]),
     "flag": forged(flags=2),
     "frame field": forged(zero=1),

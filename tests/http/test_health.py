@@ -26,6 +26,7 @@ from tests.support.cluster import free_ports
 class FakeNode:
     """A stub of the node interface that the health port uses."""
     identity = None             # no TLS
+    directory = SimpleNamespace(socket=None, socket_error="this node has no directory")
 
     def __init__(self, config: object = None, loop: object = None) -> None:
         self.role = "leader"
