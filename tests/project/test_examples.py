@@ -1,4 +1,7 @@
-"""Run each program in examples/ as a subprocess, and check what its docstring promises."""
+"""Run each program in examples/ as a subprocess, and check what its docstring promises.
+
+The web applications and the process pool are run by tests/frameworks.
+"""
 
 import json
 import os
@@ -155,19 +158,3 @@ def test_from_etcd_copies_keys_without_a_lease(tmp_path: Path) -> None:
         subprocess.run([sys.executable, "-m", "examples.from_etcd", url], cwd=ROOT, check=True,
                        input=json.dumps({"kvs": keys}).encode(), timeout=START_S)
         assert [cluster.get(1, key).json.get("value") for key in "abc"] == ["1", "", None]
-
-
-def test_each_fastapi_worker_claims_a_node(tmp_path: Path) -> None:
-    pytest.importorskip("fastapi")
-    pytest.importorskip("uvicorn")
-    (port,) = free_ports(1)
-    nodes = ",".join(str(node.config) for node in Cluster(tmp_path).nodes.values())
-    command = ["uvicorn", "examples.fastapi_app:app", "--workers", "3", "--port", str(port)]
-    with subprocess.Popen([sys.executable, "-m", *command], cwd=ROOT,
-                          env={**os.environ, "NODES": nodes}) as server:
-        try:
-            eventually("a leader", lambda: request(port, "GET", "/visits/a").status == 200,
-                       2 * START_S)
-            assert [request(port, "POST", "/visits/a").json for _ in range(9)] == [*range(1, 10)]
-        finally:
-            server.terminate()

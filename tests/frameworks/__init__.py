@@ -1,0 +1,1 @@
+"""The shared store under real web servers, process pools, shells and notebooks."""
