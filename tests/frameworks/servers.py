@@ -93,5 +93,5 @@ def serve(command: str, folder: Path, **variables: str) -> Iterator[Server]:
         raise
     finally:
         with suppress(ProcessLookupError):
-            os.killpg(process.pid, signal.SIGKILL)
+            os.killpg(process.pid, signal.SIGKILL)      # a node exits by itself without them
         process.wait()

@@ -13,7 +13,7 @@ from tests.support.processes import child, finish
 
 pytestmark = pytest.mark.long
 
-GUNICORN = "gunicorn --bind 127.0.0.1:PORT --workers 4"
+GUNICORN = "gunicorn --bind 127.0.0.1:PORT --workers 2"
 UWSGI = "uwsgi --http-socket 127.0.0.1:PORT --master --processes 4 --die-on-term --need-app"
 SCRIPT = """
 import sys, dengine
@@ -32,8 +32,8 @@ def check_shutdown(server: Server, directory: Path, visits: int) -> None:
 
 
 @pytest.mark.parametrize("command", [
-    f"{GUNICORN} flask_app:app",
-    f"{GUNICORN} --preload --threads 4 flask_app:app",
+    f"{GUNICORN} --workers 4 flask_app:app",
+    f"{GUNICORN} --workers 4 --preload --threads 4 flask_app:app",
     f"{GUNICORN} -k gevent flask_app:app",
     f"{GUNICORN} --preload -k gevent flask_app:app",
     f"{GUNICORN} django_app:app",
@@ -52,6 +52,27 @@ def test_workers_and_a_script_share_a_store(command: str, tmp_path: Path) -> Non
         check_shutdown(server, tmp_path / "data", 1100)
 
 
+def test_a_uwsgi_worker_renews_its_own_leases(tmp_path: Path) -> None:
+    """uWSGI forks without Python's hooks, here while the master's renewal thread runs."""
+    (tmp_path / "leases.py").write_text("""
+import os
+from flask_app import app, store
+
+held = store.lease(600).__enter__()
+
+@app.get("/threads")
+def threads():
+    before = len(os.listdir("/proc/self/task"))
+    with store.lease(600):
+        return [before, len(os.listdir("/proc/self/task"))]
+""")
+    with serve(f"{UWSGI} --module leases:app", tmp_path) as server:
+        server.wait_ready()
+        assert request(server.port, "GET", "/threads", timeout=WAIT_S).json == [1, 2]
+        assert server.visit(1) == [1]
+        check_shutdown(server, tmp_path / "data", 1)
+
+
 @pytest.mark.parametrize("options", ["", "--preload"])
 def test_gunicorn_reloads_under_load(options: str, tmp_path: Path) -> None:
     with serve(f"{GUNICORN} {options} flask_app:app", tmp_path) as server:
@@ -61,7 +82,7 @@ def test_gunicorn_reloads_under_load(options: str, tmp_path: Path) -> None:
 
         def replaced() -> bool:
             counts.extend(server.visit(20))
-            return server.log.count("Worker exiting") == 4
+            return server.log.count("Worker exiting") == 2
 
         eventually("the old workers exit", replaced, WAIT_S)
         counts += server.visit(20)
