@@ -69,9 +69,12 @@ class Kill(NamedTuple):
     ended: float
 
     def explains(self, call: Call) -> bool:
+        if call.ended < self.began or self.ended < call.began:
+            return False
+        if call.response.status == 0:           # Nginx hangs up if a worker dies after its headers
+            return True
         return (call.response.status == 502
-                and call.response.headers["Machine"] == f"127.0.0.1:{self.port}"
-                and call.began <= self.ended and self.began <= call.ended)
+                and call.response.headers["Machine"] == f"127.0.0.1:{self.port}")
 
 
 @contextmanager
