@@ -290,6 +290,7 @@ class Renewer:
         self.renewals = Renewals()
         self._inbox: queue.SimpleQueue[None] | None = None  # of the active thread
         self._wakes_at = 0.0
+        self._process = os.getpid()
 
     def drop(self, id: int) -> None:
         self.renewals.discard(id)
@@ -297,6 +298,8 @@ class Renewer:
             inbox.put(None)  # lets the thread exit
 
     def hold(self, id: int, lease: Lease) -> None:
+        if self._process != os.getpid():  # uWSGI forks without telling Python
+            self._begin()
         self.renewals.add(id, lease)
         if self._inbox is None or lease._sent + RENEW_FRACTION * lease.ttl < self._wakes_at:
             self.wake()

@@ -154,12 +154,12 @@ class Attachment(Pool):
         try:
             if welcome.process != self.process:
                 self._adopt(welcome)
-            link = Link(welcome.fd, self.cache)
         except BaseException:
             os.close(welcome.fd)
             raise
         finally:
             os.close(welcome.table)
+        link = Link(welcome.fd, self.cache)  # owns the descriptor, even if Ctrl-C discards it
         self.links.add(link)
         if not self.usable:  # closed meanwhile
             self.cache = ReadCache()

@@ -73,9 +73,9 @@ class Shell:
         for file in (directory / "config").iterdir():
             file.write_text(self.with_free_ports(file.read_text()))
         (directory / "bin").mkdir()
-        for name in ("dengine", "pytest"):
+        for name, options in (("dengine", "-m dengine"), ("pytest", "-m pytest"), ("python", "")):
             script = directory / "bin" / name
-            script.write_text(f'#!/bin/sh\nexec {sys.executable} -m {name} "$@"\n')
+            script.write_text(f'#!/bin/sh\nexec {sys.executable} {options} "$@"\n')
             script.chmod(0o755)
         self.environment = {name: value for name, value in os.environ.items()
                             if not name.startswith(("DENGINE", "MAKE", "PYTEST"))}
