@@ -39,6 +39,7 @@ from dengine._shared.options import STRATEGY, options_of, required
 from dengine._system.dirlock import LockTimeout
 from dengine._system.exit_hooks import after_exit_handlers
 from dengine._system.paths import user_path
+from dengine.config._schema import FLUSH
 from dengine.errors import (
     Error,
     LockedError,
@@ -270,19 +271,28 @@ def open_store(directory: str | bytes | os.PathLike[str] | os.PathLike[bytes], *
     be pickled. The first of them starts a helper process that runs the store, and the options that
     later ones omit are those of the first. Each caches up to `cache_bytes` of values (32 MiB by
     default). `machines` then names classes or their import paths, such as "shop.ledger:Ledger".
+    Instead of a directory, a shared store also accepts the .toml file of a cluster member.
 
     Raises LockedError, FormatError, CorruptionError, StorageError or ConfigError.
     """
     path = user_path(directory, "store")
-    settings = configuration.single(path, strategy="DiskFirst" if strategy is None else strategy,
-                                    flush_policy=flush_policy, overrides={"log.mmap": mmap})
+    is_member = shared and not os.path.isdir(path) and (path.endswith(".toml")
+                                                        or os.path.isfile(path))
+    if is_member:
+        settings = configuration.load(path, {STRATEGY: strategy, FLUSH: flush_policy,
+                                             "log.mmap": None if mmap == "Auto" else mmap})
+    else:
+        settings = configuration.single(path, flush_policy=flush_policy,
+                                        strategy="DiskFirst" if strategy is None else strategy,
+                                        overrides={"log.mmap": mmap})
     if lock_timeout is None:
         lock_timeout = settings.cluster.lock_timeout_ms / 1000
     if shared:
-        options = options_of(settings, True, machines)
+        options = options_of(settings, not is_member, machines)
         return cast(Store, SharedStore(Attachment(
-            path, options, required(options, (STRATEGY,) if strategy else ()), lock_timeout,
-            cache_bytes, "the store is closed")))
+            settings.cluster.db_root_dir, options,
+            required(options, (STRATEGY,) if strategy else ()), lock_timeout, cache_bytes,
+            "the store is closed")))
     lock_wait = LockTimeout(lock_timeout)
     while True:
         try:

@@ -14,7 +14,7 @@ from dengine._shared.calls import NodeCalls
 from dengine._shared.streams import SharedWatch
 from dengine.store._base import BaseStore
 
-TIMEOUT_S = 60.0  # of a request, as for an unshared store with an unresponsive disk
+TIMEOUT_S = 60.0  # of a request without a configuration, as for an unshared store
 SNAPSHOT_S = 86_400.0
 Batch.register(calls.Batch)
 
@@ -27,7 +27,9 @@ class SharedStore(NodeCalls, calls.StoreCalls, BaseStore):
         self._bind(attachment)
 
     def _bind(self, attachment: Attachment) -> None:
-        self._attach(attachment, True, TIMEOUT_S, "linearizable")
+        options = attachment.options
+        self._attach(attachment, True, TIMEOUT_S if options.from_directory else
+                     options.settings["http"]["request_timeout_ms"] / 1000, "linearizable")
         self._renewer = Renewer()
 
     def __repr__(self) -> str:

@@ -9,6 +9,8 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+import pytest
+
 from tests.support.cluster import ROOT, eventually, free_ports, request
 
 EXAMPLES = ROOT / "examples"
@@ -77,6 +79,9 @@ def serve(command: str, folder: Path, **variables: str) -> Iterator[Server]:
     """Run a program of this environment in `folder`, with a free port for PORT in its command."""
     (port,) = free_ports(1)
     program, *arguments = command.replace("PORT", str(port)).split()
+    if program == "uwsgi" and not Path(sys.executable).with_name(program).exists():
+        stop = pytest.fail if os.environ.get("DENGINE_CI") == "1" else pytest.skip
+        stop("uwsgi is not installed in this environment (pip install uwsgi)")
     environment = {k: v for k, v in os.environ.items() if not k.startswith(("DENGINE", "STORE"))}
     environment |= {"PYTHONPATH": f"{folder}:{EXAMPLES}:{ROOT}", "PYTHONUNBUFFERED": "1",
                     "HOME": str(folder), "XDG_RUNTIME_DIR": str(folder), **variables}

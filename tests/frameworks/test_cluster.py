@@ -180,9 +180,10 @@ def run_faults(servers: list[Server], folder: Path, kill_leader: Callable[[], No
 
 # A recycled uvicorn worker closes connections that it has accepted but not yet read, whatever the
 # application, so recycling is tested with gunicorn's own ASGI worker.
-@pytest.mark.parametrize("options", [f"-k asgi {RECYCLE}", "-k uvicorn_worker.UvicornWorker"],
-                         ids=["asgi", "uvicorn"])
-def test_fastapi_workers_embed_the_nodes(options: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("options", [
+    f"-k asgi {RECYCLE} fastapi_app:app", "-k uvicorn_worker.UvicornWorker fastapi_app:app",
+    f"{RECYCLE} flask_app:app"], ids=["asgi", "uvicorn", "flask"])
+def test_workers_embed_the_nodes(options: str, tmp_path: Path) -> None:
     nodes = Cluster(tmp_path, settings=SETTINGS).nodes      # only the configurations are used
 
     async def find_leader() -> int:
@@ -197,8 +198,8 @@ def test_fastapi_workers_embed_the_nodes(options: str, tmp_path: Path) -> None:
         eventually("the workers start a new node", lambda: node_pid(directory) != pid, WAIT_S)
 
     with ExitStack() as stack:
-        servers = [stack.enter_context(serve(f"{GUNICORN} {options} fastapi_app:app",
-                                             node.directory, STORE=str(node.config)))
+        servers = [stack.enter_context(serve(f"{GUNICORN} {options}", node.directory,
+                                             STORE=str(node.config)))
                    for node in nodes.values()]
         run_faults(servers, tmp_path, kill_leader)
     for node in nodes.values():
