@@ -27,7 +27,7 @@ from dengine._node.datadir import raise_file_limit
 from dengine._node.join import cluster_to_join
 from dengine._node.node import Node
 from dengine._server.shared import SharedServer
-from dengine._shared.launch import REPORT
+from dengine._shared.launch import REPORT, is_reserved
 from dengine._shared.options import Options
 from dengine._system import logs
 from dengine._system.dirlock import FILE_MODE, owner_of, printable
@@ -37,6 +37,7 @@ from dengine.errors import ClosedError, Error, LockedError, StorageError
 if TYPE_CHECKING:
     from dengine._core.http.server import HttpServer
     from dengine._machines.async_runner import AsyncRunner
+    from dengine._server.http.admission import Admission
 
 log = logging.getLogger("dengine.shared")
 
@@ -48,10 +49,11 @@ GC_THRESHOLD = 100_000
 
 
 class Helper:
-    """Runs the node until it has no users, fails, or gets SIGTERM."""
+    """Runs the node until it has no users, fails, gets SIGTERM, or `dengine serve` starts."""
 
     node: Node
     runner: AsyncRunner | None = None
+    admission: Admission | None = None
 
     def __init__(self, directory: str, options: Options, starter: socket.socket) -> None:
         self.directory, self.options, self.starter = directory, options, starter
@@ -110,12 +112,17 @@ class Helper:
             await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(
                 self.runner.replay(self.engine), self.runner.loop))
             self.runner.start(self.engine, node.id)
+        host = "localhost" if self.options.health is None else self.options.health[0]
+        if config.access.required or self.options.health is not None:
+            from dengine._server.health_port import create_admission
+
+            self.admission = create_admission(self.engine, node, config, host)
         if self.options.health is not None:
             from dengine._server.health_port import HealthPort
 
             [port] = await ports.hold(ports.engine_port(config, *self.options.health), one=True)
             ports.ready(stack.enter_context(port))
-            health = HealthPort(node, config, host=self.options.health[0])
+            health = HealthPort(node, config, None, self.engine, self.admission, host=host)
             stack.callback(health.close)
             await health.listen(port)
         self.server = SharedServer(node, self.engine, self.runner, self.options,
@@ -127,11 +134,9 @@ class Helper:
     @cached_property
     def http(self) -> HttpServer:
         """The HTTP API, which is loaded when a client first uses it."""
-        from dengine._server.health_port import create_admission
         from dengine._server.service import application_server
 
-        admission = create_admission(self.engine, self.node, self.config, "localhost")
-        return application_server(self.config, self.engine, self.runner, admission,
+        return application_server(self.config, self.engine, self.runner, self.admission,
                                   self.config.http.max_connections,
                                   self.config.watch.max_connections)
 
@@ -142,6 +147,8 @@ class Helper:
             self.shut_down("without users")
         elif not self.node.directory.has_socket():
             self.shut_down("because its socket was removed")
+        elif is_reserved(self.directory):
+            self.shut_down("to make way for `dengine serve`")
         elif os.fstat(2).st_size > LOG_BYTES:
             with suppress(OSError):
                 os.replace(path := os.path.join(self.directory, LOG_FILE), path + ".1")
@@ -157,6 +164,7 @@ class Helper:
 def report(starter: socket.socket, error: BaseException | None) -> None:
     with suppress(OSError), starter:  # it may have gone, or have had its report
         starter.sendall(REPORT + (b"" if error is None else pack_error(error)))
+        starter.shutdown(socket.SHUT_WR)  # a fork of the starter may have a copy of this end
 
 
 def open_log(directory: str) -> None:

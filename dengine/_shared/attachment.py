@@ -69,12 +69,13 @@ class Attachment(Pool):
         self.cache_bytes = CACHE_BYTES if cache_bytes is None else min(cache_bytes, 1 << 62)
         self.closed = closed  # the message of ClosedError
         self.cluster = ""  # the ID of the store, once attached
-        self.is_served = False  # `dengine serve` runs the node, so its supervisor restarts it
+        self.is_served = False  # it first attached to `dengine serve`, which others restart
         self._begin()
 
     def _begin(self) -> None:
         self.handle = os.urandom(16)
         self.process = b""  # the node's process that `cache` belongs to
+        self.has_connected = False
         self.links: weakref.WeakSet[Link] = weakref.WeakSet()
         self.channels: dict[asyncio.AbstractEventLoop, Channel] = {}
         _attachments.add(self)
@@ -92,8 +93,7 @@ class Attachment(Pool):
 
     # --------------------------------------------------------------------------------- connecting
     def open(self) -> None:
-        """Attach to the node, starting it if necessary."""
-        self.usable = True
+        """Attach to the node, starting it if necessary. The caller sets `usable` first."""
         try:
             self.idle.append(self.connect(CONNECT_S, opening=True))
         except BaseException:
@@ -161,6 +161,7 @@ class Attachment(Pool):
         finally:
             os.close(welcome.table)
         self.links.add(link)
+        self.has_connected = True
         if not self.usable:  # closed meanwhile
             self.cache = ReadCache()
             raise self.closed_error()
@@ -178,8 +179,12 @@ class Attachment(Pool):
         options = Options(*node["options"])
         check_agreement(self.directory, self.wanted, options)
         cache = ReadCache(welcome.table, self.cache_bytes)
-        self.options, self.cluster, self.is_served = options, node["cluster"], node["served"]
-        self.cache, self.process = cache, welcome.process
+        if not self.cluster:
+            self.cluster, self.is_served = node["cluster"], node["served"]
+        if self.is_served == node["served"]:
+            self.options = options
+        if welcome.process != self.process:  # another thread may have been faster
+            self.cache, self.process = cache, welcome.process
 
     def _replaced_error(self) -> StorageError:
         return StorageError(f"{printable(self.directory)} was removed or replaced while it was "
@@ -198,6 +203,16 @@ class Attachment(Pool):
                 self.channels.pop(each, None)
             found = self.channels[loop] = Channel(self, loop)
         return found
+
+    def notify(self, body: bytes) -> None:
+        super().notify(body)
+        if self.notices:  # there is no idle connection
+            self._in_loops(Channel.flush)
+
+    def _in_loops(self, method: Callable[[Channel], object]) -> None:
+        for loop, channel in list(self.channels.items()):
+            with suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(method, channel)
 
     def connect_in_thread(self, loop: asyncio.AbstractEventLoop,
                           done: Callable[[Link | None, Exception | None], object]) -> None:
@@ -218,15 +233,12 @@ class Attachment(Pool):
         if self.pid != os.getpid():
             self.after_fork()
         was_open, self.usable, self.cache = self.usable, False, ReadCache()
-        links = list(self.links)
-        for link in links:
+        for link in list(self.links):
             link.shutdown()
         self.idle.clear()
-        for loop, channel in list(self.channels.items()):
-            with suppress(RuntimeError):  # the loop is closed
-                loop.call_soon_threadsafe(channel.close)
+        self._in_loops(Channel.close)
         self.channels.clear()
-        if was_open and wait and links and not self.is_served:
+        if was_open and wait and self.has_connected:
             with suppress(NotListening, OSError, Disconnected, Error):
                 self._leave()
 

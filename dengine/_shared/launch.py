@@ -2,10 +2,12 @@
 
 The helper's standard streams are one socket. It reads its options from there as a line of JSON, and
 writes back REPORT, followed by an exception if it could not start. Any number of helpers may be
-started at once, since only one gets the directory's lock. DIR/start only keeps that number low.
+started at once, since only one gets the directory's lock. Locks on DIR/start keep that number
+low, and make a helper give way to `dengine serve`.
 """
 from __future__ import annotations
 
+import errno
 import fcntl
 import json
 import os
@@ -13,12 +15,12 @@ import signal
 import socket
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 
 from dengine._model.remote_errors import unpack_error
 from dengine._shared.handshake import WAIT_S
 from dengine._shared.options import Options
-from dengine._system.dirlock import FILE_MODE, owner_of, printable
+from dengine._system.dirlock import FILE_MODE, owner_of, printable, unusable
 from dengine.errors import ConfigError, StorageError
 
 HELPER = "dengine._server.helper"
@@ -40,27 +42,52 @@ def claim(directory: str, waited_s: float) -> Iterator[bool]:
     The claim is a lock on one byte of DIR/start. Callers move on to the next byte whenever their
     wait has doubled, so a process that is stopped while it holds a claim delays the others briefly.
     """
-    key = directory, int(waited_s / CLAIM_S).bit_length()
+    key = directory, 1 + int(waited_s / CLAIM_S).bit_length()
     if key in _claims:
         yield False
         return
-    fd, claimed = -1, True
-    try:
+    claimed = True
+    with ExitStack() as stack:
+        stack.callback(_claims.discard, key)
         _claims.add(key)
-        with suppress(OSError):  # the helper explains what is wrong with the directory
-            fd = os.open(os.path.join(directory, START_FILE),
-                         os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, FILE_MODE)
-            if owner := owner_of(directory):
+        try:
+            fd = open_start_file(directory, stack, os.O_CREAT)
+            if (owner := owner_of(directory)) and os.fstat(fd).st_nlink == 1:
                 os.fchown(fd, *owner)
             try:
+                os.lockf(fd, os.F_TEST, 1)  # see `reserve`
                 fcntl.lockf(fd, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, key[1])
             except (BlockingIOError, PermissionError):
                 claimed = False
+        except OSError as error:  # the helper explains other errors, or may not mind them
+            if error.errno == errno.EACCES:
+                raise unusable(directory, error) from None
         yield claimed
-    finally:
-        _claims.discard(key)
-        if fd >= 0:
-            os.close(fd)
+
+
+@contextmanager
+def reserve(directory: str) -> Iterator[None]:
+    """Make the directory's helper stop, and keep others from starting: lock byte 0 of DIR/start."""
+    with ExitStack() as stack:
+        with suppress(OSError):  # it was never shared, or is reserved already
+            os.lockf(open_start_file(directory, stack), os.F_TLOCK, 1)
+        yield
+
+
+def is_reserved(directory: str) -> bool:
+    with ExitStack() as stack, suppress(OSError):
+        fd = open_start_file(directory, stack)
+        try:
+            os.lockf(fd, os.F_TEST, 1)
+        except (BlockingIOError, PermissionError):
+            return True
+    return False
+
+
+def open_start_file(directory: str, stack: ExitStack, flags: int = 0) -> int:
+    fd = os.open(os.path.join(directory, START_FILE), os.O_RDWR | os.O_NOFOLLOW | flags, FILE_MODE)
+    stack.callback(os.close, fd)
+    return fd
 
 
 def start_helper(directory: str, options: Options, check: Callable[[], object]) -> None:
@@ -111,7 +138,7 @@ def interpreter() -> str:
         if os.access(candidate, os.X_OK):
             return candidate
     raise ConfigError("a shared store needs a Python interpreter for its node, and "
-                      f"{candidates[-1]} does not exist; start `dengine serve` first")
+                      f"{candidates[-1]} cannot be run; start `dengine serve` first")
 
 
 def exchange(channel: socket.socket, request: bytes, check: Callable[[], object]) -> bytes:

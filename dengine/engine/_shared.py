@@ -39,7 +39,7 @@ class SharedEngine(NodeCalls, calls.EngineCalls, BaseEngine):
         if not attachment.usable and attachment.closed != NOT_STARTED:
             raise ClosedError("an engine can be started only once; create a new one with "
                               "Engine.open")
-        attachment.closed = CLOSED
+        attachment.usable, attachment.closed = True, CLOSED  # not in the thread, after a `close`
         try:
             await to_thread(attachment.open)
             await self._call("state", consistency="eventual")  # connects this event loop

@@ -23,6 +23,7 @@ class SharedStore(NodeCalls, calls.StoreCalls, BaseStore):
     """What `dengine.open(directory, shared=True)` returns. See `Store` for its methods."""
 
     def __init__(self, attachment: Attachment) -> None:
+        attachment.usable = True
         attachment.open()
         self._bind(attachment)
 

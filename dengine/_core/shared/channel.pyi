@@ -6,5 +6,7 @@ class Channel:
     """The connection of one event loop to the node."""
 
     def __init__(self, pool: Pool, loop: asyncio.AbstractEventLoop) -> None: ...
+    def flush(self) -> None:
+        """Send the requests and notices that are waiting. Call this in the channel's loop."""
     def close(self) -> None:
         """Fail the pending requests of a closed handle. Call this in the channel's loop."""

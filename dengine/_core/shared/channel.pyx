@@ -4,6 +4,7 @@ from libc.stdint cimport UINT32_MAX, uint64_t
 
 from dengine._core.calls.future cimport pending_future
 from dengine._core.shared.cache cimport now_us
+from dengine._core.shared.pool cimport encode_call
 from dengine._core.shared.request cimport NEVER
 from dengine._core.shared.wire cimport ResponseHead
 
@@ -15,6 +16,8 @@ from dengine.errors import Error, UnavailableError
 
 cdef enum:
     GRACE_US = 200000           # after the deadline, for the node's own, more precise error
+    WINDOW = 512                # requests
+    SEND_BYTES = 256 << 10      # about what a socket takes at once
 
 cdef double CHECK_S = 0.1
 
@@ -36,9 +39,7 @@ cdef class Channel:
             self.timer = self.loop.call_later(CHECK_S, self.check_deadlines)
         if self.link is None:
             self.reconnect()
-            return request.future
-        self.unsent += request.encode(self.last_id, self.link.cache)
-        if len(self.pending) == 1 and not self.flushing:
+        elif len(self.pending) == 1 and not self.flushing:
             self.flush()
         elif not self.flushing:                 # other tasks are likely to add to the same write
             self.flushing = True
@@ -48,16 +49,34 @@ cdef class Channel:
     def flush(self):
         if self.link is None:
             return
+        while self.pool.notices:
+            self.unsent += encode_call(self.pool.notices.pop(), 0, 0)
+        while len(self.unsent) < SEND_BYTES and self.encode_next():
+            pass
+        self.flushing = len(self.unsent) >= SEND_BYTES
         try:
-            del self.unsent[:self.link.send_some(self.unsent, len(self.unsent), False)]
+            if self.unsent:
+                del self.unsent[:self.link.send_some(self.unsent, len(self.unsent), False)]
+            self.flushing = self.flushing or len(self.unsent) != 0
         except Disconnected:                    # `receive` handles it, after the last responses
             self.unsent.clear()
-        self.flushing = len(self.unsent) != 0
+            self.flushing = False
         if self.flushing and not self.waits_to_write:
             self.loop.add_writer(self.link.fd, self.flush)
         elif self.waits_to_write and not self.flushing:
             self.loop.remove_writer(self.link.fd)
         self.waits_to_write = self.flushing
+
+    cdef bint encode_next(self) except -1:
+        cdef Request request
+        if self.encoded_id == self.last_id or self.in_flight >= WINDOW:
+            return False
+        self.encoded_id = self.encoded_id % UINT32_MAX + 1
+        request = self.pending.get(self.encoded_id)
+        if request is not None:
+            self.unsent += request.encode(self.encoded_id, self.link.cache)
+            self.in_flight += 1
+        return True
 
     def receive(self):
         """Resolve the futures whose responses have arrived. Return whether any data had."""
@@ -72,6 +91,7 @@ cdef class Channel:
             self.disconnect()
             return False
         while (head := link.take()) != NULL:
+            self.in_flight -= 1
             request = self.pending.pop(head.id, None)
             if request is None:                 # it has timed out
                 continue
@@ -82,6 +102,8 @@ cdef class Channel:
                 if not request.future.done():
                     request.future.set_exception(error)
         link.shrink()
+        if self.encoded_id != self.last_id and not self.flushing:
+            self.flush()
         run_callbacks(finished)
         return True
 
@@ -108,7 +130,7 @@ cdef class Channel:
         self.unsent.clear()
         self.flushing = self.waits_to_write = False
         for id, request in list(self.pending.items()):
-            if (<Request>request).retry == NEVER:
+            if (<Request>request).retry == NEVER and (<Request>request).attempts:
                 self.fail(id, UnavailableError("connection lost"))
         return self.reconnect()
 
@@ -129,8 +151,8 @@ cdef class Channel:
         self.link = link
         # An empty context, so that the loop does not keep that of some task alive.
         Context().run(self.loop.add_reader, link.fd, self.receive)
-        for id, request in self.pending.items():
-            self.unsent += (<Request>request).encode(id, link.cache)
+        self.encoded_id = next(iter(self.pending)) - 1 if self.pending else self.last_id
+        self.in_flight = 0
         self.flush()
 
     def close(self):

@@ -17,8 +17,8 @@ from dengine._core.node.driver cimport Driver
 from dengine._core.shared.wire cimport (CALL, CALL_FAILED, READ, WRITE, RequestHead, ResponseHead,
                                         SessionFields)
 from dengine._core.store.changes cimport COUNTERS
-from dengine._core.store.clock cimport TICK_US
-from dengine._core.store.command cimport COMMAND_HEADER, GET, PUT, REVOKE, encode_in_session
+from dengine._core.store.clock cimport TICK_US, Clock
+from dengine._core.store.command cimport COMMAND_HEADER, GET, PUT, REVOKE, TXN, encode_in_session
 from dengine._core.store.kv cimport Lookup
 from dengine._core.store.leases cimport deadline_of
 
@@ -28,6 +28,7 @@ from dengine._model.remote_errors import pack_error
 
 cdef enum:
     MAX_IN_FLIGHT = 4096        # requests of one connection
+    HEAVY = 32                  # weight of a call or transaction, whose result may be large
     FLUSH_BYTES = 64 << 10      # of responses, after which the transport's backpressure is checked
 
 cdef object pack = msgpack.Encoder().encode
@@ -127,8 +128,8 @@ cdef class Connection:
         if head.kind == READ and self.core.may_read(head.policy):
             count_instant(&self.core.results.reads)
             return self.respond_with_value(head.id, body, head.size)
-        self.in_flight += head.id != 0
         if head.kind == CALL:
+            self.in_flight += HEAVY * (head.id != 0)
             self.calls.start(head.id, body[:head.size], head.policy, head.timeout_ms / 1000.0,
                              (<const char *>&head.session)[:sizeof(SessionFields)])
             return 0
@@ -142,6 +143,7 @@ cdef class Connection:
         else:
             pending.op = body[0]
             pending.command = encode_in_session(body, head.size, <const char *>&head.session)
+        self.in_flight += HEAVY if pending.op == TXN else 1
         pending.begun_us = self.core.io.now_us(self.core.io.ctx)
         pending.deadline_us = pending.begun_us + <uint64_t>head.timeout_ms * 1000
         return self.driver.submit(pending)
@@ -150,7 +152,7 @@ cdef class Connection:
     cdef int finish(self, Pending pending, const Outcome *outcome) except -1:
         cdef ResponseHead head
         cdef bytes body = b""
-        self.in_flight -= 1
+        self.in_flight -= HEAVY if pending.op == TXN else 1
         if pending.op == GET and outcome.status == OK:
             if self.paused:                     # a later value is at least as fresh
                 self.confirmed.append((pending.id, pending.key))
@@ -196,7 +198,7 @@ cdef class Connection:
         if id:
             memset(&head, 0, sizeof(head))
             head.size, head.id, head.status = len(body), id, CALL_FAILED if failed else OK
-            self.in_flight -= last
+            self.in_flight -= HEAVY * last
             self.add(&head, body)
 
     cdef int add(self, const ResponseHead *head, const char *body) except -1:
@@ -235,6 +237,10 @@ cdef inline bint is_valid(const RequestHead *head, size_t available) noexcept:
 
 
 cdef uint64_t lifetime_us(Core core, uint64_t lease) noexcept:
-    """Return a time for which the lease is certain to last. The clock may be one tick behind."""
+    """Return a time for which the lease is certain to last."""
+    cdef Clock clock = core.machine.clock
+    cdef uint64_t now_us = clock.now_ms * 1000 + TICK_US        # it may be one tick behind
     cdef uint64_t deadline_us = deadline_of(core.machine.leases.find(lease)) * 1000
-    return deadline_us - min(deadline_us, core.machine.clock.now_ms * 1000 + TICK_US)
+    if clock.since_us:                                          # or more, after a pause
+        now_us = max(now_us, clock.since_ms * 1000 + core.io.now_us(core.io.ctx) - clock.since_us)
+    return deadline_us - min(deadline_us, now_us)
