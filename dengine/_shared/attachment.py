@@ -45,7 +45,9 @@ CACHE_BYTES = 32 << 20
 CONNECT_S = 60.0  # for a node that another process is starting, or that is paused
 LEAVE_S = 5.0  # for the node to confirm that a handle has closed
 EXIT_S = 60.0  # for a helper to sync its log and exit
-MAX_DELAY_S = 0.05  # between attempts to connect
+# Between attempts to connect, a quarter of the wait so far. At a fixed rate, hundreds of processes
+# would starve the helper that they are waiting for.
+MIN_DELAY_S, MAX_DELAY_S = 0.005, 1.0
 LOCKED_DELAY_S = 0.25  # between helpers while an unshared store has the directory open
 MAX_DEATHS = 3  # of helpers in a row, before their cause is reported
 _attachments: weakref.WeakSet[Attachment] = weakref.WeakSet()
@@ -102,7 +104,7 @@ class Attachment(Pool):
 
     def connect(self, timeout: float, opening: bool = False) -> Link:
         """Return a new connection. When `opening`, our own helper may take any time to start."""
-        began, delay, deaths, locked = time.monotonic(), 0.001, 0, False
+        began, deaths, locked = time.monotonic(), 0, False
         lock_wait = LockTimeout(self.lock_timeout)
 
         def check() -> None:
@@ -131,7 +133,8 @@ class Attachment(Pool):
             except OSError as error:
                 raise unusable(self.directory, error) from None
             check()
-            time.sleep(delay := min(2 * delay, MAX_DELAY_S))
+            waited = time.monotonic() - began
+            time.sleep(max(MIN_DELAY_S, min(waited / 4, MAX_DELAY_S, timeout - waited)))
 
     def _start(self, waited_s: float, check: Callable[[], object]) -> bool:
         """Start a helper, unless that is another process's job. Return whether one was started."""

@@ -1,0 +1,1 @@
+"""Shared stores: many processes on one directory, with faults."""

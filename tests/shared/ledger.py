@@ -1,0 +1,22 @@
+"""A state machine for the node's process to import."""
+import dengine
+
+
+class Ledger(dengine.Machine):
+    def __init__(self):
+        self.sum = 0
+
+    @dengine.command
+    def pay(self, amount: int) -> int:
+        self.sum += amount
+        return self.sum
+
+    @dengine.query
+    def total(self) -> int:
+        return self.sum
+
+    def save(self) -> bytes:
+        return b"%d" % self.sum
+
+    def load(self, state: bytes) -> None:
+        self.sum = int(state)

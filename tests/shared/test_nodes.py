@@ -1,0 +1,164 @@
+"""Shared handles on `dengine serve` and on the nodes of a cluster, and HTTP on DIR/socket."""
+import asyncio
+import http.client
+import os
+import socket
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack, asynccontextmanager, closing
+
+import pytest
+
+import dengine
+from dengine.errors import UnavailableError
+from tests.shared.processes import WAIT_S, engine_on, helpers, kill, node_pid, paused
+from tests.support.cluster import Cluster, request
+from tests.support.engines import leader_of, until
+
+
+def http_status(path, method, target, token=None):
+    with closing(http.client.HTTPConnection("localhost")) as connection:
+        connection.sock = socket.socket(socket.AF_UNIX)
+        connection.sock.settimeout(WAIT_S)
+        connection.sock.connect(str(path / "socket"))
+        connection.request(method, target, b"http" if method == "PUT" else None,
+                           {"Authorization": f"Bearer {token}"} if token else {})
+        return connection.getresponse().status
+
+
+def check_access_control(path):
+    token = (path / "admin.token").read_text().strip()
+    assert [http_status(path, "PUT", "/kv/k", each) for each in (None, "wrong", token)] == [
+        401, 401, 200]
+    with dengine.open(path, shared=True) as store:
+        assert store["k"] == b"http"
+
+
+@pytest.mark.parametrize("health", [False, True])
+def test_http_on_the_socket_of_a_helper(tmp_path, health):
+    async def main():
+        async with engine_on(node.config, health_port=node.health if health else None):
+            check_access_control(node.data)
+            if health:
+                token = (node.data / "admin.token").read_text().strip()
+                assert request(node.health, "GET", "/admin/tokens", None,
+                               {"Authorization": f"Bearer {token}"}).status == 200
+
+    node = Cluster(tmp_path, 1, settings={"access.required": True}).nodes[1]
+    asyncio.run(main())
+
+
+@pytest.mark.long
+def test_handle_waits_for_a_restarting_server(tmp_path):
+    with Cluster(tmp_path, 1, settings={"access.required": True}) as cluster:
+        path = cluster.nodes[1].data
+        check_access_control(path)
+        with dengine.open(path, shared=True) as store, ThreadPoolExecutor() as pool:
+            for count, stop in enumerate((cluster.kill, cluster.terminate), 1):
+                stop(1)
+                with pytest.raises(UnavailableError, match="dengine serve"):
+                    store.put("k", "v", timeout=0.1)
+                waiting = pool.submit(store.add, "n")
+                assert helpers(tmp_path) == []
+                cluster.start(1)
+                assert waiting.result() == count
+        assert cluster.nodes[1].alive
+
+
+@pytest.mark.long
+def test_server_takes_over_from_a_helper(tmp_path):
+    """A process that opens the directory while the server is down cannot know about it."""
+    with Cluster(tmp_path, 1) as cluster:
+        node = cluster.nodes[1]
+        with dengine.open(node.data, shared=True) as earlier:
+            cluster.kill(1)
+            with dengine.open(node.data, shared=True) as later:
+                assert (later.add("n"), earlier.add("n")) == (1, 2)
+                cluster.start(1)
+                assert (later.add("n"), earlier.add("n")) == (3, 4)
+                assert node_pid(node.data) == node.process.pid
+                cluster.terminate(1)
+                assert later.add("n") == 5      # it did not depend on the server before either
+
+
+@asynccontextmanager
+async def three(cluster):
+    """Yield a leader and two followers."""
+    engines = [engine_on(node.config, health_port=node.health) for node in cluster.nodes.values()]
+    async with AsyncExitStack() as stack:
+        await asyncio.gather(*map(stack.enter_async_context, engines))
+        leader = await until("a leader", lambda: leader_of(engines))
+        yield leader, *(each for each in engines if each is not leader)
+
+
+def node_of(engine, cluster):
+    return cluster.nodes[engine.config.cluster.node_id]
+
+
+@pytest.mark.long
+def test_cluster_of_shared_engines(tmp_path):
+    async def main():
+        async with three(cluster) as (first, second, third), asyncio.timeout(4 * WAIT_S):
+            assert sorted(member["id"] for member in await third.members()) == [1, 2, 3]
+            node, changes = node_of(second, cluster), third.leadership()
+            assert await first.transfer(node.id) == node.id
+            while (await anext(changes)).leader != node.id:
+                pass
+            assert request(node.health, "GET", "/health").json["node_id"] == node.id
+            async with third.watch("n") as watch:
+                writes = [each.add("n") for each in (first, second, third) for _ in range(100)]
+                kill(node_pid(node.data))
+                assert sorted(await asyncio.gather(*writes)) == [*range(1, 301)]
+                assert [int((await anext(watch)).changes[0].value) for _ in writes] == [
+                    *range(1, 301)]
+            node = node_of(third, cluster)
+            kill(pid := node_pid(node.data))
+            await until("the node restarts without a call", lambda: node_pid(node.data) != pid)
+            assert await third.get("n", consistency="linearizable") == b"300"
+            assert (await anext(changes)).term > 0
+            await changes.aclose()
+
+    cluster = Cluster(tmp_path)
+    asyncio.run(main())
+
+
+@pytest.mark.long
+def test_only_eventual_reads_hit_in_a_cluster(tmp_path):
+    async def main():
+        async with three(cluster) as engines:
+            await engines[0].put("k", "v")
+            for engine in engines[:2]:
+                for consistency in ("linearizable", "lease"):
+                    assert await engine.get("k", consistency=consistency) == b"v"
+                    with paused(node_pid(node_of(engine, cluster).data)):
+                        assert engine.get_eventual("k") == b"v"
+                        with pytest.raises(UnavailableError):
+                            await engine.get("k", consistency=consistency, timeout=0.01)
+
+    cluster = Cluster(tmp_path)
+    asyncio.run(main())
+
+
+@pytest.mark.long
+def test_installed_snapshot_invalidates_the_cache(tmp_path):
+    async def fill(engine, count):
+        for _ in range(count):
+            await engine.put("filler", os.urandom(500_000))
+
+    async def main():
+        async with three(cluster) as (leader, follower, third):
+            await leader.put("k", "old")
+            assert await follower.get("k", consistency="linearizable") == b"old"
+            with paused(node_pid(node_of(follower, cluster).data)):
+                await fill(leader, 30)  # more than the follower's socket takes
+                await leader.put("k", "new")
+                for _ in range(2):      # the log is kept for the older of two snapshots
+                    await fill(leader, 6)
+                    for each in (leader, third):
+                        await each._call("snapshot")
+            await follower.get("other", consistency="linearizable")
+            assert follower.status()["counters"]["snapshots_installed"] > 0
+            assert follower.get_eventual("k") == b"new"
+
+    cluster = Cluster(tmp_path, settings={"raft.snapshot.keep_bytes": 0,
+                                          "log.segment_bytes": 1 << 20})
+    asyncio.run(main())
