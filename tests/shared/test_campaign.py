@@ -1,5 +1,5 @@
 """The short form of campaign.py, and that its checks detect what they should."""
-import json
+import re
 
 import pytest
 
@@ -14,7 +14,7 @@ def test_short_campaign(strategy):
                     "--faults", 8, "--strategy", strategy)
     output, errors = process.communicate()      # all of its waits are limited
     assert process.returncode == 0, (output, errors.decode())
-    assert json.loads(output)["snapshots"] > 0
+    assert re.search(rb"^snapshots +[1-9]", output, re.MULTILINE)
 
 
 def check(read="b", total=1, lost=False):

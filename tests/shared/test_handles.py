@@ -26,7 +26,7 @@ from tests.shared.processes import (
     node_pid,
     paused,
 )
-from tests.support.engines import run
+from tests.support.engines import run, until
 from tests.support.processes import child, finish, in_fork
 
 MIB = 1 << 20
@@ -91,7 +91,7 @@ def test_pickled_handle(path):
         with pickle.loads(pickled) as copy:
             assert copy.add("n") == 1
         assert store.add("n") == 2
-    program = "import pickle, sys; print(pickle.loads(bytes.fromhex(sys.argv[1])).add('n'))"
+    program = "import pickle, sys; s = pickle.loads(bytes.fromhex(sys.argv[1])); print(s.add('n'))"
     assert finish(child(program, pickled.hex())) == (0, "3\n", "")
     with pytest.raises(ClosedError):
         pickle.loads(pickle.dumps(store)).get("n")
@@ -268,6 +268,7 @@ def test_idle_watch_continues_behind_a_snapshot(store, path):
         assert [next(watch).revision, next(watch).revision] == [first, second]
 
 
+@pytest.mark.long
 def test_engine_releases_its_ranges_after_a_restart(path):
     async def main():
         async with engine_on(path, overrides={"raft.persistence.strategy": "MemFirst",
@@ -277,6 +278,7 @@ def test_engine_releases_its_ranges_after_a_restart(path):
                 await engine.put("k", bytes(MIB))
                 assert await engine.count("k") == 1
             assert memory_mib(node_pid(path), "RssAnon") < 100
+            await until("the last one is released too", lambda: not engine._attachment.notices)
 
     run(main())
 

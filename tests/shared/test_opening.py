@@ -68,6 +68,7 @@ def test_helper_inherits_nothing(path, tmp_path):
                 os.waitpid(pid, os.WNOHANG)
 
 
+@pytest.mark.long
 def test_unshared_opener_beside_a_shared_one(path):
     with dengine.open(path, shared=True), pytest.raises(LockedError, match="shared=True"):
         dengine.open(path, lock_timeout=0)
@@ -114,6 +115,7 @@ def test_path_that_cannot_be_a_store(path):
         dengine.open(path, shared=True)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("replacement", ["nothing", "file", "store"])
 def test_directory_is_removed_while_in_use(path, replacement):
     with dengine.open(path, shared=True) as store:
@@ -151,6 +153,7 @@ def test_options_that_disagree(path, caplog):
             assert silent.machine("a").total() == 1     # it restarts the node with the same options
 
 
+@pytest.mark.long
 def test_machines_that_the_helper_cannot_import(path):
     class Local(Ledger):
         pass
@@ -223,11 +226,13 @@ print(dengine.open(sys.argv[1], shared=True).add("n"))""", path)
         starter.kill()
 
 
+@pytest.mark.long
 def test_many_processes_open_at_once(path):
     program = "import sys; from tests.shared.crowd import main; main(sys.argv[1], 30)"
     assert finish(child(program, path)) == (0, "30 of 30 processes wrote to one node\n", "")
 
 
+@pytest.mark.long
 def test_store_of_version_0_2(tmp_path):
     path = unpacked("72aac04", tmp_path, "disk-killed") / "disk-killed"
     with dengine.open(shutil.copytree(path, tmp_path / "copy")) as store:

@@ -59,6 +59,7 @@ def test_retry_gets_the_results_of_its_transaction(path, snapshot):
     assert content == {b"n": b"20"}
 
 
+@pytest.mark.long
 def test_retry_of_an_expired_session_is_unknown(path):
     def meanwhile(store):
         with Wire(path) as wire:
@@ -71,6 +72,7 @@ def test_retry_of_an_expired_session_is_unknown(path):
     assert content == {b"n": b"11", b"others": b"%d" % MAX_SESSIONS}
 
 
+@pytest.mark.long
 def test_burst_of_writes_does_not_expire_its_own_sessions(path):
     async def main():
         async with engine_on(path, overrides={"raft.persistence.strategy": "MemFirst"}) as engine:
@@ -82,6 +84,7 @@ def test_burst_of_writes_does_not_expire_its_own_sessions(path):
     run(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("snapshot", [False, True])
 def test_retried_command_of_a_state_machine_runs_once(path, snapshot):
     async def main():
@@ -99,6 +102,7 @@ def test_retried_command_of_a_state_machine_runs_once(path, snapshot):
     run(main())
 
 
+@pytest.mark.long
 def test_oldest_sessions_expire_only_beyond_the_limit(path):
     def retry(session):
         return wire.ask(add("n", session, 1, 0))
@@ -119,6 +123,7 @@ def test_oldest_sessions_expire_only_beyond_the_limit(path):
         assert wire.ask(add("n", 1 << 40, 1, MAX_SESSIONS)).number == MAX_SESSIONS + 3
 
 
+@pytest.mark.long
 def test_oldest_results_are_dropped_only_beyond_the_limit(path):
     def kept(wire, sessions):
         responses = [wire.ask(read_in_txn("k", session, 1, 0)) for session in sessions]

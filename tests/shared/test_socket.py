@@ -57,6 +57,7 @@ def fuzz(path, seed):
         wire.file.read()
 
 
+@pytest.mark.long
 def test_node_survives_rubbish(path):
     with dengine.open(path, shared=True, strategy="MemFirst") as store:
         store["kept"] = "v"
@@ -84,6 +85,7 @@ def test_another_program_listens_on_the_socket(path):
                 opening.result()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["get", "item", "txn"])
 def test_process_that_stops_reading_holds_up_nobody(path, kind):
     count, value = 1000, bytes(MIB // 4)
@@ -98,6 +100,7 @@ def test_process_that_stops_reading_holds_up_nobody(path, kind):
         assert all(value in wire.receive().body for _ in requests)
 
 
+@pytest.mark.long
 def test_watch_that_is_not_read_holds_up_nobody(path):
     with dengine.open(path, shared=True, strategy="MemFirst") as store, store.watch("k") as watch:
         for _ in range(200):
