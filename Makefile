@@ -70,6 +70,7 @@ torture: $(BUILT_TESTS) $(INSTALLED) ## simulate power cuts, kill -9, damaged fi
 life: $(BUILT_TESTS) $(INSTALLED) ## test failover, partitions and membership changes under load
 	$(RUN) -m tests.life.once --evidence $(EVIDENCE)/life.json
 	$(RUN) -m tests.life.once --nginx --evidence $(EVIDENCE)/life.json
+	$(RUN) -m tests.shared.campaign --evidence $(EVIDENCE)/life.json
 	$(RUN) -m tests.life.handover --evidence $(EVIDENCE)/life.json
 	$(RUN) -m tests.life.isolate --evidence $(EVIDENCE)/life.json
 	$(RUN) -m tests.life.members --evidence $(EVIDENCE)/life.json

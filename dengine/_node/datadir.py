@@ -228,7 +228,7 @@ class Directory:
         """Return whether other processes can still find the socket."""
         try:
             return os.path.samestat(os.stat(self._socket_file), self._socket_stat)
-        except FileNotFoundError:
+        except OSError:
             return False
 
     def _close_socket(self, remove: bool) -> None:

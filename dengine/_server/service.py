@@ -35,6 +35,7 @@ from dengine._server.http.application import routes
 from dengine._server.http.idempotency import HANDSHAKES, safe_timeouts
 from dengine._server.http.routes import Routes
 from dengine._server.shared import SharedServer
+from dengine._shared.launch import reserve
 from dengine._shared.options import options_of
 from dengine._system import logs
 from dengine._system.dirlock import LockTimeout
@@ -172,6 +173,7 @@ class Service:
             raft = [stack.enter_context(each)
                     for each in await ports.hold(ports.raft_port(self.config))]
         to_join = await cluster_to_join(self.config)
+        stack.enter_context(reserve(self.config.cluster.db_root_dir))
         lock_wait = LockTimeout(self.config.cluster.lock_timeout_ms / 1000)
         while True:
             try:
