@@ -45,7 +45,9 @@ CACHE_BYTES = 32 << 20
 CONNECT_S = 60.0  # for a node that another process is starting, or that is paused
 LEAVE_S = 5.0  # for the node to confirm that a handle has closed
 EXIT_S = 60.0  # for a helper to sync its log and exit
-MAX_DELAY_S = 0.05  # between attempts to connect
+# Between attempts to connect, a quarter of the wait so far. At a fixed rate, hundreds of processes
+# would starve the helper that they are waiting for.
+MIN_DELAY_S, MAX_DELAY_S = 0.005, 1.0
 LOCKED_DELAY_S = 0.25  # between helpers while an unshared store has the directory open
 MAX_DEATHS = 3  # of helpers in a row, before their cause is reported
 _attachments: weakref.WeakSet[Attachment] = weakref.WeakSet()
@@ -69,12 +71,13 @@ class Attachment(Pool):
         self.cache_bytes = CACHE_BYTES if cache_bytes is None else min(cache_bytes, 1 << 62)
         self.closed = closed  # the message of ClosedError
         self.cluster = ""  # the ID of the store, once attached
-        self.is_served = False  # `dengine serve` runs the node, so its supervisor restarts it
+        self.is_served = False  # it first attached to `dengine serve`, which others restart
         self._begin()
 
     def _begin(self) -> None:
         self.handle = os.urandom(16)
         self.process = b""  # the node's process that `cache` belongs to
+        self.has_connected = False
         self.links: weakref.WeakSet[Link] = weakref.WeakSet()
         self.channels: dict[asyncio.AbstractEventLoop, Channel] = {}
         _attachments.add(self)
@@ -92,8 +95,7 @@ class Attachment(Pool):
 
     # --------------------------------------------------------------------------------- connecting
     def open(self) -> None:
-        """Attach to the node, starting it if necessary."""
-        self.usable = True
+        """Attach to the node, starting it if necessary. The caller sets `usable` first."""
         try:
             self.idle.append(self.connect(CONNECT_S, opening=True))
         except BaseException:
@@ -102,7 +104,7 @@ class Attachment(Pool):
 
     def connect(self, timeout: float, opening: bool = False) -> Link:
         """Return a new connection. When `opening`, our own helper may take any time to start."""
-        began, delay, deaths, locked = time.monotonic(), 0.001, 0, False
+        began, deaths, locked = time.monotonic(), 0, False
         lock_wait = LockTimeout(self.lock_timeout)
 
         def check() -> None:
@@ -131,7 +133,8 @@ class Attachment(Pool):
             except OSError as error:
                 raise unusable(self.directory, error) from None
             check()
-            time.sleep(delay := min(2 * delay, MAX_DELAY_S))
+            waited = time.monotonic() - began
+            time.sleep(max(MIN_DELAY_S, min(waited / 4, MAX_DELAY_S, timeout - waited)))
 
     def _start(self, waited_s: float, check: Callable[[], object]) -> bool:
         """Start a helper, unless that is another process's job. Return whether one was started."""
@@ -161,6 +164,7 @@ class Attachment(Pool):
             os.close(welcome.table)
         link = Link(welcome.fd, self.cache)  # owns the descriptor, even if Ctrl-C discards it
         self.links.add(link)
+        self.has_connected = True
         if not self.usable:  # closed meanwhile
             self.cache = ReadCache()
             raise self.closed_error()
@@ -178,8 +182,12 @@ class Attachment(Pool):
         options = Options(*node["options"])
         check_agreement(self.directory, self.wanted, options)
         cache = ReadCache(welcome.table, self.cache_bytes)
-        self.options, self.cluster, self.is_served = options, node["cluster"], node["served"]
-        self.cache, self.process = cache, welcome.process
+        if not self.cluster:
+            self.cluster, self.is_served = node["cluster"], node["served"]
+        if self.is_served == node["served"]:
+            self.options = options
+        if welcome.process != self.process:  # another thread may have been faster
+            self.cache, self.process = cache, welcome.process
 
     def _replaced_error(self) -> StorageError:
         return StorageError(f"{printable(self.directory)} was removed or replaced while it was "
@@ -198,6 +206,16 @@ class Attachment(Pool):
                 self.channels.pop(each, None)
             found = self.channels[loop] = Channel(self, loop)
         return found
+
+    def notify(self, body: bytes) -> None:
+        super().notify(body)
+        if self.notices:  # there is no idle connection
+            self._in_loops(Channel.flush)
+
+    def _in_loops(self, method: Callable[[Channel], object]) -> None:
+        for loop, channel in list(self.channels.items()):
+            with suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(method, channel)
 
     def connect_in_thread(self, loop: asyncio.AbstractEventLoop,
                           done: Callable[[Link | None, Exception | None], object]) -> None:
@@ -218,15 +236,12 @@ class Attachment(Pool):
         if self.pid != os.getpid():
             self.after_fork()
         was_open, self.usable, self.cache = self.usable, False, ReadCache()
-        links = list(self.links)
-        for link in links:
+        for link in list(self.links):
             link.shutdown()
         self.idle.clear()
-        for loop, channel in list(self.channels.items()):
-            with suppress(RuntimeError):  # the loop is closed
-                loop.call_soon_threadsafe(channel.close)
+        self._in_loops(Channel.close)
         self.channels.clear()
-        if was_open and wait and links and not self.is_served:
+        if was_open and wait and self.has_connected:
             with suppress(NotListening, OSError, Disconnected, Error):
                 self._leave()
 
