@@ -189,7 +189,9 @@ def detach(directory: str) -> tuple[Options, socket.socket]:
     starter = socket.socket(fileno=os.dup(0))
     with open(os.devnull) as nothing:
         os.dup2(nothing.fileno(), 0)
-    if owner := owner_of(directory):  # files of root would lock the store's user out
+    # Root must neither import what another user's node named, nor leave files that lock it out.
+    is_foreign = os.geteuid() == 0 and options.user is not None and options.user[0] != 0
+    if owner := options.user if is_foreign else owner_of(directory):
         os.setgroups([])
         os.setgid(owner[1])
         os.setuid(owner[0])

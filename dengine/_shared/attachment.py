@@ -179,7 +179,7 @@ class Attachment(Pool):
                               "in all processes, and open it with one version")
         if self.cluster not in ("", node["cluster"]):
             raise self._replaced_error()
-        options = Options(*node["options"])
+        options = Options(*node["options"])._replace(user=welcome.user)
         check_agreement(self.directory, self.wanted, options)
         cache = ReadCache(welcome.table, self.cache_bytes)
         if not self.cluster:

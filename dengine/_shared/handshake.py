@@ -22,6 +22,7 @@ MAGIC = b"\0dengine"
 PROTOCOL = 1
 GREETING = struct.Struct("<8sI16s")
 WELCOME = struct.Struct("<8sI16sI")
+CREDENTIALS = struct.Struct("iII")  # pid, uid, gid
 MAX_DESCRIPTION = 1 << 20
 WAIT_S = 0.1  # between checks for the deadline
 NO_LISTENER = errno.ENOENT, errno.ECONNREFUSED, errno.ENOTDIR
@@ -35,6 +36,7 @@ class Welcome(NamedTuple):
     protocol: int
     process: bytes
     description: bytes
+    user: list[int]  # the uid and gid of the node's process, according to the kernel
 
 
 class NotListening(Exception):
@@ -60,7 +62,9 @@ def greet(directory: str, handle: bytes, check: Callable[[], object]) -> Welcome
             if not fds:
                 raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
             description = receive(connection, size, fds, check)
-            return Welcome(connection.detach(), fds.pop(), protocol, process, description)
+            _, *user = CREDENTIALS.unpack(
+                connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS.size))
+            return Welcome(connection.detach(), fds.pop(), protocol, process, description, user)
         except OSError as error:
             if error.errno in NO_LISTENER:
                 raise NotListening from None

@@ -29,6 +29,7 @@ class Options(NamedTuple):
     health: list[Any] | None  # the host and number of the health port
     path: list[str]  # the sys.path for importing its state machines
     cwd: str  # for relative paths in the settings
+    user: list[int] | None = None  # uid and gid of the node that the options were taken from
 
     def values(self) -> dict[str, Any]:
         """Return the settings by their dotted names, and the health port."""
