@@ -276,8 +276,7 @@ def open_store(directory: str | bytes | os.PathLike[str] | os.PathLike[bytes], *
     Raises LockedError, FormatError, CorruptionError, StorageError or ConfigError.
     """
     path = user_path(directory, "store")
-    is_member = shared and not os.path.isdir(path) and (path.endswith(".toml")
-                                                        or os.path.isfile(path))
+    is_member = shared and path.endswith(".toml") and not os.path.isdir(path)
     if is_member:
         settings = configuration.load(path, {STRATEGY: strategy, FLUSH: flush_policy,
                                              "log.mmap": None if mmap == "Auto" else mmap})
