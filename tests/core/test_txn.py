@@ -19,7 +19,7 @@ from tests.sim.store import check
 
 MAX_KEY, MAX_VALUE = 4096, 16 << 20
 VALUE, VERSION, CREATED, CHANGED, LEASED, COUNT, NEWEST, OLDEST = range(8)
-SET, REMOVE, READ, LIST, CLEAR, ADD, NEST = range(1, 8)
+SET, REMOVE, READ, LIST, CLEAR, ADD, NEST, TOUCH = range(1, 9)
 TTL, REVERSE, ONLY_KEYS, ONLY_COUNT = 1, 2, 4, 8
 
 
@@ -69,6 +69,12 @@ def test_transaction_matches_the_reference_encoding() -> None:
     applied(ALL)
 
 
+def test_nested_touch_marks_the_outer_transaction() -> None:
+    nested = branches([], [op(TOUCH, TTL, key=b"k", number=5000)], [])
+    assert build_txn([], [{"txn": {"then": [{"touch": {"key": "k", "ttl": 5}}]}}], []) == command(
+        branches([], [op(NEST, value=nested)], [], flags=2 | 4))
+
+
 def applied(data: bytes) -> Slices:
     slices = Slices()
     slices.apply([put(b"k", b"v"), data])
@@ -87,6 +93,10 @@ BAD = {
     "a TTL of 0": branches([], [op(SET, TTL, key=b"k")], []),
     "a TTL without the transaction flag": branches([], [op(SET, TTL, key=b"k", number=5)], []),
     "the transaction flag without a TTL": branches([], [op(SET, key=b"k")], [], flags=2),
+    "a touch without the transaction flag": branches([], [op(TOUCH, key=b"k")], []),
+    "the transaction flag without a touch": branches([], [STEP], [], flags=4),
+    "a touch with a value": branches([], [op(TOUCH, key=b"k", value=b"v")], [], flags=4),
+    "a touch with a lease": branches([], [op(TOUCH, key=b"k", number=1)], [], flags=4),
     "a number of 7 bytes": branches([], [op(ADD, key=b"k", value=bytes(7))], []),
     "an add with a lease": branches([], [op(ADD, key=b"k", value=bytes(8), number=1)], []),
     "a range that ends before it begins": branches([], [op(LIST, key=b"b", end=b"a")], []),
@@ -109,10 +119,10 @@ BAD = {
     "nothing": b"",
 }
 NEWER = {
-    "a flag": branches([], [], [], flags=4),
+    "a flag": branches([], [], [], flags=8),
     "a field": branches([], [], [], zero=1),
     "another field": branches([], [], [], zeros=1),
-    "an operation": branches([], [op(NEST + 1, key=b"k")], []),
+    "an operation": branches([], [op(TOUCH + 1, key=b"k")], []),
     "operation 0": branches([], [op(0, key=b"k")], []),
     "a flag of an operation": branches([], [op(READ, 1, key=b"k")], []),
     "a flag of a put": branches([], [op(SET, 2, key=b"k")], []),

@@ -75,5 +75,6 @@ cdef class Txn:
     cdef int run_operations(self, Reader r, list results) except -1
     cdef object run_operation(self, const Operation *op, bint want_results)
     cdef object add(self, const Operation *op)
+    cdef bint touch(self, const Operation *op) except -1
     cdef uint64_t clear(self, const Operation *op) except? 0
     cdef bint apply_change(self, const Command *c) except -1

@@ -16,8 +16,8 @@ from dengine._core.store.tree cimport (Cursor, item_drop, item_new, tree_drop, t
                                        tree_seek, tree_seek_below)
 from dengine._core.store.txn_codec cimport (ADD, CLEAR, COUNT, CREATED, EQUAL, GREATER, LEASED,
                                             LIST, NEST, NEWEST, NOT_EQUAL, ONLY_COUNT, ONLY_KEYS,
-                                            READ, REMOVE, REPORT_FOUND, REVERSE, SET, TTL, VALUE,
-                                            VERSION, Parts, take_comparison, take_operation,
+                                            READ, REMOVE, REPORT_FOUND, REVERSE, SET, TOUCH, TTL,
+                                            VALUE, VERSION, Parts, take_comparison, take_operation,
                                             take_parts)
 
 from dengine._model.outcomes import failure
@@ -178,7 +178,7 @@ cdef class Txn:
         cdef Parts parts
         cdef int error
         while take_operation(&r, &op):
-            if (unlikely(self.has_locks) and op.head.kind in (SET, ADD, REMOVE)
+            if (unlikely(self.has_locks) and op.head.kind in (SET, ADD, REMOVE, TOUCH)
                     and self.is_protected(self.kv.get(op.key, op.head.key_size))):
                 return LOCK_KEY
             if op.head.kind == SET or op.head.kind == ADD:
@@ -190,7 +190,8 @@ cdef class Txn:
                 self.removes = True
                 if self.exact and tree_remove(&self.root, op.key, op.head.key_size) < 0:
                     raise MemoryError
-            elif op.head.kind == READ:
+            elif op.head.kind == READ or op.head.kind == TOUCH:     # both copy the value
+                self.changes += op.head.kind == TOUCH
                 item = self.find(&op)
                 self.result_bytes += self.written + (0 if item == NULL else item.value_size)
             elif op.head.kind == NEST:
@@ -319,6 +320,9 @@ cdef class Txn:
             return self.number != 0 if want_results else None
         if kind == ADD:
             return self.add(op)
+        if kind == TOUCH:
+            self.number = self.touch(op)
+            return self.number != 0
         if kind == CLEAR:
             self.number = self.clear(op)
             return self.number if want_results else None
@@ -361,6 +365,23 @@ cdef class Txn:
         self.apply_change(&c)
         self.number = <uint64_t>n
         return n
+
+    cdef bint touch(self, const Operation *op) except -1:
+        """Put the key's own value with a new TTL or none. Return whether the key exists."""
+        cdef const Item *item = self.kv.get(op.key, op.head.key_size)
+        cdef Command c
+        cdef bytes value
+        if item == NULL:
+            return False
+        value = (item.data + item.key_size)[:item.value_size]       # the put may free the item
+        c.op = PUT
+        c.key = op.key
+        c.key_size = op.head.key_size
+        c.value = value
+        c.value_size = item.value_size
+        c.lease = 0
+        c.ttl = op.head.number
+        return self.apply_change(&c)
 
     cdef uint64_t clear(self, const Operation *op) except? 0:
         """Delete the keys of a range except lock keys, and return their number.

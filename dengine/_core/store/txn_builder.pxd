@@ -12,7 +12,7 @@ cdef class TxnBuilder:
     cdef int part               # current part: 0 comparisons, 1 `then`, 2 `otherwise`
     cdef size_t part_at
     cdef uint32_t count         # comparisons and operations
-    cdef bint timed             # an operation has a TTL
+    cdef uint8_t flags          # TIMED and TOUCHES, as the operations so far require them
 
     cdef int open(self, uint8_t flags) except -1
     cdef int next_part(self) except -1

@@ -1,4 +1,5 @@
 """Validates the arguments of a transaction and encodes it. See txn_builder.pxd."""
+from datetime import timedelta
 from reprlib import Repr
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
@@ -18,9 +19,10 @@ from dengine._core.store.scan cimport after, lower_of
 from dengine._core.store.txn_codec cimport (ADD, CLEAR, COUNT, CREATED, EQUAL, GREATER, LEASED,
                                             LESS, LIST, MAX_OPERATIONS, MODIFIED, NEST, NEWEST,
                                             NOT_EQUAL, OLDEST, ONLY_COUNT, ONLY_KEYS, READ, REMOVE,
-                                            REVERSE, SET, TIME_BYTES, TIMED, TTL, VALUE, VERSION,
-                                            CompareHeader, Operation, OperationHeader, Parts,
-                                            TxnHeader, take_operation, take_parts)
+                                            REVERSE, SET, TIME_BYTES, TIMED, TOUCH, TOUCHES, TTL,
+                                            VALUE, VERSION, CompareHeader, Operation,
+                                            OperationHeader, Parts, TxnHeader, take_operation,
+                                            take_parts)
 
 from dengine._model.outcomes import failure
 from dengine.errors import InvariantError, RequestError, RevisionError, TooLargeError
@@ -45,7 +47,7 @@ cdef dict FIELDS = {
     "put": frozenset(("key", "value", "ttl", "lease")), "delete": frozenset(("key",)),
     "get": frozenset(("key",)), "entry": frozenset(("key",)), "items": RANGE, "keys": RANGE,
     "count": BOUNDS, "delete_range": BOUNDS | {"limit"}, "add": frozenset(("key", "n", "ttl")),
-    "txn": frozenset(("compare", "then", "otherwise"))}
+    "touch": frozenset(("key", "ttl")), "txn": frozenset(("compare", "then", "otherwise"))}
 
 
 cdef class TxnBuilder:
@@ -132,7 +134,7 @@ cdef class TxnBuilder:
     cdef int operation(self, uint8_t kind, uint8_t flags, bytes key, bytes end, bytes value,
                        uint64_t number) except -1:
         cdef OperationHeader m
-        self.timed |= flags & TTL
+        self.flags |= (TIMED if flags & TTL else 0) | (TOUCHES if kind == TOUCH else 0)
         m.kind = kind
         m.flags = flags
         m.key_size = <uint16_t>PyBytes_GET_SIZE(key)
@@ -145,8 +147,7 @@ cdef class TxnBuilder:
     cdef bytes command(self):
         cdef uint64_t time = 0
         self.write(&time, TIME_BYTES)
-        if self.timed:
-            (<TxnHeader *>(self.data + COMMAND_HEADER)).flags |= TIMED
+        (<TxnHeader *>(self.data + COMMAND_HEADER)).flags |= self.flags
         return PyBytes_FromStringAndSize(self.data, self.size)
 
 
@@ -431,6 +432,10 @@ cdef int read_named(TxnBuilder builder, str name, object argument, bint nested) 
         return builder.operation(REMOVE, 0, key_of(d.get("key")), None, None, 0)
     if name == "get" or name == "entry":
         return builder.operation(READ, 0, key_of(d.get("key")), None, None, 0)
+    if name == "touch":
+        value = d.get("ttl")
+        return builder.operation(TOUCH, 0 if value is None else TTL, key_of(d.get("key")), None,
+                                 None, 0 if value is None else milliseconds(value))
     if name == "delete_range":
         return clear(builder, d)
     if name == "txn":
@@ -501,7 +506,7 @@ cdef int nest(TxnBuilder builder, dict d, bint nested) except -1:
     write_branches(inner, d.get("compare"), d.get("then"), d.get("otherwise"), True)
     body = PyBytes_FromStringAndSize(inner.data + COMMAND_HEADER, inner.size - COMMAND_HEADER)
     builder.count = inner.count
-    builder.timed |= inner.timed
+    builder.flags |= inner.flags
     return builder.operation(NEST, 0, b"", None, body, 0)
 
 
@@ -568,6 +573,8 @@ cdef object check_integer(object x, str name, object minimum, object maximum):
 
 
 cdef uint64_t milliseconds(object ttl) except? 0:
+    if isinstance(ttl, timedelta):
+        ttl = ttl.total_seconds()
     try:
         # Compare first, since multiplying a str or a list would repeat it.
         if not isinstance(ttl, bool) and ttl > 0 and 1 <= ttl * 1000 <= MAX_TTL_MS:

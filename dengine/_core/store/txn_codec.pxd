@@ -40,6 +40,7 @@ cdef enum OperationKind:
     CLEAR = 5                   # delete a range; number as for LIST
     ADD = 6                     # add the i64 value to a decimal; number: the TTL of a new key
     NEST = 7                    # a nested transaction, which cannot nest further
+    TOUCH = 8                   # rewrite a key's own value; number: the TTL, with that flag
     OPERATION_KINDS
 
 cdef enum:                      # operation flags
@@ -51,7 +52,8 @@ cdef enum:                      # operation flags
 cdef enum:                      # TxnHeader flags
     REPORT_FOUND = 1            # if a comparison fails, `revision` reports the value found
     TIMED = 2                   # outer header only: an operation has a TTL, so stamp the time
-    UNKNOWN_FLAG = 4            # this and higher bits belong to a newer format
+    TOUCHES = 4                 # outer header only: contains a TOUCH, so it needs cluster version 3
+    UNKNOWN_FLAG = 8            # this and higher bits belong to a newer format
 
 cdef packed struct TxnHeader:
     uint8_t flags

@@ -6,22 +6,22 @@ from dengine._core.base.fields cimport read_from
 cdef struct Totals:             # over a transaction, including nested ones
     uint32_t count              # comparisons and operations
     uint32_t largest            # size of the largest value
-    bint timed                  # an operation has a TTL
+    uint8_t flags               # TIMED and TOUCHES, as the operations require them
 
 
 cdef int check_parts(Reader *r, uint32_t *largest) noexcept nogil:
-    cdef Totals totals = Totals(0, 0, False)
-    cdef bint marked = r.at != r.end and r.at[0] & TIMED
+    cdef Totals totals = Totals(0, 0, 0)
+    cdef uint8_t marked = 0 if r.at == r.end else r.at[0] & (TIMED | TOUCHES)
     cdef int error = check_all(r, &totals, False)
     largest[0] = totals.largest
-    return -1 if error == 0 and totals.timed != marked else error
+    return -1 if error == 0 and totals.flags != marked else error
 
 
 cdef int check_all(Reader *r, Totals *totals, bint nested) noexcept nogil:
     cdef Parts parts
     cdef int error
     take_parts(r, &parts)
-    if parts.flags >= UNKNOWN_FLAG:
+    if parts.flags >= (TOUCHES if nested else UNKNOWN_FLAG):
         return -2
     if r.bad or r.at != r.end:
         return -1
@@ -62,7 +62,7 @@ cdef int check_operations(Reader *r, Totals *totals, bint nested) noexcept nogil
             return -2
         if totals.count > MAX_OPERATIONS:
             return -1
-        totals.timed |= op.head.flags & TTL         # only SET and ADD allow this flag
+        totals.flags |= (TIMED if op.head.flags & TTL else 0) | (TOUCHES if kind == TOUCH else 0)
         if kind == NEST:
             if nested or op.head.key_size or op.head.end_size or op.head.number:
                 return -1
@@ -100,7 +100,7 @@ cdef inline bint is_valid_range(const char *key, size_t key_size, const char *en
 
 cdef inline bint has_valid_number(const Operation *op) noexcept nogil:
     """Return whether the operation's `number` is valid: it must be 0 where it is unused."""
-    if op.head.flags & TTL and (op.head.kind == SET or op.head.kind == ADD):
+    if op.head.flags & TTL:
         return op.head.number != 0
     return (op.head.number == 0 or op.head.kind == SET or op.head.kind == LIST
             or op.head.kind == CLEAR)
@@ -108,7 +108,7 @@ cdef inline bint has_valid_number(const Operation *op) noexcept nogil:
 
 cdef inline uint8_t allowed_flags(uint8_t kind) noexcept nogil:
     """Return the flags that an operation of this kind may have."""
-    if kind == SET or kind == ADD:
+    if kind == SET or kind == ADD or kind == TOUCH:
         return TTL
     if kind == LIST:
         return REVERSE | ONLY_KEYS | ONLY_COUNT
