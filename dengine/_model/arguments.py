@@ -4,15 +4,20 @@ Only the compiled hot paths (single-key reads and writes, transactions) do their
 """
 from __future__ import annotations
 
+from collections.abc import Iterable
+from datetime import timedelta
 from operator import index
 from reprlib import repr as shortened
-from typing import Any, get_args
+from typing import Any, TypeVar, get_args
 
 from dengine._model.types import Bytes, Consistency
 from dengine.errors import ArgumentError, RequestError, RevisionError, TooLargeError
 
 CONSISTENCIES = get_args(Consistency)
 MIN_TTL_S, MAX_TTL_S = 1.0, 1e9  # of a lease that is kept alive
+MAX_KEYS = 10_000  # in `get_many`, as in a transaction
+Duration = float | timedelta  # a number is in seconds
+T = TypeVar("T")
 
 
 def as_bytes(data: Bytes) -> bytes:
@@ -33,6 +38,26 @@ def check_key(key: Bytes) -> bytes:
     return name
 
 
+def check_key_list(keys: Iterable[T]) -> Iterable[T]:
+    """Raise TypeError for a single key, which would be taken for a list of its characters."""
+    if isinstance(keys, (str, bytes, bytearray, memoryview)):
+        raise TypeError("expected a list of keys, not a single key")
+    return keys
+
+
+def check_keys(keys: Iterable[Bytes]) -> list[bytes]:
+    """Return the keys of `get_many` as bytes, or raise TypeError or TooLargeError."""
+    names = [check_key(key) for key in check_key_list(keys)]
+    if len(names) > MAX_KEYS:
+        raise TooLargeError(f"cannot read {len(names)} keys at once, the limit is {MAX_KEYS}")
+    return names
+
+
+def seconds(duration: T | timedelta) -> T | float:
+    """Convert a timedelta to seconds. Other values are left for the caller to check."""
+    return duration.total_seconds() if isinstance(duration, timedelta) else duration
+
+
 def check_consistency(consistency: str | None) -> None:
     """Raise ArgumentError for an unknown consistency."""
     if consistency and consistency not in CONSISTENCIES:
@@ -47,8 +72,9 @@ def check_timeout(timeout: float) -> float:
     return timeout
 
 
-def check_ttl(ttl: float) -> float:
+def check_ttl(ttl: Duration) -> float:
     """Return the TTL of a lease. Raise RequestError if it is not a number in the allowed range."""
+    ttl = seconds(ttl)
     if (isinstance(ttl, bool) or not isinstance(ttl, (int, float))
             or not MIN_TTL_S <= ttl <= MAX_TTL_S):
         raise RequestError(f"the ttl must be a number of seconds from {MIN_TTL_S:g} to "

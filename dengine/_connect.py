@@ -1,0 +1,104 @@
+"""`connect`: one URL selects a directory or a cluster."""
+from __future__ import annotations
+
+import os
+import re
+from typing import TYPE_CHECKING, Any, NamedTuple
+from urllib.parse import parse_qsl, unquote
+
+from dengine.errors import ConfigError
+
+if TYPE_CHECKING:
+    from dengine.client import Client
+    from dengine.client._async import AsyncClient
+    from dengine.engine import Engine
+    from dengine.store import Store
+
+Url = str | os.PathLike[str]
+FORMS = ("use a path such as ./data, file:./data, file:///var/lib/app?strategy=MemFirst, or "
+         "http://HOST:PORT or https://HOST:PORT, with commas between several nodes")
+SCHEME = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*):(.*)", re.DOTALL)
+BOOLEANS = {"true": True, "false": False}
+DIRECTORY_OPTIONS: dict[str, Any] = {
+    "strategy": {"DiskFirst": "DiskFirst", "MemFirst": "MemFirst"}.__getitem__,
+    "count_downtime": BOOLEANS.__getitem__}
+CLIENT_OPTIONS: dict[str, Any] = {"timeout": float}
+
+
+class Target(NamedTuple):
+    """A parsed URL, with either a directory or endpoints."""
+
+    directory: str
+    endpoints: list[str]
+    options: dict[str, Any]
+
+
+def connect(url: Url) -> Store | Client:
+    """Return a shared store for a path or `file:` URL, or a Client for an `http(s):` URL.
+
+        dengine.connect("./data")
+        dengine.connect("file:///var/lib/app?strategy=MemFirst&count_downtime=true")
+        dengine.connect("http://a:8081,b:8081,c:8081?timeout=10")
+
+    The options shown are those of `open` and `Client`. A client takes its token and certificates
+    from the environment. Raises ConfigError for any other URL.
+    """
+    directory, endpoints, options = parse(url)
+    if endpoints:
+        from dengine.client import Client
+
+        return Client(endpoints, **options)
+    from dengine.store import open_store  # lazy, so that a client never loads the engine
+
+    return open_store(directory, shared=True, **options)
+
+
+def connect_async(url: Url) -> Engine | AsyncClient:
+    """Return a shared Engine or an AsyncClient, for `async with`. See `connect`."""
+    directory, endpoints, options = parse(url)
+    if endpoints:
+        from dengine.client._async import AsyncClient
+
+        return AsyncClient(endpoints, **options)
+    from dengine.config import single
+    from dengine.engine import Engine
+
+    settings = single(directory, strategy=options.get("strategy", "DiskFirst"),
+                      overrides={"cluster.count_downtime": options.get("count_downtime", False)})
+    return Engine.open(settings, shared=True)
+
+
+def parse(url: Url) -> Target:
+    if isinstance(url, os.PathLike):
+        return Target(os.fspath(url), [], {})
+    if not isinstance(url, str) or not url.strip() or url != url.strip():
+        raise ConfigError(f"{url!r} is not a URL; {FORMS}")
+    if (match := SCHEME.fullmatch(url)) is None:
+        if re.match(r"[^/]*:(\d+(,|$)|//)", url):
+            raise ConfigError(f"the URL has no valid scheme; {FORMS}")
+        return Target(url, [], {})
+    scheme, (rest, _, query) = match[1].lower(), match[2].partition("?")
+    if scheme == "file":
+        path = re.sub(r"^//(localhost)?(?=/)", "", rest)
+        if not path or path.startswith("//"):
+            raise ConfigError(f"{url!r} names no local directory; {FORMS}")
+        return Target(unquote(path), [], options_in(query, DIRECTORY_OPTIONS))
+    if scheme not in ("http", "https"):  # the rest is not shown, as it may contain a password
+        raise ConfigError(f"unknown URL scheme {scheme!r}; {FORMS}")
+    hosts = [host.strip() for host in rest.removeprefix("//").split(",")]
+    if not rest.startswith("//") or not all(hosts):
+        raise ConfigError(f"the URL lacks a host; {FORMS}")
+    return Target("", [host if "://" in host else f"{scheme}://{host}" for host in hosts],
+                  options_in(query, CLIENT_OPTIONS))
+
+
+def options_in(query: str, parsers: dict[str, Any]) -> dict[str, Any]:
+    options = {}
+    for name, text in parse_qsl(query, keep_blank_values=True):
+        try:
+            options[name] = parsers[name](text)
+        except (KeyError, ValueError):
+            raise ConfigError(
+                f"invalid URL option {name!r}; a directory takes strategy=DiskFirst|MemFirst and "
+                "count_downtime=true|false, and a cluster takes timeout=SECONDS") from None
+    return options

@@ -1,0 +1,33 @@
+"""`get_many` and `touch`, for every store and client."""
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any
+
+from dengine._model.arguments import Duration, check_key, check_keys, seconds
+from dengine._model.types import Bytes
+from dengine._recipes.blocking import resolve
+
+if TYPE_CHECKING:
+    from dengine._core.store.kv import Pin
+
+
+def from_pin(pin: Pin, keys: Iterable[Bytes]) -> list[bytes | None]:
+    """Read the keys from a store in this process."""
+    return [None if entry is None else entry[1] for entry in map(pin.entry, check_keys(keys))]
+
+
+async def from_txn(txn: Callable[..., Any], keys: Iterable[Bytes]) -> list[bytes | None]:
+    """Read the keys in one transaction. A deduplicated retry has no results, so it is repeated."""
+    reads = [{"get": {"key": key}} for key in check_keys(keys)]
+    values: list[bytes | None] | None = None if reads else []
+    while values is None:
+        values = (await resolve(txn((), reads))).results
+    return values
+
+
+async def touch(txn: Callable[..., Any], key: Bytes, ttl: Duration | None) -> bool:
+    """Replace a key's TTL. The comparison tells even a deduplicated retry whether it existed."""
+    key = check_key(key)
+    return bool((await resolve(txn([{"key": key, "exists": True}],
+                                   [{"touch": {"key": key, "ttl": seconds(ttl)}}]))).succeeded)

@@ -1,0 +1,277 @@
+"""Cache and AsyncCache: a bounded cache of Python values in any store or client."""
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from functools import cache, partial, wraps
+from inspect import iscoroutinefunction
+from time import time
+from typing import Any, ParamSpec, TypeVar
+
+from dengine._model.arguments import MAX_KEYS, Duration, check_key_list
+from dengine._model.codecs import Codec, CodecName, codec_of
+from dengine._model.types import public
+from dengine._recipes.blocking import resolve, run_blocking
+from dengine._recipes.once import call, exclusively, is_async
+from dengine.cache._entries import (
+    HEADER_BYTES,
+    Entries,
+    deadline_after,
+    digest,
+    is_live,
+    read_deadline,
+)
+from dengine.cache._memoize import key_function, result_type
+from dengine.errors import ArgumentError, TooLargeError
+
+log = logging.getLogger("dengine.cache")
+MAX_BYTES = 64 << 20
+LOCK_TTL_S = 10  # how long other callers wait for a process that died while computing a result
+MISSING: Any = object()
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+class BaseCache:
+    """The logic of both classes. Its coroutines suspend only in AsyncCache."""
+
+    def __init__(self, store: Any, prefix: str = "cache/", *, max_bytes: int = MAX_BYTES,
+                 codec: CodecName | Codec = "msgpack") -> None:
+        if not hasattr(store, "txn") or is_async(store) != isinstance(self, AsyncCache):
+            raise TypeError("Cache takes a Store or Client, and AsyncCache an Engine or "
+                            f"AsyncClient; {type(self).__name__} got {type(store).__name__}")
+        self._store, self._entries = store, Entries(store, prefix, max_bytes)
+        self._codec_name = codec
+        self._codec = self._codec_for(Any)
+
+    def _codec_for(self, kind: Any) -> Codec:
+        name = self._codec_name
+        return name if isinstance(name, Codec) else codec_of(name, kind)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return partial(type(self), max_bytes=self._entries.max_bytes, codec=self._codec_name), (
+            self._store, self._entries.prefix)
+
+    def __repr__(self) -> str:
+        return f"<dengine.{type(self).__name__} {self._entries.prefix!r}>"
+
+    async def _get_many(self, keys: Iterable[str]) -> dict[str, Any]:
+        names, found = list(check_key_list(keys)), {}
+        for start in range(0, len(names), MAX_KEYS):
+            part = names[start:start + MAX_KEYS]
+            entries = await resolve(self._store.get_many(map(self._entries.key, part)))
+            for key, entry in zip(part, entries, strict=True):
+                if (value := value_of(key, entry, self._codec, MISSING)) is not MISSING:
+                    found[key] = value
+        return found
+
+    async def _set(self, key: str, payload: bytes, ttl: Duration | None) -> None:
+        name, deadline = self._entries.key(key), deadline_after(ttl)
+        await self._entries.write(name, payload, deadline, await self._entries.read(name),
+                                  if_unchanged=False)
+
+    async def _add(self, key: str, value: Any, ttl: Duration | None) -> bool:
+        name, payload = self._entries.key(key), self._codec.encode(key, value)
+        while not is_live(old := await self._entries.read(name)):
+            if await self._entries.write(name, payload, deadline_after(ttl), old,
+                                         if_unchanged=True):
+                return True
+        return False
+
+    async def _touch(self, key: str, ttl: Duration | None) -> bool:
+        name = self._entries.key(key)
+        while (old := await self._entries.read(name)) is not None and is_live(old):
+            if await self._entries.write(name, old[HEADER_BYTES:], deadline_after(ttl), old,
+                                         if_unchanged=True):
+                return True
+        return False
+
+    async def _incr(self, key: str, n: int, default: int | None, ttl: Duration | None) -> int:
+        name = self._entries.key(key)
+        while True:
+            old = await self._entries.read(name)
+            value = value_of(key, old, self._codec, MISSING)
+            if old is not None and value is not MISSING:
+                deadline = read_deadline(old)[0]
+            elif default is None:
+                raise KeyError(key)
+            else:
+                value, deadline = default, deadline_after(ttl)
+            total: int = value + n
+            if await self._entries.write(name, self._codec.encode(key, total), deadline, old,
+                                         if_unchanged=True):
+                return total
+
+    def _prepare(self, function: Callable[..., Any], ttl: Duration | None,
+                 key: Callable[..., str] | None) -> tuple[Callable[..., str], Callable[[], Codec]]:
+        """Return the key function and the codec, which is made late to allow forward references."""
+        deadline_after(ttl)
+        if iscoroutinefunction(function) and not is_async(self._store):
+            raise ArgumentError("the function is async; memoize it with an AsyncCache")
+        is_typed = self._codec_name in ("json", "msgpack")
+        return key or key_function(function), cache(
+            lambda: self._codec_for(result_type(function) if is_typed else Any))
+
+    async def _compute(self, key: str, function: Callable[[], Any], codec: Codec,
+                       ttl: Duration | None) -> Any:
+        async def run() -> Any:
+            value = value_of(key, await self._entries.read(self._entries.key(key)), codec, MISSING)
+            if value is not MISSING:
+                return value
+            payload = codec.encode(key, await call(self._store, function))
+            try:
+                await self._set(key, payload, ttl)
+            except TooLargeError as error:
+                log.warning("the result for %.200r is not cached: %s", key, error)
+            return codec.decode(key, payload)  # so that a miss returns the same types as a hit
+
+        return await exclusively(self._store, f"{self._entries.prefix}l/{digest(key)}", run,
+                                 LOCK_TTL_S)
+
+
+def value_of(key: str, entry: bytes | None, codec: Codec, default: Any) -> Any:
+    """Return the value of an entry, or `default` if it is missing, expired or unreadable."""
+    try:
+        if entry is not None and read_deadline(entry)[0] > time():
+            return codec.loads(entry[HEADER_BYTES:])
+    except Exception as error:  # usually the value's class has changed
+        log.warning("ignoring the cached value of %.200r: %s", key, error)
+    return default
+
+
+@public
+class Cache(BaseCache):
+    """A cache of Python values under `prefix` in a Store or Client, shared by all its processes.
+
+    Its entries take at most `max_bytes`, so give every process the same number. A full cache evicts
+    the entries that expire soonest, and then the oldest of those without a TTL. An entry is never
+    returned after its deadline, which is measured by the wall clock.
+
+    `codec` is "msgpack", "json" or "pickle". Writing raises ArgumentError for a value that cannot
+    be encoded, and TooLargeError for one that exceeds `max_bytes` or the store's limit. An entry
+    that cannot be decoded is logged and treated as missing.
+    """
+
+    def get(self, key: str, default: Any = None) -> Any:
+        """Return the key's value, or `default` if it is missing or has expired."""
+        return value_of(key, self._store.get(self._entries.key(key)), self._codec, default)
+
+    def get_many(self, keys: Iterable[str]) -> dict[str, Any]:
+        """Return the values of those keys that are present."""
+        return run_blocking(self._get_many(keys))
+
+    def set(self, key: str, value: Any, *, ttl: Duration | None = None) -> None:
+        """Set a key for `ttl` seconds, or until it is evicted. A TTL of 0 or less deletes it."""
+        run_blocking(self._set(key, self._codec.encode(key, value), ttl))
+
+    def add(self, key: str, value: Any, *, ttl: Duration | None = None) -> bool:
+        """Atomically set a key unless it is present, and return whether it was set."""
+        return run_blocking(self._add(key, value, ttl))
+
+    def touch(self, key: str, ttl: Duration | None) -> bool:
+        """Replace the key's TTL, and return whether the key is present."""
+        return run_blocking(self._touch(key, ttl))
+
+    def incr(self, key: str, n: int = 1, *, default: int | None = 0,
+             ttl: Duration | None = None) -> int:
+        """Atomically add `n` to a number, keeping its deadline, and return the sum.
+
+        A missing key starts at `default`, with `ttl`. If `default` is None, KeyError is raised.
+        """
+        return run_blocking(self._incr(key, n, default, ttl))
+
+    def delete(self, key: str) -> bool:
+        """Delete a key and return whether it was present."""
+        return run_blocking(self._entries.delete(self._entries.key(key)))
+
+    def clear(self) -> None:
+        """Delete all entries of this cache, and no other keys."""
+        run_blocking(self._entries.clear())
+
+    def memoize(self, *, ttl: Duration | None = None,
+                key: Callable[..., str] | None = None) -> Callable[[Callable[P, R]],
+                                                                   Callable[P, R]]:
+        """Return a decorator that caches results. Concurrent callers wait for one computation.
+
+        Results are decoded to the function's annotated result type. Exceptions are not cached. The
+        key consists of the function's name and arguments, unless you pass a function `key` that
+        maps the arguments to a str. Methods and closures need that, and it lets you `delete` a
+        result.
+        """
+        def decorate(function: Callable[P, R]) -> Callable[P, R]:
+            key_of, codec = self._prepare(function, ttl, key)
+            get, stored_key = self._store.get, self._entries.key
+
+            @wraps(function)
+            def memoized(*args: P.args, **named: P.kwargs) -> R:
+                name = key_of(*args, **named)
+                value: R = value_of(name, get(stored_key(name)), codec(), MISSING)
+                if value is MISSING:
+                    value = run_blocking(self._compute(name, partial(function, *args, **named),
+                                                       codec(), ttl))
+                return value
+
+            return memoized
+
+        return decorate
+
+    def __contains__(self, key: str) -> bool:
+        return is_live(self._store.get(self._entries.key(key)))
+
+
+@public
+class AsyncCache(BaseCache):
+    """A cache in an Engine or AsyncClient. It has the arguments and methods of `Cache`, awaited."""
+
+    async def get(self, key: str, default: Any = None) -> Any:
+        """Return the key's value, or `default` if it is missing or has expired."""
+        return value_of(key, await self._store.get(self._entries.key(key)), self._codec, default)
+
+    async def get_many(self, keys: Iterable[str]) -> dict[str, Any]:
+        """Return the values of those keys that are present."""
+        return await self._get_many(keys)
+
+    async def set(self, key: str, value: Any, *, ttl: Duration | None = None) -> None:
+        """Set a key for `ttl` seconds, or until it is evicted."""
+        await self._set(key, self._codec.encode(key, value), ttl)
+
+    async def add(self, key: str, value: Any, *, ttl: Duration | None = None) -> bool:
+        """Atomically set a key unless it is present, and return whether it was set."""
+        return await self._add(key, value, ttl)
+
+    async def touch(self, key: str, ttl: Duration | None) -> bool:
+        """Replace the key's TTL, and return whether the key is present."""
+        return await self._touch(key, ttl)
+
+    async def incr(self, key: str, n: int = 1, *, default: int | None = 0,
+                   ttl: Duration | None = None) -> int:
+        """Atomically add `n` to a number and return the sum. See `Cache.incr`."""
+        return await self._incr(key, n, default, ttl)
+
+    async def delete(self, key: str) -> bool:
+        """Delete a key and return whether it was present."""
+        return await self._entries.delete(self._entries.key(key))
+
+    async def clear(self) -> None:
+        """Delete all entries of this cache, and no other keys."""
+        await self._entries.clear()
+
+    def memoize(self, *, ttl: Duration | None = None, key: Callable[..., str] | None = None,
+                ) -> Callable[[Callable[P, Awaitable[R]]], Callable[P, Coroutine[Any, Any, R]]]:
+        """Return a decorator that caches the results of an async function. See `Cache.memoize`."""
+        def decorate(function: Callable[P, Awaitable[R]]) -> Callable[P, Coroutine[Any, Any, R]]:
+            key_of, codec = self._prepare(function, ttl, key)
+
+            @wraps(function)
+            async def memoized(*args: P.args, **named: P.kwargs) -> R:
+                name = key_of(*args, **named)
+                entry = await self._store.get(self._entries.key(name))
+                value: R = value_of(name, entry, codec(), MISSING)
+                if value is MISSING:
+                    value = await self._compute(name, partial(function, *args, **named), codec(),
+                                                ttl)
+                return value
+
+            return memoized
+
+        return decorate

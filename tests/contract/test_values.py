@@ -1,0 +1,184 @@
+"""Typed views, `get_many`, `touch`, `once` and the cache behave alike on every class."""
+import asyncio
+from dataclasses import dataclass, field
+from datetime import date, timedelta
+
+import pytest
+
+import dengine
+from dengine import errors
+from tests.contract.blocking import Blocking, run, unwrapped
+
+
+@dataclass
+class User:
+    name: str
+    born: date = date(1815, 12, 10)
+    tags: list[str] = field(default_factory=list)
+
+
+def wrapped(db, value):
+    return Blocking(value, db._loop) if isinstance(db, Blocking) else value
+
+
+def test_get_many(db):
+    db.put("a", "1")
+    db.put(b"\xff", b"")
+    assert db.get_many(["a", "missing", b"\xff", "a"]) == [b"1", None, b"", b"1"]
+    assert db.get_many([]) == []
+    with pytest.raises(TypeError, match="list of keys"):
+        db.get_many("a")
+    with pytest.raises(errors.TooLargeError, match="limit is 10000"):
+        db.get_many(["a"] * 10_001)
+
+
+def test_touch_replaces_only_the_ttl(db):
+    db.put("k", "v", ttl=timedelta(minutes=5))
+    assert 200 < db.item("k").remaining <= 300
+    assert db.touch("k", timedelta(hours=1)) is True
+    assert 3500 < db.item("k").remaining <= 3600
+    assert db.touch("k", None) is True
+    assert (db.item("k").value, db.item("k").remaining) == (b"v", None)
+    assert db.touch("missing", 5) is False
+    assert db.get("missing") is None
+    assert db.txn(then=[{"touch": {"key": key}} for key in ("k", "missing")]).results == [
+        True, False]
+    with pytest.raises(errors.RequestError, match="ttl must be"):
+        db.touch("k", 0)
+    with db.watch("k", timeout=20) as watch:
+        db.touch("k", 0.001)
+        assert [next(watch).changes[0].value for _ in range(2)] == [b"v", None]
+
+
+def test_touch_cannot_detach_a_lock(db):
+    with db.lock("touched", timedelta(seconds=30)):
+        (key, _), = db.scan("touched").items
+        with pytest.raises(errors.RequestError, match="lock"):
+            db.touch(key, None)
+
+
+@pytest.mark.parametrize("codec", ["json", "msgpack", "pickle"])
+def test_typed_values(db, codec):
+    db.put("users0", "outside")
+    users = wrapped(db, db.typed("users/", User, codec=codec))
+    users.put("ada", User("Ada"), ttl=timedelta(hours=1))
+    users.put("é/../bob", User("Bob"))
+    assert users.get("ada") == User("Ada")
+    assert users.get("eve", 7) == 7
+    assert users.get_many(["eve", "ada"]) == [None, User("Ada")]
+    assert users.count() == 2
+    assert users.touch("ada", None)
+    with db.lock("users/ada"):
+        assert list(users.items()) == [("ada", User("Ada")), ("é/../bob", User("Bob"))]
+        assert list(users.keys(start="b")) == ["é/../bob"]
+        assert list(users.values(end="b")) == [User("Ada")]
+    assert list(users.keys(reverse=True, limit=1)) == ["é/../bob"]
+    assert [users.delete("ada"), users.delete("ada")] == [True, False]
+    users.clear()
+    assert db.scan().items == [(b"users0", b"outside")]
+
+
+def test_values_that_do_not_fit(db):
+    users = wrapped(db, db.typed("users/", User))
+    users.put("ada", User("Ada"))
+    db.put("users/bad", '{"name": "Bad", "tags": [7]}')
+    with pytest.raises(errors.DecodeError, match=r"'users/bad'.*`str`.*\$\.tags\[0\]"):
+        users.get("bad")
+    for value in (object(), User(7), {"born": "never"}):
+        with pytest.raises(errors.ArgumentError, match=r"'users/ada'.*nothing was changed"):
+            users.put("ada", value)
+    with pytest.raises(TypeError, match="key must be a str, not bytes"):
+        users.get(b"ada")
+    assert users.get("ada") == User("Ada")
+
+
+def test_modify_and_transact(db):
+    lists = wrapped(db, db.typed("lists/", list[int]))
+    runs, default = [], []
+
+    def append(numbers):
+        numbers.append(1)
+        return numbers
+
+    def move(t):
+        runs.append(t.get("a"))
+        if len(runs) == 1:
+            lists.put("a", [7])
+        t["b"] = t.get("a")
+        del t["a"]
+        return list(t.items())
+
+    with pytest.raises(KeyError):
+        lists.modify("a", append)
+    assert [lists.modify("a", append, default=default) for _ in range(2)] == [[1], [1, 1]]
+    assert default == []
+    assert lists.transact(move) == [("b", [7])]
+    assert runs == [[1, 1], [7]]
+
+
+def test_typed_watch(db):
+    flags = wrapped(db, db.typed("flags/", bool | None))
+    with flags.watch(timeout=20) as watch:
+        with db.lock("flags/lock"):
+            revision = flags.put("dark", None)
+        db.put("flags/bad", "7")
+        flags.delete("dark")
+        assert next(watch) == (revision, {"dark": None}, [])
+        with pytest.raises(errors.DecodeError, match="flags/bad"):
+            next(watch)
+        assert next(watch)[1:] == ({}, ["dark"])
+
+
+def test_once(db):
+    def fail():
+        raise OSError("first attempt")
+
+    with pytest.raises(OSError, match="first attempt"):
+        db.once("admin", fail)
+    with pytest.raises(errors.ArgumentError):
+        db.once("admin", object)
+    with pytest.raises(errors.RequestError, match="its own result"):
+        db.once("admin", lambda: unwrapped(db).once("admin", fail))
+    assert db.once("admin", lambda: User("Ada"), User) == User("Ada")
+    assert db.once("admin", fail)["name"] == "Ada"
+    assert [key for key, _ in db.scan().items] == [b"admin"]
+
+
+def test_cache(db):
+    kind = dengine.AsyncCache if isinstance(db, Blocking) else dengine.Cache
+    cache = wrapped(db, kind(unwrapped(db), "c/", max_bytes=10_000))
+    db.put("c0", "outside")
+    assert [cache.add("a", None), cache.add("a", 2), cache.get("a", 3)] == [True, False, None]
+    cache.set("b", b"\0", ttl=timedelta(hours=1))
+    assert cache.get_many(["a", "b", "c"]) == {"a": None, "b": b"\0"}
+    assert [cache.incr("n", 5), cache.incr("n", -1)] == [5, 4]
+    assert [cache.touch("b", 0), cache.touch("b", 9), cache.get("b")] == [True, False, None]
+    assert [cache.delete("a"), cache.delete("a")] == [True, False]
+    for i in range(12):
+        cache.set(f"page/{i}", bytes(1000))
+    assert list(cache.get_many(f"page/{i}" for i in range(12))) == [
+        f"page/{i}" for i in range(5, 12)]
+    cache.clear()
+    assert [key for key, _ in db.scan().items] == [b"c/used", b"c0"]
+
+
+def test_memoize(db):
+    calls = []
+
+    def find(name: str) -> User:
+        calls.append(name)
+        return User(name)
+
+    async def find_async(name: str) -> User:
+        return find(name)
+
+    async def find_together():
+        memoized = dengine.AsyncCache(unwrapped(db)).memoize(ttl=600)(find_async)
+        return await asyncio.gather(*map(memoized, ["ada", "bob", "ada"]))
+
+    if isinstance(db, Blocking):
+        found = run(db._loop, find_together)
+    else:
+        found = list(map(dengine.Cache(db).memoize(ttl=600)(find), ["ada", "bob", "ada"]))
+    assert found == [User("ada"), User("bob"), User("ada")]
+    assert sorted(calls) == ["ada", "bob"]

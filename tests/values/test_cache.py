@@ -1,0 +1,183 @@
+"""The bound, eviction order, deadlines and memoization of Cache."""
+import random
+import time
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from decimal import Decimal
+
+import pytest
+
+import dengine
+from dengine import errors
+from dengine.cache._entries import ZERO
+from tests.support.cluster import eventually
+
+
+def listed_bytes(store):
+    """Return the sum of the sizes in the index, after checking it against the counter."""
+    used, index = store.txn(then=[{"get": {"key": "cache/used"}},
+                                  {"items": {"prefix": "cache/i/"}}]).results
+    assert int(used) - ZERO == sum(int(record.split()[0]) for _, record in index)
+    return int(used) - ZERO
+
+
+def test_ten_times_the_bound_stays_within_it(store):
+    bound = 200_000
+    cache = dengine.Cache(store, max_bytes=bound)
+
+    def traffic(seed):
+        rng, written = random.Random(seed), 0
+        while written < 10 * bound / 4:
+            key, value = f"k{rng.randrange(1000)}", bytes(rng.choice([10, 1000, 20_000]))
+            cache.set(key, value, ttl=rng.choice([None, 0.001, 1000]))
+            rng.choice([cache.delete, cache.get, lambda key: cache.touch(key, 50),
+                        lambda key: cache.add(key, 1)])(f"k{rng.randrange(1000)}")
+            written += len(value)
+            assert sum(len(key) + len(value) for key, value in store.items()) <= bound
+            assert listed_bytes(store) <= bound
+
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(traffic, range(4)))
+    assert listed_bytes(store) > bound / 2
+    cache.clear()
+    assert (list(store), listed_bytes(store)) == ([b"cache/used"], 0)
+
+
+def test_overwritten_and_expired_entries_evict_no_live_one(store):
+    cache = dengine.Cache(store, max_bytes=10_000)
+    cache.set("session", "kept", ttl=1000)
+    for _ in range(100):
+        cache.set("hot", bytes(1000))
+    for i in range(20):
+        cache.set(str(i), bytes(1000), ttl=0.002)
+        eventually("it expires", lambda i=i: str(i) not in cache, 10)
+    assert cache.get("session") == "kept"
+
+
+def test_updates_in_a_full_cache_evict_nothing(store):
+    cache = dengine.Cache(store, max_bytes=2000)
+    cache.set("n", 0, ttl=100)
+    cache.set("page", bytes(1200))
+    assert [cache.incr("n"), cache.touch("page", 500), cache.incr("n")] == [1, True, 2]
+
+
+def test_evicting_an_expired_entry_spares_its_successor(store):
+    cache = dengine.Cache(store, max_bytes=3000)
+    cache.set("k", bytes(1000), ttl=0.002)
+    eventually("the store deletes it", lambda: not store.count("cache/k/"), 10)
+    cache.set("k", "new")
+    cache.set("other", bytes(2000))
+    assert cache.get("k") == "new"
+
+
+def test_deadlines_hold_across_a_restart(tmp_path):
+    with dengine.open(tmp_path) as store:
+        dengine.Cache(store).set("k", "v", ttl=0.5)
+        end = time.time() + 0.5
+    eventually("the deadline passes", lambda: time.time() > end, 10)
+    with dengine.open(tmp_path) as store:
+        cache = dengine.Cache(store)
+        assert (cache.get("k"), "k" in cache, cache.add("k", 1)) == (None, False, True)
+
+
+@pytest.mark.parametrize("prefix", ["cache/", "cache/used", "cache/i/", "cache/k/"])
+def test_it_recovers_from_deletions_by_others(store, prefix):
+    cache = dengine.Cache(store, max_bytes=10_000)
+    for i in range(60):
+        if i == 20:
+            store.delete_range(prefix)
+        cache.set(str(i), bytes(1000))
+    assert 5000 < listed_bytes(store) <= 10_000
+
+
+def test_concurrent_updates_are_atomic(store):
+    cache = dengine.Cache(store)
+    with ThreadPoolExecutor(8) as pool:
+        assert sorted(pool.map(lambda _: cache.incr("n"), range(200))) == list(range(1, 201))
+        assert sum(pool.map(lambda i: cache.add("k", i), range(50))) == 1
+
+
+def test_bad_input_changes_nothing(store):
+    cache = dengine.Cache(store, max_bytes=1000)
+    cache.set("k", "text")
+    for error, call in [(errors.TooLargeError, lambda: cache.set("k", bytes(1000))),
+                        (errors.ArgumentError, lambda: cache.set("k", object())),
+                        (errors.ArgumentError, lambda: cache.set("k", 1, ttl="5")),
+                        (errors.ArgumentError, lambda: cache.touch("k", float("nan"))),
+                        (TypeError, lambda: cache.incr("k")),
+                        (TypeError, lambda: cache.get(5)),
+                        (KeyError, lambda: cache.incr("missing", default=None)),
+                        (errors.ArgumentError, lambda: dengine.Cache(store, "")),
+                        (errors.ArgumentError, lambda: dengine.Cache(store, max_bytes=0)),
+                        (TypeError, lambda: dengine.Cache("./data")),
+                        (TypeError, lambda: dengine.AsyncCache(store))]:
+        with pytest.raises(error):
+            call()
+    assert cache.get("k") == "text"
+
+
+def test_any_key_stays_inside_the_prefix(store):
+    cache = dengine.Cache(store, "c/")
+    keys = ["", "../used", "used", "\0", "x" * 100_000, "x" * 100_001, "😀" * 499]
+    for i, key in enumerate(keys):
+        cache.set(key, i)
+    assert [cache.get(key) for key in keys] == list(range(len(keys)))
+    assert store.count("c/") == len(store)
+
+
+@dataclass
+class Cat:
+    name: str
+
+
+@dataclass
+class Dog:
+    name: str
+
+
+def test_memoize_tells_similar_arguments_apart(store):
+    arguments = [1, 1.0, True, "1", b"1", Decimal(1), [1], (1,), {1}, {1: 1}, None, Cat("a"),
+                 Dog("a"), [Cat("a")], "1, 2", (1, 2)]
+    calls = []
+
+    @dengine.Cache(store).memoize()
+    def number(argument):
+        calls.append(argument)
+        return len(calls) - 1
+
+    assert [number(each) for each in arguments * 2] == [*range(len(arguments))] * 2
+    with pytest.raises(errors.ArgumentError, match="pass key="):
+        number(object())
+
+
+def test_memoize_with_a_key_and_a_changed_result_type(store, caplog):
+    cache = dengine.Cache(store)
+
+    @cache.memoize(key=lambda name: f"pet/{name}")
+    def old(name) -> int:
+        return 7
+
+    @cache.memoize(key=lambda name: f"pet/{name}")
+    def new(name: "Unknown") -> "Cat":  # noqa: F821
+        return Cat(name)
+
+    assert (old("tom"), new("tom")) == (7, Cat("tom"))
+    assert "ignoring the cached value of 'pet/tom'" in caplog.text
+    assert cache.delete("pet/tom")
+
+
+def test_memoize_returns_a_result_that_is_too_large_to_keep(store):
+    @dengine.Cache(store, max_bytes=1000).memoize()
+    def page() -> bytes:
+        return bytes(2000)
+
+    assert page() == bytes(2000)
+
+
+def test_memoize_rejects_what_it_cannot_cache(store):
+    async def coroutine():
+        pass
+
+    for function in (lambda: 1, "".upper, coroutine):
+        with pytest.raises(errors.ArgumentError):
+            dengine.Cache(store).memoize()(function)

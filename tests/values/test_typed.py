@@ -1,0 +1,45 @@
+"""The mapping methods of Typed. tests/contract/test_values.py has those that all classes share."""
+import pytest
+
+from dengine import errors
+
+
+def test_it_is_a_mapping(store):
+    view = store.typed("v/")
+    view.update({"a": None, "b": [1, {"x": 2.5}]}, c=0)
+    assert store["v/b"] == b'[1,{"x":2.5}]'
+    assert dict(view) == {"a": None, "b": [1, {"x": 2.5}], "c": 0}
+    assert view == {"a": None, "b": [1, {"x": 2.5}], "c": 0}
+    assert (len(view), view["a"], "a" in view, "z" in view, 1 in view) == (
+        3, None, True, False, False)
+    assert [view.setdefault("a", 1), view.setdefault("d", 1)] == [None, 1]
+    assert [view.pop("c"), view.pop("c", None), view.popitem()] == [0, None, ("a", None)]
+    del view["b"]
+    for call in (view.__getitem__, view.__delitem__, view.pop):
+        with pytest.raises(KeyError):
+            call("b")
+    store["other"] = "1"
+    store.typed().clear()
+    assert not store
+
+
+def test_a_bad_value_harms_no_other_key(store):
+    store.update({"n/a": "1", "n/b": "one", "n/c": "3"})
+    numbers = store.typed("n/", int)
+    items = numbers.items()
+    assert next(items) == ("a", 1)
+    with pytest.raises(errors.DecodeError, match="'n/b'"):
+        next(items)
+    assert list(items) == [("c", 3)]
+    with pytest.raises(errors.DecodeError):
+        numbers.pop("b")
+    assert store["n/b"] == b"one"
+
+
+def test_pickle_is_used_only_by_name(store):
+    store.typed(codec="pickle")["k"] = 1 + 2j
+    for codec in ("json", "msgpack"):
+        with pytest.raises(errors.DecodeError):
+            store.typed(codec=codec).get("k")
+    with pytest.raises(errors.ArgumentError, match="codec must be"):
+        store.typed(codec="yaml")
