@@ -1,0 +1,150 @@
+"""A storage for `limits`, and so for Flask-Limiter and slowapi, with all three strategies.
+
+Importing this module registers the URLs of `connect` with the prefix `dengine+`:
+
+    limits.storage.storage_from_string("dengine+file:./data")
+
+Windows follow the wall clock. TTLs only remove keys that no longer matter.
+
+    limits/fixed/KEY             the count, and under until/KEY the end of its window
+    limits/moving/KEY            the time of the last hit, and the total cost of all hits
+    limits/hits/KEY/TIME/TOTAL   one hit, with the total before it
+    limits/sliding/KEY/WINDOW    the count
+"""
+from __future__ import annotations
+
+from hashlib import blake2b
+from math import floor
+from time import time
+from typing import Any
+
+from limits.errors import ConfigurationError
+from limits.storage import MovingWindowSupport, SlidingWindowCounterSupport, Storage
+from limits.storage.base import TimestampedSlidingWindow
+
+from dengine.contrib._backend import Backend, segment, unchanged
+from dengine.errors import ConfigError, Error
+
+SPARE_S = 1  # keys outlive their window by this much
+
+
+class DengineStorage(Backend, Storage, MovingWindowSupport, SlidingWindowCounterSupport,
+                     TimestampedSlidingWindow):
+    """Rate limits that are exact across processes. Each `key_prefix` has separate limits."""
+
+    STORAGE_SCHEME = ["dengine+file", "dengine+http", "dengine+https"]  # noqa: RUF012
+
+    def __init__(self, uri: str, wrap_exceptions: bool = False, key_prefix: str = "",
+                 **_: Any) -> None:
+        Storage.__init__(self, uri, wrap_exceptions)
+        try:
+            Backend.__init__(self, uri.removeprefix("dengine+"))
+        except ConfigError as error:
+            raise ConfigurationError(str(error)) from None
+        self.prefix = f"limits/{segment(key_prefix)}"
+
+    @property
+    def base_exceptions(self) -> type[Exception]:
+        return Error
+
+    def _key(self, kind: str, key: str) -> str:
+        """Hash the key, which contains text from requests, of any length."""
+        digest = blake2b(key.encode(errors="surrogatepass"), digest_size=16).hexdigest()
+        return f"{self.prefix}{kind}/{digest}"
+
+    def check(self) -> bool:
+        try:
+            self.store.entry(self.prefix)
+        except Error:
+            return False
+        return True
+
+    def reset(self) -> int:
+        count = sum(self.store.delete_range(f"{self.prefix}{kind}/")
+                    for kind in ("fixed", "moving", "sliding"))
+        self.store.delete_range(self.prefix)
+        return int(count)
+
+    def clear(self, key: str) -> None:
+        self.store.txn((), [{"delete": {"key": self._key(kind, key)}}
+                            for kind in ("fixed", "until", "moving")])
+        self.store.delete_range(self._key("hits", key))
+
+    # ------------------------------------------------------------------------------ fixed window
+    def incr(self, key: str, expiry: int, amount: int = 1) -> int:
+        count, until, now = self._key("fixed", key), self._key("until", key), time()
+        ttl = expiry + SPARE_S
+        outcome = self.store.txn(
+            [{"key": until, "value": {">": stamp(now)}}],
+            [{"add": {"key": count, "n": amount, "ttl": ttl}}],
+            [{"put": {"key": count, "value": str(amount), "ttl": ttl}},
+             {"put": {"key": until, "value": stamp(now + expiry), "ttl": ttl}}])
+        if not outcome.succeeded:
+            return amount
+        # A deduplicated retry has no results. The current count is at least as high.
+        return int(outcome.results[0] if outcome.results else self.store.get(count) or amount)
+
+    def get(self, key: str) -> int:
+        is_open = float(self.store.get(self._key("until", key)) or 0) > time()
+        return int(self.store.get(self._key("fixed", key)) or 0) if is_open else 0
+
+    def get_expiry(self, key: str) -> float:
+        return max(float(self.store.get(self._key("until", key)) or 0), time())
+
+    # ----------------------------------------------------------------------------- moving window
+    def _moving(self, key: str, expiry: int) -> tuple[bytes | None, float, int]:
+        """Return the head, the time of the oldest hit in the window, and the cost since then."""
+        head, hits, now = self.store.get(self._key("moving", key)), self._key("hits", key), time()
+        oldest = self.store.scan(hits, f"{hits}/{stamp(now - expiry)}", limit=1).items
+        if head is None or not oldest:
+            return head, now, 0
+        *_, at, before = oldest[0][0].split(b"/")
+        return head, float(at), max(0, int(head.split()[1]) - int(before))
+
+    def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
+        name, ttl = self._key("moving", key), expiry + SPARE_S
+        while True:
+            head, _, used = self._moving(key, expiry)
+            if used + amount > limit:
+                return False
+            last, total = (head or b"0 0").split()
+            at = stamp(max(time(), float(last)))  # keeps the hits in order if clocks differ
+            hit = f"{self._key('hits', key)}/{at}/{int(total):020}"
+            if self.store.txn([unchanged(name, head)], [
+                    {"put": {"key": name, "value": f"{at} {int(total) + amount}", "ttl": ttl}},
+                    {"put": {"key": hit, "value": "", "ttl": ttl}}]).succeeded:
+                return True
+
+    def get_moving_window(self, key: str, limit: int, expiry: int) -> tuple[float, int]:
+        return self._moving(key, expiry)[1:]
+
+    # -------------------------------------------------------------------- sliding window counter
+    def _sliding(self, key: str, expiry: int) -> tuple[str, bytes | None, int, float]:
+        """Return the current window's key and value, the previous count, and the seconds left."""
+        now = time()
+        previous, current = self.sliding_window_keys(self._key("sliding", key), expiry, now)
+        value, count = self.store.get(current), int(self.store.get(previous) or 0)
+        return current, value, count, max(0.0, now + expiry - now % expiry - time())
+
+    def acquire_sliding_window_entry(self, key: str, limit: int, expiry: int,
+                                     amount: int = 1) -> bool:
+        while True:
+            name, value, previous, left = self._sliding(key, expiry)
+            count = int(value or 0) + amount
+            if floor(previous * left / expiry) + count > limit:
+                return False
+            put = {"key": name, "value": str(count), "ttl": left + expiry + SPARE_S}
+            if self.store.txn([unchanged(name, value)], [{"put": put}]).succeeded:
+                return True
+
+    def get_sliding_window(self, key: str, expiry: int) -> tuple[int, float, int, float]:
+        _, value, previous, left = self._sliding(key, expiry)
+        return previous, left if previous else 0.0, int(value or 0), left + expiry
+
+    def clear_sliding_window(self, key: str, expiry: int) -> None:
+        self.store.delete_range(self._key("sliding", key))
+
+
+def stamp(seconds: float) -> str:
+    """Return a Unix time as text that sorts in order."""
+    return f"{max(seconds, 0):019.6f}"

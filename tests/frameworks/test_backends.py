@@ -1,0 +1,240 @@
+"""What the frameworks' own tests leave out, including bugs that users reported elsewhere."""
+import asyncio
+import pickle
+import queue
+import threading
+import time
+
+import pytest
+from apscheduler.executors.debug import DebugExecutor
+from apscheduler.schedulers.background import BackgroundScheduler
+from django.core.exceptions import ImproperlyConfigured
+from flask import Flask
+from flask_caching import Cache as FlaskCache
+from huey.exceptions import ConfigurationError as HueyConfigurationError
+from limits import parse
+from limits.errors import ConfigurationError, StorageError
+from limits.strategies import MovingWindowRateLimiter
+
+import dengine
+from dengine.contrib import cachelib, django
+from dengine.contrib._backend import store_at
+from dengine.contrib.apscheduler import DengineJobStore
+from dengine.contrib.huey import DengineHuey
+from dengine.contrib.limits import DengineStorage
+from tests.support.cluster import eventually
+
+WAIT_S = 60
+job_runs = queue.Queue()
+
+
+def test_each_backend_clears_only_its_own_keys(url):
+    store = store_at(url)
+    others = [django.DengineCache(url, {"KEY_PREFIX": "a/k"}),
+              cachelib.DengineCache(url, key_prefix="a/k")]
+    for other in others:
+        other.set("k", 1)
+    DengineHuey("a/queue", url=url).storage.enqueue(b"task")
+    DengineStorage(f"dengine+{url}", key_prefix="a/fixed").incr("k", 600)
+    with store.lock("lock"):
+        before = list(store.keys())
+        django.DengineCache(url, {"KEY_PREFIX": "a"}).clear()
+        cachelib.DengineCache(url, key_prefix="a").clear()
+        DengineHuey("a", url=url).flush()
+        DengineStorage(f"dengine+{url}", key_prefix="a").reset()
+        DengineJobStore(url).remove_all_jobs()
+        assert list(store.keys()) == before
+
+
+def test_errors_are_the_frameworks_own(closed):
+    with pytest.raises(ImproperlyConfigured, match="use a path"):
+        django.DengineCache("redis://host", {})
+    with pytest.raises(HueyConfigurationError, match="use a path"):
+        DengineHuey(url="redis://host")
+    with pytest.raises(ConfigurationError, match="use a path"):
+        DengineStorage("dengine+file://host")
+    storage = DengineStorage(f"dengine+{closed}?timeout=0.05", wrap_exceptions=True)
+    assert not storage.check()
+    with pytest.raises(StorageError):
+        storage.incr("k", 1)
+
+
+def test_an_oversized_value_leaves_no_stale_one(url):
+    for cache in (django.DengineCache(url, {"OPTIONS": {"MAX_BYTES": 5000}}),
+                  cachelib.DengineCache(url, max_bytes=5000)):
+        cache.set("k", "old")
+        assert not cache.set("k", bytes(5000))
+        assert not cache.add("k", bytes(5000))
+        assert cache.get("k") is None
+
+
+def test_django_async_calls(url):
+    cache = django.DengineCache(url, {})
+
+    async def use():
+        assert await cache.aset_many({"n": 0, "text": "a"}) == []
+        await asyncio.gather(*(cache.aincr("n") for _ in range(20)))
+        return await cache.aget_many(["n", "text", "missing"])
+
+    assert asyncio.run(use()) == {"n": 20, "text": "a"}
+
+
+def test_flask_caching(url):
+    app, calls = Flask(__name__), []
+    cache = FlaskCache(app, config={"CACHE_TYPE": "dengine.contrib.cachelib.DengineCache",
+                                    "CACHE_OPTIONS": {"url": url}})
+
+    @cache.memoize()
+    def square(n):
+        calls.append(n)
+        return n * n
+
+    @app.get("/")
+    @cache.cached()
+    def index():
+        calls.append("index")
+        return str(square(3))
+
+    assert [app.test_client().get("/").text, app.test_client().get("/").text, square(3)] == [
+        "9", "9", 9]
+    cache.delete_memoized(square)
+    assert (square(3), calls) == (9, ["index", 3, 3])
+
+
+def test_an_idle_worker_is_woken_by_a_task(url):
+    storage = DengineHuey(url=url, read_timeout=10 * WAIT_S).storage
+    got = queue.Queue()
+    worker = threading.Thread(target=lambda: got.put(storage.reserve()[0]), daemon=True)
+    worker.start()
+    eventually("the worker has started", lambda: storage._recover_at, WAIT_S)
+    storage.enqueue(b"task")
+    assert got.get(timeout=WAIT_S) == b"task"
+    storage.close()
+
+
+def record_run(number):
+    job_runs.put(number)
+
+
+def test_one_scheduler_of_many_runs_the_jobs(url):
+    stores = [DengineJobStore(url) for _ in range(3)]
+    schedulers = [BackgroundScheduler(jobstores={"default": each}, timezone="UTC")
+                  for each in stores]
+    threads = [threading.Thread(target=each.lead, daemon=True) for each in stores]
+    for scheduler, thread in zip(schedulers, threads, strict=True):
+        scheduler.start(paused=True)
+        thread.start()
+    for number in range(3):
+        leader = eventually("one leads", lambda: [each for each in schedulers if each.state == 1],
+                            WAIT_S)
+        follower = next((each for each in schedulers if each not in leader), leader[0])
+        follower.add_job(record_run, args=[number], misfire_grace_time=None)
+        assert job_runs.get(timeout=WAIT_S) == number
+        eventually("the job is removed", lambda: not stores[0].get_all_jobs(), WAIT_S)
+        (only,) = leader
+        only.shutdown()
+        schedulers.remove(only)
+    for thread in threads:
+        thread.join(WAIT_S)
+    assert job_runs.empty()
+    assert not any(thread.is_alive() for thread in threads)
+
+
+def test_the_scheduler_survives_the_removal_of_a_job_that_it_is_starting(url):
+    class Executor(DebugExecutor):
+        def submit_job(self, job, run_times):
+            DengineJobStore(url).remove_job(job.id)
+            super().submit_job(job, run_times)
+
+    scheduler = BackgroundScheduler(jobstores={"default": DengineJobStore(url)}, timezone="UTC",
+                                    executors={"default": Executor()})
+    scheduler.start()
+    try:
+        for number in range(2):
+            scheduler.add_job(record_run, args=[number], misfire_grace_time=None)
+            assert job_runs.get(timeout=WAIT_S) == number
+    finally:
+        scheduler.shutdown()
+
+
+# ------------------------------------------------------------------------------ public bug reports
+def counted(url):
+    """Return a memoized function that returns the number of its runs."""
+    runs = []
+
+    @dengine.Cache(store_at(url)).memoize()
+    def function(*args, **named):
+        runs.append(1)
+        return len(runs)
+
+    return function
+
+
+def test_diskcache_156_a_huge_argument_is_a_usable_key(url):
+    function, huge = counted(url), "x" * (17 << 20)
+    assert [function(huge), function(huge), function(huge + "y")] == [1, 1, 2]
+
+
+def test_diskcache_181_keyword_arguments_give_the_same_key_after_pickling(url):
+    function, (args, named) = counted(url), pickle.loads(pickle.dumps(((1, 2), {"y": 5, "x": 4})))
+    assert [function(1, 2, x=4, y=5), function(*args, **named), function(1, 2, "x", 4, "y", 5)] == [
+        1, 1, 2]
+
+
+def test_diskcache_272_equal_nested_arguments_hit(url):
+    function, row = counted(url), ["text", {"b", "a"}]
+    assert [function({"p": row, "q": row}),
+            function({"q": ["".join("text"), {"a", "b"}], "p": ["text", {"a", "b"}]})] == [1, 1]
+
+
+def test_django_redis_47_a_timeout_of_none_is_forever_and_0_is_now(url):
+    cache = django.DengineCache(url, {"TIMEOUT": 0})
+    cache.set("forever", 1, None)
+    cache.set("default", 1)
+    cache.set("now", 1, 0)
+    assert cache.get_many(["forever", "default", "now"]) == {"forever": 1}
+
+
+def test_django_redis_223_clear_removes_all_versions(url):
+    cache = django.DengineCache(url, {})
+    cache.set("k", 1)
+    cache.set("k", 2, version=2)
+    cache.clear()
+    assert (cache.get("k"), cache.get("k", version=2)) == (None, None)
+
+
+def test_django_redis_245_clear_keeps_other_key_prefixes(url):
+    pages, sessions = (django.DengineCache(url, {"KEY_PREFIX": name}) for name in ("", "sessions"))
+    sessions.set("k", 1)
+    pages.clear()
+    assert sessions.get("k") == 1
+
+
+def test_django_redis_499_incr_by_a_float_keeps_the_key_and_its_timeout(url):
+    cache = django.DengineCache(url, {})
+    cache.set("k", 1, None)
+    assert (cache.incr("k", 0.5), cache.get("k")) == (1.5, 1.5)
+    assert store_at(url).item("django//k/:1:k").remaining is None
+
+
+@pytest.fixture
+def moving(url):
+    return MovingWindowRateLimiter(DengineStorage(f"dengine+{url}"))
+
+
+def test_limits_112_a_high_cost_counts_against_later_low_ones(moving):
+    assert [moving.hit(parse("10/hour"), cost=cost) for cost in (8, 3, 2, 1)] == [
+        True, False, True, False]
+
+
+def test_limits_152_a_cost_above_the_limit_is_refused(moving):
+    assert not moving.hit(parse("10/hour"), cost=11)
+    assert moving.get_window_stats(parse("10/hour")).remaining == 10
+
+
+def test_limits_200_the_reset_time_follows_the_oldest_hit(moving):
+    limit, before = parse("2/hour"), time.time()
+    moving.hit(limit)
+    between = time.time()
+    moving.hit(limit)
+    assert before <= moving.get_window_stats(limit).reset_time - 3600 <= between

@@ -1,0 +1,122 @@
+"""Runs the frameworks' own test bodies against dengine.contrib.
+
+    python -m tests.frameworks.upstream         all of them, on a shared store and on three nodes
+
+The tests come from the source packages of the installed versions, which pip downloads into
+build/frameworks. The files in suites/ only point them at dengine. Each suite runs in its own
+pytest. Many of these tests assert on elapsed time, so a failed one gets two more attempts.
+"""
+import fcntl
+import os
+import shutil
+import subprocess
+import sys
+import tarfile
+import tempfile
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from importlib.metadata import version
+from pathlib import Path
+
+from tests.support.cluster import ROOT, Cluster
+
+SOURCES = ROOT / "build" / "frameworks"
+# The directory of each source package from which its tests are imported. huey's are in its wheel.
+IMPORT_ROOTS = {"django": "tests", "cachelib": "tests", "limits": ".", "apscheduler": ".",
+                "huey": None}
+SETUPS = ("shared", "cluster")
+ATTEMPTS, TIMEOUT_S = 3, 300
+# These allow 10 to 30 ms for several requests, which a busy machine exceeds.
+PUNCTUAL = ("test_sliding_window_counter", "test_sliding_window_counter_total_reset",
+            "test_sliding_window_counter_current_window",
+            "test_sliding_window_counter_previous_window")
+
+
+@contextmanager
+def url_of(setup: str, directory: Path) -> Iterator[str]:
+    """Yield the URL of an empty shared store or of three new nodes."""
+    if setup == "shared":
+        yield f"file:{directory / 'data'}?strategy=MemFirst"
+    else:
+        with Cluster(directory / "nodes") as cluster:
+            yield cluster_url(cluster)
+
+
+def cluster_url(cluster: Cluster) -> str:
+    hosts = ",".join(f"127.0.0.1:{node.http}" for node in cluster.nodes.values())
+    return f"http://{hosts}?timeout=30"
+
+
+def source(package: str) -> Path:
+    """Return the unpacked source package, with only its tests."""
+    found = SOURCES / f"{package}-{version(package)}"
+    SOURCES.mkdir(parents=True, exist_ok=True)
+    with (SOURCES / f"{package}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not found.exists():
+            with tempfile.TemporaryDirectory(dir=SOURCES) as scratch:
+                subprocess.run([sys.executable, "-m", "pip", "download", "--quiet", "--no-deps",
+                                "--no-binary", package, "--dest", scratch,
+                                f"{package}=={version(package)}"], check=True, timeout=TIMEOUT_S)
+                with tarfile.open(next(Path(scratch).glob("*.tar.gz"))) as archive:
+                    for member in archive:
+                        if member.isfile() and member.name.startswith(
+                                f"{found.name}/tests/") and ".." not in member.name.split("/"):
+                            path = Path(scratch, member.name)
+                            path.parent.mkdir(parents=True, exist_ok=True)
+                            path.write_bytes(archive.extractfile(member).read())
+                Path(scratch, found.name).rename(found)
+    return found
+
+
+def run_suite(package: str, url: str, directory: Path, skip: tuple[str, ...]) -> tuple[bool, str]:
+    """Return whether the suite passed, and pytest's output."""
+    directory.mkdir()
+    shutil.copy(Path(__file__).with_name("suites") / f"{package}_suite.py", directory)
+    (directory / "pytest.ini").write_text("[pytest]\nfilterwarnings = ignore:Unknown pytest.mark\n")
+    root = IMPORT_ROOTS[package]
+    paths = [*([] if root is None else [source(package) / root]), ROOT]
+    environment = {name: value for name, value in os.environ.items()
+                   if not name.startswith(("DENGINE", "PYTEST"))}
+    environment |= {"PYTHONPATH": os.pathsep.join(map(str, paths)), "SUITE_URL": url,
+                    "SUITE_SKIP": " ".join(skip), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    output = ""
+    for _ in range(ATTEMPTS):
+        done = subprocess.run(
+            [sys.executable, "-m", "pytest", "-q", "--tb=short", "--last-failed",
+             f"{package}_suite.py"],
+            cwd=directory, env=environment, text=True, timeout=TIMEOUT_S, stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT)
+        output += done.stdout
+        if done.returncode == 0:
+            break
+    return done.returncode == 0, output
+
+
+def run_all(setup: str, directory: Path, skip: tuple[str, ...] = (),
+            packages: tuple[str, ...] = tuple(IMPORT_ROOTS)) -> dict[str, tuple[bool, str]]:
+    """Run the suites at the same time, as they mostly sleep."""
+    with url_of(setup, directory) as url, ThreadPoolExecutor(len(packages)) as pool:
+        return dict(zip(packages, pool.map(
+            lambda package: run_suite(package, url, directory / package, skip), packages),
+            strict=True))
+
+
+def main() -> int:
+    failed = False
+    for setup in [name for name in SETUPS if name in sys.argv] or SETUPS:
+        with tempfile.TemporaryDirectory() as directory:
+            results = run_all(setup, Path(directory), packages=tuple(
+                name for name in IMPORT_ROOTS if name in sys.argv) or tuple(IMPORT_ROOTS))
+        for package, (passed, output) in results.items():
+            summaries = [line for line in output.splitlines() if line[:1].isdigit() and (
+                " passed" in line or " failed" in line)]
+            print(f"{setup}: {package} {version(package)}: "
+                  f"{'; then '.join(summaries) if passed else output}", flush=True)
+            failed |= not passed
+    return failed
+
+
+if __name__ == "__main__":
+    sys.exit(main())
