@@ -36,12 +36,12 @@ class Result(NamedTuple):
 def application(url):
     huey = DengineHuey(url=url, results=False)
 
-    @huey.task()
     def record(path, number):
         with open(path, "a") as file:
             file.write(f"{number}\n")
 
-    return huey, record
+    record.__module__ = "failover"  # part of the task's name, which must not be __main__
+    return huey, huey.task()(record)
 
 
 def run(directory: Path, tasks: int, kills: int) -> Result:
