@@ -3,7 +3,7 @@ from __future__ import annotations
 
 import os
 import re
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 from urllib.parse import parse_qsl, unquote
 
 from dengine.errors import ConfigError
@@ -15,8 +15,8 @@ if TYPE_CHECKING:
     from dengine.store import Store
 
 Url = str | os.PathLike[str]
-FORMS = ("use a path such as ./data, file:./data, file:///var/lib/app?strategy=MemFirst, or "
-         "http://HOST:PORT or https://HOST:PORT, with commas between several nodes")
+FORMS = ("use a path such as ./data, file:./data, file:///var/lib/app?strategy=MemFirst, "
+         "unix:SOCKET, or http://HOST:PORT or https://HOST:PORT with commas between several nodes")
 SCHEME = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*):(.*)", re.DOTALL)
 BOOLEANS = {"true": True, "false": False}
 DIRECTORY_OPTIONS: dict[str, Any] = {
@@ -60,12 +60,19 @@ def connect_async(url: Url) -> Engine | AsyncClient:
         from dengine.client._async import AsyncClient
 
         return AsyncClient(endpoints, **options)
+    from dengine._shared.attachment import Attachment
+    from dengine._shared.options import STRATEGY, options_of, required
     from dengine.config import single
-    from dengine.engine import Engine
+    from dengine.engine._shared import NOT_STARTED, SharedEngine
 
+    # The same settings as for `connect`. Engine.open has other defaults, and also takes files.
     settings = single(directory, strategy=options.get("strategy", "DiskFirst"),
                       overrides={"cluster.count_downtime": options.get("count_downtime", False)})
-    return Engine.open(settings, shared=True)
+    shared = options_of(settings, True, None)
+    return cast("Engine", SharedEngine(Attachment(
+        settings.cluster.db_root_dir, shared,
+        required(shared, (STRATEGY,) if "strategy" in options else ()),
+        settings.cluster.lock_timeout_ms / 1000, None, NOT_STARTED)))
 
 
 def parse(url: Url) -> Target:
@@ -83,6 +90,8 @@ def parse(url: Url) -> Target:
         if not path or path.startswith("//"):
             raise ConfigError(f"{url!r} names no local directory; {FORMS}")
         return Target(unquote(path), [], options_in(query, DIRECTORY_OPTIONS))
+    if scheme == "unix":
+        return Target("", [f"unix:{rest}"], options_in(query, CLIENT_OPTIONS))
     if scheme not in ("http", "https"):  # the rest is not shown, as it may contain a password
         raise ConfigError(f"unknown URL scheme {scheme!r}; {FORMS}")
     hosts = [host.strip() for host in rest.removeprefix("//").split(",")]

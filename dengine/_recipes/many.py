@@ -5,16 +5,25 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
 from dengine._model.arguments import Duration, check_key, check_keys, seconds
+from dengine._model.outcomes import failure
 from dengine._model.types import Bytes
 from dengine._recipes.blocking import resolve
 
 if TYPE_CHECKING:
     from dengine._core.store.kv import Pin
 
+MAX_BYTES = 33 << 20  # of all values, as in a transaction
+
 
 def from_pin(pin: Pin, keys: Iterable[Bytes]) -> list[bytes | None]:
     """Read the keys from a store in this process."""
-    return [None if entry is None else entry[1] for entry in map(pin.entry, check_keys(keys))]
+    values: list[bytes | None] = []
+    size = 0
+    for entry in map(pin.entry, check_keys(keys)):
+        values.append(None if entry is None else entry[1])
+        if entry is not None and (size := size + len(entry[1])) > MAX_BYTES:
+            raise failure("TOO_MUCH_AT_ONCE")
+    return values
 
 
 async def from_txn(txn: Callable[..., Any], keys: Iterable[Bytes]) -> list[bytes | None]:

@@ -2,17 +2,15 @@
 from __future__ import annotations
 
 import struct
+from collections.abc import Callable
 from functools import cache
 from typing import Any
 from urllib.parse import quote
 
 from dengine._connect import Url, connect, parse
 
-
-@cache
-def store_at(url: Any) -> Any:
-    """Return this process's store or client for a URL. It stays open until the process exits."""
-    return connect(url)
+# Returns this process's store or client for a URL, which stays open until the process exits.
+store_at: Callable[[Url], Any] = cache(connect)
 
 
 class Backend:

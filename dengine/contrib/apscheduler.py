@@ -22,6 +22,7 @@ from apscheduler.jobstores.base import BaseJobStore, ConflictingIdError, JobLook
 from apscheduler.schedulers import SchedulerNotRunningError
 
 from dengine._connect import Url
+from dengine._model.arguments import Duration
 from dengine._recipes.locks import Lock
 from dengine._recipes.transact import Transaction
 from dengine.contrib._backend import Backend, segment, sortable
@@ -44,7 +45,7 @@ class DengineJobStore(Backend, BaseJobStore):
         self._lock: Lock | None = None  # of the latest term as leader
         self._starting: set[str] = set()  # the due jobs, until the scheduler has processed them
 
-    def lead(self, *, ttl: float = 10) -> None:
+    def lead(self, *, ttl: Duration = 10) -> None:
         """Win the election among this store's schedulers, and run jobs until ours shuts down.
 
         Start the scheduler with `paused=True` first. This call blocks; it resumes the scheduler

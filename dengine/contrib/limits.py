@@ -25,6 +25,7 @@ from limits.storage.base import TimestampedSlidingWindow
 from dengine.contrib._backend import Backend, segment, unchanged
 from dengine.errors import ConfigError, Error
 
+SCHEMES = ["dengine+file", "dengine+http", "dengine+https", "dengine+unix"]
 SPARE_S = 1  # keys outlive their window by this much
 
 
@@ -32,7 +33,7 @@ class DengineStorage(Backend, Storage, MovingWindowSupport, SlidingWindowCounter
                      TimestampedSlidingWindow):
     """Rate limits that are exact across processes. Each `key_prefix` has separate limits."""
 
-    STORAGE_SCHEME = ["dengine+file", "dengine+http", "dengine+https"]  # noqa: RUF012
+    STORAGE_SCHEME = SCHEMES
 
     def __init__(self, uri: str, wrap_exceptions: bool = False, key_prefix: str = "",
                  **_: Any) -> None:

@@ -16,6 +16,7 @@ from dengine._connect import parse
      ("/a b", [], {"strategy": "MemFirst", "count_downtime": True})),
     ("https://a:1,b:2, [::1]:3?timeout=2",
      ("", ["https://a:1", "https://b:2", "https://[::1]:3"], {"timeout": 2})),
+    ("unix:/run/a.sock", ("", ["unix:/run/a.sock"], {})),
     ("http://a:1,http://b:2", ("", ["http://a:1", "http://b:2"], {})),
 ])
 def test_forms(url, expected):

@@ -31,10 +31,12 @@ def test_touch_detaches_a_key_from_its_lease(store):
     assert store["k"] == b"v"
 
 
-def test_a_transaction_cannot_copy_unbounded_data_by_touching(store):
+def test_one_call_cannot_copy_unbounded_data(store):
     store["big"] = bytes(16 << 20)
     with pytest.raises(errors.RequestError):
         store.txn(then=[{"touch": {"key": "big"}}] * 3)
+    with pytest.raises(errors.RequestError):
+        store.get_many(["big"] * 3)
     assert store.touch("big", 100)
     assert store["big"] == bytes(16 << 20)
 
