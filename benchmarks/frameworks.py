@@ -3,8 +3,10 @@
     python -m benchmarks.frameworks
 
 Four processes use 10,000 keys of 256 bytes. The shared store is MemFirst. Redis listens on a Unix
-socket, with an append-only file and hiredis. diskcache and huey's SQLite storage have their
-defaults. A huey operation enqueues a task, runs one as a worker does, and stores its result.
+socket, with an append-only file and hiredis. diskcache has its defaults.
+
+A huey operation enqueues a task, runs one as a worker does, and stores its result. It is measured
+as MemFirst against SQLite without fsync, and as DiskFirst against SQLite with it, their defaults.
 """
 
 import multiprocessing
@@ -44,8 +46,8 @@ class User(msgspec.Struct):
     admin: bool
 
 
-def url(directory: Path) -> str:
-    return f"file:{directory / 'dengine'}?strategy=MemFirst"
+def url(directory: Path, strategy: str = "MemFirst") -> str:
+    return f"file:{directory / strategy}?strategy={strategy}"
 
 
 def django_cache(system: str, directory: Path) -> Any:
@@ -87,13 +89,15 @@ def typed_get(system: str, directory: Path) -> Operation:
     return lambda key: decode(get("users/" + key))
 
 
-def huey_task(system: str, directory: Path) -> Operation:
+def huey_task(system: str, directory: Path, fsync: bool = False) -> Operation:
     from huey import SqliteHuey
 
     from dengine.contrib.huey import DengineHuey
 
-    huey = (DengineHuey(url=url(directory)) if system == "dengine"
-            else SqliteHuey(filename=str(directory / "huey.db"), timeout=WAIT_S))
+    if system == "dengine":
+        huey = DengineHuey(url=url(directory, "DiskFirst" if fsync else "MemFirst"))
+    else:
+        huey = SqliteHuey(filename=str(directory / "huey.db"), timeout=WAIT_S, fsync=fsync)
     task = huey.task(name="echo")(echo)
 
     def enqueue_and_run(key: str) -> None:
@@ -117,6 +121,7 @@ WORK = {
     "memoize hit": (memoize_hit, "diskcache", 3, True),
     "typed get": (typed_get, "get and decode", 1 / 1.5, True),
     "huey task": (huey_task, "SQLite", 2, False),
+    "huey task, fsync": (partial(huey_task, fsync=True), "SQLite", 2, False),
 }
 
 

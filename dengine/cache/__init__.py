@@ -67,22 +67,28 @@ class BaseCache:
 
     async def _set(self, key: str, payload: bytes, ttl: Duration | None) -> None:
         name, deadline = self._entries.key(key), deadline_after(ttl)
-        await self._entries.write(name, payload, deadline, await self._entries.read(name),
-                                  if_unchanged=False)
+        while not await self._entries.replace(name, await self._entries.read(name), payload,
+                                              deadline):
+            pass
+
+    async def _delete(self, key: str) -> bool:
+        name = self._entries.key(key)
+        while (old := await self._entries.read(name)) is not None:
+            if await self._entries.replace(name, old, b"", 0):
+                return is_live(old)
+        return False
 
     async def _add(self, key: str, value: Any, ttl: Duration | None) -> bool:
         name, payload = self._entries.key(key), self._codec.encode(key, value)
         while not is_live(old := await self._entries.read(name)):
-            if await self._entries.write(name, payload, deadline_after(ttl), old,
-                                         if_unchanged=True):
+            if await self._entries.replace(name, old, payload, deadline_after(ttl)):
                 return True
         return False
 
     async def _touch(self, key: str, ttl: Duration | None) -> bool:
         name = self._entries.key(key)
         while (old := await self._entries.read(name)) is not None and is_live(old):
-            if await self._entries.write(name, old[HEADER_BYTES:], deadline_after(ttl), old,
-                                         if_unchanged=True):
+            if await self._entries.replace(name, old, old[HEADER_BYTES:], deadline_after(ttl)):
                 return True
         return False
 
@@ -98,8 +104,7 @@ class BaseCache:
             else:
                 value, deadline = default, deadline_after(ttl)
             total: int = value + n
-            if await self._entries.write(name, self._codec.encode(key, total), deadline, old,
-                                         if_unchanged=True):
+            if await self._entries.replace(name, old, self._codec.encode(key, total), deadline):
                 return total
 
     def _prepare(self, function: Callable[..., Any], ttl: Duration | None,
@@ -182,7 +187,7 @@ class Cache(BaseCache):
 
     def delete(self, key: str) -> bool:
         """Delete a key and return whether it was present."""
-        return run_blocking(self._entries.delete(self._entries.key(key)))
+        return run_blocking(self._delete(key))
 
     def clear(self) -> None:
         """Delete all entries of this cache, and no other keys."""
@@ -250,7 +255,7 @@ class AsyncCache(BaseCache):
 
     async def delete(self, key: str) -> bool:
         """Delete a key and return whether it was present."""
-        return await self._entries.delete(self._entries.key(key))
+        return await self._delete(key)
 
     async def clear(self) -> None:
         """Delete all entries of this cache, and no other keys."""

@@ -22,6 +22,7 @@ from typing import Any
 
 from dengine._model.arguments import Duration, seconds
 from dengine._recipes.blocking import resolve
+from dengine._recipes.once import is_async
 from dengine.errors import ArgumentError, TooLargeError
 
 HEADER = struct.Struct(">d8sc")  # deadline, ID, and a colon, which `has_header` needs
@@ -61,6 +62,7 @@ class Entries:
         if not isinstance(max_bytes, int) or not 0 < max_bytes < 1 << 60:
             raise ArgumentError(f"max_bytes must be a positive integer, not {max_bytes!r}")
         self.store, self.prefix, self.max_bytes = store, prefix, max_bytes
+        self.is_async = is_async(store)
         self.short, self.index, self.used = f"{prefix}k/", f"{prefix}i/".encode(), f"{prefix}used"
 
     def key(self, key: str) -> str:
@@ -69,49 +71,46 @@ class Entries:
         return self.short + key if len(key) < LONG_KEY else f"{self.prefix}h/{digest(key)}"
 
     async def read(self, key: str) -> bytes | None:
-        entry: bytes | None = await resolve(self.store.get(key))
+        entry: bytes | None = await self.store.get(key) if self.is_async else self.store.get(key)
         return entry
 
-    async def write(self, key: str, payload: bytes, deadline: float, old: bytes | None, *,
-                    if_unchanged: bool) -> bool:
-        """Replace the entry `old`, evicting others if necessary.
+    async def commit(self, compare: list[Operation], then: list[Operation]) -> bool:
+        outcome = self.store.txn(compare, then)
+        succeeded: bool = (await outcome if self.is_async else outcome).succeeded
+        return succeeded
 
-        With `if_unchanged`, return False instead if the key may no longer hold `old`.
+    async def replace(self, key: str, old: bytes | None, payload: bytes, deadline: float) -> bool:
+        """Replace the entry `old`, or delete it if the deadline has passed.
+
+        Return False if the key has changed or room had to be made. The caller then reads it again.
         """
-        size, left = size_of(key, HEADER_BYTES + len(payload)), deadline - time()
-        if size > self.max_bytes:
+        compare, growth = has_header(key, old), 0
+        then: list[Operation] = []
+        if old is not None:
+            growth = -size_of(key, len(old))
+            then.append({"delete": {"key": self.index + old[:HEADER_BYTES]}})
+        if (left := deadline - time()) <= 0:
+            then.append({"delete": {"key": key}})
+        elif (size := size_of(key, HEADER_BYTES + len(payload))) > self.max_bytes:
             raise TooLargeError(f"the entry takes {size} bytes, but the cache has max_bytes="
                                 f"{self.max_bytes}; nothing was changed")
-        compare = has_header(key, old) if if_unchanged else []
-        if left <= 0:
-            return await self.remove(key, old, compare)
-        growth = size - size_of(key, len(old)) if if_unchanged and old is not None else size
-        room = b"%d" % (ZERO + self.max_bytes - growth + 1)
-        compare += [{"key": self.used, "value": {">": b"5"}},  # at least ZERO
-                    {"key": self.used, "value": {"<": room}}]
-        header = HEADER.pack(deadline, os.urandom(8), b":")
-        then = [
-            *self.unlist_entry(key, old),
-            {"put": {"key": key, "value": header + payload,
-                     "ttl": None if deadline > NEVER else left + 0.001}},
-            {"put": {"key": self.index + header, "value": f"{size} {key}"}},
-            {"add": {"key": self.used, "n": size}}]
-        while not (await resolve(self.store.txn(compare, then))).succeeded:
-            if if_unchanged and await self.read(key) != old:
-                return False
+        else:
+            growth += size
+            header = HEADER.pack(deadline, os.urandom(8), b":")
+            then += [{"put": {"key": key, "value": header + payload,
+                              "ttl": None if deadline > NEVER else left + 0.001}},
+                     {"put": {"key": self.index + header, "value": f"{size} {key}"}}]
+        if growth:
+            then.append({"add": {"key": self.used, "n": growth}})
+        if growth > 0:
+            room = b"%d" % (ZERO + self.max_bytes - growth + 1)
+            compare += [{"key": self.used, "value": {">": b"5"}},  # at least ZERO
+                        {"key": self.used, "value": {"<": room}}]
+        if await self.commit(compare, then):
+            return True
+        if growth > 0:
             await self.make_room(growth)
-        return True
-
-    async def delete(self, key: str) -> bool:
-        """Delete an entry, and return whether it was live."""
-        while (old := await self.read(key)) is not None:
-            if await self.remove(key, old, has_header(key, old)):
-                return is_live(old)
         return False
-
-    async def remove(self, key: str, old: bytes | None, compare: list[Operation]) -> bool:
-        then = [*self.unlist_entry(key, old), {"delete": {"key": key}}]
-        return bool((await resolve(self.store.txn(compare, then))).succeeded)
 
     async def make_room(self, size: int) -> None:
         """Evict some entries unless `size` more bytes fit.
@@ -125,8 +124,8 @@ class Entries:
             return
         records = (await resolve(self.store.scan(self.index, limit=EVICTED_AT_ONCE))).items
         if not records:  # a new cache, or its keys were changed from outside
-            await resolve(self.store.txn([{"prefix": self.index, "exists": False}],
-                                         [{"put": {"key": self.used, "value": b"%d" % ZERO}}]))
+            await self.commit([{"prefix": self.index, "exists": False}],
+                              [{"put": {"key": self.used, "value": b"%d" % ZERO}}])
             return
         victims = [record for record in records if not is_live(record[0][len(self.index):])]
         if not victims:
@@ -148,22 +147,16 @@ class Entries:
             start = page.next
 
     async def evict(self, records: list[tuple[bytes, bytes]]) -> None:
+        """Remove records of the index and their entries, unless another process was faster."""
         then: list[Operation] = []
         for name, record in records:
-            header, (size, _, key) = name[len(self.index):], record.partition(b" ")
-            then += [self.unlist(header, int(size)), {"txn": {
-                "compare": has_header(key, header), "then": [{"delete": {"key": key}}]}}]
-        await resolve(self.store.txn((), then))
-
-    def unlist_entry(self, key: str, entry: bytes | None) -> list[Operation]:
-        return [] if entry is None else [self.unlist(entry[:HEADER_BYTES],
-                                                     size_of(key, len(entry)))]
-
-    def unlist(self, header: bytes, size: int) -> Operation:
-        """Return the operation that removes an entry from the index, if it is still there."""
-        name = self.index + header
-        return {"txn": {"compare": [{"key": name, "exists": True}], "then": [
-            {"delete": {"key": name}}, {"add": {"key": self.used, "n": -size}}]}}
+            size, _, key = record.partition(b" ")
+            then += [
+                {"txn": {"compare": [{"key": name, "exists": True}], "then": [
+                    {"delete": {"key": name}}, {"add": {"key": self.used, "n": -int(size)}}]}},
+                {"txn": {"compare": has_header(key, name[len(self.index):]),
+                         "then": [{"delete": {"key": key}}]}}]
+        await self.commit([], then)
 
 
 def size_of(key: str, entry_bytes: int) -> int:
