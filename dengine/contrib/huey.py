@@ -2,14 +2,15 @@
 
     huey = DengineHuey("app", url="./data")
 
-A consumer claims a task by moving it under its lease's ID, and deletes it after running it. If the
-lease ends first, another consumer moves the task back. Under huey/NAME/:
+A consumer claims a task by moving its ID from the queue to its own lease, and deletes the task
+after running it. If the lease ends first, another consumer moves the ID back. Under huey/NAME/:
 
-    queue/PRIORITY TIME ID      a waiting task
-    claimed/LEASE/PRIORITY...   a running task
-    consumers/LEASE             attached to that lease
-    schedule/DUE TIME ID        a task for later
-    data/KEY                    a deadline, and a result or flag
+    tasks/ID            a task. IDs sort by priority and time
+    queue/ID            it is waiting
+    claimed/LEASE/ID    it is running
+    consumers/LEASE     attached to that lease
+    schedule/DUE...     a task for later
+    data/KEY            a deadline, and a result or flag
     counters/KEY
 """
 from __future__ import annotations
@@ -39,6 +40,9 @@ DEADLINE = struct.Struct(">d")
 FOREVER = DEADLINE.pack(inf)
 RECOVERY_INTERVAL_S = 1.0
 SCHEDULE_BATCH = 1000
+ID_BYTES = 48
+MAX_CANDIDATES = 64
+FEW_KEYS = 2  # are read one by one, which a shared store serves from its cache
 Key = str | bytes
 
 
@@ -58,9 +62,11 @@ class DengineStorage(Backend, BaseStorage):
         except ConfigError as error:
             raise ConfigurationError(str(error)) from None
         self.claim_ttl, self.read_timeout = claim_ttl, read_timeout
-        self._queue, self._claimed, self._consumers, self._schedule, self._data, self._counters = (
-            f"huey/{segment(name)}{part}/".encode()
-            for part in ("queue", "claimed", "consumers", "schedule", "data", "counters"))
+        (self._tasks, self._queue, self._claimed, self._consumers, self._schedule, self._data,
+         self._counters) = (f"huey/{segment(name)}{part}/".encode() for part in (
+             "tasks", "queue", "claimed", "consumers", "schedule", "data", "counters"))
+        self._next_keys: list[bytes] = []  # the front of the queue after the last claim
+        self._candidates = 1  # how many of them to read
         self._last_ns, self._recover_at = 0, 0.0
         self._consumer = Consumer(self)
 
@@ -75,12 +81,18 @@ class DengineStorage(Backend, BaseStorage):
 
     # ------------------------------------------------------------------------------------- queue
     def enqueue(self, data: bytes, priority: float | None = None) -> None:
-        self.store.put(self._queue + sortable(-(priority or 0)).encode() + self._unique(), data)
+        id = sortable(-(priority or 0)).encode() + self._unique()
+        self.store.txn((), [{"put": {"key": self._tasks + id, "value": data}},
+                            {"put": {"key": self._queue + id, "value": b""}}])
 
     def dequeue(self) -> bytes | None:
         while items := self.store.scan(self._queue, limit=1).items:
-            if self._delete_all([items[0][0]]):
-                return bytes(items[0][1])
+            task = self._tasks + items[0][0][-ID_BYTES:]
+            data: bytes | None = self.store.get(task)
+            if self.store.txn([{"key": items[0][0], "exists": True}], [
+                    {"delete": {"key": key}} for key in (items[0][0], task)]).succeeded and (
+                    data is not None):
+                return data
         return None
 
     def reserve(self) -> tuple[bytes | None, bytes | None]:
@@ -88,34 +100,63 @@ class DengineStorage(Backend, BaseStorage):
         if time.monotonic() >= self._recover_at:
             self._recover_at = time.monotonic() + RECOVERY_INTERVAL_S
             self._recover()
-        if not (page := self.store.scan(self._queue, limit=1)).items:
-            with suppress(TimeoutError, CompactedError), self.store.watch(
-                    prefix=self._queue, since=page.revision, timeout=self.read_timeout) as watch:
-                next(watch, None)
-            page = self.store.scan(self._queue, limit=1)
-        items = page.items
-        while items:
-            (key, data), lease = items[0], self._consumer.lease_id()
-            receipt = b"%b%b/%b" % (self._claimed, lease, key[len(self._queue):])
+        end = time.monotonic() + self.read_timeout
+        while keys := self._next_keys or self._wait_for_keys(end):
             try:
-                outcome = self.store.txn(
-                    [{"key": key, "exists": True},
-                     {"key": self._consumers + lease, "exists": True}],
-                    [{"delete": {"key": key}}, {"put": {"key": receipt, "value": data}}],
-                    [{"items": {"prefix": self._queue, "limit": 1}}])
+                if (claim := self._claim(keys)) is not None:
+                    return claim
             except Error:
-                self.close()  # the task may have been claimed
+                self.close()  # a task may have been claimed
                 raise
-            if outcome.succeeded:
-                return data, receipt
-            items = outcome.results[0] if outcome.results else []
-            if items and items[0][0] == key and not self.store.entry(self._consumers + lease):
-                self.close()  # the lease has ended, or its key was deleted
         return None, None
 
+    def _wait_for_keys(self, end: float) -> list[bytes]:
+        while not (page := self.store.scan(self._queue, limit=self._candidates)).items and (
+                left := end - time.monotonic()) > 0:
+            with suppress(TimeoutError, CompactedError), self.store.watch(
+                    prefix=self._queue, since=page.revision, timeout=left) as watch:
+                next(watch, None)
+        return [key for key, _ in page.items]
+
+    def _claim(self, keys: list[bytes]) -> tuple[bytes, bytes] | None:
+        """Claim whichever of the keys is now first in the queue, and note the next ones.
+
+        Offering several keys lets competing workers succeed together. Their number adapts.
+        """
+        lease, attempt, self._next_keys = self._consumer.lease_id(), os.urandom(8), []
+        claimed = b"%b%b/" % (self._claimed, lease)
+        outcome = self.store.txn([{"key": self._consumers + lease, "exists": True}], [
+            *({"txn": {"compare": [{"start": self._queue, "end": key, "exists": False},
+                                   {"key": key, "exists": True}],
+                       "then": [{"get": {"key": self._tasks + key[-ID_BYTES:]}},
+                                {"delete": {"key": key}},
+                                {"put": {"key": claimed + key[-ID_BYTES:], "value": attempt}}]}}
+              for key in keys),
+            {"keys": {"prefix": self._queue, "limit": self._candidates}}])
+        if not outcome.succeeded:
+            self.close()  # the lease has ended, or its key was deleted
+            return None
+        if outcome.results is None:  # of a deduplicated retry
+            won = [(key, self.store.get(self._tasks + key[-ID_BYTES:]))
+                   for key, value in self.store.items(claimed) if value == attempt]
+        else:
+            *branches, self._next_keys = outcome.results
+            won = [(key, branch.results[0]) for key, branch in zip(keys, branches, strict=True)
+                   if branch.succeeded]
+            taken = next((i for i, branch in enumerate(branches) if branch.succeeded), len(keys))
+            self._candidates = min(MAX_CANDIDATES, max(2 * taken + 1, self._candidates - 1))
+        for key, data in won:
+            if data is not None:
+                return data, claimed + key[-ID_BYTES:]
+            self.ack(claimed + key[-ID_BYTES:])  # it was enqueued during a flush
+        return None
+
     def ack(self, receipt: bytes) -> None:
+        """Delete a task. If our claim was lost meanwhile, the task runs again instead."""
         try:
-            self.store.delete(receipt)
+            self.store.txn([{"key": receipt, "exists": True}], [
+                {"delete": {"key": receipt}},
+                {"delete": {"key": self._tasks + receipt[-ID_BYTES:]}}])
         except Error:
             self.close()  # or the task would stay claimed for as long as this process lives
             raise
@@ -123,28 +164,23 @@ class DengineStorage(Backend, BaseStorage):
     def _recover(self) -> None:
         """Move the tasks of dead consumers back to their place in the queue."""
         for key in list(self.store.keys(self._claimed)):
-            lease, _, rest = key[len(self._claimed):].partition(b"/")
-            if self.store.get(self._consumers + lease) is None and (
-                    data := self.store.get(key)) is not None:
-                self.store.txn(
-                    [{"key": key, "exists": True},
-                     {"key": self._consumers + lease, "exists": False}],
-                    [{"delete": {"key": key}}, {"put": {"key": self._queue + rest, "value": data}}])
-
-    def _delete_all(self, keys: list[bytes]) -> bool:
-        """Delete the keys if all of them exist, so that only one caller gets their values."""
-        return bool(self.store.txn([{"key": key, "exists": True} for key in keys],
-                                   [{"delete": {"key": key}} for key in keys]).succeeded)
+            consumer = self._consumers + key[len(self._claimed):-ID_BYTES - 1]
+            if self.store.get(consumer) is None:
+                self.store.txn([{"key": key, "exists": True}, {"key": consumer, "exists": False}], [
+                    {"delete": {"key": key}},
+                    {"put": {"key": self._queue + key[-ID_BYTES:], "value": b""}}])
 
     def queue_size(self) -> int:
         return int(self.store.count(self._queue))
 
     def enqueued_items(self, limit: int | None = None) -> list[bytes]:
-        return list(self.store.values(self._queue, limit=limit or None))
+        keys = list(self.store.keys(self._queue, limit=limit or None))
+        found = (self.store.get(self._tasks + key[-ID_BYTES:]) for key in keys)
+        return [data for data in found if data is not None]
 
     def flush_queue(self) -> None:
-        self.store.delete_range(self._claimed)
-        self.store.delete_range(self._queue)
+        for prefix in (self._queue, self._claimed, self._tasks):
+            self.store.delete_range(prefix)
 
     # ---------------------------------------------------------------------------------- schedule
     def add_to_schedule(self, data: bytes, ts: datetime) -> None:
@@ -155,7 +191,8 @@ class DengineStorage(Backend, BaseStorage):
         end = self._schedule + due(ts) + b"~"
         try:
             while items := self.store.scan(self._schedule, end=end, limit=SCHEDULE_BATCH).items:
-                if self._delete_all([key for key, _ in items]):
+                if self.store.txn([{"key": key, "exists": True} for key, _ in items],
+                                  [{"delete": {"key": key}} for key, _ in items]).succeeded:
                     tasks += [data for _, data in items]
         except Error:
             if not tasks:  # otherwise return them, as they are no longer in the store
@@ -190,6 +227,8 @@ class DengineStorage(Backend, BaseStorage):
 
     def peek_many(self, keys: Iterable[Key]) -> dict[Key, bytes]:
         names, values = list(keys), []
+        if len(names) <= FEW_KEYS:
+            return dict(super().peek_many(names))
         for start in range(0, len(names), MAX_KEYS):
             values += self.store.get_many([self._data + as_bytes(key)
                                            for key in names[start:start + MAX_KEYS]])
@@ -198,7 +237,7 @@ class DengineStorage(Backend, BaseStorage):
 
     def pop_data(self, key: Key) -> Any:
         name = self._data + as_bytes(key)
-        while (entry := self.store.entry(name)) is not None:
+        while self.store.get(name) is not None and (entry := self.store.entry(name)) is not None:
             with suppress(ConflictError):
                 self.store.delete(name, if_revision=entry.mod_revision)
                 return unpack(entry.value)

@@ -71,9 +71,7 @@ def run(directory: Path, tasks: int, kills: int) -> Result:
             cluster.wait_caught_up(leader)
             producing.result(WAIT_S)
         with dengine.connect(url) as client:
-            eventually("no task is left", lambda: client.txn([
-                {"prefix": f"huey/huey/{part}/", "exists": False}
-                for part in ("queue", "claimed")]).succeeded, WAIT_S)
+            eventually("no task is left", lambda: not client.count("huey/huey/tasks/"), WAIT_S)
     runs = numbers()
     return Result(len(runs), len({*range(tasks)} - {*map(int, runs)}), len(runs) - len({*runs}))
 

@@ -4,6 +4,8 @@ import pickle
 import queue
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
+from itertools import chain
 
 import pytest
 from apscheduler.executors.debug import DebugExecutor
@@ -109,6 +111,48 @@ def test_an_idle_worker_is_woken_by_a_task(url):
     eventually("the worker has started", lambda: storage._recover_at, WAIT_S)
     storage.enqueue(b"task")
     assert got.get(timeout=WAIT_S) == b"task"
+    storage.close()
+
+
+def test_competing_workers_get_each_task_once(url):
+    storages = [DengineHuey(url=url, read_timeout=0.01).storage for _ in range(4)]
+    tasks = [b"%03d" % i for i in range(120)]
+    for task in tasks:
+        storages[0].enqueue(task)
+
+    def work(storage):
+        done = []
+        while all(claim := storage.reserve()):
+            done.append(claim[0])
+            storage.ack(claim[1])
+        return done
+
+    with ThreadPoolExecutor(8) as pool:
+        shares = list(pool.map(work, storages * 2))
+    assert sorted(chain(*shares)) == tasks
+    assert all(share == sorted(share) for share in shares)
+    for storage in storages:
+        storage.close()
+    assert store_at(url).count("huey/") == 0
+
+
+def test_an_urgent_task_overtakes_those_that_a_worker_has_seen(url):
+    storage = DengineHuey(url=url).storage
+    for task in (b"first", b"last"):
+        storage.enqueue(task)
+    assert storage.reserve()[0] == b"first"
+    storage.enqueue(b"urgent", 0.5)
+    assert [storage.reserve()[0], storage.reserve()[0]] == [b"urgent", b"last"]
+    storage.close()
+
+
+def test_a_claim_whose_response_was_lost_is_found(url, monkeypatch):
+    """A deduplicated retry returns no results."""
+    storage, txn = DengineHuey(url=url).storage, store_at(url).txn
+    monkeypatch.setattr(store_at(url), "txn", lambda *parts: txn(*parts)._replace(results=None))
+    for task in (b"a", b"b"):
+        storage.enqueue(task)
+    assert [storage.reserve()[0], storage.reserve()[0]] == [b"a", b"b"]
     storage.close()
 
 

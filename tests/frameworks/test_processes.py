@@ -36,8 +36,9 @@ def test_the_task_of_a_dead_consumer_runs_again(url):
     storage = DengineStorage(url=url, read_timeout=0.1)
     storage.enqueue(b"task")
     run_and_die(callers.die_with_a_task, url)
-    receipt = eventually("the task is back", lambda: storage.reserve()[1], 60)
-    assert store_at(url).get(receipt) == b"task"
+    data, receipt = eventually("the task is back", lambda: all(
+        claim := storage.reserve()) and claim, 60)
+    assert data == b"task"
     storage.ack(receipt)
     storage.close()
     assert store_at(url).count("huey/") == 0
