@@ -5,14 +5,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Awaitable, Callable, Collection, Generator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Generator, Iterable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 
-from dengine._model.arguments import check_watch
+from dengine._model.arguments import Duration, check_watch
 from dengine._model.outcomes import Operations, Outcome
 from dengine._model.types import MAX_PAGE_ITEMS, Bytes, Consistency, Item, Page, public
-from dengine._recipes import transact
+from dengine._recipes import many, transact
 from dengine._recipes.async_leases import AsyncLease, AsyncRenewer
 from dengine._recipes.async_locks import AsyncLock, lead
 from dengine._recipes.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWatch, MachineProxy
@@ -34,6 +34,7 @@ from dengine.client._retry import MAX_TIMEOUT_S, Steps, decode
 from dengine.client._short_path import FirstAttempt
 from dengine.client._wait import wait
 from dengine.errors import Error, OverloadedError
+from dengine.typed import AsyncValueMethods
 
 if TYPE_CHECKING:
     from dengine._core.base.interfaces import Entry, Event
@@ -45,7 +46,7 @@ M = TypeVar("M", bound="Machine")
 
 
 @public
-class AsyncClient(BaseClient):
+class AsyncClient(BaseClient, AsyncValueMethods):
     """An asyncio HTTP client for a cluster, for the tasks of one event loop at a time.
 
     It has the methods and arguments of `Client`, and likewise a pickle of it contains the token. At
@@ -75,7 +76,7 @@ class AsyncClient(BaseClient):
 
     # ------------------------------------------------------------------------------------- keys
     async def put(self, key: Bytes, value: Bytes, *, if_revision: int | None = None,
-                  ttl: float | None = None, lease: Any = None, fence: Any = None,
+                  ttl: Duration | None = None, lease: Any = None, fence: Any = None,
                   timeout: float | None = None) -> int:
         """Set a key and return the revision of the write. See `Client.put`."""
         return await self._request(kv.put(key, value, if_revision, ttl, lease, fence), timeout)
@@ -103,10 +104,20 @@ class AsyncClient(BaseClient):
         return await self._request(kv.delete(key, if_revision, fence), timeout)
 
     # ------------------------------------------------------------------------------ transactions
-    async def add(self, key: Bytes, n: int = 1, *, ttl: float | None = None,
+    async def add(self, key: Bytes, n: int = 1, *, ttl: Duration | None = None,
                   timeout: float | None = None) -> int:
         """Atomically add `n` to a counter and return its new value. See `Client.add`."""
         return await self._request(txn.add(key, n, ttl), timeout)
+
+    async def get_many(self, keys: Iterable[Bytes], *,
+                       timeout: float | None = None) -> list[bytes | None]:
+        """Return the values of several keys at one revision. See `Store.get_many`."""
+        return await many.from_txn(partial(self.txn, timeout=timeout), keys)
+
+    async def touch(self, key: Bytes, ttl: Duration | None, *,
+                    timeout: float | None = None) -> bool:
+        """Replace the key's TTL, and return whether the key exists. See `Store.touch`."""
+        return await many.touch(partial(self.txn, timeout=timeout), key, ttl)
 
     async def delete_range(self, prefix: Bytes | None = None, start: Bytes | None = None,
                            end: Bytes | None = None, limit: int | None = None, *,
@@ -159,7 +170,7 @@ class AsyncClient(BaseClient):
         """Return the key's value and metadata, or None if it does not exist."""
         return await self._request(leases.item(key, consistency), timeout)
 
-    def lease(self, ttl: float = 10, *, timeout: float | None = None) -> AsyncLease:
+    def lease(self, ttl: Duration = 10, *, timeout: float | None = None) -> AsyncLease:
         """Return a self-renewing lease of `ttl` seconds, for `async with`. See `AsyncLease`."""
         return AsyncLease(self, ttl, timeout)
 
@@ -176,11 +187,12 @@ class AsyncClient(BaseClient):
         return await self._request(leases.keys_of(id), timeout) or []
 
     # ------------------------------------------------------------------------------------- locks
-    def lock(self, name: Bytes, ttl: float = 10, timeout: float | None = None) -> AsyncLock:
+    def lock(self, name: Bytes, ttl: Duration = 10, timeout: float | None = None) -> AsyncLock:
         """Return a distributed lock, for `async with`. See `Client.lock` and `AsyncLock`."""
         return AsyncLock(self, name, ttl, timeout)
 
-    async def lead(self, name: Bytes, main: Callable[..., Awaitable[T]], *, ttl: float = 10) -> T:
+    async def lead(self, name: Bytes, main: Callable[..., Awaitable[T]], *,
+                   ttl: Duration = 10) -> T:
         """Win the leader election `name`, then await `main`. See `Engine.lead`."""
         return await lead(lambda: self.lock(name, ttl), main)
 

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from dengine._model import compat
-from dengine._model.arguments import check_watch
+from dengine._model.arguments import Duration, check_watch
 from dengine._model.outcomes import Operations, Outcome
 from dengine._model.types import MAX_PAGE_ITEMS, Bytes, Consistency, Item, Page, public
-from dengine._recipes import transact
+from dengine._recipes import many, transact
 from dengine._recipes.blocking import run_blocking
 from dengine._recipes.interfaces import Batch, MachineProxy, RangeIterator, Watch
 from dengine._recipes.leases import Lease, Renewer
@@ -32,6 +33,7 @@ from dengine.client._connection import ResponseStream
 from dengine.client._retry import Steps, decode
 from dengine.client._short_path import WAIT_S, FirstAttempt
 from dengine.client._wait import is_readable, wait
+from dengine.typed import ValueMethods
 
 if TYPE_CHECKING:
     from dengine._core.base.interfaces import Entry, Event
@@ -42,7 +44,7 @@ M = TypeVar("M", bound="Machine")
 
 
 @public
-class Client(BaseClient):
+class Client(BaseClient, ValueMethods):
     """A blocking HTTP client for a cluster. Thread-safe, and usable after a fork.
 
     `endpoints` are the HTTP URLs of the nodes or of proxies in front of them, or Unix sockets as
@@ -74,7 +76,7 @@ class Client(BaseClient):
 
     # ------------------------------------------------------------------------------------- keys
     def put(self, key: Bytes, value: Bytes, *, if_revision: int | None = None,
-            ttl: float | None = None, lease: Any = None, fence: Any = None,
+            ttl: Duration | None = None, lease: Any = None, fence: Any = None,
             timeout: float | None = None, if_match: int | None = None,
             if_none_match: bool = False) -> int:
         """Set a key and return the revision of the write.
@@ -120,7 +122,7 @@ class Client(BaseClient):
         return self._request(kv.delete(key, if_revision, fence), timeout)
 
     # ------------------------------------------------------------------------------ transactions
-    def add(self, key: Bytes, n: int = 1, *, ttl: float | None = None,
+    def add(self, key: Bytes, n: int = 1, *, ttl: Duration | None = None,
             timeout: float | None = None) -> int:
         """Atomically add `n` to a counter and return its new value.
 
@@ -128,6 +130,15 @@ class Client(BaseClient):
         creation of the key.
         """
         return self._request(txn.add(key, n, ttl), timeout)
+
+    def get_many(self, keys: Iterable[Bytes], *,
+                 timeout: float | None = None) -> list[bytes | None]:
+        """Return the values of several keys at one revision. See `Store.get_many`."""
+        return run_blocking(many.from_txn(partial(self.txn, timeout=timeout), keys))
+
+    def touch(self, key: Bytes, ttl: Duration | None, *, timeout: float | None = None) -> bool:
+        """Replace the key's TTL, and return whether the key exists. See `Store.touch`."""
+        return run_blocking(many.touch(partial(self.txn, timeout=timeout), key, ttl))
 
     def delete_range(self, prefix: Bytes | None = None, start: Bytes | None = None,
                      end: Bytes | None = None, limit: int | None = None, *,
@@ -189,7 +200,7 @@ class Client(BaseClient):
         """Return the key's value and metadata, or None if it does not exist."""
         return self._request(leases.item(key, consistency), timeout)
 
-    def lease(self, ttl: float = 10, *, timeout: float | None = None) -> Lease:
+    def lease(self, ttl: Duration = 10, *, timeout: float | None = None) -> Lease:
         """Return a self-renewing lease of `ttl` seconds, for a `with` block. See `Lease`."""
         return Lease(self, ttl, timeout)
 
@@ -206,7 +217,7 @@ class Client(BaseClient):
         return self._request(leases.keys_of(id), timeout) or []
 
     # ------------------------------------------------------------------------------------- locks
-    def lock(self, name: Bytes, ttl: float = 10, timeout: float | None = None) -> Lock:
+    def lock(self, name: Bytes, ttl: Duration = 10, timeout: float | None = None) -> Lock:
         """Return a fair distributed lock, for a `with` block. See `Lock`.
 
         The lock passes to the next waiter if its holder fails to renew it for `ttl` seconds.
@@ -214,7 +225,7 @@ class Client(BaseClient):
         """
         return Lock(self, name, ttl, timeout)
 
-    def lead(self, name: Bytes, main: Callable[..., T], *, ttl: float = 10) -> T:
+    def lead(self, name: Bytes, main: Callable[..., T], *, ttl: Duration = 10) -> T:
         """Win the leader election `name`, then run `main(lock)` or `main()` and return its result.
 
         `main` must return when `lock.lost` becomes true. This then campaigns again and reruns it.

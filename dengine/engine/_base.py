@@ -7,7 +7,9 @@ from collections.abc import (
     AsyncIterator,
     Awaitable,
     Callable,
+    Iterable,
 )
+from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, NamedTuple, Self, TypeVar, cast
 
@@ -17,6 +19,7 @@ from dengine._core.store.scan import Part
 from dengine._local.iterators import EngineRangeIterator
 from dengine._local.ranges import range_of
 from dengine._local.read_view import AsyncPinReader
+from dengine._model.arguments import Duration
 from dengine._model.outcomes import Operations, Outcome, partial_delete_error
 from dengine._model.types import (
     MAX_PAGE_ITEMS,
@@ -25,7 +28,7 @@ from dengine._model.types import (
     Page,
     public,
 )
-from dengine._recipes import transact
+from dengine._recipes import many, transact
 from dengine._recipes.async_leases import AsyncLease, AsyncRenewer
 from dengine._recipes.async_locks import AsyncLock, lead
 from dengine._recipes.blocking import resolve
@@ -36,6 +39,7 @@ from dengine._recipes.transact import AsyncTransaction
 from dengine.errors import (
     Error,
 )
+from dengine.typed import AsyncValueMethods
 
 if TYPE_CHECKING:
     from dengine._core.base.interfaces import Event
@@ -61,7 +65,7 @@ class Leadership(NamedTuple):
     is_self: bool
 
 
-class BaseEngine(ABC):
+class BaseEngine(AsyncValueMethods, ABC):
     """The base class of unshared and shared engines."""
 
     _renewers: dict[asyncio.AbstractEventLoop, AsyncRenewer]
@@ -133,10 +137,20 @@ class BaseEngine(ABC):
                             self.pin(consistency=consistency, timeout=timeout))
 
     # ------------------------------------------------------------------------------ transactions
-    def add(self, key: Bytes, n: int = 1, *, ttl: float | None = None,
+    def add(self, key: Bytes, n: int = 1, *, ttl: Duration | None = None,
             timeout: float | None = None) -> Awaitable[int]:
         """Atomically add `n` to a counter and return its new value. See `Store.add`."""
         return self.commit(writes.add(key, n, ttl), timeout=timeout)
+
+    async def get_many(self, keys: Iterable[Bytes], *,
+                       timeout: float | None = None) -> list[bytes | None]:  # noqa: ASYNC109
+        """Return the values of several keys at one revision. See `Store.get_many`."""
+        return many.from_pin(await self.pin(timeout=timeout), keys)
+
+    def touch(self, key: Bytes, ttl: Duration | None, *,
+              timeout: float | None = None) -> Awaitable[bool]:
+        """Replace the key's TTL, and return whether the key exists. See `Store.touch`."""
+        return many.touch(partial(self.txn, timeout=timeout), key, ttl)
 
     async def delete_range(self, prefix: Bytes | None = None, start: Bytes | None = None,
                            end: Bytes | None = None, limit: int | None = None, *,
@@ -178,7 +192,7 @@ class BaseEngine(ABC):
         return await transact.run_async(function, begin, commit, transact.Retries(self, timeout))
 
     # ------------------------------------------------------------------ leases, mirrors and locks
-    def lease(self, ttl: float = 10, *, timeout: float | None = None) -> AsyncLease:
+    def lease(self, ttl: Duration = 10, *, timeout: float | None = None) -> AsyncLease:
         """Return a self-renewing lease of `ttl` seconds, for `async with`. See `AsyncLease`."""
         return AsyncLease(cast(Any, self), ttl, timeout)
 
@@ -199,11 +213,12 @@ class BaseEngine(ABC):
         return AsyncMirror(read, lambda since: self.watch(prefix=prefix, since=since,
                                                           timeout=IDLE_CHECK_S), on_change)
 
-    def lock(self, name: Bytes, ttl: float = 10, timeout: float | None = None) -> AsyncLock:
+    def lock(self, name: Bytes, ttl: Duration = 10, timeout: float | None = None) -> AsyncLock:
         """Return a distributed lock, for `async with`. See `Store.lock` and `AsyncLock`."""
         return AsyncLock(cast(Any, self), name, ttl, timeout)
 
-    async def lead(self, name: Bytes, main: Callable[..., Awaitable[T]], *, ttl: float = 10) -> T:
+    async def lead(self, name: Bytes, main: Callable[..., Awaitable[T]], *,
+                   ttl: Duration = 10) -> T:
         """Win the leader election `name`, then await `main(lock)` or `main()` for its result.
 
         If leadership is lost, `main` is cancelled, and this campaigns again and reruns it. If the

@@ -19,9 +19,10 @@ from dengine._core.calls.store import as_bytes
 from dengine._core.store.scan import Part
 from dengine._local.ranges import range_of
 from dengine._local.read_view import PinReader
+from dengine._model.arguments import Duration
 from dengine._model.outcomes import Operations, Outcome, partial_delete_error
 from dengine._model.types import MAX_PAGE_ITEMS, PAGE_BYTES, PAGE_ITEMS, Page
-from dengine._recipes import transact
+from dengine._recipes import many, transact
 from dengine._recipes.blocking import run_blocking
 from dengine._recipes.interfaces import Watch
 from dengine._recipes.leases import Lease, Renewer
@@ -35,6 +36,7 @@ from dengine.errors import (
     NoSpaceError,
 )
 from dengine.store._views import Items, Keys, PinnedRange, Values
+from dengine.typed import ValueMethods
 
 if TYPE_CHECKING:
     from dengine._core.base.interfaces import Event
@@ -47,7 +49,7 @@ T = TypeVar("T")
 _NONE: Any = object()  # no default was given
 
 
-class BaseStore(MutableMapping[Any, bytes]):
+class BaseStore(ValueMethods, MutableMapping[Any, bytes]):
     """The base class of unshared and shared stores."""
 
     _renewer: Renewer
@@ -103,13 +105,27 @@ class BaseStore(MutableMapping[Any, bytes]):
             self.pin()))
 
     # ------------------------------------------------------------------------------ transactions
-    def add(self, key: Bytes, n: int = 1, *, ttl: float | None = None) -> int:
+    def add(self, key: Bytes, n: int = 1, *, ttl: Duration | None = None) -> int:
         """Atomically add `n` to a counter and return its new value.
 
         The value is stored as decimal text, and a missing key counts as 0. `ttl` counts from the
         creation of the key.
         """
         return self.commit(writes.add(key, n, ttl))
+
+    def get_many(self, keys: Iterable[Bytes]) -> list[bytes | None]:
+        """Return the values of several keys at one revision, with None for a missing key.
+
+        The limits of a transaction apply: 10,000 keys and 33 MiB.
+        """
+        return many.from_pin(self.pin(), keys)
+
+    def touch(self, key: Bytes, ttl: Duration | None) -> bool:
+        """Replace the key's TTL or lease with `ttl`, or remove it. Return whether the key exists.
+
+        This counts as a put of the same value, so it creates a revision and notifies watches.
+        """
+        return run_blocking(many.touch(self.txn, key, ttl))
 
     def delete_range(self, prefix: Bytes | None = None, start: Bytes | None = None,
                      end: Bytes | None = None, limit: int | None = None) -> int:
@@ -160,7 +176,7 @@ class BaseStore(MutableMapping[Any, bytes]):
                             transact.Retries(self, timeout))
 
     # ------------------------------------------------------------------ leases, mirrors and locks
-    def lease(self, ttl: float = 10) -> Lease:
+    def lease(self, ttl: Duration = 10) -> Lease:
         """Return a self-renewing lease of `ttl` seconds, for a `with` block. See `Lease`."""
         return Lease(cast(Any, self), ttl, None)
 
@@ -184,7 +200,7 @@ class BaseStore(MutableMapping[Any, bytes]):
         return Mirror(read, lambda since: self.watch(prefix=prefix, since=since,
                                                      timeout=IDLE_CHECK_S), on_change)
 
-    def lock(self, name: Bytes, ttl: float = 10, timeout: float | None = None) -> Lock:
+    def lock(self, name: Bytes, ttl: Duration = 10, timeout: float | None = None) -> Lock:
         """Return a fair lock with a fencing token, for a `with` block. See `Lock`.
 
         The lock passes to the next waiter if its holder fails to renew it for `ttl` seconds.
@@ -192,7 +208,7 @@ class BaseStore(MutableMapping[Any, bytes]):
         """
         return Lock(cast(Any, self), name, ttl, timeout)
 
-    def lead(self, name: Bytes, main: Callable[..., T], *, ttl: float = 10) -> T:
+    def lead(self, name: Bytes, main: Callable[..., T], *, ttl: Duration = 10) -> T:
         """Win the leader election `name`, then run `main(lock)` or `main()` and return its result.
 
         `main` must return when `lock.lost` becomes true. This then campaigns again and reruns it.

@@ -2,6 +2,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from dengine._core.store.batch import _Bytes
+from dengine._model.arguments import Duration
 from dengine._model.outcomes import Operations, Outcome
 
 T = TypeVar("T")
@@ -21,14 +22,14 @@ class Write(NamedTuple, Generic[T]):
     command: bytes
     result: Callable[[TxnResult], T]
 
-def put(key: _Bytes, value: _Bytes, if_revision: int | None = None, ttl: float | None = None,
+def put(key: _Bytes, value: _Bytes, if_revision: int | None = None, ttl: Duration | None = None,
         lease: Any = None, fence: Any = None) -> Write[int]:
     """Build a put whose result is the new revision."""
 
 def delete(key: _Bytes, if_revision: int | None = None, fence: Any = None) -> Write[bool]:
     """Build a delete whose result is whether the key existed."""
 
-def add(key: _Bytes, n: int = 1, ttl: float | None = None) -> Write[int]:
+def add(key: _Bytes, n: int = 1, ttl: Duration | None = None) -> Write[int]:
     """Build an increment whose result is the new number."""
 
 def txn_result(succeeded: bool, revision: int, number: int, results: list[Any] | None) -> TxnResult:

@@ -2,18 +2,20 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from dengine._core.store.batch import _Bytes
+from dengine._model.arguments import Duration
 
 _Fence = tuple[_Bytes, int] | None      # lock name and fencing token
 WAITERS: bytes
 _Specs = Sequence[Mapping[str, Any]]
 
-def build_put(key: _Bytes, value: _Bytes, if_revision: int | None = None, ttl: float | None = None,
+def build_put(key: _Bytes, value: _Bytes, if_revision: int | None = None,
+              ttl: Duration | None = None,
               lease: Any = None, fence: _Fence = None, exists: bool = False) -> bytes:
     """Encode a put with options. With `exists`, the key must exist, at any revision."""
 def build_delete(key: _Bytes, if_revision: int | None = None, fence: _Fence = None,
                  exists: bool = False) -> bytes:
     """Encode a delete with the same conditions as `build_put`."""
-def build_add(key: _Bytes, n: int = 1, ttl: float | None = None) -> bytes:
+def build_add(key: _Bytes, n: int = 1, ttl: Duration | None = None) -> bytes:
     """Encode a command that adds `n` to the integer stored at `key`."""
 def build_delete_range(prefix: _Bytes | None, start: _Bytes | None, end: _Bytes | None,
                        limit: int | None) -> bytes:
