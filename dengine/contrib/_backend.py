@@ -2,7 +2,6 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable
 from functools import cache
 from typing import Any
 from urllib.parse import quote
@@ -10,7 +9,7 @@ from urllib.parse import quote
 from dengine._connect import Url, connect, parse
 
 # Returns this process's store or client for a URL, which stays open until the process exits.
-store_at: Callable[[Url], Any] = cache(connect)
+store_at: Any = cache(connect)
 
 
 class Backend:

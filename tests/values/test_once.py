@@ -58,6 +58,6 @@ def test_cancelling_the_caller_cancels_the_function_and_frees_the_lock(tmp_path)
             await started.wait()
             caller.cancel()
             await cancelled.wait()
-            return await engine.once("name", lambda: asyncio.sleep(0, "second"))
+            return await engine.once("name", lambda: engine.add("runs"))
 
-    assert asyncio.run(main()) == "second"
+    assert asyncio.run(main()) == 1
