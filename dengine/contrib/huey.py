@@ -41,7 +41,7 @@ FOREVER = DEADLINE.pack(inf)
 RECOVERY_INTERVAL_S = 1.0
 SCHEDULE_BATCH = 1000
 ID_BYTES = 48
-MAX_CANDIDATES = 64
+MIN_CANDIDATES, MAX_CANDIDATES = 4, 64
 FEW_KEYS = 2  # are read one by one, which a shared store serves from its cache
 Key = str | bytes
 
@@ -65,8 +65,7 @@ class DengineStorage(Backend, BaseStorage):
         (self._tasks, self._queue, self._claimed, self._consumers, self._schedule, self._data,
          self._counters) = (f"huey/{segment(name)}{part}/".encode() for part in (
              "tasks", "queue", "claimed", "consumers", "schedule", "data", "counters"))
-        self._next_keys: list[bytes] = []  # the front of the queue after the last claim
-        self._candidates = 1  # how many of them to read
+        self._candidates = MIN_CANDIDATES  # how many IDs a claim offers
         self._last_ns, self._recover_at = 0, 0.0
         self._consumer = Consumer(self)
 
@@ -101,7 +100,7 @@ class DengineStorage(Backend, BaseStorage):
             self._recover_at = time.monotonic() + RECOVERY_INTERVAL_S
             self._recover()
         end = time.monotonic() + self.read_timeout
-        while keys := self._next_keys or self._wait_for_keys(end):
+        while keys := self._wait_for_keys(end):
             try:
                 if (claim := self._claim(keys)) is not None:
                     return claim
@@ -119,20 +118,19 @@ class DengineStorage(Backend, BaseStorage):
         return [key for key, _ in page.items]
 
     def _claim(self, keys: list[bytes]) -> tuple[bytes, bytes] | None:
-        """Claim whichever of the keys is now first in the queue, and note the next ones.
+        """Claim whichever of the keys is now first in the queue.
 
         Offering several keys lets competing workers succeed together. Their number adapts.
         """
-        lease, attempt, self._next_keys = self._consumer.lease_id(), os.urandom(8), []
+        lease, attempt = self._consumer.lease_id(), os.urandom(8)
         claimed = b"%b%b/" % (self._claimed, lease)
         outcome = self.store.txn([{"key": self._consumers + lease, "exists": True}], [
-            *({"txn": {"compare": [{"start": self._queue, "end": key, "exists": False},
-                                   {"key": key, "exists": True}],
-                       "then": [{"get": {"key": self._tasks + key[-ID_BYTES:]}},
-                                {"delete": {"key": key}},
-                                {"put": {"key": claimed + key[-ID_BYTES:], "value": attempt}}]}}
-              for key in keys),
-            {"keys": {"prefix": self._queue, "limit": self._candidates}}])
+            {"txn": {"compare": [{"start": self._queue, "end": key, "exists": False},
+                                 {"key": key, "exists": True}],
+                     "then": [{"get": {"key": self._tasks + key[-ID_BYTES:]}},
+                              {"delete": {"key": key}},
+                              {"put": {"key": claimed + key[-ID_BYTES:], "value": attempt}}]}}
+            for key in keys])
         if not outcome.succeeded:
             self.close()  # the lease has ended, or its key was deleted
             return None
@@ -140,11 +138,12 @@ class DengineStorage(Backend, BaseStorage):
             won = [(key, self.store.get(self._tasks + key[-ID_BYTES:]))
                    for key, value in self.store.items(claimed) if value == attempt]
         else:
-            *branches, self._next_keys = outcome.results
+            branches = outcome.results
             won = [(key, branch.results[0]) for key, branch in zip(keys, branches, strict=True)
                    if branch.succeeded]
             taken = next((i for i, branch in enumerate(branches) if branch.succeeded), len(keys))
-            self._candidates = min(MAX_CANDIDATES, max(2 * taken + 1, self._candidates - 1))
+            self._candidates = min(max(2 * taken, self._candidates - 1, MIN_CANDIDATES),
+                                   MAX_CANDIDATES)
         for key, data in won:
             if data is not None:
                 return data, claimed + key[-ID_BYTES:]

@@ -136,7 +136,7 @@ def test_competing_workers_get_each_task_once(url):
     assert store_at(url).count("huey/") == 0
 
 
-def test_an_urgent_task_overtakes_those_that_a_worker_has_seen(url):
+def test_an_urgent_task_overtakes_waiting_ones(url):
     storage = DengineHuey(url=url).storage
     for task in (b"first", b"last"):
         storage.enqueue(task)
